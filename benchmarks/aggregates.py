@@ -10,7 +10,7 @@ import psycopg
 import pyarrow as pa
 import pyarrow.parquet
 
-from benchmarks.analytics import compared
+from benchmarks.analytics import compare_query
 from benchmarks.common import Claim, cratepy_node
 
 ROWS = 2_000_000
@@ -53,7 +53,7 @@ def run() -> list[Claim]:
         address = f"host=127.0.0.1 port={node.psql_port} user=crate dbname=doc"
         with psycopg.connect(address, autocommit=True) as connection:
             return [
-                compared(
+                compare_query(
                     name,
                     lambda ours=ours: connection.execute(ours).fetchall(),
                     lambda theirs=theirs: oracle.execute(theirs).fetchall(),

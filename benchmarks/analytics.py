@@ -58,7 +58,7 @@ def run() -> list[Claim]:
         address = f"host=127.0.0.1 port={node.psql_port} user=crate dbname=doc"
         with psycopg.connect(address, autocommit=True) as connection:
             return [
-                compared(
+                compare_query(
                     name,
                     lambda sql=sql: connection.execute(sql).fetchall(),
                     lambda sql=sql: oracle.execute(sql).fetchall(),
@@ -67,7 +67,7 @@ def run() -> list[Claim]:
             ]
 
 
-def compared(
+def compare_query(
     name: str,
     ours: Callable[[], Any],
     theirs: Callable[[], Any],

@@ -94,7 +94,7 @@ def run() -> list[Claim]:
     peers = [engines.duckdb, engines.chdb, engines.polars, engines.datafusion]
     with cratepy_node() as node:
         load(node, ROWS)
-        times = engines.measured(engines.cratepy(node), peers, {"hits": file_of(ROWS)}, QUERIES)
+        times = engines.time_queries(engines.cratepy(node), peers, {"hits": file_of(ROWS)}, QUERIES)
     return engines.totals("clicks", times, aim=1, worst_aim=3)
 
 

@@ -56,7 +56,7 @@ def _print(what: str, figure: str, aim: str, peer: str, *, is_met: bool | None =
     print(f"{what:<58} {figure:>26}   aim {aim:<22} CrateDB {peer:<17}{verdict}", flush=True)
 
 
-def _acknowledged(nodes: Sequence[Node], statement: str, *, timeout_s: float = 30) -> float:
+def _time_until_acknowledged(nodes: Sequence[Node], statement: str, *, timeout_s: float = 30) -> float:
     """Retry the statement on the nodes until one acknowledges it, and return the seconds that took."""
     started = time.monotonic()
     while time.monotonic() - started < timeout_s:
@@ -83,7 +83,7 @@ def failover() -> None:
                 rest = [node for node in cluster.nodes if node is not master]
                 with traffic.without(master):
                     master.kill()
-                    times.append(_acknowledged(rest, _TABLE.format(f"t{number}", 1)))
+                    times.append(_time_until_acknowledged(rest, _TABLE.format(f"t{number}", 1)))
                     master.start()
                     cluster.wait_ready()
         said = traffic.text()
@@ -121,7 +121,7 @@ def silent() -> None:
             assert master.process is not None
             rest = [node for node in cluster.nodes if node is not master]
             master.process.send_signal(signal.SIGSTOP)
-            times.append(_acknowledged(rest, _TABLE.format(f"t{number}", 1)))
+            times.append(_time_until_acknowledged(rest, _TABLE.format(f"t{number}", 1)))
             master.process.send_signal(signal.SIGCONT)
             cluster.wait_ready()
     figure = f"{statistics.median(times):.2f} s, max {max(times):.2f} s"
@@ -129,7 +129,7 @@ def silent() -> None:
     _print(f"silent master, {len(times)} times: next DDL", figure, "5 s", "61 to 90 s", is_met=is_met)
 
 
-def _timed(node: Node, statements: Sequence[str]) -> list[float]:
+def _time_statements(node: Node, statements: Sequence[str]) -> list[float]:
     times = []
     for statement in statements:
         started = time.perf_counter()
@@ -155,12 +155,12 @@ def changes() -> None:
         for shards in SHARDS:
             for number in range(shards // 4):
                 node.sql(_TABLE.format(f"fill{number}", 4))
-            _timed(node, [_TABLE.format("warm", 4), "DROP TABLE warm"])
+            _time_statements(node, [_TABLE.format("warm", 4), "DROP TABLE warm"])
             tag = f"s{shards}"
-            create = _timed(node, [_TABLE.format(f"{tag}_{n}", 4) for n in range(30)])
-            add = _timed(node, [f"ALTER TABLE grows ADD COLUMN {tag}_{n} INTEGER" for n in range(30)])
-            dynamic = _timed(node, [f"INSERT INTO grows (a, {tag}d{n}) VALUES (1, 1)" for n in range(30)])
-            drop = _timed(node, [f"DROP TABLE {tag}_{n}" for n in range(30)])
+            create = _time_statements(node, [_TABLE.format(f"{tag}_{n}", 4) for n in range(30)])
+            add = _time_statements(node, [f"ALTER TABLE grows ADD COLUMN {tag}_{n} INTEGER" for n in range(30)])
+            dynamic = _time_statements(node, [f"INSERT INTO grows (a, {tag}d{n}) VALUES (1, 1)" for n in range(30)])
+            drop = _time_statements(node, [f"DROP TABLE {tag}_{n}" for n in range(30)])
             for what, times, peer in (
                 ("CREATE TABLE of 4 shards", create, "122 → 91 ms"),
                 ("ADD COLUMN", add, "53 → 36 ms"),
@@ -195,11 +195,11 @@ def sizes() -> None:
     of tables.
     """
     for nodes in NODES:
-        _sized(nodes, (10,))
-    _sized(3, (10, 10_000))
+        _benchmark_size(nodes, (10,))
+    _benchmark_size(3, (10, 10_000))
 
 
-def _sized(nodes: int, sizes: Sequence[int]) -> None:
+def _benchmark_size(nodes: int, sizes: Sequence[int]) -> None:
     with tempfile.TemporaryDirectory() as directory:
         started = time.monotonic()
         with Cluster(Path(directory), nodes) as cluster:
@@ -212,24 +212,24 @@ def _sized(nodes: int, sizes: Sequence[int]) -> None:
                 for number in range(made, shards, 40):
                     master.sql(_TABLE.format(f"fill{number}", min(40, shards - number)))
                 made = shards
-                _sized_changes(cluster, master, shards, first)
+                _time_changes(cluster, master, shards, first)
             if made > 1_000:
                 _state_load(cluster, made)
 
 
-def _sized_changes(cluster: Cluster, master: Node, shards: int, first: dict[str, float]) -> None:
+def _time_changes(cluster: Cluster, master: Node, shards: int, first: dict[str, float]) -> None:
     """Time thirty each of CREATE TABLE, ADD COLUMN and DROP TABLE.
 
     ``first`` holds their times at the lowest shard count.
     """
     tag = f"s{shards}"
     master.sql(_TABLE.format(f"{tag}_grows", 1))
-    _timed(master, [_TABLE.format("warm", 4), "DROP TABLE warm"])
+    _time_statements(master, [_TABLE.format("warm", 4), "DROP TABLE warm"])
     before = _state_bytes(master)
     times = {
-        "CREATE TABLE of 4 shards": _timed(master, [_TABLE.format(f"{tag}_{n}", 4) for n in range(30)]),
-        "ADD COLUMN": _timed(master, [f"ALTER TABLE {tag}_grows ADD COLUMN c{n} INTEGER" for n in range(30)]),
-        "DROP TABLE": _timed(master, [f"DROP TABLE {tag}_{n}" for n in range(30)]),
+        "CREATE TABLE of 4 shards": _time_statements(master, [_TABLE.format(f"{tag}_{n}", 4) for n in range(30)]),
+        "ADD COLUMN": _time_statements(master, [f"ALTER TABLE {tag}_grows ADD COLUMN c{n} INTEGER" for n in range(30)]),
+        "DROP TABLE": _time_statements(master, [f"DROP TABLE {tag}_{n}" for n in range(30)]),
     }
     after = _state_bytes(master)
     for what, took in times.items():

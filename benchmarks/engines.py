@@ -64,7 +64,7 @@ def polars(files: Mapping[str, Path]) -> Engine:
     return lambda sql: session.execute(sql).rows()
 
 
-def measured(
+def time_queries(
     ours: Engine, peers: list[Any], files: Mapping[str, Path], queries: Mapping[str, str]
 ) -> dict[str, dict[str, float]]:
     """Return the warm run time in milliseconds, by engine and query.

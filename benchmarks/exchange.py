@@ -23,13 +23,13 @@ QUERIES = {
 
 
 def run() -> list[Claim]:
-    alone, spread = _measured(1), _measured(3)
+    alone, spread = _measure_cpu(1), _measure_cpu(3)
     return [
         Claim(f"{name}, CPU of the busiest", spread[name], alone[name], "ms", "one node", 0.5, True) for name in QUERIES
     ]
 
 
-def _measured(size: int) -> dict[str, float]:
+def _measure_cpu(size: int) -> dict[str, float]:
     with tempfile.TemporaryDirectory(prefix="bench-") as directory, Cluster(Path(directory), size=size) as cluster:
         first, found = cluster.nodes[0], {}
         first.sql(hits.create_table(options="CLUSTERED INTO 6 SHARDS WITH (number_of_replicas = 0)").lower())

@@ -16,7 +16,7 @@ import pyarrow as pa
 import pyarrow.csv
 import pyarrow.parquet
 
-from benchmarks.analytics import compared
+from benchmarks.analytics import compare_query
 from benchmarks.common import Claim, cratepy_node, peak_memory_mib
 
 ROWS = 2_000_000
@@ -42,12 +42,14 @@ def run() -> list[Claim]:
                 ("parquet", "csv"), {"usual": ROWS, "large": 10 * ROWS}.items()
             ):
                 sql, name = QUERY.format(kind, directory, size), f"read_{kind}, {count:,} rows"
-                claims.append(compared(name, partial(rows, sql), partial(theirs, sql), aim=1.5))
+                claims.append(compare_query(name, partial(rows, sql), partial(theirs, sql), aim=1.5))
             rows(f"CREATE TABLE t AS SELECT value FROM read_parquet('{directory}/usual.parquet')")
             for language, source in FUNCTIONS.items():
                 rows(f"CREATE OR REPLACE FUNCTION f(double) RETURNS double LANGUAGE {language} AS '{source}'")
                 own, built_in = (partial(rows, f"SELECT sum({name}(value)) FROM t") for name in ("f", "sqrt"))
-                claims.append(compared(f"a function in {language}", own, built_in, peer="built-in", aim=10, runs=3))
+                claims.append(
+                    compare_query(f"a function in {language}", own, built_in, peer="built-in", aim=10, runs=3)
+                )
         for kind in ("parquet", "csv"):
             usual, large = (_alone(QUERY.format(kind, directory, size)) for size in ("usual", "large"))
             claims.append(Claim(f"read_{kind}, ten times the rows", large[0], usual[0], "ms", "usual", 10, True))

@@ -40,7 +40,7 @@ def run() -> list[Claim]:
     ):
         node, claims = cluster.nodes[0], []
         node.sql("CREATE TABLE events (ts timestamp, site int, visitor bigint, value double, url text)")
-        few, many = (_timed(node, first, end) for first, end in itertools.pairwise((0, *ROWS)))
+        few, many = (_load_and_time(node, first, end) for first, end in itertools.pairwise((0, *ROWS)))
         for name in QUERIES:
             aim = 5 if name == "top rows" else ROWS[1] / ROWS[0]
             claims.append(Claim(f"{name}, {ROWS[1]:,} rows", many[name], few[name], "ms", "a million", aim, True))
@@ -51,7 +51,7 @@ def run() -> list[Claim]:
         return [*claims, Claim("peak of memory, ten at once", peak(), LIMIT_MIB, "MiB", "the limit", 1, True)]
 
 
-def _timed(node: Node, first: int, end: int) -> dict[str, float]:
+def _load_and_time(node: Node, first: int, end: int) -> dict[str, float]:
     ours, times = engines.cratepy(node), {}
     node.sql(
         f"""INSERT INTO events SELECT 1700000000000 + n * 100, n % 100, n * 7919 % 9999991, random() * 1000,

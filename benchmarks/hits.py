@@ -144,7 +144,7 @@ def _draw(
     return chosen.astype(np.int64)
 
 
-def _mixed(ordinals: np.ndarray, salt: int) -> np.ndarray:
+def _hash_ordinals(ordinals: np.ndarray, salt: int) -> np.ndarray:
     """Hash each ordinal to a pseudo-random int64 (splitmix64)."""
     x = (ordinals.astype(np.uint64) + np.uint64(salt)) * np.uint64(0x9E3779B97F4A7C15)
     x = (x ^ (x >> np.uint64(30))) * np.uint64(0xBF58476D1CE4E5B9)
@@ -154,10 +154,10 @@ def _mixed(ordinals: np.ndarray, salt: int) -> np.ndarray:
 
 def _uniform(ordinals: np.ndarray, salt: int) -> np.ndarray:
     """Hash each ordinal to a float in [0, 1)."""
-    return (_mixed(ordinals, salt).astype(np.uint64) >> np.uint64(11)).astype(np.float64) / 2**53
+    return (_hash_ordinals(ordinals, salt).astype(np.uint64) >> np.uint64(11)).astype(np.float64) / 2**53
 
 
-def _of_user(users: np.ndarray, salt: int, values: tuple[int, ...], shares: tuple[float, ...]) -> np.ndarray:
+def _assign_per_user(users: np.ndarray, salt: int, values: tuple[int, ...], shares: tuple[float, ...]) -> np.ndarray:
     """Assign one of ``values`` to each user, with the given shares. A user gets the same value in every hit."""
     places = np.minimum(np.searchsorted(np.cumsum(shares), _uniform(users, salt)), len(values) - 1)
     return np.array(values)[places]
@@ -181,32 +181,38 @@ def _chunk(random: np.random.Generator, first: int, count: int, rows: int, texts
         1_000 + 37 * _draw(random, sessions, _distinct(6_506, rows, power=0.25), head=(0.04, 0.03, 0.02)),
     )
     counters = session_counter[session]
-    phone = _of_user(users, 5, (0, 1, 2, 3), (0.94, 0.05, 0.005, 0.005))
-    width = _of_user(users, 6, (1366, 1920, 1280, 1600, 1024, 1440, 768), (0.27, 0.2, 0.18, 0.1, 0.1, 0.1, 0.05))
-    height = width * _of_user(users, 7, (9, 10, 12), (0.5, 0.3, 0.2)) // 16
+    phone = _assign_per_user(users, 5, (0, 1, 2, 3), (0.94, 0.05, 0.005, 0.005))
+    width = _assign_per_user(
+        users, 6, (1366, 1920, 1280, 1600, 1024, 1440, 768), (0.27, 0.2, 0.18, 0.1, 0.1, 0.1, 0.05)
+    )
+    height = width * _assign_per_user(users, 7, (9, 10, 12), (0.5, 0.3, 0.2)) // 16
     url, referer, is_linked = texts.pages(random, session, count)
-    title = np.where(random.random(count) < 0.9, _mixed(url, 11), _mixed(url, 12)).astype(np.uint64)
+    title = np.where(random.random(count) < 0.9, _hash_ordinals(url, 11), _hash_ordinals(url, 12)).astype(np.uint64)
     title = (title % np.uint64(texts.titles_count)).astype(np.int64)
     searches = random.random(count) >= 0.868
     phrase = np.where(searches, 1 + _draw(random, count, texts.phrases_count - 1, tail=_TAIL_SHARE), 0)
     times = _FIRST_MS + ((first + np.arange(count)) / rows * 31 * _DAY_MS).astype(np.int64) // 1_000 * 1_000
     rare = random.random((6, count))
     numbers: dict[str, np.ndarray] = {
-        "WatchID": _mixed(first + np.arange(count), 1) >> 1,
-        "JavaEnable": _of_user(users, 3, (1, 0), (0.7, 0.3)),
+        "WatchID": _hash_ordinals(first + np.arange(count), 1) >> 1,
+        "JavaEnable": _assign_per_user(users, 3, (1, 0), (0.7, 0.3)),
         "EventTime": times,
         "EventDate": times // _DAY_MS * _DAY_MS,
         "CounterID": counters,
-        "ClientIP": _mixed(users % _distinct(9_900_000, rows), 4) >> 33,
+        "ClientIP": _hash_ordinals(users % _distinct(9_900_000, rows), 4) >> 33,
         "RegionID": _regions(users, rows),
-        "UserID": _mixed(users, 2),
-        "OS": _of_user(users, 13, (44, 2, 42, 5, 47, 109, 28, 34), (0.4, 0.2, 0.15, 0.1, 0.05, 0.05, 0.03, 0.02)),
-        "UserAgent": _of_user(users, 14, (7, 5, 82, 3, 4, 2, 10, 42), (0.3, 0.25, 0.15, 0.1, 0.1, 0.05, 0.03, 0.02)),
+        "UserID": _hash_ordinals(users, 2),
+        "OS": _assign_per_user(
+            users, 13, (44, 2, 42, 5, 47, 109, 28, 34), (0.4, 0.2, 0.15, 0.1, 0.05, 0.05, 0.03, 0.02)
+        ),
+        "UserAgent": _assign_per_user(
+            users, 14, (7, 5, 82, 3, 4, 2, 10, 42), (0.3, 0.25, 0.15, 0.1, 0.1, 0.05, 0.03, 0.02)
+        ),
         "IsRefresh": rare[0] < 0.12,
         "ResolutionWidth": width,
         "ResolutionHeight": height,
-        "WindowClientWidth": width - 16 * (_mixed(users, 15) % 4),
-        "WindowClientHeight": (height * 0.8).astype(np.int64) - 7 * (_mixed(users, 16) % 9),
+        "WindowClientWidth": width - 16 * (_hash_ordinals(users, 15) % 4),
+        "WindowClientHeight": (height * 0.8).astype(np.int64) - 7 * (_hash_ordinals(users, 16) % 9),
         "MobilePhone": phone,
         "TraficSourceID": np.where(searches, 2, np.where(is_linked, -1, np.where(rare[1] < 0.3, 1, 0))),
         "SearchEngineID": np.where(searches, np.where(rare[2] < 0.75, 2, 3), 0),
@@ -214,16 +220,18 @@ def _chunk(random: np.random.Generator, first: int, count: int, rows: int, texts
         "IsLink": rare[4] < 0.08,
         "IsDownload": rare[5] < 0.002,
         "DontCountHits": rare[4] > 0.93,
-        "Interests": _of_user(users, 17, tuple(range(0, 16_000, 500)), (0.4, *[0.02] * 31)),
-        "URLHash": _mixed(url, 18),
-        "RefererHash": _mixed(referer, 18),
-        "Age": _of_user(users, 19, (0, 16, 22, 31, 39, 50), (0.4, 0.1, 0.15, 0.2, 0.1, 0.05)),
+        "Interests": _assign_per_user(users, 17, tuple(range(0, 16_000, 500)), (0.4, *[0.02] * 31)),
+        "URLHash": _hash_ordinals(url, 18),
+        "RefererHash": _hash_ordinals(referer, 18),
+        "Age": _assign_per_user(users, 19, (0, 16, 22, 31, 39, 50), (0.4, 0.1, 0.15, 0.2, 0.1, 0.05)),
     }
     strings = {
         "Title": texts.titles(title),
         "URL": texts.urls(url),
         "Referer": texts.urls(referer),
-        "MobilePhoneModel": _MODELS.take(pa.array(np.where(phone > 0, 1 + _mixed(users, 20) % 16 // 15 * 3, 0))),
+        "MobilePhoneModel": _MODELS.take(
+            pa.array(np.where(phone > 0, 1 + _hash_ordinals(users, 20) % 16 // 15 * 3, 0))
+        ),
         "SearchPhrase": texts.phrases(phrase),
     }
     arrays = [
@@ -285,7 +293,7 @@ class _Texts:
                 path += "#google"
             return path
 
-        return _made(ordinals, make)
+        return _make_strings(ordinals, make)
 
     def titles(self, ordinals: np.ndarray) -> pa.Array:
         words = self._cyrillic
@@ -299,7 +307,7 @@ class _Texts:
                 head += f" {words[(m >> 14) % 20_000]}"
             return f"{head} - {words[(m >> 30) % 307]}" if m & 2 else head
 
-        return _made(ordinals, make)
+        return _make_strings(ordinals, make)
 
     def phrases(self, ordinals: np.ndarray) -> pa.Array:
         words = self._cyrillic
@@ -310,10 +318,10 @@ class _Texts:
             m = i * 0x94D049BB133111EB & 0xFFFFFFFFFFFFFFFF
             return " ".join(words[(m >> 9 * k) % (500, 3_001, 20_000)[k]] for k in range(1 + m % 3))
 
-        return _made(ordinals, make)
+        return _make_strings(ordinals, make)
 
 
-def _made(ordinals: np.ndarray, make: Any) -> pa.Array:
+def _make_strings(ordinals: np.ndarray, make: Any) -> pa.Array:
     found, places = np.unique(ordinals, return_inverse=True)
     return pc.take(pa.array([make(i) for i in found.tolist()], pa.string()), pa.array(places))
 

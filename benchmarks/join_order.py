@@ -12,7 +12,7 @@ import psycopg
 import pyarrow as pa
 import pyarrow.parquet
 
-from benchmarks.analytics import compared
+from benchmarks.analytics import compare_query
 from benchmarks.common import Claim, cratepy_node
 
 #: The row count of each table. Every table has a key, a ``kind`` with ten values, and references to earlier tables.
@@ -59,9 +59,9 @@ def run() -> list[Claim]:
             as_written.execute("SET closed_access_paths = 'table_sizes'")
             for name, sql in QUERIES.items():
                 ours = partial(_rows, by_size, sql)
-                claims.append(compared(name, ours, partial(_rows, oracle, sql)))
+                claims.append(compare_query(name, ours, partial(_rows, oracle, sql)))
                 written = partial(_rows, as_written, sql)
-                claims.append(compared(name, ours, written, peer="as written", aim=1, runs=2))
+                claims.append(compare_query(name, ours, written, peer="as written", aim=1, runs=2))
     return claims
 
 

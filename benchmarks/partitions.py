@@ -34,11 +34,11 @@ def run() -> list[Claim]:
         print(f"  {PARTITIONS} partitions of 4 shards were made and written in {made_s:.1f} s", flush=True)
         node.sql("REFRESH TABLE plain, parts", timeout_s=600)
         claims = [
-            _compared(
+            _compare_tables(
                 node, "plan a query of one day", f"EXPLAIN SELECT sum(value) FROM {{}} WHERE {ONE_DAY} AND id > {{}}"
             ),
-            _compared(node, "plan a query of all days", "EXPLAIN SELECT sum(value) FROM {} WHERE id > {}"),
-            _compared(node, "a query of one day", f"SELECT sum(value) FROM {{}} WHERE {ONE_DAY}"),
+            _compare_tables(node, "plan a query of all days", "EXPLAIN SELECT sum(value) FROM {} WHERE id > {}"),
+            _compare_tables(node, "a query of one day", f"SELECT sum(value) FROM {{}} WHERE {ONE_DAY}"),
             _writes(node),
         ]
         start_with = _start_seconds(node)
@@ -67,7 +67,7 @@ def _start_seconds(node: Node) -> float:
     return statistics.median(seconds)
 
 
-def _compared(node: Node, name: str, statement: str) -> Claim:
+def _compare_tables(node: Node, name: str, statement: str) -> Claim:
     """Time a statement on both tables alternately. A varying number in it, if it takes one, forces a new plan."""
     times: dict[str, list[float]] = {"parts": [], "plain": []}
     for turn in range(ROUNDS):

@@ -214,14 +214,14 @@ def _recovery() -> list[Claim]:
             )
         node.sql("OPTIMIZE TABLE t", timeout_s=600)
         path, size = node.sql("SELECT path, size FROM sys.shards WHERE primary")["rows"][0]
-        copied_s = _copied(Path(path), node.data / "copied")
+        copied_s = _time_file_copy(Path(path), node.data / "copied")
         node.sql("ALTER TABLE t SET (number_of_replicas = 1)")
         took_s = _wait(lambda: _is_green(node), 600)
     rate, peer = size / 1e6 / took_s, size / 1e6 / copied_s
     return [Claim(f"recovery of {size / 2**30:.1f} GiB by files", rate, peer, "MB/s", "copy", 0.6, False)]
 
 
-def _copied(source: Path, target: Path) -> float:
+def _time_file_copy(source: Path, target: Path) -> float:
     """Copy and fsync a directory's files, and return the seconds that took."""
     started = time.monotonic()
     for file in sorted(source.rglob("*")):

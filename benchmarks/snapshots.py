@@ -39,7 +39,7 @@ def run() -> list[Claim]:
             files = [path for path in (places / f"r{round_}" / "data").rglob("*") if path.is_file()]
             size = sum(path.stat().st_size for path in files)
             best["snapshot"] = max(best["snapshot"], size / snapshot_s)
-            best["copy"] = max(best["copy"], size / _copied(files, places / "copy"))
+            best["copy"] = max(best["copy"], size / _time_copy(files, places / "copy"))
             node.sql("DROP TABLE t")
             best["restore"] = max(best["restore"], size / _seconds(node, f"RESTORE SNAPSHOT r{round_}.s TABLE t"))
         whole_s = size / best["snapshot"]
@@ -61,7 +61,7 @@ def _seconds(node: Node, statement: str) -> float:
     return time.perf_counter() - begun
 
 
-def _copied(files: list[Path], target: Path) -> float:
+def _time_copy(files: list[Path], target: Path) -> float:
     """Copy and fsync the files one after another, and return the seconds it took."""
     target.mkdir()
     begun = time.perf_counter()

@@ -26,7 +26,7 @@ from benchmarks.storage_common import (
     one_core,
 )
 from cratepy.clock import SystemClock
-from cratepy.model.routing import IdMaker
+from cratepy.model.routing import IdGenerator
 from cratepy.model.schema import SettingValue, TableDefinition
 from cratepy.storage.operations import WriteBatch
 from cratepy.storage.store import ShardStore
@@ -45,7 +45,7 @@ def size(bench: Bench) -> Iterator[Figure]:
     duck = _duckdb_bytes(bench, table)
     for codec, goal in (("default", 275.0), ("best_compression", 125.0)):
         shard = bench.open(hits.definition(uuid=f"hits-{codec}", settings={"codec": codec}))
-        id_maker = IdMaker(SystemClock())
+        id_maker = IdGenerator(SystemClock())
         watch = Stopwatch()
         for rows in hits.batches(_HITS_ROWS, batch_rows=BATCH_ROWS):
             # Generate ids as for a table without a primary key.
@@ -187,7 +187,7 @@ def replay(bench: Bench) -> Iterator[Figure]:
         left = bench.directory / "left"
         shutil.copytree(bench.directory / "store", left)
         bench.store.remove_shard(definition.uuid, 0)
-        took = statistics.median(_opened(bench, left, definition, rows) for _ in range(_REPLAYS))
+        took = statistics.median(_time_recovery(bench, left, definition, rows) for _ in range(_REPLAYS))
         shutil.rmtree(left)
         yield Figure(
             name=f"replay of {written / 1e6:.0f} MB, {name}", ours=written / took / 1e6, unit="MB/s", goal=goal
@@ -195,7 +195,7 @@ def replay(bench: Bench) -> Iterator[Figure]:
         yield Figure(name=f"  rows, {name}", ours=rows / took, unit="rows/s")
 
 
-def _opened(bench: Bench, left: Path, definition: TableDefinition, rows: int) -> float:
+def _time_recovery(bench: Bench, left: Path, definition: TableDefinition, rows: int) -> float:
     """Return the seconds it takes to open a copy of the files that a crash left."""
     crashed = bench.directory / "crashed"
     shutil.copytree(left, crashed)

@@ -104,11 +104,11 @@ def text(bench: Bench) -> Iterator[Figure]:
             raw = parse(name, words)
             expected = searcher.search(raw, limit=10, count=True)
             check(len(found) == min(10, expected.count or 0), f"{name}: {len(found)} rows of {expected.count}")
-            best = shard.best(request)
+            best = shard.search_top_k(request)
             check([row[0] for row in best] == found, f"{name}: best gives {best}, search {found}")
             # This is the call that SQL makes for a top-10; ``search`` returns the same rows as a batch.
             mine, theirs = paired_seconds(
-                lambda request=request: shard.best(request),  # type: ignore[misc]
+                lambda request=request: shard.search_top_k(request),  # type: ignore[misc]
                 lambda raw=raw: searcher.search(raw, limit=10, count=False),  # type: ignore[misc]
                 times=40,
                 together=10,

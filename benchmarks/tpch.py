@@ -28,7 +28,7 @@ print(json.dumps({f"Q{number}": text for number, text in duckdb.sql("FROM tpch_q
 def run() -> list[Claim]:
     with cratepy_node() as node:
         load(node)
-        times = engines.measured(engines.cratepy(node), [engines.duckdb, engines.datafusion], files(), queries())
+        times = engines.time_queries(engines.cratepy(node), [engines.duckdb, engines.datafusion], files(), queries())
     return engines.totals("TPC-H", times, aim=1.2, worst_aim=2)
 
 

@@ -90,7 +90,7 @@ class Traffic:
         self._lock = threading.Lock()
         #: The number of statements that each client has started. Once all have advanced, none still uses an old
         #: ``_lost``.
-        self._begun: list[int] = []
+        self._started_counts: list[int] = []
         works: list[Callable[[int, random.Random], None]] = [self._http, self._postgres, self._http, self._dead]
         if with_writes:
             works += [self._write, self._write]
@@ -98,7 +98,7 @@ class Traffic:
         self._threads = [
             threading.Thread(target=self._client, args=(number, work), daemon=True) for number, work in enumerate(works)
         ]
-        self._begun = [0] * len(works)
+        self._started_counts = [0] * len(works)
 
     def __enter__(self) -> Traffic:
         for thread in self._threads:
@@ -114,8 +114,8 @@ class Traffic:
     def without(self, node: Node) -> Iterator[None]:
         """Keep clients away from this node, and from its shards except for the reads that are meant to fail."""
         self._lost = node.name
-        seen = list(self._begun)
-        while any(now <= before for now, before in zip(self._begun, seen, strict=True)):
+        seen = list(self._started_counts)
+        while any(now <= before for now, before in zip(self._started_counts, seen, strict=True)):
             time.sleep(0.001)
         try:
             yield
@@ -165,7 +165,7 @@ class Traffic:
     def _client(self, number: int, work: Callable[[int, random.Random], None]) -> None:
         chance = random.Random(number)
         while not self._is_over.is_set():
-            self._begun[number] += 1
+            self._started_counts[number] += 1
             work(number, chance)
             time.sleep(_PAUSE_S)
 
@@ -176,7 +176,7 @@ class Traffic:
         reason = None
         try:
             rows = node.sql(read.text, read.parameters, timeout_s=_TIMEOUT_S)["rows"]
-            reason = _wrong(read, [tuple(row) for row in rows])
+            reason = _describe_mismatch(read, [tuple(row) for row in rows])
         except (SqlError, OSError, ValueError) as error:
             reason = _reason("HTTP", read, error)
         self._note(self.alive, time.monotonic() - started, reason)
@@ -195,7 +195,7 @@ class Traffic:
                     reason = None
                     try:
                         rows = connection.execute(text, read.parameters).fetchall()
-                        reason = _wrong(read, rows)
+                        reason = _describe_mismatch(read, rows)
                     except psycopg.Error as error:
                         reason = _reason("PostgreSQL", read, error)
                     self._note(self.alive, time.monotonic() - started, reason)
@@ -297,7 +297,7 @@ def _make_tables(cluster: Cluster, prefix: str, *, count: int, shards: int, rows
     return tables
 
 
-def _wrong(read: _Read, rows: Sequence[tuple[Any, ...]]) -> str | None:
+def _describe_mismatch(read: _Read, rows: Sequence[tuple[Any, ...]]) -> str | None:
     """Return a description of the mismatch, or None if the rows are the expected ones."""
     if read.expected is None or list(rows) == read.expected:
         return None

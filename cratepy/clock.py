@@ -13,7 +13,7 @@ import uuid
 from typing import Final, Protocol
 
 #: The number of ids generated from one ``os.urandom`` call.
-_IDS_AT_ONCE: Final = 64
+_IDS_PER_BATCH: Final = 64
 
 
 class Clock(Protocol):
@@ -54,7 +54,7 @@ class SystemClock:
         try:
             digits = self._digits.pop()
         except IndexError:
-            many = os.urandom(16 * _IDS_AT_ONCE).hex()
+            many = os.urandom(16 * _IDS_PER_BATCH).hex()
             self._digits.extend(many[start : start + 32] for start in range(32, len(many), 32))
             digits = many[:32]
         return f"{digits[:8]}-{digits[8:12]}-4{digits[13:16]}-a{digits[17:20]}-{digits[20:]}"

@@ -163,7 +163,7 @@ def load_config(
         given["path.data"] = str(data)
     if file is not None:
         given.setdefault("path.conf", str(file.parent))
-    return _build(given)
+    return _build_config(given)
 
 
 def _read_file(path: Path, environment: Mapping[str, str]) -> dict[str, Any]:
@@ -179,7 +179,7 @@ def _read_file(path: Path, environment: Mapping[str, str]) -> dict[str, Any]:
         return {}
     if not isinstance(tree, dict):
         raise ConfigError(f"{path} must hold settings as 'name: value' lines")
-    return {key: _substitute(value, environment) for key, value in _flatten(tree)}
+    return {key: _substitute_variables(value, environment) for key, value in _flatten(tree)}
 
 
 def _flatten(tree: Mapping[Any, Any], prefix: str = "") -> list[tuple[str, Any]]:
@@ -194,7 +194,7 @@ def _flatten(tree: Mapping[Any, Any], prefix: str = "") -> list[tuple[str, Any]]
     return flat
 
 
-def _substitute(value: Any, environment: Mapping[str, str]) -> Any:
+def _substitute_variables(value: Any, environment: Mapping[str, str]) -> Any:
     """Replace each ``${NAME}`` in a string by the environment variable. Raise ConfigError if it is not set."""
 
     def variable(match: re.Match[str]) -> str:
@@ -205,7 +205,7 @@ def _substitute(value: Any, environment: Mapping[str, str]) -> Any:
     return re.sub(r"\$\{(\w+)\}", variable, value) if isinstance(value, str) else value
 
 
-def _build(given: Mapping[str, Any]) -> NodeConfig:
+def _build_config(given: Mapping[str, Any]) -> NodeConfig:
     """Parse raw settings into a NodeConfig. Raise ConfigError for an unknown name or an invalid value."""
     values: dict[str, Any] = {"given": dict(given)}
     attributes: dict[str, str] = {}
@@ -238,12 +238,12 @@ def _build(given: Mapping[str, Any]) -> NodeConfig:
     values["discovery_ec2"] = ec2
     values["gateway"] = gateway
     values["auth"] = auth
-    values["coordination"] = _checked_coordination(coordination)
+    values["coordination"] = _validate_coordination(coordination)
     values["without_effect"] = tuple(sorted(unused))
     return NodeConfig(**values)
 
 
-def _checked_coordination(given: Mapping[str, float]) -> Mapping[str, float]:
+def _validate_coordination(given: Mapping[str, float]) -> Mapping[str, float]:
     """Return the coordination timings unchanged, or raise ConfigError if they contradict each other.
 
     The check is done here because the message needs the names of the settings.
@@ -263,13 +263,13 @@ def _checked_coordination(given: Mapping[str, float]) -> Mapping[str, float]:
     return given
 
 
-def _text(name: str, value: Any) -> str:
+def _parse_text(name: str, value: Any) -> str:
     if value is None or str(value) == "":
         raise ConfigError(f"setting [{name}] must not be empty")
     return str(value)
 
 
-def _boolean(name: str, value: Any) -> bool:
+def _parse_boolean(name: str, value: Any) -> bool:
     if isinstance(value, bool):
         return value
     if str(value).lower() in ("true", "false"):
@@ -277,41 +277,41 @@ def _boolean(name: str, value: Any) -> bool:
     raise ConfigError(f"failed to parse value [{value}] of setting [{name}]: only true and false are allowed")
 
 
-def _networks(name: str, value: Any) -> tuple[str, ...]:
+def _parse_networks(name: str, value: Any) -> tuple[str, ...]:
     try:
-        return tuple(str(ip_network(network, strict=False)) for network in _names(name, value))
+        return tuple(str(ip_network(network, strict=False)) for network in _parse_list(name, value))
     except ValueError as error:
         raise ConfigError(f"{name} takes networks like 10.0.0.0/8: {error}") from error
 
 
-def _names(name: str, value: Any) -> tuple[str, ...]:
+def _parse_list(name: str, value: Any) -> tuple[str, ...]:
     """Parse a YAML list or a comma-separated string into a tuple of strings."""
     parts = value if isinstance(value, list) else str(value).strip("[]").split(",")
     return tuple(text for text in (str(part).strip().strip("\"'") for part in parts) if text)
 
 
-def _ports(name: str, value: Any) -> PortRange:
+def _parse_port_range(name: str, value: Any) -> PortRange:
     match = re.fullmatch(r"(\d+)(?:-(\d+))?", str(value).strip())
     if match is None:
         raise ConfigError(f"setting [{name}] must be a port or a range like 4200-4300, got [{value}]")
     return PortRange(int(match[1]), int(match[2] or match[1]))
 
 
-def _path(name: str, value: Any) -> Path:
-    return Path(_text(name, value)).expanduser()
+def _parse_path(name: str, value: Any) -> Path:
+    return Path(_parse_text(name, value)).expanduser()
 
 
-def _paths(name: str, value: Any) -> tuple[Path, ...]:
-    return tuple(Path(text).expanduser().absolute() for text in _names(name, value))
+def _parse_paths(name: str, value: Any) -> tuple[Path, ...]:
+    return tuple(Path(text).expanduser().absolute() for text in _parse_list(name, value))
 
 
-def _host(name: str, value: Any) -> str:
+def _parse_host(name: str, value: Any) -> str:
     """Parse a bind address, translating ``_local_``, ``_site_`` and ``_global_`` to IP addresses."""
-    host = _text(name, value)
+    host = _parse_text(name, value)
     return {"_local_": "127.0.0.1", "_site_": "0.0.0.0", "_global_": "0.0.0.0"}.get(host, host)
 
 
-def _discovery_type(name: str, value: Any) -> str:
+def _parse_discovery_type(name: str, value: Any) -> str:
     if value not in ("zen", "single-node"):
         raise ConfigError(f"setting [{name}] must be zen or single-node, got [{value}]")
     return str(value)
@@ -320,7 +320,7 @@ def _discovery_type(name: str, value: Any) -> str:
 _UNITS: Final = {"": 1, "b": 1, "kb": 1024, "mb": 1024**2, "gb": 1024**3}
 
 
-def _bytes(name: str, value: Any) -> int:
+def _parse_size(name: str, value: Any) -> int:
     """Parse a size such as ``100mb`` into bytes."""
     match = re.fullmatch(r"([0-9]{1,18})\s*([a-z]*)", str(value).strip().lower())
     if match is None or match[2] not in _UNITS:
@@ -328,8 +328,8 @@ def _bytes(name: str, value: Any) -> int:
     return int(match[1]) * _UNITS[match[2]]
 
 
-def _memory_bytes(name: str, value: Any) -> int:
-    size = _bytes(name, value)
+def _parse_memory_limit(name: str, value: Any) -> int:
+    size = _parse_size(name, value)
     if 0 < size < limits.NODE_MEMORY_BYTES_MIN:
         raise ConfigError(
             f"setting [{name}] must be at least {limits.NODE_MEMORY_BYTES_MIN // limits.MIB}mb, got [{value}]"
@@ -337,8 +337,8 @@ def _memory_bytes(name: str, value: Any) -> int:
     return size
 
 
-def _body_bytes(name: str, value: Any) -> int:
-    size = _bytes(name, value)
+def _parse_body_limit(name: str, value: Any) -> int:
+    size = _parse_size(name, value)
     if not 0 < size < 2**31:
         raise ConfigError(f"setting [{name}] must be from 1b to 2gb, got [{value}]")
     return size
@@ -347,7 +347,7 @@ def _body_bytes(name: str, value: Any) -> int:
 _DURATIONS: Final = {"ms": 0.001, "s": 1.0, "m": 60.0, "h": 3600.0, "d": 86_400.0}
 
 
-def _seconds(name: str, value: Any) -> float:
+def _parse_duration(name: str, value: Any) -> float:
     """Parse a positive duration such as ``500ms`` into seconds."""
     match = re.fullmatch(r"(\d+(?:\.\d+)?)\s*(ms|s|m|h|d)", str(value).strip().lower())
     if match is None or float(match[1]) <= 0:
@@ -355,174 +355,174 @@ def _seconds(name: str, value: Any) -> float:
     return float(match[1]) * _DURATIONS[match[2]]
 
 
-def _retries(name: str, value: Any) -> int:
-    count = _count(name, value)
+def _parse_retry_count(name: str, value: Any) -> int:
+    count = _parse_count(name, value)
     if count < 1:
         raise ConfigError(f"setting [{name}] must be at least 1, got [{value}]")
     return count
 
 
-def _seed_providers(name: str, value: Any) -> tuple[str, ...]:
-    names = _names(name, value)
+def _parse_seed_providers(name: str, value: Any) -> tuple[str, ...]:
+    names = _parse_list(name, value)
     for provider in names:
         if provider not in ("file", "srv", "ec2"):
             raise ConfigError(f"setting [{name}] must name file, srv or ec2, got [{provider}]")
     return names
 
 
-def _transport_mode(name: str, value: Any) -> str:
+def _parse_transport_mode(name: str, value: Any) -> str:
     text = "on" if value is True else "off" if value is False else str(value).lower()
     if text not in ("on", "off", "legacy"):
         raise ConfigError(f"setting [{name}] must be on, off or legacy, got [{value}]")
     return text
 
 
-def _no_master_block(name: str, value: Any) -> str:
+def _parse_no_master_block(name: str, value: Any) -> str:
     if value not in ("write", "all"):
         raise ConfigError(f"setting [{name}] must be write or all, got [{value}]")
     return str(value)
 
 
-def _log_format(name: str, value: Any) -> str:
+def _parse_log_format(name: str, value: Any) -> str:
     if value not in ("text", "json"):
         raise ConfigError(f"setting [{name}] must be text or json, got [{value}]")
     return str(value)
 
 
-def _url(name: str, value: Any) -> str:
+def _parse_url(name: str, value: Any) -> str:
     if not str(value).startswith(("http://", "https://")):
         raise ConfigError(f"setting [{name}] must begin with http:// or https://")
     return str(value)
 
 
-def _ratio(name: str, value: Any) -> float:
+def _parse_ratio(name: str, value: Any) -> float:
     if not re.fullmatch(r"[0-9]+(\.[0-9]+)?(e-[0-9]+)?", str(value)) or float(value) > 1:
         raise ConfigError(f"setting [{name}] must be a number from 0 to 1, got [{value}]")
     return float(value)
 
 
-def _count(name: str, value: Any) -> int:
+def _parse_count(name: str, value: Any) -> int:
     """Parse a non-negative integer of at most nine digits."""
     if not re.fullmatch(r"[0-9]{1,9}", str(value).strip()):
         raise ConfigError(f"setting [{name}] must be a whole number of at most nine digits, got [{value}]")
     return int(value)
 
 
-def _nodes(name: str, value: Any) -> int | None:
+def _parse_node_count(name: str, value: Any) -> int | None:
     """Parse a number of nodes. Return None for -1, the default, which means "not set"."""
-    return None if str(value).strip() == "-1" else _count(name, value)
+    return None if str(value).strip() == "-1" else _parse_count(name, value)
 
 
-def _pause(name: str, value: Any) -> float:
-    return 0.0 if re.fullmatch(r"0+\s*[a-z]*", str(value).strip().lower()) else _seconds(name, value)
+def _parse_duration_or_zero(name: str, value: Any) -> float:
+    return 0.0 if re.fullmatch(r"0+\s*[a-z]*", str(value).strip().lower()) else _parse_duration(name, value)
 
 
-def _characters(name: str, value: Any) -> int:
+def _parse_length(name: str, value: Any) -> int:
     """Parse a length in characters, which must be at least 1."""
-    count = _count(name, value)
+    count = _parse_count(name, value)
     if not count:
         raise ConfigError(f"setting [{name}] must be at least 1, got [{value}]")
     return count
 
 
-def _port(name: str, value: Any) -> int:
-    ports = _ports(name, value)
+def _parse_port(name: str, value: Any) -> int:
+    ports = _parse_port_range(name, value)
     if ports.first != ports.last:
         raise ConfigError(f"setting [{name}] must be one port, got [{value}]")
     return ports.first
 
 
 _READERS: Final[dict[str, tuple[str, Any]]] = {
-    "cluster.name": ("cluster_name", _text),
-    "node.name": ("node_name", _text),
-    "path.data": ("path_data", _path),
-    "network.host": ("network_host", _host),
-    "network.bind_host": ("network_bind_host", _host),
-    "network.publish_host": ("network_publish_host", _text),
-    "http.bind_host": ("http_bind_host", _host),
-    "http.publish_port": ("http_publish_port", _port),
-    "psql.publish_port": ("psql_publish_port", _port),
-    "transport.bind_host": ("transport_bind_host", _host),
-    "transport.publish_host": ("network_publish_host", _text),
-    "transport.publish_port": ("transport_publish_port", _port),
-    "http.port": ("http_port", _ports),
-    "psql.port": ("psql_port", _ports),
-    "psql.enabled": ("psql_enabled", _boolean),
-    "network.tcp.reuse_port": ("network_tcp_reuse_port", _boolean),
-    "transport.port": ("transport_port", _ports),
-    "transport.tcp.port": ("transport_port", _ports),
-    "discovery.seed_hosts": ("discovery_seed_hosts", _names),
-    "discovery.seed_providers": ("discovery_seed_providers", _seed_providers),
-    "discovery.srv.query": ("discovery_srv_query", _text),
-    "discovery.srv.resolver": ("discovery_srv_resolver", _text),
-    "discovery.find_peers_interval": ("discovery_find_peers_interval_s", _seconds),
-    "discovery.request_peers_timeout": ("discovery_request_peers_timeout_s", _seconds),
-    "path.conf": ("path_conf", _path),
-    "path.repo": ("path_repo", _paths),
-    "repositories.url.allowed_urls": ("repositories_allowed_urls", _names),
-    "files.allowed_networks": ("files_allowed_networks", _networks),
-    "fdw.allow_local": ("fdw_allow_local", _boolean),
-    "cluster.secret": ("cluster_secret", _text),
-    "ssl.transport.mode": ("ssl_transport_mode", _transport_mode),
-    "ssl.certificate_filepath": ("ssl_certificate", _path),
-    "ssl.key_filepath": ("ssl_key", _path),
-    "ssl.authority_filepath": ("ssl_authority", _path),
-    "ssl.http.enabled": ("ssl_http_enabled", _boolean),
-    "ssl.psql.enabled": ("ssl_psql_enabled", _boolean),
-    "ssl.keystore_filepath": ("ssl_keystore", _path),
-    "ssl.keystore_password": ("ssl_keystore_password", _text),
-    "ssl.resource_poll_interval": ("ssl_resource_poll_interval_s", _seconds),
-    "transport.insecure": ("transport_insecure", _boolean),
-    "discovery.type": ("discovery_type", _discovery_type),
-    "cluster.initial_master_nodes": ("cluster_initial_master_nodes", _names),
-    "node.master": ("node_master", _boolean),
-    "node.data": ("node_data", _boolean),
-    "auth.trust.http_default_user": ("auth_trust_http_default_user", _text),
-    "auth.trust.http_allowed_hosts": ("auth_trust_http_allowed_hosts", _names),
-    "cluster.no_master_block": ("cluster_no_master_block", _no_master_block),
-    "discovery.zen.no_master_block": ("cluster_no_master_block", _no_master_block),
-    "cluster.bootstrap_expect": ("cluster_bootstrap_expect", _count),
-    "memory.limit": ("memory_limit", _memory_bytes),
-    "log.format": ("log_format", _log_format),
-    "log.slow_statement_threshold": ("log_slow_statement_threshold_s", _pause),
-    "tracing.endpoint": ("tracing_endpoint", _url),
-    "tracing.sample_ratio": ("tracing_sample_ratio", _ratio),
-    "statement_max_length": ("statement_max_length", _characters),
-    "http.max_content_length": ("http_max_content_length", _body_bytes),
+    "cluster.name": ("cluster_name", _parse_text),
+    "node.name": ("node_name", _parse_text),
+    "path.data": ("path_data", _parse_path),
+    "network.host": ("network_host", _parse_host),
+    "network.bind_host": ("network_bind_host", _parse_host),
+    "network.publish_host": ("network_publish_host", _parse_text),
+    "http.bind_host": ("http_bind_host", _parse_host),
+    "http.publish_port": ("http_publish_port", _parse_port),
+    "psql.publish_port": ("psql_publish_port", _parse_port),
+    "transport.bind_host": ("transport_bind_host", _parse_host),
+    "transport.publish_host": ("network_publish_host", _parse_text),
+    "transport.publish_port": ("transport_publish_port", _parse_port),
+    "http.port": ("http_port", _parse_port_range),
+    "psql.port": ("psql_port", _parse_port_range),
+    "psql.enabled": ("psql_enabled", _parse_boolean),
+    "network.tcp.reuse_port": ("network_tcp_reuse_port", _parse_boolean),
+    "transport.port": ("transport_port", _parse_port_range),
+    "transport.tcp.port": ("transport_port", _parse_port_range),
+    "discovery.seed_hosts": ("discovery_seed_hosts", _parse_list),
+    "discovery.seed_providers": ("discovery_seed_providers", _parse_seed_providers),
+    "discovery.srv.query": ("discovery_srv_query", _parse_text),
+    "discovery.srv.resolver": ("discovery_srv_resolver", _parse_text),
+    "discovery.find_peers_interval": ("discovery_find_peers_interval_s", _parse_duration),
+    "discovery.request_peers_timeout": ("discovery_request_peers_timeout_s", _parse_duration),
+    "path.conf": ("path_conf", _parse_path),
+    "path.repo": ("path_repo", _parse_paths),
+    "repositories.url.allowed_urls": ("repositories_allowed_urls", _parse_list),
+    "files.allowed_networks": ("files_allowed_networks", _parse_networks),
+    "fdw.allow_local": ("fdw_allow_local", _parse_boolean),
+    "cluster.secret": ("cluster_secret", _parse_text),
+    "ssl.transport.mode": ("ssl_transport_mode", _parse_transport_mode),
+    "ssl.certificate_filepath": ("ssl_certificate", _parse_path),
+    "ssl.key_filepath": ("ssl_key", _parse_path),
+    "ssl.authority_filepath": ("ssl_authority", _parse_path),
+    "ssl.http.enabled": ("ssl_http_enabled", _parse_boolean),
+    "ssl.psql.enabled": ("ssl_psql_enabled", _parse_boolean),
+    "ssl.keystore_filepath": ("ssl_keystore", _parse_path),
+    "ssl.keystore_password": ("ssl_keystore_password", _parse_text),
+    "ssl.resource_poll_interval": ("ssl_resource_poll_interval_s", _parse_duration),
+    "transport.insecure": ("transport_insecure", _parse_boolean),
+    "discovery.type": ("discovery_type", _parse_discovery_type),
+    "cluster.initial_master_nodes": ("cluster_initial_master_nodes", _parse_list),
+    "node.master": ("node_master", _parse_boolean),
+    "node.data": ("node_data", _parse_boolean),
+    "auth.trust.http_default_user": ("auth_trust_http_default_user", _parse_text),
+    "auth.trust.http_allowed_hosts": ("auth_trust_http_allowed_hosts", _parse_list),
+    "cluster.no_master_block": ("cluster_no_master_block", _parse_no_master_block),
+    "discovery.zen.no_master_block": ("cluster_no_master_block", _parse_no_master_block),
+    "cluster.bootstrap_expect": ("cluster_bootstrap_expect", _parse_count),
+    "memory.limit": ("memory_limit", _parse_memory_limit),
+    "log.format": ("log_format", _parse_log_format),
+    "log.slow_statement_threshold": ("log_slow_statement_threshold_s", _parse_duration_or_zero),
+    "tracing.endpoint": ("tracing_endpoint", _parse_url),
+    "tracing.sample_ratio": ("tracing_sample_ratio", _parse_ratio),
+    "statement_max_length": ("statement_max_length", _parse_length),
+    "http.max_content_length": ("http_max_content_length", _parse_body_limit),
 }
 
 #: The coordination timings: setting → (field of ``CoordinationSettings``, parser).
 _COORDINATION: Final[dict[str, tuple[str, Any]]] = {
-    "cluster.election.initial_timeout": ("election_initial_timeout_s", _seconds),
-    "cluster.election.back_off_time": ("election_back_off_s", _seconds),
-    "cluster.election.max_timeout": ("election_max_timeout_s", _seconds),
-    "cluster.election.duration": ("election_duration_s", _seconds),
-    "cluster.fault_detection.follower_check.interval": ("follower_check_interval_s", _seconds),
-    "cluster.fault_detection.follower_check.timeout": ("follower_check_timeout_s", _seconds),
-    "cluster.fault_detection.follower_check.retry_count": ("follower_check_retries", _retries),
-    "cluster.fault_detection.leader_check.interval": ("leader_check_interval_s", _seconds),
-    "cluster.fault_detection.leader_check.timeout": ("leader_check_timeout_s", _seconds),
-    "cluster.fault_detection.leader_check.retry_count": ("leader_check_retries", _retries),
-    "cluster.publish.timeout": ("publish_timeout_s", _seconds),
-    "cluster.follower_lag.timeout": ("lag_timeout_s", _seconds),
-    "cluster.auto_shrink_voting_configuration": ("auto_shrink", _boolean),
+    "cluster.election.initial_timeout": ("election_initial_timeout_s", _parse_duration),
+    "cluster.election.back_off_time": ("election_back_off_s", _parse_duration),
+    "cluster.election.max_timeout": ("election_max_timeout_s", _parse_duration),
+    "cluster.election.duration": ("election_duration_s", _parse_duration),
+    "cluster.fault_detection.follower_check.interval": ("follower_check_interval_s", _parse_duration),
+    "cluster.fault_detection.follower_check.timeout": ("follower_check_timeout_s", _parse_duration),
+    "cluster.fault_detection.follower_check.retry_count": ("follower_check_retries", _parse_retry_count),
+    "cluster.fault_detection.leader_check.interval": ("leader_check_interval_s", _parse_duration),
+    "cluster.fault_detection.leader_check.timeout": ("leader_check_timeout_s", _parse_duration),
+    "cluster.fault_detection.leader_check.retry_count": ("leader_check_retries", _parse_retry_count),
+    "cluster.publish.timeout": ("publish_timeout_s", _parse_duration),
+    "cluster.follower_lag.timeout": ("lag_timeout_s", _parse_duration),
+    "cluster.auto_shrink_voting_configuration": ("auto_shrink", _parse_boolean),
 }
 
 #: Settings for how many nodes to wait for after a full restart: setting → (field of ``GatewayOptions``, parser).
 _GATEWAY: Final[dict[str, tuple[str, Any]]] = {
-    "gateway.expected_data_nodes": ("expected_data_nodes", _nodes),
-    "gateway.expected_nodes": ("expected_nodes", _nodes),
-    "gateway.recover_after_data_nodes": ("recover_after_data_nodes", _nodes),
-    "gateway.recover_after_nodes": ("recover_after_nodes", _nodes),
-    "gateway.recover_after_time": ("recover_after_time_s", _pause),
+    "gateway.expected_data_nodes": ("expected_data_nodes", _parse_node_count),
+    "gateway.expected_nodes": ("expected_nodes", _parse_node_count),
+    "gateway.recover_after_data_nodes": ("recover_after_data_nodes", _parse_node_count),
+    "gateway.recover_after_nodes": ("recover_after_nodes", _parse_node_count),
+    "gateway.recover_after_time": ("recover_after_time_s", _parse_duration_or_zero),
 }
 
 #: A human-readable description of the values that each parser accepts.
 _TYPES: Final[dict[Any, str]] = {
-    _text: "text", _boolean: "boolean", _networks: "networks", _names: "list", _ports: "ports", _port: "port", _path: "path",
-    _paths: "paths", _host: "host", _discovery_type: "zen, single-node", _memory_bytes: "size", _body_bytes: "size", _seconds: "time",
-    _pause: "time", _retries: "integer", _count: "integer", _nodes: "integer", _characters: "integer", _seed_providers: "file, srv, ec2",
-    _transport_mode: "on, off, legacy", _no_master_block: "write, all", _log_format: "text, json", _url: "URL", _ratio: "0 to 1",
+    _parse_text: "text", _parse_boolean: "boolean", _parse_networks: "networks", _parse_list: "list", _parse_port_range: "ports", _parse_port: "port", _parse_path: "path",
+    _parse_paths: "paths", _parse_host: "host", _parse_discovery_type: "zen, single-node", _parse_memory_limit: "size", _parse_body_limit: "size", _parse_duration: "time",
+    _parse_duration_or_zero: "time", _parse_retry_count: "integer", _parse_count: "integer", _parse_node_count: "integer", _parse_length: "integer", _parse_seed_providers: "file, srv, ec2",
+    _parse_transport_mode: "on, off, legacy", _parse_no_master_block: "write, all", _parse_log_format: "text, json", _parse_url: "URL", _parse_ratio: "0 to 1",
 }  # fmt: skip
 
 

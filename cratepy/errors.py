@@ -612,7 +612,7 @@ class InFailedTransaction(CrateError):
 
 
 #: The reason recorded for a statement that was cancelled because its client disconnected. Only sys.jobs_log shows it.
-CLIENT_HUNG_UP: Final = "Job killed. client disconnected"
+CLIENT_DISCONNECTED: Final = "Job killed. client disconnected"
 
 
 class Condition(Exception):

@@ -44,7 +44,7 @@ _MOUNT: Final = re.compile(r"\d+ \d+ \S+ (?P<root>\S+) (?P<point>\S+) .* - cgrou
 def processors(root: Path = _ROOT) -> int:
     """Return the number of usable processors, limited by CPU affinity and the cgroup quota, and at least 1."""
     allowed = len(os.sched_getaffinity(0))
-    return max(1, math.ceil(min(allowed, _smallest(root, "cpu", _cpu_quota))))
+    return max(1, math.ceil(min(allowed, _smallest_limit(root, "cpu", _cpu_quota))))
 
 
 def processor_seconds() -> tuple[float, float]:
@@ -57,16 +57,16 @@ def memory_bytes(root: Path = _ROOT, *, limit: int = 0) -> int:
     ``limit``.
     """
     installed = os.sysconf("SC_PAGE_SIZE") * os.sysconf("SC_PHYS_PAGES")
-    return int(min(installed, limit or installed, _smallest(root, "memory", _memory_limit)))
+    return int(min(installed, limit or installed, _smallest_limit(root, "memory", _memory_limit)))
 
 
 def private_memory_bytes() -> int:
     """Return the resident memory of this process without mapped files, which the kernel can drop; 0 if it is unknown."""
-    pages = " ".join(_lines(Path("/proc/self/statm"))).split()
+    pages = " ".join(_read_lines(Path("/proc/self/statm"))).split()
     return (int(pages[1]) - int(pages[2])) * os.sysconf("SC_PAGE_SIZE") if pages else 0
 
 
-def outer_address() -> str:
+def find_external_address() -> str:
     """Return an IPv4 address at which other machines can probably reach this one.
 
     Prefer the interface of the default route, then any other interface, and fall back to the loopback address.
@@ -75,11 +75,11 @@ def outer_address() -> str:
     with contextlib.suppress(OSError, IndexError):
         routes = [line.split() for line in Path("/proc/net/route").read_text().splitlines()[1:]]
         names = [route[0] for route in routes if route[1] == "00000000"] + names
-    with socket.socket(socket.AF_INET, socket.SOCK_DGRAM) as asked:
+    with socket.socket(socket.AF_INET, socket.SOCK_DGRAM) as probe:
         for name in names:
             request = struct.pack("256s", name.encode()[:15])
             try:
-                found = socket.inet_ntoa(fcntl.ioctl(asked, _SIOCGIFADDR, request)[20:24])
+                found = socket.inet_ntoa(fcntl.ioctl(probe, _SIOCGIFADDR, request)[20:24])
             except OSError:
                 continue  # The interface has no IPv4 address.
             if not found.startswith("127."):
@@ -98,7 +98,7 @@ def raise_descriptor_limit() -> int:
     return hard
 
 
-def is_among_last(descriptor: int) -> bool:
+def is_reserved_descriptor(descriptor: int) -> bool:
     """Return True if a newly opened descriptor is in the range reserved for translogs and segments.
 
     The kernel always assigns the lowest free number (open(2)), so a high one means that nearly all are in use.
@@ -110,13 +110,13 @@ def is_among_last(descriptor: int) -> bool:
 # --- control groups --------------------------------------------------------------------------------------------------
 
 
-def _smallest(root: Path, controller: str, limit_of: Callable[[Path], float]) -> float:
+def _smallest_limit(root: Path, controller: str, limit_of: Callable[[Path], float]) -> float:
     """Return the smallest limit of the process's control groups and their ancestors, or infinity if there is none."""
-    found = [limit_of(group) for mount, own in _groups(root, controller) for group in _upwards(mount, own)]
+    found = [limit_of(group) for mount, own in _find_cgroups(root, controller) for group in _walk_up(mount, own)]
     return min(found, default=math.inf)
 
 
-def _upwards(mount: Path, own: Path) -> Iterator[Path]:
+def _walk_up(mount: Path, own: Path) -> Iterator[Path]:
     """Yield the directory ``own`` and each of its parents up to and including ``mount``."""
     group = own
     while group != mount:
@@ -125,23 +125,23 @@ def _upwards(mount: Path, own: Path) -> Iterator[Path]:
     yield mount
 
 
-def _groups(root: Path, controller: str) -> Iterator[tuple[Path, Path]]:
+def _find_cgroups(root: Path, controller: str) -> Iterator[tuple[Path, Path]]:
     """Yield (mount point, this process's cgroup directory) for cgroup v2 and for the v1 hierarchy of ``controller``."""
     own: dict[str, str] = {}
-    for line in _lines(root / "proc/self/cgroup"):
+    for line in _read_lines(root / "proc/self/cgroup"):
         if group := _GROUP.fullmatch(line):
             own.update(dict.fromkeys(group["controllers"].split(","), group["path"]))
-    for line in _lines(root / "proc/self/mountinfo"):
+    for line in _read_lines(root / "proc/self/mountinfo"):
         mounted = _MOUNT.match(line)
         if mounted is None or (mounted["version"] == "" and controller not in mounted["options"].split(",")):
             continue
         path = own.get("" if mounted["version"] else controller)
         if path is not None:
-            mount = root / _unescaped(mounted["point"]).lstrip("/")
-            yield mount, _below(mount, PurePosixPath(path), PurePosixPath(_unescaped(mounted["root"])))
+            mount = root / _unescape(mounted["point"]).lstrip("/")
+            yield mount, _cgroup_directory(mount, PurePosixPath(path), PurePosixPath(_unescape(mounted["root"])))
 
 
-def _below(mount: Path, path: PurePosixPath, mount_root: PurePosixPath) -> Path:
+def _cgroup_directory(mount: Path, path: PurePosixPath, mount_root: PurePosixPath) -> Path:
     """Return the directory of the cgroup ``path`` under ``mount``, or ``mount`` itself if there is no such directory.
 
     A container often has its own group mounted as the whole tree while /proc reports the host's path.
@@ -152,12 +152,12 @@ def _below(mount: Path, path: PurePosixPath, mount_root: PurePosixPath) -> Path:
     return own if own.is_dir() else mount
 
 
-def _unescaped(field: str) -> str:
+def _unescape(field: str) -> str:
     """Decode the octal escapes that mountinfo uses for spaces, tabs, newlines and backslashes."""
     return field.encode().decode("unicode_escape") if "\\" in field else field
 
 
-def _lines(path: Path) -> list[str]:
+def _read_lines(path: Path) -> list[str]:
     """Return the lines of a file, or an empty list if it cannot be read."""
     try:
         return path.read_text(encoding="utf-8", errors="replace").splitlines()
@@ -165,20 +165,20 @@ def _lines(path: Path) -> list[str]:
         return []  # No cgroups, or no access to them: the machine's own size is the limit.
 
 
-def _number(path: Path) -> float:
+def _read_limit(path: Path) -> float:
     """Read a limit from a cgroup file. Return infinity if the file is missing or sets no limit."""
-    text = " ".join(_lines(path)).strip()
+    text = " ".join(_read_lines(path)).strip()
     return int(text) if text.isdecimal() and int(text) > 0 else math.inf
 
 
 def _memory_limit(group: Path) -> float:
-    return min(_number(group / name) for name in ("memory.max", "memory.high", "memory.limit_in_bytes"))
+    return min(_read_limit(group / name) for name in ("memory.max", "memory.high", "memory.limit_in_bytes"))
 
 
 def _cpu_quota(group: Path) -> float:
     """Return a cgroup's CPU quota as a number of processors, or infinity if it has none (``max`` in v2, -1 in v1)."""
-    quota, _, period = " ".join(_lines(group / "cpu.max")).partition(" ")
+    quota, _, period = " ".join(_read_lines(group / "cpu.max")).partition(" ")
     if quota.isdecimal() and period.strip().isdecimal():
         return int(quota) / max(1, int(period))
-    limit, period_us = _number(group / "cpu.cfs_quota_us"), _number(group / "cpu.cfs_period_us")
+    limit, period_us = _read_limit(group / "cpu.cfs_quota_us"), _read_limit(group / "cpu.cfs_period_us")
     return math.inf if math.isinf(period_us) else limit / period_us

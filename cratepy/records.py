@@ -26,37 +26,37 @@ else:
         """Turn a class into a dataclass. Use it as a decorator, with or without arguments."""
 
         def decorate(decorated: type) -> type:
-            return _made(decorated, is_frozen=frozen, has_slots=slots, is_kw_only=kw_only)
+            return _build_dataclass(decorated, is_frozen=frozen, has_slots=slots, is_kw_only=kw_only)
 
         return decorate if cls is None else decorate(cls)
 
 
-def _made(cls: type, *, is_frozen: bool, has_slots: bool, is_kw_only: bool) -> type:
+def _build_dataclass(cls: type, *, is_frozen: bool, has_slots: bool, is_kw_only: bool) -> type:
     own = cls.__dict__.keys()
     has_hash = "__hash__" in own and not (cls.__dict__["__hash__"] is None and "__eq__" in own)
     added = {"__init__", "__repr__", "__eq__"} - own
     made: type[Any] = dataclasses.dataclass(init=False, repr=False, eq=False, slots=has_slots, kw_only=is_kw_only)(cls)
     fields = dataclasses.fields(made)
     methods: dict[str, Any] = {
-        "__init__": _initializer(made, fields, is_frozen=is_frozen, has_slots=has_slots),
-        "__repr__": _representation(fields),
-        "__eq__": _equality(fields),
+        "__init__": _make_init(made, fields, is_frozen=is_frozen, has_slots=has_slots),
+        "__repr__": _make_repr(fields),
+        "__eq__": _make_eq(fields),
     }
     for name in added:
-        _add(made, name, methods[name])
+        _add_method(made, name, methods[name])
     if is_frozen:
         _freeze(made, fields)
         if has_slots:
-            _keep_copyable(made, fields)
+            _add_pickle_support(made, fields)
     if not has_hash:
         if is_frozen:
-            _add(made, "__hash__", _hash(fields))
+            _add_method(made, "__hash__", _make_hash(fields))
         else:
             made.__hash__ = None  # type: ignore[assignment]
     return made
 
 
-def _add(cls: type[Any], name: str, method: Any) -> None:
+def _add_method(cls: type[Any], name: str, method: Any) -> None:
     """Attach a function to a class as the method ``name``."""
     method.__name__ = name
     method.__qualname__ = f"{cls.__qualname__}.{name}"
@@ -67,7 +67,7 @@ def _add(cls: type[Any], name: str, method: Any) -> None:
 _Fields = tuple[dataclasses.Field[Any], ...]
 
 
-def _initializer(cls: type, fields: _Fields, *, is_frozen: bool, has_slots: bool) -> Any:
+def _make_init(cls: type, fields: _Fields, *, is_frozen: bool, has_slots: bool) -> Any:
     """Generate and compile the ``__init__`` of a dataclass.
 
     Only this method is compiled from source, because that is the fastest way to handle arguments and defaults.
@@ -101,7 +101,7 @@ def _initializer(cls: type, fields: _Fields, *, is_frozen: bool, has_slots: bool
     return scope["__init__"]
 
 
-def _values(fields: _Fields) -> Callable[[Any], tuple[Any, ...]]:
+def _make_values_getter(fields: _Fields) -> Callable[[Any], tuple[Any, ...]]:
     """Return a function that returns the values of the given fields of an object as a tuple."""
     names = [field.name for field in fields]
     if len(names) > 1:
@@ -112,7 +112,7 @@ def _values(fields: _Fields) -> Callable[[Any], tuple[Any, ...]]:
     return lambda one: (get(one),)
 
 
-def _representation(fields: _Fields) -> Any:
+def _make_repr(fields: _Fields) -> Any:
     names = [field.name for field in fields if field.repr]
 
     @recursive_repr("...")
@@ -122,8 +122,8 @@ def _representation(fields: _Fields) -> Any:
     return represent
 
 
-def _equality(fields: _Fields) -> Any:
-    values = _values(tuple(field for field in fields if field.compare))
+def _make_eq(fields: _Fields) -> Any:
+    values = _make_values_getter(tuple(field for field in fields if field.compare))
 
     def equals(self: Any, other: object) -> Any:
         if other.__class__ is self.__class__:
@@ -133,8 +133,10 @@ def _equality(fields: _Fields) -> Any:
     return equals
 
 
-def _hash(fields: _Fields) -> Any:
-    values = _values(tuple(field for field in fields if (field.compare if field.hash is None else field.hash)))
+def _make_hash(fields: _Fields) -> Any:
+    values = _make_values_getter(
+        tuple(field for field in fields if (field.compare if field.hash is None else field.hash))
+    )
 
     def hash_of(self: Any) -> int:
         return hash(values(self))
@@ -156,11 +158,11 @@ def _freeze(cls: type[Any], fields: _Fields) -> None:
             raise dataclasses.FrozenInstanceError(f"cannot delete field {name!r}")
         super(cls, self).__delattr__(name)
 
-    _add(cls, "__setattr__", refuse_setting)
-    _add(cls, "__delattr__", refuse_deleting)
+    _add_method(cls, "__setattr__", refuse_setting)
+    _add_method(cls, "__delattr__", refuse_deleting)
 
 
-def _keep_copyable(cls: type, fields: _Fields) -> None:
+def _add_pickle_support(cls: type, fields: _Fields) -> None:
     """Add ``__getstate__`` and ``__setstate__`` to a frozen class with slots, so that it can be copied and pickled.
 
     The default protocol restores an object by setting attributes, which a frozen class refuses.
@@ -174,5 +176,5 @@ def _keep_copyable(cls: type, fields: _Fields) -> None:
         for name, value in zip(names, state, strict=True):
             object.__setattr__(self, name, value)
 
-    _add(cls, "__getstate__", state_of)
-    _add(cls, "__setstate__", restore)
+    _add_method(cls, "__getstate__", state_of)
+    _add_method(cls, "__setstate__", restore)

@@ -27,7 +27,7 @@ class Acceptor:
         self._listener = listener
         self._pause_s = 0.0
         #: The time at which each errno was last logged.
-        self._told_at: dict[int | None, float] = {}
+        self._logged_at: dict[int | None, float] = {}
 
     async def accept(self) -> socket.socket:
         """Wait for the next connection and return it as a non-blocking socket. Errors are logged and retried."""
@@ -37,7 +37,7 @@ class Acceptor:
             except BlockingIOError:
                 await trio.lowlevel.wait_readable(self._listener)
             except OSError as error:
-                self._tell(error)
+                self._log_error(error)
                 await trio.sleep(self._pause_s)
                 self._pause_s = min(max(self._pause_s * 2, limits.ACCEPT_RETRY_FIRST_S), limits.ACCEPT_RETRY_MAX_S)
                 # Without a free file descriptor, accept fails even if no client is waiting.
@@ -47,12 +47,12 @@ class Acceptor:
                 connection.setblocking(False)
                 return connection
 
-    def _tell(self, error: OSError) -> None:
+    def _log_error(self, error: OSError) -> None:
         """Log an accept error, rate-limited per errno."""
         now = trio.current_time()
-        told_at = self._told_at.get(error.errno)
-        if told_at is None or now - told_at >= limits.ACCEPT_ERROR_TOLD_S:
-            self._told_at[error.errno] = now
+        logged_at = self._logged_at.get(error.errno)
+        if logged_at is None or now - logged_at >= limits.ACCEPT_ERROR_TOLD_S:
+            self._logged_at[error.errno] = now
             name = errno.errorcode.get(error.errno or 0, "no errno")
             port = self._listener.getsockname()[1]
             _log.warning(

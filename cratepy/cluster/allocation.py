@@ -22,16 +22,16 @@ import msgspec
 from cratepy import limits
 from cratepy.cluster.copies import (
     Placement,
-    not_waiting,
-    settled_copies,
+    allocate_copies,
+    fail_copy,
+    mark_copy_stale,
+    start_copy,
+    stop_waiting_for_nodes,
     unassigned_copy,
-    with_failed,
     with_found_copy,
-    with_started,
-    without_stale,
 )
 from cratepy.cluster.deciders import Deciders
-from cratepy.cluster.full_disks import forget_former_members, release_moved
+from cratepy.cluster.full_disks import forget_former_members, unblock_relocated_tables
 from cratepy.errors import VersionConflict
 from cratepy.model.commands import CopiesFound, CopyStale, StartedCopy
 from cratepy.model.schema import TableDefinition
@@ -41,7 +41,7 @@ from cratepy.model.table_health import wanted_replicas
 replace = msgspec.structs.replace
 
 
-def new_tables(
+def allocate_new_tables(
     state: ClusterState,
     definitions: Iterable[TableDefinition],
     avoided: Collection[str] = (),
@@ -56,12 +56,14 @@ def new_tables(
     counts = shard_counts(state)
     deciders = Deciders(state, counts)
     return [
-        _rerouted(_unassigned(definition, terms.get(definition.uuid, ())), state, deciders, counts, avoided)
+        _reroute_table(
+            _build_unassigned_table(definition, terms.get(definition.uuid, ())), state, deciders, counts, avoided
+        )
         for definition in definitions
     ]
 
 
-def _unassigned(definition: TableDefinition, terms: Sequence[int]) -> TableState:
+def _build_unassigned_table(definition: TableDefinition, terms: Sequence[int]) -> TableState:
     """Return a table state in which every shard has only an unassigned primary."""
     primary = unassigned_copy("table created", is_primary=True)
     # A partitioned table has no shards of its own; its rows are in its partitions.
@@ -81,19 +83,19 @@ def shard_counts(state: ClusterState) -> Counter[str]:
     for node in state.nodes.values():
         if node.is_data:
             counts[node.id] = 0
-    for node_id, copies in _copies_on_nodes(state.tables).items():
+    for node_id, copies in _count_copies_per_node(state.tables).items():
         counts[node_id] = copies
     return counts
 
 
 #: The tables that were last counted, with their counts. The next state differs in few tables, and only those are
 #: recounted.
-_COUNTED: Final[list[tuple[dict[str, TableState], dict[str, int]]]] = []
+_LAST_COUNTS: Final[list[tuple[dict[str, TableState], dict[str, int]]]] = []
 
 
-def _copies_on_nodes(tables: dict[str, TableState]) -> dict[str, int]:
+def _count_copies_per_node(tables: dict[str, TableState]) -> dict[str, int]:
     """Return the number of shard copies per node, computed incrementally from the previous call's result."""
-    known, counts = _COUNTED[0] if _COUNTED else ({}, {})
+    known, counts = _LAST_COUNTS[0] if _LAST_COUNTS else ({}, {})
     if known is tables:
         return counts
     counts = counts.copy()
@@ -106,7 +108,7 @@ def _copies_on_nodes(tables: dict[str, TableState]) -> dict[str, int]:
             for node_id in nodes_of(table):
                 counts[node_id] = counts.get(node_id, 0) + 1
     counts = {node_id: copies for node_id, copies in counts.items() if copies}
-    _COUNTED[:] = [(tables, counts)]
+    _LAST_COUNTS[:] = [(tables, counts)]
     return counts
 
 
@@ -138,21 +140,23 @@ def change_nodes(state: ClusterState, nodes: Mapping[str, NodeInfo], avoided: Co
         if affected.isdisjoint([copy.node_id for routing in table.routing for copy in routing.copies]):
             tables[uuid] = table
             continue
-        routing = tuple(_without_nodes(routing, gone, fresh) for routing in table.routing)
+        routing = tuple(_apply_membership_to_shard(routing, gone, fresh) for routing in table.routing)
         tables[uuid] = replace(table, routing=routing) if _differs(routing, table.routing) else table
     ordered = {node_id: nodes[node_id] for node_id in sorted(nodes)}
-    return release_moved(state, reroute(forget_former_members(replace(state, nodes=ordered, tables=tables)), avoided))
+    return unblock_relocated_tables(
+        state, reroute(forget_former_members(replace(state, nodes=ordered, tables=tables)), avoided)
+    )
 
 
-def _without_nodes(routing: ShardRouting, gone: set[str], fresh: set[str]) -> ShardRouting:
+def _apply_membership_to_shard(routing: ShardRouting, gone: set[str], fresh: set[str]) -> ShardRouting:
     """Return the shard's routing after the ``gone`` nodes have left and the ``fresh`` nodes have joined."""
     # A relocation whose target node left is abandoned.
     kept = tuple(copy for copy in routing.copies if not (copy.replaces and copy.node_id in gone))
-    copies = tuple(_without_node(copy, gone, fresh) for copy in kept)
+    copies = tuple(_apply_membership_to_copy(copy, gone, fresh) for copy in kept)
     return replace(routing, copies=copies) if kept != routing.copies or _differs(copies, kept) else routing
 
 
-def _without_node(copy: ShardCopy, gone: set[str], fresh: set[str]) -> ShardCopy:
+def _apply_membership_to_copy(copy: ShardCopy, gone: set[str], fresh: set[str]) -> ShardCopy:
     """Return the copy unassigned if its node has left, or with its failure count reset if its last
     node has rejoined.
     """
@@ -171,20 +175,22 @@ def _without_node(copy: ShardCopy, gone: set[str], fresh: set[str]) -> ShardCopy
     return copy
 
 
-def reroute(state: ClusterState, avoided: Collection[str] = (), *, of: Iterable[str] | None = None) -> ClusterState:
+def reroute(
+    state: ClusterState, avoided: Collection[str] = (), *, table_uuids: Iterable[str] | None = None
+) -> ClusterState:
     """Return the state with a node assigned to every unassigned shard copy that may have one.
 
     Empty copies go to nodes outside ``avoided`` where possible. ``table_uuids`` limits the search to those tables, if
     the caller knows that no others have such copies.
     """
     data_nodes = sum(1 for node in state.nodes.values() if node.is_data)
-    asked = state.tables if of is None else of
-    unsettled = [uuid for uuid in asked if _is_unsettled(state.tables[uuid], data_nodes)]
+    asked = state.tables if table_uuids is None else table_uuids
+    unsettled = [uuid for uuid in asked if _table_needs_allocation(state.tables[uuid], data_nodes)]
     if not unsettled:
         return state
     counts = shard_counts(state)
     deciders = Deciders(state, counts)
-    changed = {uuid: _rerouted(state.tables[uuid], state, deciders, counts, avoided) for uuid in unsettled}
+    changed = {uuid: _reroute_table(state.tables[uuid], state, deciders, counts, avoided) for uuid in unsettled}
     if all(changed[uuid] is state.tables[uuid] for uuid in unsettled):
         return state
     return replace(state, tables={**state.tables, **changed})
@@ -206,7 +212,7 @@ def reroute_after_change(before: ClusterState, after: ClusterState, avoided: Col
         for uuid, table in after.tables.items()
         if (known := before.tables.get(uuid)) is not None and known.definition is not table.definition
     ]
-    return reroute(after, avoided, of=redefined)
+    return reroute(after, avoided, table_uuids=redefined)
 
 
 def _read_cluster_rules(state: ClusterState) -> tuple[object, ...]:
@@ -214,18 +220,18 @@ def _read_cluster_rules(state: ClusterState) -> tuple[object, ...]:
     return state.settings_persistent, state.settings_transient, state.full_disks, state.coordination.retired
 
 
-def _is_unsettled(table: TableState, data_nodes: int) -> bool:
+def _table_needs_allocation(table: TableState, data_nodes: int) -> bool:
     """Return True if a shard of the table has an unassigned or relocating copy, or the wrong number of copies."""
     copies = 1 + wanted_replicas(table.definition, data_nodes)
-    return any(_wants_settling(routing, copies) for routing in table.routing)
+    return any(_shard_needs_allocation(routing, copies) for routing in table.routing)
 
 
-def _wants_settling(routing: ShardRouting, copies: int) -> bool:
+def _shard_needs_allocation(routing: ShardRouting, copies: int) -> bool:
     """Return True if the shard has an unassigned or relocating copy, or does not have exactly ``copies`` copies."""
     return len(routing.copies) != copies or any(copy.node_id is None or copy.is_extra for copy in routing.copies)
 
 
-def placement(
+def build_placement(
     table: TableState,
     state: ClusterState,
     deciders: Deciders,
@@ -244,24 +250,26 @@ def placement(
         nodes=state.nodes,
         rank=lambda node_id: (node_id in avoided, in_table[node_id], counts[node_id], node_id),
         data_nodes=[node_id for node_id in sorted(counts) if node_id in state.nodes],
-        deciders=deciders.of_table(table.definition, in_table),
+        deciders=deciders.for_table(table.definition, in_table),
         retries_max=int(settings.get("allocation.max_retries", limits.ALLOCATION_RETRIES_MAX) or 0),
         has_replica_range="-" in table.definition.replicas,
     )
 
 
-def _rerouted(
+def _reroute_table(
     table: TableState, state: ClusterState, deciders: Deciders, counts: Counter[str], avoided: Collection[str]
 ) -> TableState:
     """Return the table with its unassigned copies assigned where possible, and add the new assignments
     to ``counts``.
     """
     in_table = Counter(nodes_of(table))
-    place = placement(table, state, deciders, in_table, avoided)
+    place = build_placement(table, state, deciders, in_table, avoided)
     replicas = wanted_replicas(table.definition, len(place.data_nodes))
     result = []
     for routing in table.routing:
-        settled = settled_copies(routing, replicas, place) if _wants_settling(routing, 1 + replicas) else routing
+        settled = (
+            allocate_copies(routing, replicas, place) if _shard_needs_allocation(routing, 1 + replicas) else routing
+        )
         if settled is not routing:
             before = {copy.node_id for copy in routing.copies}
             added = [copy.node_id for copy in settled.copies if copy.node_id is not None and copy.node_id not in before]
@@ -278,12 +286,12 @@ def retry_failed(state: ClusterState, *, node_id: str | None = None) -> ClusterS
     """
     tables = {}
     for uuid, table in state.tables.items():
-        routing = [_forgiven(shard, node_id) for shard in table.routing]
+        routing = [_reset_failed_attempts(shard, node_id) for shard in table.routing]
         tables[uuid] = replace(table, routing=tuple(routing)) if _differs(routing, table.routing) else table
     return reroute(replace(state, tables=tables))
 
 
-def _forgiven(routing: ShardRouting, node_id: str | None) -> ShardRouting:
+def _reset_failed_attempts(routing: ShardRouting, node_id: str | None) -> ShardRouting:
     """Return the routing with the failure counts of its unassigned copies reset, or only of those last
     on ``node_id``.
     """
@@ -308,14 +316,14 @@ def start_shards(state: ClusterState, copies: Iterable[StartedCopy]) -> ClusterS
         if table is None or not 0 <= started.shard < len(table.routing):
             continue
         routing = routings.get(started.table_uuid, table.routing)[started.shard]
-        changed = with_started(routing, started)
+        changed = start_copy(routing, started)
         if changed is not routing:
             routings.setdefault(started.table_uuid, list(table.routing))[started.shard] = changed
     if not routings:
         return state
     tables = {uuid: replace(state.tables[uuid], routing=tuple(routing)) for uuid, routing in routings.items()}
     # Replicas can be assigned only once their primary has started.
-    return reroute(replace(state, tables={**state.tables, **tables}), of=routings)
+    return reroute(replace(state, tables={**state.tables, **tables}), table_uuids=routings)
 
 
 def fail_shard(
@@ -328,8 +336,8 @@ def fail_shard(
     table = state.tables.get(table_uuid)
     if table is None or not 0 <= shard < len(table.routing):
         return state
-    changed = with_failed(table.routing[shard], allocation_id, term=term, reason=reason)
-    return reroute(with_routing(state, table, changed), of=(table_uuid,))
+    changed = fail_copy(table.routing[shard], allocation_id, term=term, reason=reason)
+    return reroute(with_routing(state, table, changed), table_uuids=(table_uuid,))
 
 
 def mark_stale(state: ClusterState, command: CopyStale) -> ClusterState:
@@ -340,8 +348,8 @@ def mark_stale(state: ClusterState, command: CopyStale) -> ClusterState:
     table = state.tables.get(command.table_uuid)
     if table is None or not 0 <= command.shard < len(table.routing):
         raise VersionConflict(f"shard [{command.table_uuid}][{command.shard}] no longer exists")
-    changed = without_stale(table.routing[command.shard], command)
-    return reroute(with_routing(state, table, changed), of=(command.table_uuid,))
+    changed = mark_copy_stale(table.routing[command.shard], command)
+    return reroute(with_routing(state, table, changed), table_uuids=(command.table_uuid,))
 
 
 def allocate_delayed(state: ClusterState, node_ids: Collection[str], table_uuids: Iterable[str]) -> ClusterState:
@@ -349,10 +357,10 @@ def allocate_delayed(state: ClusterState, node_ids: Collection[str], table_uuids
     changed = {}
     for uuid in table_uuids:
         table = state.tables.get(uuid)
-        routing = () if table is None else tuple(not_waiting(shard, node_ids) for shard in table.routing)
+        routing = () if table is None else tuple(stop_waiting_for_nodes(shard, node_ids) for shard in table.routing)
         if table is not None and _differs(routing, table.routing):
             changed[uuid] = replace(table, routing=routing)
-    return reroute(replace(state, tables={**state.tables, **changed}), of=changed) if changed else state
+    return reroute(replace(state, tables={**state.tables, **changed}), table_uuids=changed) if changed else state
 
 
 def add_found_copies(state: ClusterState, command: CopiesFound) -> ClusterState:
@@ -366,7 +374,7 @@ def add_found_copies(state: ClusterState, command: CopiesFound) -> ClusterState:
         routing[found.shard] = with_found_copy(routing[found.shard], found.allocation_id, node_id=command.node_id)
         if _differs(routing, table.routing):
             changed[found.table_uuid] = replace(table, routing=tuple(routing))
-    return reroute(replace(state, tables={**state.tables, **changed}), of=changed) if changed else state
+    return reroute(replace(state, tables={**state.tables, **changed}), table_uuids=changed) if changed else state
 
 
 def with_routing(state: ClusterState, table: TableState, routing: ShardRouting) -> ClusterState:

@@ -18,7 +18,7 @@ from typing import Final
 
 import msgspec
 
-from cratepy.cluster.allocation import nodes_of, placement, shard_counts
+from cratepy.cluster.allocation import build_placement, nodes_of, shard_counts
 from cratepy.cluster.copies import Placement
 from cratepy.cluster.deciders import Deciders
 from cratepy.model.commands import CopyMove
@@ -47,17 +47,17 @@ def next_moves(state: ClusterState, is_hopeless: IsHopeless = lambda _: False) -
     under_way = sum(
         bool(copy.replaces) for table in state.tables.values() for routing in table.routing for copy in routing.copies
     )
-    room = _number(settings.get("cluster.routing.allocation.cluster_concurrent_rebalance"), 2) - under_way
-    if room <= 0 or sum(1 for node in state.nodes.values() if node.is_data) < 2:
+    capacity = _float_or_default(settings.get("cluster.routing.allocation.cluster_concurrent_rebalance"), 2) - under_way
+    if capacity <= 0 or sum(1 for node in state.nodes.values() if node.is_data) < 2:
         return []
-    planner = _Planner(state, is_hopeless)
-    moves = planner.forced(room)
-    if len(moves) < room and may_rebalance(state, settings):
-        moves += planner.balancing(room - len(moves), settings)
+    planner = _MovePlanner(state, is_hopeless)
+    moves = planner.plan_forced_moves(capacity)
+    if len(moves) < capacity and may_rebalance(state, settings):
+        moves += planner.plan_balancing_moves(capacity - len(moves), settings)
     return moves
 
 
-def _number(value: SettingValue, default: float) -> float:
+def _float_or_default(value: SettingValue, default: float) -> float:
     return default if value is None else float(value)
 
 
@@ -80,7 +80,7 @@ def may_rebalance(state: ClusterState, settings: dict[str, SettingValue]) -> boo
 
 
 @dataclass(frozen=True, slots=True)
-class Draining:
+class DrainStatus:
     """The shards that a node must hand over before it may stop.
 
     ``stuck`` lists those that no other node may take, with the reasons.
@@ -90,7 +90,7 @@ class Draining:
     stuck: tuple[str, ...]
 
 
-def draining(state: ClusterState, node_id: str) -> Draining:
+def get_drain_status(state: ClusterState, node_id: str) -> DrainStatus:
     """Return the shards that the node still has to hand over if it is decommissioned, whether or not that has begun."""
     retired = tuple(sorted({*state.coordination.retired, node_id}))
     state = replace(state, coordination=replace(state.coordination, retired=retired))
@@ -98,21 +98,21 @@ def draining(state: ClusterState, node_id: str) -> Draining:
     deciders = Deciders(state, counts)
     shards, stuck = [], []
     for table in state.tables.values():
-        place = placement(table, state, deciders)
+        place = build_placement(table, state, deciders)
         for routing in table.routing:
             copy = next((copy for copy in routing.copies if copy.node_id == node_id and copy.state != "leaving"), None)
-            if copy is None or not place.deciders.is_needed(copy, routing.copies):
+            if copy is None or not place.deciders.must_relocate_before_stop(copy, routing.copies):
                 continue
             name = f"[{table.definition.name}][{routing.shard}]"
             shards.append(name)
-            if _may_move(routing, copy) and place.best(routing.copies, copy, is_moving=True) is None:
+            if _may_move(routing, copy) and place.choose_node(routing.copies, copy, is_moving=True) is None:
                 reasons = [
-                    f"{state.nodes[other].name}: {', '.join(place.deciders.against(other, routing.copies, copy))}"
+                    f"{state.nodes[other].name}: {', '.join(place.deciders.reasons_against(other, routing.copies, copy))}"
                     for other in place.data_nodes
                     if other != node_id
                 ]
                 stuck.append(f"{name} ({'; '.join(reasons) or 'there is no other data node'})")
-    return Draining(tuple(shards), tuple(stuck))
+    return DrainStatus(tuple(shards), tuple(stuck))
 
 
 @dataclass(frozen=True, slots=True)
@@ -123,7 +123,7 @@ class _Candidate:
     source: str
 
 
-class _Planner:
+class _MovePlanner:
     """Plans relocations for one cluster state. Each chosen move is counted when the next one is chosen."""
 
     def __init__(self, state: ClusterState, is_hopeless: IsHopeless) -> None:
@@ -133,26 +133,28 @@ class _Planner:
         self._deciders = Deciders(state, self._counts)
         self._chosen: set[tuple[str, int]] = set()
 
-    def _place(self, table: TableState) -> Placement:
-        return placement(table, self._state, self._deciders)
+    def _build_placement(self, table: TableState) -> Placement:
+        return build_placement(table, self._state, self._deciders)
 
-    def forced(self, room: float) -> list[CopyMove]:
+    def plan_forced_moves(self, capacity: float) -> list[CopyMove]:
         """Return up to ``capacity`` relocations of copies that must leave their nodes."""
         moves: list[CopyMove] = []
         is_simple = self._deciders.is_simple and not self._deciders.hosts_differ
         for table in self._state.tables.values():
             if is_simple and not any(name.startswith("routing.") for name in table.definition.settings):
                 continue
-            place = self._place(table)
+            place = self._build_placement(table)
             for routing in table.routing:
                 for copy in routing.copies:
-                    if len(moves) >= room:
+                    if len(moves) >= capacity:
                         return moves
                     if _may_move(routing, copy) and place.deciders.may_move(copy):
-                        moves += self._moved(table, routing, copy, _better_node(place, routing, copy))
+                        moves += self._plan_move(table, routing, copy, _find_relocation_target(place, routing, copy))
         return moves
 
-    def _moved(self, table: TableState, routing: ShardRouting, copy: ShardCopy, target: str | None) -> list[CopyMove]:
+    def _plan_move(
+        self, table: TableState, routing: ShardRouting, copy: ShardCopy, target: str | None
+    ) -> list[CopyMove]:
         """Record the move of a copy to ``target`` and return it in a list.
 
         Return an empty list if there is no target, the shard already has a planned move, or this move has failed too
@@ -170,24 +172,26 @@ class _Planner:
         self._counts[target] += 1
         return [move]
 
-    def balancing(self, room: float, settings: dict[str, SettingValue]) -> list[CopyMove]:
+    def plan_balancing_moves(self, capacity: float, settings: dict[str, SettingValue]) -> list[CopyMove]:
         """Return up to ``capacity`` relocations that reduce the largest weight differences between nodes."""
-        by_shard, by_table, threshold = (_number(settings.get(name), default) for name, default in _WEIGHTS)
+        by_shard, by_table, threshold = (_float_or_default(settings.get(name), default) for name, default in _WEIGHTS)
         total, least = by_shard + by_table, max(threshold, 1.0) + _ROUNDING
         if not total:
             return []
         moves: list[CopyMove] = []
         in_tables = {uuid: Counter(nodes_of(table)) for uuid, table in self._state.tables.items()}
-        while len(moves) < room:
+        while len(moves) < capacity:
             best: tuple[float, str] | None = None
             for uuid, in_table in in_tables.items():
-                spread = self._spread(in_table, by_shard / total, by_table / total)
+                spread = self._weight_spread(in_table, by_shard / total, by_table / total)
                 if spread > least and (best is None or spread > best[0]):
                     best = spread, uuid
             if best is None:
                 return moves
             uuid = best[1]
-            found = self._between(self._state.tables[uuid], in_tables[uuid], by_shard / total, by_table / total, least)
+            found = self._plan_balancing_move(
+                self._state.tables[uuid], in_tables[uuid], by_shard / total, by_table / total, least
+            )
             if found is None:
                 del in_tables[uuid]  # The deciders allow no move that would balance this table.
                 continue
@@ -196,14 +200,14 @@ class _Planner:
             moves.append(found.move)
         return moves
 
-    def _spread(self, in_table: Counter[str], by_shard: float, by_table: float) -> float:
+    def _weight_spread(self, in_table: Counter[str], by_shard: float, by_table: float) -> float:
         """Return the weight difference between the heaviest node that holds a copy of the table and the
         lightest node.
         """
         heavy = max((by_shard * self._counts[n] + by_table * c for n, c in in_table.items() if c > 0), default=0.0)
         return heavy - min(by_shard * self._counts[n] + by_table * in_table[n] for n in self._counts)
 
-    def _between(
+    def _plan_balancing_move(
         self, table: TableState, in_table: Counter[str], by_shard: float, by_table: float, least: float
     ) -> _Candidate | None:
         """Plan and return one allowed move of a copy of the table from a heavy node to a light one, or return None.
@@ -215,7 +219,7 @@ class _Planner:
             return by_shard * self._counts[node_id] + by_table * in_table[node_id]
 
         nodes = sorted(self._counts, key=lambda node_id: (weight(node_id), node_id))
-        place = self._place(table)
+        place = self._build_placement(table)
         enabled = self._state.setting("cluster.routing.rebalance.enable") or "all"
         for source in reversed(nodes):
             targets = [node_id for node_id in nodes if weight(source) - weight(node_id) > least]
@@ -234,7 +238,7 @@ class _Planner:
             for _, _, routing, copy in sorted(there, key=lambda one: one[:2]):
                 for target in targets:
                     if place.deciders.allows(target, routing.copies, copy):
-                        moves = self._moved(table, routing, copy, target)
+                        moves = self._plan_move(table, routing, copy, target)
                         if moves:
                             return _Candidate(moves[0], source)
         return None
@@ -249,17 +253,17 @@ def _may_move(routing: ShardRouting, copy: ShardCopy) -> bool:
     )
 
 
-def _better_node(place: Placement, routing: ShardRouting, copy: ShardCopy) -> str | None:
+def _find_relocation_target(place: Placement, routing: ShardRouting, copy: ShardCopy) -> str | None:
     """Return the target node for a copy that may not stay on its node or shares a host with another copy.
 
     None means it stays.
     """
     deciders, copies = place.deciders, routing.copies
     assert copy.node_id is not None
-    if next(deciders.against_remaining(copy, copies), None) is not None:
-        return place.best(copies, copy, is_moving=True)
+    if next(deciders.reasons_to_relocate(copy, copies), None) is not None:
+        return place.choose_node(copies, copy, is_moving=True)
     others = [other for other in copies if other is not copy]
     if not deciders.shares_host(copy.node_id, others):
         return None
-    better = place.best(copies, copy, is_moving=True)
+    better = place.choose_node(copies, copy, is_moving=True)
     return None if better is None or deciders.shares_host(better, others) else better

@@ -13,7 +13,7 @@ import trio
 
 from cratepy.clock import Clock
 from cratepy.cluster.coordination.messages import Bootstrapped
-from cratepy.cluster.discovery import BOOTSTRAP_PATIENCE_S, Discovery, bootstrap_config
+from cratepy.cluster.discovery import BOOTSTRAP_GRACE_S, Discovery, bootstrap_config
 from cratepy.cluster.options import ClusterOptions
 from cratepy.cluster.security import SecurityError
 from cratepy.cluster.transport import Transport
@@ -21,11 +21,11 @@ from cratepy.model.state import ClusterState, NodeInfo
 
 logger = logging.getLogger(__name__)
 #: The intervals at which the known nodes are polled, before and after a majority of the initial master nodes is found.
-_LOOK_S = 0.05
-_LOOK_OFTEN_S = 0.02
+_POLL_S = 0.05
+_FAST_POLL_S = 0.02
 
 
-class Bootstrapping:
+class Bootstrapper:
     """Bootstraps a new cluster from the node ``me``. ``is_joined`` returns True once that node is in a cluster."""
 
     def __init__(
@@ -56,13 +56,13 @@ class Bootstrapping:
         if stored.coordination.accepted_config or stored.version or not self._me.is_master_eligible:
             return
         if self._options.forms_own_cluster:
-            self._form((self._me.id,))
+            self._bootstrap((self._me.id,))
         elif self._options.bootstrap_expect and not self._options.initial_master_nodes:
-            await self._when_complete(self._options.bootstrap_expect)
+            await self._bootstrap_from_expected_count(self._options.bootstrap_expect)
         elif self._options.initial_master_nodes:
-            await self._with_majority()
+            await self._bootstrap_from_initial_nodes()
 
-    def _form(self, voters: tuple[str, ...]) -> None:
+    def _bootstrap(self, voters: tuple[str, ...]) -> None:
         """Post the first voting configuration to the coordinator. Raise SecurityError if the cluster secret is weak."""
         security = self._options.security
         if security is not None and security.weakness:
@@ -72,44 +72,44 @@ class Bootstrapping:
         self._post(Bootstrapped(voters))
 
     @property
-    def _is_open(self) -> bool:
+    def _needs_bootstrap(self) -> bool:
         """True while this node has neither joined nor discovered an existing cluster."""
         return not self._is_joined() and not self._discovery.found_cluster
 
-    def _known(self) -> list[NodeInfo]:
-        return [node for node in self._discovery.known.values() if self._transport.connected(node.id)]
+    def _connected_nodes(self) -> list[NodeInfo]:
+        return [node for node in self._discovery.known.values() if self._transport.is_connected(node.id)]
 
-    async def _with_majority(self) -> None:
+    async def _bootstrap_from_initial_nodes(self) -> None:
         """Bootstrap once all ``cluster.initial_master_nodes`` are connected, or a majority of them has been for a
         while.
         """
         initial = self._options.initial_master_nodes
         majority_since: float | None = None
-        while self._is_open:
-            known, now = self._known(), self._clock.monotonic()
-            config = bootstrap_config(initial, me=self._me, known=known, is_patient=False)
+        while self._needs_bootstrap:
+            known, now = self._connected_nodes(), self._clock.monotonic()
+            config = bootstrap_config(initial, me=self._me, known=known, wait_for_all=False)
             majority_since = None if config is None else majority_since if majority_since is not None else now
-            is_patient = majority_since is None or now - majority_since < BOOTSTRAP_PATIENCE_S
-            config = bootstrap_config(initial, me=self._me, known=known, is_patient=is_patient)
+            is_patient = majority_since is None or now - majority_since < BOOTSTRAP_GRACE_S
+            config = bootstrap_config(initial, me=self._me, known=known, wait_for_all=is_patient)
             if config is not None:
-                self._form(config)
+                self._bootstrap(config)
                 return
-            await trio.sleep(_LOOK_S if majority_since is None else _LOOK_OFTEN_S)
+            await trio.sleep(_POLL_S if majority_since is None else _FAST_POLL_S)
 
-    async def _when_complete(self, expected: int) -> None:
+    async def _bootstrap_from_expected_count(self, expected: int) -> None:
         """Bootstrap once exactly ``expected`` master-eligible nodes (``cluster.bootstrap_expect``) are connected,
         including this one.
 
         This is safe because exactly n nodes contain only one set of n nodes.
         """
-        is_told = False
-        while self._is_open:
-            voters = [self._me, *(node for node in self._known() if node.is_master_eligible)]
+        is_logged = False
+        while self._needs_bootstrap:
+            voters = [self._me, *(node for node in self._connected_nodes() if node.is_master_eligible)]
             if len(voters) == expected:
-                self._form(tuple(sorted(node.id for node in voters)))
+                self._bootstrap(tuple(sorted(node.id for node in voters)))
                 return
-            if len(voters) > expected and not is_told:
-                is_told = True
+            if len(voters) > expected and not is_logged:
+                is_logged = True
                 logger.error(
                     "[cluster.bootstrap_expect] is %d, but there are %d master-eligible nodes: no cluster is formed, because "
                     "two sets of %d could form two; set it to the number of nodes that are started for the first time",
@@ -117,4 +117,4 @@ class Bootstrapping:
                     len(voters),
                     expected,
                 )
-            await trio.sleep(_LOOK_S)
+            await trio.sleep(_POLL_S)

@@ -52,18 +52,18 @@ def put_objects(state: ClusterState, objects: Sequence[CatalogObject], if_exists
             made[new.key] = new
     if len(made) > limits.CATALOG_OBJECTS_MAX:
         raise SQLParseError(f"A cluster has at most {limits.CATALOG_OBJECTS_MAX} types, functions and foreign objects")
-    labels = _labels(state, objects)
+    labels = _collect_enum_labels(state, objects)
     for key, known in made.items():
         if isinstance(known, UserType):
-            made[key] = replace(known, type=_relabelled(known.type, labels))
+            made[key] = replace(known, type=_replace_enum_labels(known.type, labels))
     for table in state.tables.values() if labels else ():
-        columns = tuple(replace(c, type=_relabelled(c.type, labels)) for c in table.definition.columns)
+        columns = tuple(replace(c, type=_replace_enum_labels(c.type, labels)) for c in table.definition.columns)
         if columns != table.definition.columns:
             state = with_definitions(state, (replace(table.definition, columns=columns),))
     return state if made == state.objects else replace(state, objects=made)
 
 
-def _labels(state: ClusterState, new: Sequence[CatalogObject]) -> dict[int, tuple[str, ...]]:
+def _collect_enum_labels(state: ClusterState, new: Sequence[CatalogObject]) -> dict[int, tuple[str, ...]]:
     """Return, by type oid, every label that any embedded copy of an enum type has, because rows may hold any of them.
 
     The copy with the most labels determines their order.
@@ -77,16 +77,16 @@ def _labels(state: ClusterState, new: Sequence[CatalogObject]) -> dict[int, tupl
     return found
 
 
-def _relabelled(data_type: DataType, labels: dict[int, tuple[str, ...]]) -> DataType:
+def _replace_enum_labels(data_type: DataType, labels: dict[int, tuple[str, ...]]) -> DataType:
     """Return the type with the labels of every enum inside it replaced by those in ``labels``, which
     is keyed by oid.
     """
     if data_type.element is not None:
-        return array_of(_relabelled(data_type.element, labels))
+        return array_of(_replace_enum_labels(data_type.element, labels))
     named = data_type.named
     if named is None or named.oid not in labels:
         return data_type
-    attributes = tuple(Field(field.name, _relabelled(field.type, labels)) for field in named.attributes)
+    attributes = tuple(Field(field.name, _replace_enum_labels(field.type, labels)) for field in named.attributes)
     return replace(data_type, named=replace(named, labels=labels[named.oid], attributes=attributes))
 
 

@@ -32,14 +32,14 @@ logger = logging.getLogger(__name__)
 SECRET_CHARS_MIN: Final = 16
 #: What a strong secret needs: this many distinct characters, and this many characters outside well-known words,
 #: sequences and repetitions.
-_DIFFERENT_MIN: Final = 6
-_UNKNOWN_MIN: Final = 8
-_LOOKED_AT: Final = 200
+_DISTINCT_CHARS_MIN: Final = 6
+_UNPREDICTABLE_CHARS_MIN: Final = 8
+_CHECKED_CHARS_MAX: Final = 200
 _WELL_KNOWN: Final = re.compile(
     r"password|passwort|passwd|secret|cratepy|cratedb|crate|cluster|change|welcome|default|example|admin|login|letmein|test|node|root|user|pass|key|my|me",
     re.IGNORECASE,
 )
-_ROWS: Final = (
+_CHARACTER_SEQUENCES: Final = (
     "0123456789abcdefghijklmnopqrstuvwxyz",
     "1234567890",
     "qwertyuiop",
@@ -52,24 +52,26 @@ _ROWS: Final = (
 _SALT: Final = b"cratepy transport key 2"
 #: This cost takes 16 MiB and about 60 ms on one core.
 _SCRYPT_COST: Final = 2**14
-_EARLIER_KEY_INFO: Final = b"cratepy transport key 1"
+_LEGACY_KEY_INFO: Final = b"cratepy transport key 1"
 
 
-def weakness(secret: str) -> str:
+def find_weakness(secret: str) -> str:
     """Return the reason why the secret is easy to guess, or an empty string if it is strong enough."""
-    if len(set(secret)) < _DIFFERENT_MIN:
-        return f"it has less than {_DIFFERENT_MIN} different characters"
-    rest = re.sub(r"(.+?)\1+", r"\1", _WELL_KNOWN.sub("", secret[:_LOOKED_AT]))  # a repeated substring counts once
-    unknown = len(rest) - sum(_follows(first, second) for first, second in itertools.pairwise(rest))
-    if unknown < _UNKNOWN_MIN:
+    if len(set(secret)) < _DISTINCT_CHARS_MIN:
+        return f"it has less than {_DISTINCT_CHARS_MIN} different characters"
+    rest = re.sub(
+        r"(.+?)\1+", r"\1", _WELL_KNOWN.sub("", secret[:_CHECKED_CHARS_MAX])
+    )  # a repeated substring counts once
+    unknown = len(rest) - sum(_are_adjacent(first, second) for first, second in itertools.pairwise(rest))
+    if unknown < _UNPREDICTABLE_CHARS_MIN:
         return "it is made of well-known words, repetitions and sequences like 1234"
     return ""
 
 
-def _follows(first: str, second: str) -> bool:
+def _are_adjacent(first: str, second: str) -> bool:
     """Return True if the two characters are adjacent in the alphabet, among the digits or on a keyboard."""
     pair = (first + second).lower()
-    return any(pair in row or pair in row[::-1] for row in _ROWS)
+    return any(pair in row or pair in row[::-1] for row in _CHARACTER_SEQUENCES)
 
 
 def from_secret(secret: str) -> TransportSecurity:
@@ -86,21 +88,21 @@ def from_secret(secret: str) -> TransportSecurity:
         hashlib.scrypt(text, salt=_SALT, n=_SCRYPT_COST, r=8, p=1, maxmem=64 * limits.MIB, dklen=32)
     )
     earlier_key = Ed25519PrivateKey.from_private_bytes(
-        HKDF(algorithm=hashes.SHA256(), length=32, salt=None, info=_EARLIER_KEY_INFO).derive(text)
+        HKDF(algorithm=hashes.SHA256(), length=32, salt=None, info=_LEGACY_KEY_INFO).derive(text)
     )
-    server = _certificate("cratepy cluster secret 2", key)
-    earlier = _certificate("cratepy cluster secret", earlier_key)
-    client = _certificate("cratepy node", key, issuer=earlier, issuer_key=earlier_key)
+    server = _build_certificate("cratepy cluster secret 2", key)
+    earlier = _build_certificate("cratepy cluster secret", earlier_key)
+    client = _build_certificate("cratepy node", key, issuer=earlier, issuer_key=earlier_key)
     return TransportSecurity(
-        server=_context(ssl.PROTOCOL_TLS_SERVER, server, key, trusted=(client,)),
-        client=_context(ssl.PROTOCOL_TLS_CLIENT, client, key, trusted=(server, earlier)),
+        server=_build_tls_context(ssl.PROTOCOL_TLS_SERVER, server, key, trusted=(client,)),
+        client=_build_tls_context(ssl.PROTOCOL_TLS_CLIENT, client, key, trusted=(server, earlier)),
         name="TLS from the cluster secret",
-        earlier_server=_context(ssl.PROTOCOL_TLS_SERVER, earlier, earlier_key, trusted=(earlier,)),
-        weakness=weakness(secret),
+        legacy_server=_build_tls_context(ssl.PROTOCOL_TLS_SERVER, earlier, earlier_key, trusted=(earlier,)),
+        weakness=find_weakness(secret),
     )
 
 
-def _certificate(
+def _build_certificate(
     name: str, key: Ed25519PrivateKey, *, issuer: Certificate | None = None, issuer_key: Ed25519PrivateKey | None = None
 ) -> Certificate:
     """Build an X.509 certificate for the key, self-signed unless an issuer is given.
@@ -124,7 +126,7 @@ def _certificate(
     )
 
 
-def _context(
+def _build_tls_context(
     side: int, certificate: Certificate, key: Ed25519PrivateKey, *, trusted: tuple[Certificate, ...]
 ) -> ssl.SSLContext:
     """Build the TLS context for one side of a connection, presenting ``certificate`` and trusting only ``trusted``."""
@@ -144,7 +146,7 @@ def _context(
     return context
 
 
-class EarlierNodes:
+class LegacyNodeTracker:
     """Tracks how long ago the cluster last had a legacy node, which knows only the HKDF key of earlier versions.
 
     A legacy node may reconnect for a limited time after that. Nodes exchange this age in the handshake; a legacy node
@@ -164,7 +166,7 @@ class EarlierNodes:
         """True if a legacy node was seen recently enough that legacy nodes may still connect."""
         return self.age_s < limits.EARLIER_NODES_S
 
-    def hear(self, age_s: float | None) -> None:
+    def record_sighting(self, age_s: float | None) -> None:
         """Record that an authenticated peer saw a legacy node ``age_s`` seconds ago.
 
         None means the peer itself is a legacy node.

@@ -101,11 +101,11 @@ def apply(state: ClusterState, command: Command, avoided: Collection[str] = ()) 
 
     ``avoided`` lists nodes that have stopped responding to the master. They get new shards only if no other node can.
     """
-    changed = allocation.reroute_after_change(state, _changed_by(state, command, avoided), avoided)
-    return full_disks.release_moved(state, changed)
+    changed = allocation.reroute_after_change(state, _dispatch(state, command, avoided), avoided)
+    return full_disks.unblock_relocated_tables(state, changed)
 
 
-def _changed_by(state: ClusterState, command: Command, avoided: Collection[str]) -> ClusterState:
+def _dispatch(state: ClusterState, command: Command, avoided: Collection[str]) -> ClusterState:
     """Run the handler for the command's type and return the resulting state."""
     match command:
         case CreateTable():
@@ -172,7 +172,7 @@ def _changed_by(state: ClusterState, command: Command, avoided: Collection[str])
         case AdvanceResize():
             return resizes.advance_resize(state, command)
         case ReportMirrors(reports):
-            return resizes.note_checkpoints(state, reports)
+            return resizes.record_mirror_checkpoints(state, reports)
         case CreatePublication() | AlterPublication() | DropPublication():
             return change_publications(state, command)
         case CreateSubscription() | EnableSubscription() | SyncSubscription() | DropSubscription():
@@ -184,7 +184,7 @@ def _changed_by(state: ClusterState, command: Command, avoided: Collection[str])
         case DropObjects():
             return drop_objects(state, command.objects)
         case DiskFilled(node_id, level):
-            noted = full_disks.note_disk(state, node_id, level)
+            noted = full_disks.record_disk_level(state, node_id, level)
             # Copies that failed for lack of space get new attempts when there is space again.
             has_space_again = noted is not state and node_id in state.full_disks and level in ("", "low")
             return allocation.retry_failed(noted, node_id=node_id) if has_space_again else noted
@@ -205,7 +205,7 @@ def _check_owns_nothing(state: ClusterState, user: str) -> None:
     """Raise DependentObjects if the user owns a publication, a subscription or a user mapping."""
     owned = [f"Publication '{one.name}'" for one in state.publications.values() if one.owner == user]
     owned += [f"Subscription '{one.name}'" for one in state.subscriptions.values() if one.owner == user]
-    owned += [f"The {one.key}" for one in state.defined(UserMapping) if one.name.name == user]
+    owned += [f"The {one.key}" for one in state.objects_of_kind(UserMapping) if one.name.name == user]
     if owned:
         raise DependentObjects(f"User '{user}' cannot be dropped. {owned[0]} needs to be dropped first.")
 
@@ -283,7 +283,7 @@ def _drop_one_schema(state: ClusterState, name: str, command: DropSchema) -> Clu
         check_replication(state.tables[uuid].definition, "DROP")
     state = change_sequences(state, DropSequences(keys=sequences, cascade=True))
     return replace(
-        drop_objects(_without_views(table_commands.without_tables(state, tables), views), objects),
+        drop_objects(_without_views(table_commands.drop_tables(state, tables), views), objects),
         schemas=tuple(known for known in state.schemas if known != name),
     )
 
@@ -303,12 +303,12 @@ def _drop_analyzer(state: ClusterState, command: DropAnalyzer) -> ClusterState:
 
 def _set_cluster_settings(state: ClusterState, command: SetClusterSettings) -> ClusterState:
     if command.is_persistent:
-        persistent = table_commands.changed_settings(state.settings_persistent, command.settings)
+        persistent = table_commands.merge_settings(state.settings_persistent, command.settings)
         return state if persistent == state.settings_persistent else replace(state, settings_persistent=persistent)
     resets = {name: None for name, value in command.settings.items() if value is None}
     # A reset applies to the setting as a whole: it removes both the persistent and the transient value.
-    persistent = table_commands.changed_settings(state.settings_persistent, dict(resets))
-    transient = table_commands.changed_settings(state.settings_transient, command.settings)
+    persistent = table_commands.merge_settings(state.settings_persistent, dict(resets))
+    transient = table_commands.merge_settings(state.settings_transient, command.settings)
     if (persistent, transient) == (state.settings_persistent, state.settings_transient):
         return state
     return replace(state, settings_persistent=persistent, settings_transient=transient)

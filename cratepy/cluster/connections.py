@@ -52,7 +52,7 @@ from cratepy.records import dataclass
 logger = logging.getLogger(__name__)
 
 #: Conditions that a handler may raise and that are re-raised on the requesting node.
-_TRAVELLING_CONDITIONS: Final[dict[str, type[Condition]]] = {
+_REMOTE_CONDITIONS: Final[dict[str, type[Condition]]] = {
     "StaleRouting": StaleRouting,
     "RequestTimeout": RequestTimeout,
 }
@@ -69,7 +69,7 @@ class Action:
     handler: Handler
 
 
-def error_body(error: CrateError | Condition) -> bytes:
+def encode_error(error: CrateError | Condition) -> bytes:
     """Encode an error as the body of an ERROR frame.
 
     PeerUnavailable is sent as NodeUnavailable, because the unreachable node is not the requester's own peer.
@@ -81,10 +81,10 @@ def error_body(error: CrateError | Condition) -> bytes:
     return _encode(WireError(type(error).__name__, str(error)))
 
 
-def error_of(body: bytes) -> CrateError | Condition:
+def decode_error(body: bytes) -> CrateError | Condition:
     """Decode the body of an ERROR frame into the exception to raise."""
     wire_error = decode_body(body, WireError)
-    condition = _TRAVELLING_CONDITIONS.get(wire_error.name)
+    condition = _REMOTE_CONDITIONS.get(wire_error.name)
     return condition(wire_error.message) if condition else error_from_wire(wire_error.name, wire_error.message)
 
 
@@ -95,7 +95,7 @@ def report_bug(action: str, error: Exception) -> InternalError:
 
 
 @dataclass(frozen=True, slots=True)
-class _BegunRequest:
+class _PendingRequest:
     """An in-flight request that completes a `PendingReply` instead of waking a task."""
 
     action: str
@@ -104,22 +104,22 @@ class _BegunRequest:
     deadline: float
 
 
-class Outgoing:
+class OutgoingConnection:
     """The local end of a connection that this node opened. It sends requests and streams to the peer."""
 
     def __init__(
-        self, wire: Wire, *, peer_id: str, ephemeral_id: str, is_earlier: bool = False, messages: int = 1
+        self, wire: Wire, *, peer_id: str, ephemeral_id: str, is_legacy: bool = False, messages: int = 1
     ) -> None:
         self.peer_id = peer_id
         self.ephemeral_id = ephemeral_id
         #: True if the peer knows only the transport key of earlier versions.
-        self.is_earlier = is_earlier
+        self.is_legacy = is_legacy
         #: The message set version that the peer supports; see :data:`~cratepy.protocols.node.messages.MESSAGES`.
         self.messages = messages
         self.wire = wire
         self._next_number = 0
         self._unanswered_pings = 0
-        self._waiting: dict[int, trio.lowlevel.Task | _BegunRequest] = {}
+        self._waiting: dict[int, trio.lowlevel.Task | _PendingRequest] = {}
         self._streams: dict[int, StreamSender] = {}
 
     async def request(self, action: str, payload: bytes, *, timeout_s: float) -> bytes:
@@ -131,7 +131,7 @@ class Outgoing:
             raise PeerUnavailable(self.peer_id, sent=False)
         if self.wire.is_congested:
             with trio.move_on_after(timeout_s):
-                await self._drained()
+                await self._wait_until_drained()
         self._next_number += 1
         number = self._next_number
         try:
@@ -139,10 +139,10 @@ class Outgoing:
         except WireBroken as error:
             raise PeerUnavailable(self.peer_id, sent=True) from error
         with trio.move_on_after(timeout_s):
-            return await self._answer(number)
+            return await self._wait_for_reply(number)
         raise RequestTimeout(f"{action} was not answered by node {self.peer_id} within {timeout_s:g} s")
 
-    def begin(
+    def request_nowait(
         self, action: str, payload: bytes, *, decode: Callable[[bytes], Any], timeout_s: float
     ) -> PendingReply | None:
         """Send a request without waiting, and return a `PendingReply` for the decoded reply or the error.
@@ -160,18 +160,18 @@ class Outgoing:
             reply.fail(PeerUnavailable(self.peer_id, sent=True))
         else:
             deadline = trio.current_time() + timeout_s
-            self._waiting[self._next_number] = _BegunRequest(action, reply, decode, deadline)
+            self._waiting[self._next_number] = _PendingRequest(action, reply, decode, deadline)
         return reply
 
     def expire(self) -> None:
         """Fail the requests sent by :meth:`request_nowait` whose deadline has passed."""
         now = trio.current_time()
         for number, waiting in list(self._waiting.items()):
-            if isinstance(waiting, _BegunRequest) and waiting.deadline <= now:
+            if isinstance(waiting, _PendingRequest) and waiting.deadline <= now:
                 del self._waiting[number]
                 waiting.reply.fail(RequestTimeout(f"{waiting.action} was not answered by node {self.peer_id} in time"))
 
-    async def _answer(self, number: int) -> bytes:
+    async def _wait_for_reply(self, number: int) -> bytes:
         """Wait for the reply to the numbered request. If cancelled, send a CANCEL frame to the peer."""
 
         def abort(_: Callable[[], None]) -> trio.lowlevel.Abort:
@@ -183,9 +183,9 @@ class Outgoing:
         answer: bytes = await trio.lowlevel.wait_task_rescheduled(abort)
         return answer
 
-    async def _drained(self) -> None:
+    async def _wait_until_drained(self) -> None:
         try:
-            await self.wire.drained()
+            await self.wire.wait_drained()
         except WireBroken as error:
             raise PeerUnavailable(self.peer_id, sent=False) from error
 
@@ -247,7 +247,7 @@ class Outgoing:
             self.wire.close("this node is stopping")
             waiting, self._waiting = self._waiting, {}
             for one in waiting.values():
-                self._end(one, outcome.Error(PeerUnavailable(self.peer_id, sent=True)))
+                self._deliver(one, outcome.Error(PeerUnavailable(self.peer_id, sent=True)))
             for sender in list(self._streams.values()):
                 sender.on_lost(self.peer_id)
             self._streams.clear()
@@ -259,7 +259,9 @@ class Outgoing:
                 waiting = self._waiting.pop(frame.number, None)
                 if waiting is not None:  # None if the requester has stopped waiting
                     is_reply = frame.kind is Kind.REPLY
-                    self._end(waiting, outcome.Value(frame.body) if is_reply else outcome.Error(error_of(frame.body)))
+                    self._deliver(
+                        waiting, outcome.Value(frame.body) if is_reply else outcome.Error(decode_error(frame.body))
+                    )
             case Kind.STREAM_CREDIT:
                 if (sender := self._streams.get(frame.number)) is not None:
                     sender.on_credit(1)
@@ -274,9 +276,9 @@ class Outgoing:
                 raise FrameError(f"unexpected {frame.kind.name} frame from the node that accepted the connection")
 
     @staticmethod
-    def _end(waiting: trio.lowlevel.Task | _BegunRequest, answer: outcome.Value[bytes] | outcome.Error) -> None:
+    def _deliver(waiting: trio.lowlevel.Task | _PendingRequest, answer: outcome.Value[bytes] | outcome.Error) -> None:
         """Deliver a reply or an error to the task or the pending request that waits for it."""
-        if not isinstance(waiting, _BegunRequest):
+        if not isinstance(waiting, _PendingRequest):
             trio.lowlevel.reschedule(waiting, answer)
         elif isinstance(answer, outcome.Error):
             waiting.reply.fail(answer.error)
@@ -289,7 +291,7 @@ class Outgoing:
                 waiting.reply.complete(decoded)
 
 
-class Incoming:
+class IncomingConnection:
     """The local end of a connection that a peer opened. It handles the peer's requests and receives its streams."""
 
     def __init__(
@@ -332,7 +334,7 @@ class Incoming:
                     else:
                         self._on_frame(frame)
                 if self.wire.is_congested:
-                    await self.wire.drained()
+                    await self.wire.wait_drained()
         except FrameError as error:
             logger.warning("closing the connection from node %s: %s", self.peer_id, error)
             self.wire.close(str(error))
@@ -375,9 +377,9 @@ class Incoming:
             self._reply(number, answer)
         else:
             self._reply_error(number, error, name)
-        self._ended(number)
+        self._release_handler(number)
 
-    def _ended(self, number: int) -> None:
+    def _release_handler(self, number: int) -> None:
         """Release the handler slot of a finished request, so that reading resumes if it was paused at the limit."""
         del self._running[number]
         self._handlers_free.set()
@@ -394,7 +396,7 @@ class Incoming:
         except Exception as error:  # a bug in a handler fails this request, not the connection
             self._reply_error(number, error, name)
         finally:
-            self._ended(number)
+            self._release_handler(number)
 
     def _reply(self, number: int, answer: Any) -> None:
         if number > 0:
@@ -407,7 +409,7 @@ class Incoming:
             assert isinstance(error, Exception)
             error = report_bug(action, error)
         if number > 0:
-            self._send_quietly(Kind.ERROR, number, error_body(error))
+            self._send_quietly(Kind.ERROR, number, encode_error(error))
 
     def _send_quietly(self, kind: Kind, number: int, body: bytes | pa.Buffer = b"") -> None:
         """Send a frame and ignore a broken connection, which the reader task detects."""

@@ -64,18 +64,18 @@ class Placement:
     #: True if the number of replicas follows the number of data nodes, as with ``0-1``.
     has_replica_range: bool = False
 
-    def has(self, node_id: str | None) -> bool:
+    def has_data_node(self, node_id: str | None) -> bool:
         """Return True if the node is a data node of the cluster."""
         node = self.nodes.get(node_id or "")
         return node is not None and node.is_data
 
-    def best(self, copies: Sequence[ShardCopy], copy: ShardCopy, *, is_moving: bool = False) -> str | None:
+    def choose_node(self, copies: Sequence[ShardCopy], copy: ShardCopy, *, is_moving: bool = False) -> str | None:
         """Return the best node for ``copy``, one of the shard's ``copies``, or None if no node is allowed.
 
         The node that last held the copy is chosen only if there is no other.
         """
         deciders, moving = self.deciders, copy if is_moving else None
-        if not is_moving and deciders.against_making(is_primary=copy.is_primary) is not None:
+        if not is_moving and deciders.reason_allocation_disabled(is_primary=copy.is_primary) is not None:
             return None
         free = [node_id for node_id in self.data_nodes if deciders.allows(node_id, copies, moving)]
         last = copy.last_node_id
@@ -85,7 +85,7 @@ class Placement:
             default=None,
         )
 
-    def new_id(self, routing: ShardRouting) -> str:
+    def new_allocation_id(self, routing: ShardRouting) -> str:
         """Return an unused allocation id for a new copy of the shard. Any master that computes this state gets the same
         id.
 
@@ -102,15 +102,15 @@ def unassigned_copy(reason: str, *, is_primary: bool = False) -> ShardCopy:
     return ShardCopy(allocation_id="", node_id=None, is_primary=is_primary, state="unassigned", reason=reason)
 
 
-def settled_copies(routing: ShardRouting, replicas: int, place: Placement) -> ShardRouting:
+def allocate_copies(routing: ShardRouting, replicas: int, place: Placement) -> ShardRouting:
     """Return the shard's routing with a primary if one is available, ``replicas`` replicas, and nodes for the replicas
     that can start.
     """
-    routing = _with_sensible_moves(_with_primary(_with_as_many(routing, replicas, place), place))
-    return _with_replica_nodes(routing, place) if routing.copies[0].state == "started" else routing
+    routing = _drop_orphaned_relocations(_assign_primary(_adjust_replica_count(routing, replicas, place), place))
+    return _assign_replicas(routing, place) if routing.copies[0].state == "started" else routing
 
 
-def _with_as_many(routing: ShardRouting, replicas: int, place: Placement) -> ShardRouting:
+def _adjust_replica_count(routing: ShardRouting, replicas: int, place: Placement) -> ShardRouting:
     """Return the routing with replicas added or removed so that there are ``replicas`` of them, not counting
     relocations.
     """
@@ -128,27 +128,27 @@ def _with_as_many(routing: ShardRouting, replicas: int, place: Placement) -> Sha
         return routing  # One of the replicas may have to be promoted first.
     copies = (primary, *(copy for copy in others if any(copy is one for one in kept)), *extra)
     if not place.has_replica_range:
-        return replace(routing, copies=copies, in_sync=_known(routing.in_sync, copies))
+        return replace(routing, copies=copies, in_sync=_filter_existing_ids(routing.in_sync, copies))
     # A copy that is removed because its node left stays in sync until the primary writes without it: it may be the last
     # one.
     removed = {copy.allocation_id for copy in others if copy.node_id is not None and copy not in kept}
     return replace(routing, copies=copies, in_sync=tuple(name for name in routing.in_sync if name not in removed))
 
 
-def _with_sensible_moves(routing: ShardRouting) -> ShardRouting:
+def _drop_orphaned_relocations(routing: ShardRouting) -> ShardRouting:
     """Return the routing without relocation targets whose source copy is no longer started."""
     started = {copy.allocation_id for copy in routing.copies if copy.state == "started"}
     copies = tuple(copy for copy in routing.copies if not copy.replaces or copy.replaces in started)
     return routing if len(copies) == len(routing.copies) else replace(routing, copies=copies)
 
 
-def _known(in_sync: tuple[str, ...], copies: Sequence[ShardCopy]) -> tuple[str, ...]:
+def _filter_existing_ids(in_sync: tuple[str, ...], copies: Sequence[ShardCopy]) -> tuple[str, ...]:
     """Return the allocation ids of ``in_sync`` that belong to one of the copies."""
     names = {copy.allocation_id for copy in copies}
     return tuple(name for name in in_sync if name in names)
 
 
-def _with_primary(routing: ShardRouting, place: Placement) -> ShardRouting:
+def _assign_primary(routing: ShardRouting, place: Placement) -> ShardRouting:
     """Return the routing with an unassigned primary replaced by an in-sync copy if one is available.
 
     A shard that has never had data gets an empty primary.
@@ -157,30 +157,30 @@ def _with_primary(routing: ShardRouting, place: Placement) -> ShardRouting:
     if primary.node_id is not None:
         return routing
     if not routing.in_sync:
-        return _with_empty_primary(routing, place)
+        return _assign_empty_primary(routing, place)
     complete = [copy for copy in routing.copies if copy.allocation_id in routing.in_sync]
     for copy in sorted(complete, key=lambda copy: place.rank(copy.node_id or "")):
-        if copy.state == "started" and place.has(copy.node_id):
-            return _led_by(routing, copy, copy)
+        if copy.state == "started" and place.has_data_node(copy.node_id):
+            return _promote(routing, copy, copy)
     for copy in complete:
         # The copy may have just begun to recover from the lost primary.
         node_id = copy.last_node_id if copy.node_id is None else copy.node_id
-        if place.has(node_id) and copy.failed_attempts < place.retries_max:
-            return _led_by(routing, copy, replace(copy, node_id=node_id, state="initializing", last_node_id=None))
+        if place.has_data_node(node_id) and copy.failed_attempts < place.retries_max:
+            return _promote(routing, copy, replace(copy, node_id=node_id, state="initializing", last_node_id=None))
     return routing
 
 
-def _with_empty_primary(routing: ShardRouting, place: Placement) -> ShardRouting:
+def _assign_empty_primary(routing: ShardRouting, place: Placement) -> ShardRouting:
     """Assign a new, empty primary if a node is available.
 
     The shard must never have acknowledged a write, so nothing is lost.
     """
     copy = routing.copies[0]
-    node_id = place.best(routing.copies, copy)
+    node_id = place.choose_node(routing.copies, copy)
     if node_id is None or copy.failed_attempts >= place.retries_max:
         return routing
-    name = place.new_id(routing)
-    return _led_by(
+    name = place.new_allocation_id(routing)
+    return _promote(
         routing,
         copy,
         replace(copy, allocation_id=name, node_id=node_id, state="initializing", last_node_id=None),
@@ -215,24 +215,24 @@ def with_found_copy(routing: ShardRouting, allocation_id: str, *, node_id: str) 
     return replace(routing, copies=(primary, *kept))
 
 
-def with_forced_primary(routing: ShardRouting, copy: ShardCopy | None, node_id: str, place: Placement) -> ShardRouting:
+def force_primary(routing: ShardRouting, copy: ShardCopy | None, node_id: str, place: Placement) -> ShardRouting:
     """Make a possibly stale copy the primary on the node, or a new empty copy if ``copy`` is None.
 
     This may lose acknowledged writes. An operator requests it as a last resort.
     """
     if copy is None:
         copy = routing.copies[0]
-        name = place.new_id(routing)
+        name = place.new_allocation_id(routing)
     else:
         name = copy.allocation_id
     new = replace(
         copy, allocation_id=name, node_id=node_id, state="initializing", last_node_id=None, failed_attempts=0, reason=""
     )
     in_sync = (name,) if name == copy.allocation_id else ()
-    return _led_by(replace(routing, in_sync=in_sync), copy, new)
+    return _promote(replace(routing, in_sync=in_sync), copy, new)
 
 
-def _led_by(routing: ShardRouting, old: ShardCopy, new: ShardCopy) -> ShardRouting:
+def _promote(routing: ShardRouting, old: ShardCopy, new: ShardCopy) -> ShardRouting:
     """Return the routing with the copy ``old`` replaced by ``new``, which becomes the primary under the next term."""
     others = [
         replace(copy, is_primary=False) if copy.is_primary else copy for copy in routing.copies if copy is not old
@@ -240,9 +240,9 @@ def _led_by(routing: ShardRouting, old: ShardCopy, new: ShardCopy) -> ShardRouti
     return replace(routing, primary_term=routing.primary_term + 1, copies=(replace(new, is_primary=True), *others))
 
 
-def _with_replica_nodes(routing: ShardRouting, place: Placement) -> ShardRouting:
+def _assign_replicas(routing: ShardRouting, place: Placement) -> ShardRouting:
     """Assign nodes to the unassigned replicas where allowed, preferring the node that still has a replica's data."""
-    if place.deciders.against_making(is_primary=False) is not None:
+    if place.deciders.reason_allocation_disabled(is_primary=False) is not None:
         return routing
     copies = list(routing.copies)
     for number, copy in enumerate(copies):
@@ -250,13 +250,15 @@ def _with_replica_nodes(routing: ShardRouting, place: Placement) -> ShardRouting
             continue
         taken = {other.node_id for other in copies}
         may_return = copy.failed_attempts < _SAME_NODE_ATTEMPTS and copy.last_node_id not in taken
-        if copy.allocation_id and may_return and place.has(copy.last_node_id):
+        if copy.allocation_id and may_return and place.has_data_node(copy.last_node_id):
             # The node has most of the data, and recovery sends the rest.
             copies[number] = replace(copy, node_id=copy.last_node_id, state="initializing", last_node_id=None)
-        elif not (copy.reason == NODE_LEFT and copy.last_node_id is not None and not place.has(copy.last_node_id)):
-            node_id = place.best(copies, copy)
+        elif not (
+            copy.reason == NODE_LEFT and copy.last_node_id is not None and not place.has_data_node(copy.last_node_id)
+        ):
+            node_id = place.choose_node(copies, copy)
             if node_id is not None:
-                name = place.new_id(replace(routing, copies=tuple(copies)))
+                name = place.new_allocation_id(replace(routing, copies=tuple(copies)))
                 copies[number] = replace(
                     copy, allocation_id=name, node_id=node_id, state="initializing", last_node_id=None
                 )
@@ -267,12 +269,12 @@ def _is_other(one: ShardCopy, other: ShardCopy) -> bool:
     return one is not other
 
 
-def with_started(routing: ShardRouting, started: StartedCopy) -> ShardRouting:
+def start_copy(routing: ShardRouting, started: StartedCopy) -> ShardRouting:
     """Return the routing with the reported copy started and in sync.
 
     The report is ignored unless the copy is initializing under the reported term.
     """
-    for place, copy in enumerate(routing.copies):
+    for index, copy in enumerate(routing.copies):
         if copy.allocation_id != started.allocation_id:
             continue
         if copy.state != "initializing" or routing.primary_term != started.primary_term:
@@ -280,23 +282,23 @@ def with_started(routing: ShardRouting, started: StartedCopy) -> ShardRouting:
         if started.attempt not in (None, copy.attempt):
             return routing  # The copy was marked stale since, and has missed writes.
         if copy.replaces:
-            return _with_place_taken(routing, copy)
+            return _finish_relocation(routing, copy)
         changed = replace(copy, state="started", reason="", failed_attempts=0)
-        copies = (*routing.copies[:place], changed, *routing.copies[place + 1 :])
+        copies = (*routing.copies[:index], changed, *routing.copies[index + 1 :])
         if copy.is_primary:
             # A copy that used up its attempts to become primary can now be rebuilt from this one.
             copies = tuple(
                 replace(one, failed_attempts=min(one.failed_attempts, _SAME_NODE_ATTEMPTS)) for one in copies
             )
         # Ids without a copy belong to nodes that are no longer waited for; enough in-sync copies remain.
-        in_sync = _known(routing.in_sync, copies)
+        in_sync = _filter_existing_ids(routing.in_sync, copies)
         if started.allocation_id not in in_sync:
             in_sync = (*in_sync, started.allocation_id)
         return replace(routing, in_sync=in_sync, copies=copies)
     return routing
 
 
-def _with_place_taken(routing: ShardRouting, new: ShardCopy) -> ShardRouting:
+def _finish_relocation(routing: ShardRouting, new: ShardCopy) -> ShardRouting:
     """Finish a relocation: start the in-sync target copy ``new`` and let it replace its source."""
     (old,) = (copy for copy in routing.copies if copy.allocation_id == new.replaces)
     others = [copy for copy in routing.copies if copy is not new and copy is not old]
@@ -305,10 +307,10 @@ def _with_place_taken(routing: ShardRouting, new: ShardCopy) -> ShardRouting:
         in_sync = (*(name for name in routing.in_sync if name != old.allocation_id), new.allocation_id)
         return replace(routing, in_sync=in_sync, copies=(*others, started))
     in_sync = (*routing.in_sync, new.allocation_id)
-    return with_successor(replace(routing, in_sync=in_sync, copies=(old, *others, started)), started)
+    return hand_over_primary(replace(routing, in_sync=in_sync, copies=(old, *others, started)), started)
 
 
-def with_successor(routing: ShardRouting, successor: ShardCopy) -> ShardRouting:
+def hand_over_primary(routing: ShardRouting, successor: ShardCopy) -> ShardRouting:
     """Promote the in-sync replica ``successor`` while the old primary's node is healthy, and mark the old primary as
     leaving.
 
@@ -325,11 +327,11 @@ def with_successor(routing: ShardRouting, successor: ShardCopy) -> ShardRouting:
     )
 
 
-def with_move(routing: ShardRouting, copy: ShardCopy, node_id: str, place: Placement) -> ShardRouting:
+def start_relocation(routing: ShardRouting, copy: ShardCopy, node_id: str, place: Placement) -> ShardRouting:
     """Start a relocation: add an initializing copy on the node, which replaces ``copy`` once it is in sync."""
     assert copy.state == "started"
     new = ShardCopy(
-        allocation_id=place.new_id(routing),
+        allocation_id=place.new_allocation_id(routing),
         node_id=node_id,
         is_primary=False,
         state="initializing",
@@ -338,7 +340,7 @@ def with_move(routing: ShardRouting, copy: ShardCopy, node_id: str, place: Place
     return replace(routing, copies=(*routing.copies, new))
 
 
-def with_failed(routing: ShardRouting, allocation_id: str, *, term: int, reason: str) -> ShardRouting:
+def fail_copy(routing: ShardRouting, allocation_id: str, *, term: int, reason: str) -> ShardRouting:
     """Return the routing with a failed copy unassigned, or removed if it was an extra copy of a relocation.
 
     The failure is ignored if ``term`` is not the current primary term.
@@ -350,11 +352,11 @@ def with_failed(routing: ShardRouting, allocation_id: str, *, term: int, reason:
         return routing
     if failed.is_extra:
         return replace(routing, copies=tuple(copy for copy in routing.copies if copy is not failed))
-    copies = tuple(_without_node(copy, reason) if copy is failed else copy for copy in routing.copies)
+    copies = tuple(_unassign_failed_copy(copy, reason) if copy is failed else copy for copy in routing.copies)
     return replace(routing, copies=copies)
 
 
-def _without_node(copy: ShardCopy, reason: str) -> ShardCopy:
+def _unassign_failed_copy(copy: ShardCopy, reason: str) -> ShardCopy:
     """Return the copy as unassigned, with one more failed attempt recorded."""
     return replace(
         copy,
@@ -367,7 +369,7 @@ def _without_node(copy: ShardCopy, reason: str) -> ShardCopy:
     )
 
 
-def without_stale(routing: ShardRouting, stale: CopyStale) -> ShardRouting:
+def mark_copy_stale(routing: ShardRouting, stale: CopyStale) -> ShardRouting:
     """Fail a stale copy and remove it from the in-sync set, so that the primary can acknowledge writes without it.
 
     Raise VersionConflict if the requester is no longer the primary.
@@ -377,11 +379,11 @@ def without_stale(routing: ShardRouting, stale: CopyStale) -> ShardRouting:
         raise VersionConflict(f"{stale.primary_allocation_id} is no longer the primary of shard {routing.shard}")
     assert stale.allocation_id != primary.allocation_id
     in_sync = tuple(name for name in routing.in_sync if name != stale.allocation_id)
-    changed = with_failed(routing, stale.allocation_id, term=stale.primary_term, reason=stale.reason)
+    changed = fail_copy(routing, stale.allocation_id, term=stale.primary_term, reason=stale.reason)
     return changed if in_sync == routing.in_sync else replace(changed, in_sync=in_sync)
 
 
-def not_waiting(routing: ShardRouting, node_ids: Collection[str]) -> ShardRouting:
+def stop_waiting_for_nodes(routing: ShardRouting, node_ids: Collection[str]) -> ShardRouting:
     """Stop waiting for these nodes to return, so that the shard's replicas on them can be allocated elsewhere."""
     copies = tuple(
         replace(copy, last_node_id=None)

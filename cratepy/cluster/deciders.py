@@ -46,7 +46,7 @@ class _Filter:
         return f"{self.scope} setting [{self.kind}.{self.attribute}: {','.join(self.patterns)}]"
 
 
-def _filters(settings: Iterable[tuple[str, SettingValue]], prefix: str, scope: str) -> tuple[_Filter, ...]:
+def _parse_filters(settings: Iterable[tuple[str, SettingValue]], prefix: str, scope: str) -> tuple[_Filter, ...]:
     """Parse the allocation filters among the settings whose names start with ``prefix``.
 
     ``scope`` labels them in messages.
@@ -71,10 +71,10 @@ class Deciders:
         self.nodes = state.nodes
         self.counts = counts
         settings = {**state.settings_persistent, **state.settings_transient}
-        self.filters = _filters(settings.items(), _PREFIX, "cluster")
+        self.filters = _parse_filters(settings.items(), _PREFIX, "cluster")
         self.enable = str(settings.get("cluster.routing.allocation.enable") or "all")
-        self.shards_max = _count(settings.get("cluster.routing.allocation.total_shards_per_node"))
-        self.awareness = _awareness(state.nodes, settings)
+        self.shards_max = _parse_shard_limit(settings.get("cluster.routing.allocation.total_shards_per_node"))
+        self.awareness = _collect_awareness_values(state.nodes, settings)
         self.full_disks = (
             state.full_disks if settings.get("cluster.routing.allocation.disk.threshold_enabled") is not False else {}
         )
@@ -89,17 +89,19 @@ class Deciders:
         """
         return not (self.filters or self.awareness or self.full_disks or self.retired or self.shards_max is not None)
 
-    def of_table(self, definition: TableDefinition, in_table: Mapping[str, int]) -> TableDeciders:
+    def for_table(self, definition: TableDefinition, in_table: Mapping[str, int]) -> TableDeciders:
         """Return the deciders for one table. ``in_table`` is the number of the table's copies on each node."""
         return TableDeciders(self, definition, in_table)
 
 
-def _count(value: SettingValue) -> int | None:
+def _parse_shard_limit(value: SettingValue) -> int | None:
     """Return a shard limit setting as an integer, or None (no limit) if it is unset or negative."""
     return None if value is None or int(value) < 0 else int(value)
 
 
-def _awareness(nodes: Mapping[str, NodeInfo], settings: Mapping[str, SettingValue]) -> dict[str, frozenset[str]]:
+def _collect_awareness_values(
+    nodes: Mapping[str, NodeInfo], settings: Mapping[str, SettingValue]
+) -> dict[str, frozenset[str]]:
     """Return, for each awareness attribute, the values to spread copies over: those of the data nodes and the forced
     ones.
     """
@@ -122,12 +124,12 @@ class TableDeciders:
         settings = definition.settings
         self._filters = cluster.filters
         if any(name.startswith("routing.") for name in settings):
-            self._filters += _filters(settings.items(), "routing.allocation.", "table")
+            self._filters += _parse_filters(settings.items(), "routing.allocation.", "table")
         self._enable = str(settings.get("routing.allocation.enable") or cluster.enable)
-        self._shards_max = _count(settings.get("routing.allocation.total_shards_per_node"))
+        self._shards_max = _parse_shard_limit(settings.get("routing.allocation.total_shards_per_node"))
         self.is_simple = cluster.is_simple and not self._filters and self._shards_max is None
 
-    def against_making(self, *, is_primary: bool) -> str | None:
+    def reason_allocation_disabled(self, *, is_primary: bool) -> str | None:
         """Return the reason why ``routing.allocation.enable`` forbids a new primary or replica on every node, or None.
 
         A copy that has its data on a node may always come back as the primary, regardless of this setting.
@@ -152,9 +154,11 @@ class TableDeciders:
         """
         if self.is_simple:
             return all(copy.node_id != node_id for copy in copies)
-        return next(self.against(node_id, copies, moving), None) is None
+        return next(self.reasons_against(node_id, copies, moving), None) is None
 
-    def against(self, node_id: str, copies: Sequence[ShardCopy], moving: ShardCopy | None = None) -> Iterator[str]:
+    def reasons_against(
+        self, node_id: str, copies: Sequence[ShardCopy], moving: ShardCopy | None = None
+    ) -> Iterator[str]:
         """Yield every reason why the node may not get a copy of the shard.
 
         ``moving`` is the copy being relocated, if any.
@@ -169,20 +173,22 @@ class TableDeciders:
             level = cluster.full_disks[node_id]
             if level != "low" or any(copy.allocation_id for copy in copies):
                 yield f"its disk is fuller than the {level} watermark"
-        yield from self._against_node(node)
-        yield from self._against_zone(node, copies, moving)
+        yield from self._filter_reasons(node)
+        yield from self._awareness_reasons(node, copies, moving)
         if cluster.shards_max is not None and cluster.counts.get(node_id, 0) >= cluster.shards_max:
             yield f"it has [{cluster.shards_max}] shards, as many as [cluster.routing.allocation.total_shards_per_node] allows"
         if self._shards_max is not None and self._in_table.get(node_id, 0) >= self._shards_max:
             yield f"it has [{self._shards_max}] shards of the table, as many as [routing.allocation.total_shards_per_node] allows"
 
-    def _against_node(self, node: NodeInfo) -> Iterator[str]:
+    def _filter_reasons(self, node: NodeInfo) -> Iterator[str]:
         """Yield a reason for each allocation filter that rules out the node."""
         for filter_ in self._filters:
             if filter_.refuses(node):
                 yield f"the node does not match the {filter_}"
 
-    def _against_zone(self, node: NodeInfo, copies: Sequence[ShardCopy], moving: ShardCopy | None) -> Iterator[str]:
+    def _awareness_reasons(
+        self, node: NodeInfo, copies: Sequence[ShardCopy], moving: ShardCopy | None
+    ) -> Iterator[str]:
         """Yield the reasons why shard allocation awareness rules out the node.
 
         No value of an awareness attribute may hold more than its even share of the copies, rounded up.
@@ -203,22 +209,22 @@ class TableDeciders:
             if there > most:
                 yield f"[{name}={mine}] would have [{there}] copies of the shard; spread over [{len(values)}] values it gets [{most}]"
 
-    def against_remaining(self, copy: ShardCopy, copies: Sequence[ShardCopy]) -> Iterator[str]:
+    def reasons_to_relocate(self, copy: ShardCopy, copies: Sequence[ShardCopy]) -> Iterator[str]:
         """Yield every reason why an assigned copy has to move off its node."""
         assert copy.node_id is not None
         cluster, node = self._cluster, self._cluster.nodes[copy.node_id]
-        if node.id in cluster.retired and self.is_needed(copy, copies):
+        if node.id in cluster.retired and self.must_relocate_before_stop(copy, copies):
             yield "the node is being taken out of service"
-        yield from self._against_node(node)
+        yield from self._filter_reasons(node)
         if cluster.full_disks.get(node.id) in ("high", "flood_stage"):
             yield "its disk is fuller than the high watermark"
-        yield from self._against_zone(node, copies, copy)
+        yield from self._awareness_reasons(node, copies, copy)
         if cluster.shards_max is not None and cluster.counts.get(node.id, 0) > cluster.shards_max:
             yield f"it has more than [{cluster.shards_max}] shards"
         if self._shards_max is not None and self._in_table.get(node.id, 0) > self._shards_max:
             yield f"it has more than [{self._shards_max}] shards of the table"
 
-    def is_needed(self, copy: ShardCopy, copies: Sequence[ShardCopy]) -> bool:
+    def must_relocate_before_stop(self, copy: ShardCopy, copies: Sequence[ShardCopy]) -> bool:
         """Return True if ``cluster.graceful_stop.min_availability`` requires the copy to be relocated before its node
         is decommissioned.
         """

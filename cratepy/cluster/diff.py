@@ -22,7 +22,7 @@ from cratepy.model.schema import SettingValue, TableDefinition, ViewDefinition
 from cratepy.model.search import AnalyzerDefinition
 from cratepy.model.sequences import Counter, SequenceDefinition
 from cratepy.model.snapshots import RunningRestore, RunningSnapshot
-from cratepy.model.state import ClusterState, Coordination, DoneChange, NodeInfo, ShardRouting, TableState
+from cratepy.model.state import AppliedChange, ClusterState, Coordination, NodeInfo, ShardRouting, TableState
 
 replace = msgspec.structs.replace
 T = TypeVar("T")
@@ -61,7 +61,7 @@ class StateDiff(msgspec.Struct, frozen=True, kw_only=True, omit_defaults=True):
     dropped: tuple[str, ...] = ()
     #: The same for ``done``, the list of recently applied changes.
     done_kept: int = 0
-    done: tuple[DoneChange, ...] = ()
+    done: tuple[AppliedChange, ...] = ()
     full_disks: dict[str, str] | None = None
     roles: dict[str, Role] = {}
     removed_roles: tuple[str, ...] = ()
@@ -98,7 +98,7 @@ def diff(old: ClusterState, new: ClusterState) -> StateDiff:
                 new_tables[uuid] = table
             elif known is not table:
                 changed_tables[uuid] = _table_diff(known, table)
-    dropped_kept, done_kept = _kept(old.dropped, new.dropped), _kept(old.done, new.done)
+    dropped_kept, done_kept = _overlap_length(old.dropped, new.dropped), _overlap_length(old.done, new.done)
     return StateDiff(
         base=(old.coordination.term, old.version),
         cluster_name=new.cluster_name,
@@ -106,41 +106,41 @@ def diff(old: ClusterState, new: ClusterState) -> StateDiff:
         coordination=new.coordination,
         master_id=new.master_id,
         next_oid=new.next_oid,
-        nodes=_changed(old.nodes, new.nodes),
-        removed_nodes=_removed(old.nodes, new.nodes),
+        nodes=_changed_entries(old.nodes, new.nodes),
+        removed_nodes=_removed_keys(old.nodes, new.nodes),
         new_tables=new_tables,
         changed_tables=changed_tables,
-        removed_tables=_removed(old.tables, new.tables),
-        views=_changed(old.views, new.views),
-        removed_views=_removed(old.views, new.views),
+        removed_tables=_removed_keys(old.tables, new.tables),
+        views=_changed_entries(old.views, new.views),
+        removed_views=_removed_keys(old.views, new.views),
         schemas=_if_changed(old.schemas, new.schemas),
         settings_persistent=_if_changed(old.settings_persistent, new.settings_persistent),
         settings_transient=_if_changed(old.settings_transient, new.settings_transient),
-        analyzers=_changed(old.analyzers, new.analyzers),
-        removed_analyzers=_removed(old.analyzers, new.analyzers),
+        analyzers=_changed_entries(old.analyzers, new.analyzers),
+        removed_analyzers=_removed_keys(old.analyzers, new.analyzers),
         dropped_kept=dropped_kept,
         dropped=new.dropped[dropped_kept:],
         done_kept=done_kept,
         done=new.done[done_kept:],
         full_disks=_if_changed(old.full_disks, new.full_disks),
-        roles=_changed(old.roles, new.roles),
-        removed_roles=_removed(old.roles, new.roles),
-        repositories=_changed(old.repositories, new.repositories),
-        removed_repositories=_removed(old.repositories, new.repositories),
-        snapshots=_changed(old.snapshots, new.snapshots),
-        removed_snapshots=_removed(old.snapshots, new.snapshots),
-        restores=_changed(old.restores, new.restores),
-        removed_restores=_removed(old.restores, new.restores),
-        publications=_changed(old.publications, new.publications),
-        removed_publications=_removed(old.publications, new.publications),
-        subscriptions=_changed(old.subscriptions, new.subscriptions),
-        removed_subscriptions=_removed(old.subscriptions, new.subscriptions),
-        objects=_changed(old.objects, new.objects),
-        removed_objects=_removed(old.objects, new.objects),
-        sequences=_changed(old.sequences, new.sequences),
-        removed_sequences=_removed(old.sequences, new.sequences),
-        counters=_changed(old.counters, new.counters),
-        removed_counters=_removed(old.counters, new.counters),
+        roles=_changed_entries(old.roles, new.roles),
+        removed_roles=_removed_keys(old.roles, new.roles),
+        repositories=_changed_entries(old.repositories, new.repositories),
+        removed_repositories=_removed_keys(old.repositories, new.repositories),
+        snapshots=_changed_entries(old.snapshots, new.snapshots),
+        removed_snapshots=_removed_keys(old.snapshots, new.snapshots),
+        restores=_changed_entries(old.restores, new.restores),
+        removed_restores=_removed_keys(old.restores, new.restores),
+        publications=_changed_entries(old.publications, new.publications),
+        removed_publications=_removed_keys(old.publications, new.publications),
+        subscriptions=_changed_entries(old.subscriptions, new.subscriptions),
+        removed_subscriptions=_removed_keys(old.subscriptions, new.subscriptions),
+        objects=_changed_entries(old.objects, new.objects),
+        removed_objects=_removed_keys(old.objects, new.objects),
+        sequences=_changed_entries(old.sequences, new.sequences),
+        removed_sequences=_removed_keys(old.sequences, new.sequences),
+        counters=_changed_entries(old.counters, new.counters),
+        removed_counters=_removed_keys(old.counters, new.counters),
     )
 
 
@@ -157,32 +157,32 @@ def patch(old: ClusterState, change: StateDiff) -> ClusterState:
         version=change.version,
         coordination=change.coordination,
         master_id=change.master_id,
-        nodes=_sorted(_patched(old.nodes, change.nodes, change.removed_nodes)),
-        tables=_patched_tables(old.tables, change),
-        views=_patched(old.views, change.views, change.removed_views),
+        nodes=_sort_nodes(_patch_dict(old.nodes, change.nodes, change.removed_nodes)),
+        tables=_patch_tables(old.tables, change),
+        views=_patch_dict(old.views, change.views, change.removed_views),
         schemas=old.schemas if change.schemas is None else change.schemas,
         settings_persistent=(
             old.settings_persistent if change.settings_persistent is None else change.settings_persistent
         ),
         settings_transient=old.settings_transient if change.settings_transient is None else change.settings_transient,
-        analyzers=_patched(old.analyzers, change.analyzers, change.removed_analyzers),
+        analyzers=_patch_dict(old.analyzers, change.analyzers, change.removed_analyzers),
         dropped=old.dropped[len(old.dropped) - change.dropped_kept :] + change.dropped,
         done=old.done[len(old.done) - change.done_kept :] + change.done,
         full_disks=old.full_disks if change.full_disks is None else change.full_disks,
-        roles=_patched(old.roles, change.roles, change.removed_roles),
-        repositories=_patched(old.repositories, change.repositories, change.removed_repositories),
-        snapshots=_patched(old.snapshots, change.snapshots, change.removed_snapshots),
-        restores=_patched(old.restores, change.restores, change.removed_restores),
-        publications=_patched(old.publications, change.publications, change.removed_publications),
-        subscriptions=_patched(old.subscriptions, change.subscriptions, change.removed_subscriptions),
-        objects=_patched(old.objects, change.objects, change.removed_objects),
-        sequences=_patched(old.sequences, change.sequences, change.removed_sequences),
-        counters=_patched(old.counters, change.counters, change.removed_counters),
+        roles=_patch_dict(old.roles, change.roles, change.removed_roles),
+        repositories=_patch_dict(old.repositories, change.repositories, change.removed_repositories),
+        snapshots=_patch_dict(old.snapshots, change.snapshots, change.removed_snapshots),
+        restores=_patch_dict(old.restores, change.restores, change.removed_restores),
+        publications=_patch_dict(old.publications, change.publications, change.removed_publications),
+        subscriptions=_patch_dict(old.subscriptions, change.subscriptions, change.removed_subscriptions),
+        objects=_patch_dict(old.objects, change.objects, change.removed_objects),
+        sequences=_patch_dict(old.sequences, change.sequences, change.removed_sequences),
+        counters=_patch_dict(old.counters, change.counters, change.removed_counters),
         next_oid=change.next_oid,
     )
 
 
-def _kept(old: tuple[T, ...], new: tuple[T, ...]) -> int:
+def _overlap_length(old: tuple[T, ...], new: tuple[T, ...]) -> int:
     """Return the length of the suffix of ``old`` that is also a prefix of ``new``, or 0 if they do not overlap."""
     if old is new:
         return len(old)
@@ -196,11 +196,11 @@ def _table_diff(old: TableState, new: TableState) -> TableDiff:
     return TableDiff(_if_changed(old.definition, new.definition), routing)
 
 
-def _patched_tables(old: dict[str, TableState], change: StateDiff) -> dict[str, TableState]:
+def _patch_tables(old: dict[str, TableState], change: StateDiff) -> dict[str, TableState]:
     if not (change.new_tables or change.changed_tables or change.removed_tables):
         return old
     # Always copy: the old state stays visible on this node until the new one is committed.
-    tables = dict(_patched(old, change.new_tables, change.removed_tables))
+    tables = dict(_patch_dict(old, change.new_tables, change.removed_tables))
     for uuid, table_diff in change.changed_tables.items():
         table = tables[uuid]
         routing = list(table.routing)
@@ -210,18 +210,18 @@ def _patched_tables(old: dict[str, TableState], change: StateDiff) -> dict[str, 
     return tables
 
 
-def _changed(old: Mapping[str, T], new: Mapping[str, T]) -> dict[str, T]:
+def _changed_entries(old: Mapping[str, T], new: Mapping[str, T]) -> dict[str, T]:
     """Return the entries of ``new`` that are missing from ``old`` or have a different value there."""
     if old is new:
         return {}
     return {key: value for key, value in new.items() if old.get(key) is not value and old.get(key) != value}
 
 
-def _removed(old: Mapping[str, Any], new: Mapping[str, Any]) -> tuple[str, ...]:
+def _removed_keys(old: Mapping[str, Any], new: Mapping[str, Any]) -> tuple[str, ...]:
     return () if old is new else tuple(key for key in old if key not in new)
 
 
-def _sorted(nodes: dict[str, NodeInfo]) -> dict[str, NodeInfo]:
+def _sort_nodes(nodes: dict[str, NodeInfo]) -> dict[str, NodeInfo]:
     """Return the nodes ordered by id, so that every node has them in the same order as the master."""
     return {node_id: nodes[node_id] for node_id in sorted(nodes)}
 
@@ -231,7 +231,7 @@ def _if_changed(old: T, new: T) -> T | None:
     return None if old is new or old == new else new
 
 
-def _patched(old: dict[str, T], changed: dict[str, T], removed: tuple[str, ...]) -> dict[str, T]:
+def _patch_dict(old: dict[str, T], changed: dict[str, T], removed: tuple[str, ...]) -> dict[str, T]:
     if not changed and not removed:
         return old
     gone = set(removed)

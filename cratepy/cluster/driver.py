@@ -70,7 +70,7 @@ class PublishDiff(msgspec.Struct, frozen=True, tag_field="$", tag="publish_diff"
     diff: StateDiff
 
 
-class SendWhole(msgspec.Struct, frozen=True, tag_field="$", tag="send_whole"):
+class FullStateRequest(msgspec.Struct, frozen=True, tag_field="$", tag="send_whole"):
     """A request for the full state, from a node that cannot apply the published diff."""
 
     term: int
@@ -81,11 +81,11 @@ class Goodbye(msgspec.Struct, frozen=True):
     """Notifies the master that the sending node is shutting down."""
 
 
-Packet = Message | PublishDiff | SendWhole
+Packet = Message | PublishDiff | FullStateRequest
 
 
 @dataclass(frozen=True, slots=True)
-class Arrived:
+class QueuedPacket:
     """A queued packet. It is converted to an event only when it is dequeued, because a diff's base state is not known
     before.
     """
@@ -137,7 +137,7 @@ class Driver:
         self.lease_changed = trio.Event()
         #: True once a state from the current master is applied. Until then, other nodes may own this node's shards.
         self._is_current = False
-        self._events: deque[Event | Arrived] = deque()
+        self._events: deque[Event | QueuedPacket] = deque()
         #: The effects still to perform, in order. Empty unless a write is in progress.
         self._effects: deque[Effect] = deque()
         self._is_stopped = True
@@ -147,14 +147,14 @@ class Driver:
         #: The cancel scope whose deadline wakes ``run``.
         self._alarm = trio.CancelScope()
         #: The term and state that did not fit on a full disk, and the time of the next attempt.
-        self._refused: tuple[int, ClusterState] | None = None
+        self._unsaved: tuple[int, ClusterState] | None = None
         self._retry_at = 0.0
-        self._is_told_full = False
+        self._has_logged_disk_full = False
         #: The state most recently published or received, and its diff, kept until the state is saved.
         self._change: tuple[ClusterState, StateDiff] | None = None
         self._timers: list[tuple[float, int, str]] = []
         #: Packets from nodes that this node is not yet connected to. They wait until it can reply.
-        self._held: dict[str, list[Arrived]] = {}
+        self._held: dict[str, list[QueuedPacket]] = {}
         # A publication goes to many nodes, so its diff is computed once and cached.
         self._packed: tuple[Publish, PublishDiff] | None = None
         packet_type: Any = Packet
@@ -165,20 +165,20 @@ class Driver:
 
     # --- events ------------------------------------------------------------------------------------------------------
 
-    def post(self, event: Event | Arrived) -> None:
+    def post(self, event: Event | QueuedPacket) -> None:
         """Queue an event and process it immediately if possible.
 
         Packets are dropped if the queue is full, as on a network.
         """
-        if len(self._events) >= limits.COORDINATION_QUEUE_MAX and isinstance(event, Arrived):
+        if len(self._events) >= limits.COORDINATION_QUEUE_MAX and isinstance(event, QueuedPacket):
             return
         self._events.append(event)
         self._advance()
 
     def _on_packet(self, source: str, packet: Packet) -> None:
-        arrived = Arrived(source, packet)
+        arrived = QueuedPacket(source, packet)
         if isinstance(packet, Join | JoinRequest):
-            if self._is_living_twin(packet.node):
+            if self._is_duplicate_of_live_node(packet.node):
                 logger.warning(
                     "node %s (%s) at %s:%d may not join: a node with its id is alive, so its data directory is a copy",
                     packet.node.name,
@@ -190,7 +190,7 @@ class Driver:
             self._learn(packet.node)
         elif isinstance(packet, Publish) and source in packet.state.nodes:
             self._learn(packet.state.nodes[source])
-        if self._transport.connected(source):
+        if self._transport.is_connected(source):
             self.post(arrived)
             return
         held = self._held.setdefault(source, [])
@@ -198,9 +198,9 @@ class Driver:
             held.append(arrived)
         self._transport.retry_now()
 
-    def _is_living_twin(self, node: NodeInfo) -> bool:
+    def _is_duplicate_of_live_node(self, node: NodeInfo) -> bool:
         """Return True if a different process with the same node id is a cluster member and still connected."""
-        known = self._core.kernel.accepted.nodes.get(node.id)
+        known = self._core.coordination_state.accepted.nodes.get(node.id)
         return (
             known is not None
             and known.ephemeral_id != node.ephemeral_id
@@ -213,7 +213,7 @@ class Driver:
             self.post(held)
 
     def _on_disconnect(self, node_id: str) -> None:
-        self.lease.lose(node_id)
+        self.lease.forget_node(node_id)
         self._renew_lease()
         self._held.pop(node_id, None)
         self.post(Disconnected(node_id))
@@ -236,8 +236,8 @@ class Driver:
                 while self._failure is None:
                     with trio.CancelScope(deadline=self._wake_at) as self._alarm:
                         await trio.sleep_forever()
-                    if self._refused is not None and trio.current_time() >= self._retry_at:
-                        self._save(*self._refused)
+                    if self._unsaved is not None and trio.current_time() >= self._retry_at:
+                        self._save(*self._unsaved)
                     self._advance()
             finally:
                 self._is_stopped = True
@@ -282,7 +282,7 @@ class Driver:
         if self._failure is not None or (self._effects and not self._is_saving):
             return -math.inf
         if self._is_saving:
-            return math.inf if self._refused is None else self._retry_at
+            return math.inf if self._unsaved is None else self._retry_at
         return self._timers[0][0] if self._timers else math.inf
 
     def _set_alarm(self) -> None:
@@ -298,7 +298,7 @@ class Driver:
             if not self._events:
                 return None
             event = self._events.popleft()
-            if not isinstance(event, Arrived):
+            if not isinstance(event, QueuedPacket):
                 return event
             received = self._unpack(event)
             if received is not None:
@@ -331,7 +331,7 @@ class Driver:
 
     def _save(self, term: int, state: ClusterState) -> None:
         """Start persisting the term and state. No other effect or event is processed until they are durable."""
-        self._is_saving, self._refused = True, None
+        self._is_saving, self._unsaved = True, None
         known, self._change = self._change, None
         change = known[1] if known is not None and known[0] is state else None
         self._saver.save(term, state, change, lambda failure: self._on_saved(term, state, failure))
@@ -345,14 +345,14 @@ class Driver:
         While it waits for disk space, this node appears silent to the others.
         """
         if isinstance(failure, StateLogFull):
-            if not self._is_told_full:
-                self._is_told_full = True
+            if not self._has_logged_disk_full:
+                self._has_logged_disk_full = True
                 logger.error(
                     "the disk is full, and so is the space that was reserved for the cluster state (%s): this node takes no "
                     "part in changes of tables, settings and nodes until there is space",
                     failure,
                 )
-            self._refused, self._retry_at = (term, state), trio.current_time() + limits.STATE_LOG_RETRY_S
+            self._unsaved, self._retry_at = (term, state), trio.current_time() + limits.STATE_LOG_RETRY_S
             self._set_alarm()
             return
         if failure is not None:
@@ -363,8 +363,8 @@ class Driver:
                 )
             self._fail(failure)
             return
-        if self._is_told_full:
-            self._is_told_full = False
+        if self._has_logged_disk_full:
+            self._has_logged_disk_full = False
             logger.info("there is space for the cluster state again")
         self._is_saving = False
         self._advance()
@@ -374,7 +374,7 @@ class Driver:
     def _send(self, target: str, message: Message) -> None:
         match message:
             case LeaderCheck() | FollowerCheck() | StartJoin() | Publish() | Published():
-                self.lease.ask(target, self._monotonic())
+                self.lease.record_check(target, self._monotonic())
             case LeaderCheckAnswer(is_ok=True) | Commit():
                 age_s = self._monotonic() - (self.lease.until - limits.LEASE_S)
                 message = msgspec.structs.replace(message, age_s=min(max(age_s, 0.0), limits.LEASE_S))
@@ -398,7 +398,7 @@ class Driver:
             self._packed, self._change = (message, PublishDiff(change)), (message.state, change)
         return self._packed[1]
 
-    def _unpack(self, arrived: Arrived) -> Received | None:
+    def _unpack(self, arrived: QueuedPacket) -> Received | None:
         """Convert a packet to a coordinator event, expanding a diff into the full state.
 
         Return None if the packet is a request for the full state, or a diff that does not apply; both are answered
@@ -407,37 +407,37 @@ class Driver:
         match arrived.packet:
             case PublishDiff(change):
                 try:
-                    state = patch(self._core.kernel.accepted, change)
+                    state = patch(self._core.coordination_state.accepted, change)
                 except BaseMismatch:
-                    wanted = SendWhole(change.coordination.term, change.version)
+                    wanted = FullStateRequest(change.coordination.term, change.version)
                     self._transport.notify(arrived.source, ACTION, wanted)
                     return None
                 self._change = (state, change)
                 return Received(arrived.source, Publish(state, change.base))
-            case SendWhole(term, version):
-                accepted = self._core.kernel.accepted
-                if (term, version) == self._core.kernel.accepted_at:
+            case FullStateRequest(term, version):
+                accepted = self._core.coordination_state.accepted
+                if (term, version) == self._core.coordination_state.accepted_at:
                     self._transport.notify(arrived.source, ACTION, Publish(accepted, (0, 0)))
                 return None
             case message:
-                self._note_answer(arrived.source, message)
+                self._update_lease_from_reply(arrived.source, message)
                 return Received(arrived.source, message)
 
-    def _note_answer(self, source: str, message: Message) -> None:
+    def _update_lease_from_reply(self, source: str, message: Message) -> None:
         """Update the lease if the message confirms or denies that the sender still recognizes this node."""
         match message:
             case LeaderCheckAnswer(is_ok=True) | Commit():
-                self.lease.hear(source, age_s=message.age_s)
+                self.lease.record_reply(source, age_s=message.age_s)
             case FollowerCheckAnswer(is_ok=True) | Join() | Published():
-                self.lease.hear(source)
+                self.lease.record_reply(source)
             case LeaderCheckAnswer() | FollowerCheckAnswer():
-                self.lease.lose(source)
+                self.lease.forget_node(source)
             case _:
                 return
         self._renew_lease()
 
     def _renew_lease(self) -> None:
-        coordination = self._core.kernel.accepted.coordination
+        coordination = self._core.coordination_state.accepted.coordination
         leader_id = self._core.leader_id if self._is_current else None
         self.lease.renew(leader_id, (coordination.committed_config, coordination.accepted_config))
         self.lease_changed.set()

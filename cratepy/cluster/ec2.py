@@ -27,7 +27,7 @@ _HOST_TYPES: Final = {
 _DEFAULT_REGION: Final = "us-east-1"
 
 
-def instances(settings: Mapping[str, Any]) -> Sequence[Address]:
+def list_instance_addresses(settings: Mapping[str, Any]) -> Sequence[Address]:
     """Query EC2 and return the addresses of the instances that match the settings. Raise SeedError on failure."""
     try:
         import botocore.config
@@ -53,7 +53,7 @@ def instances(settings: Mapping[str, Any]) -> Sequence[Address]:
                 connect_timeout=_TIMEOUT_S, read_timeout=_TIMEOUT_S, retries={"total_max_attempts": 1}
             ),
         )
-        pages = client.get_paginator("describe_instances").paginate(Filters=_filters(settings))
+        pages = client.get_paginator("describe_instances").paginate(Filters=_build_filters(settings))
         read = islice(pages, limits.SEED_EC2_PAGES_MAX)
         found = [instance for page in read for r in page.get("Reservations", ()) for instance in r.get("Instances", ())]
     except (botocore.exceptions.BotoCoreError, botocore.exceptions.ClientError, ValueError) as error:
@@ -64,14 +64,14 @@ def instances(settings: Mapping[str, Any]) -> Sequence[Address]:
     return [(host, DEFAULT_PORT) for host in hosts if host]
 
 
-def _filters(settings: Mapping[str, Any]) -> list[dict[str, Any]]:
+def _build_filters(settings: Mapping[str, Any]) -> list[dict[str, Any]]:
     filters: list[dict[str, Any]] = [{"Name": "instance-state-name", "Values": ["running", "pending"]}]
-    zones = list(_names(settings.get("availability_zones", "")))
+    zones = list(_split_names(settings.get("availability_zones", "")))
     if zones:
         filters.append({"Name": "availability-zone", "Values": zones})
     for name, value in settings.items():
         if name.startswith("tag."):
-            filters.append({"Name": f"tag:{name.removeprefix('tag.')}", "Values": list(_names(value))})
+            filters.append({"Name": f"tag:{name.removeprefix('tag.')}", "Values": list(_split_names(value))})
     return filters
 
 
@@ -79,14 +79,14 @@ def _is_in_groups(instance: Mapping[str, Any], settings: Mapping[str, Any]) -> b
     """Return True if the instance is in any of the configured security groups, or in all of them if ``any_group`` is
     false.
     """
-    wanted = set(_names(settings.get("groups", "")))
+    wanted = set(_split_names(settings.get("groups", "")))
     has = {group.get(key) for group in instance.get("SecurityGroups", ()) for key in ("GroupName", "GroupId")}
     if str(settings.get("any_group", "true")).lower() == "true":
         return not wanted or bool(wanted & has)
     return wanted <= has
 
 
-def _names(value: Any) -> Iterator[str]:
+def _split_names(value: Any) -> Iterator[str]:
     """Return the non-empty, stripped items of a list or a comma-separated string."""
     parts = value if isinstance(value, list) else str(value).split(",")
     return (text for text in (str(part).strip() for part in parts) if text)

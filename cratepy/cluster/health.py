@@ -24,7 +24,7 @@ PROBE_INTERVAL_S: Final = 5.0
 PROBE_TIMEOUT_S: Final = 5.0
 _NAME: Final = "health.tmp"
 #: Errors that do not mean a failing disk: it is full, or the process or system is out of file descriptors.
-_FULL: Final = frozenset({errno.ENOSPC, errno.EDQUOT, errno.EMFILE, errno.ENFILE})
+_EXHAUSTION_ERRNOS: Final = frozenset({errno.ENOSPC, errno.EDQUOT, errno.EMFILE, errno.ENFILE})
 
 
 def probe(directory: Path, files: FileSystem | None = None) -> None:
@@ -72,21 +72,21 @@ class HealthMonitor:
 
     async def _probe_once(self) -> None:
         async with trio.open_nursery() as nursery:
-            nursery.start_soon(self._complain_when_late)
+            nursery.start_soon(self._report_timeout)
             problem = None
             try:
                 await trio.to_thread.run_sync(self._probe, self._directory, abandon_on_cancel=True)
             except OSError as error:
-                if error.errno not in _FULL:
+                if error.errno not in _EXHAUSTION_ERRNOS:
                     problem = f"a write to {self._directory} failed: {error.strerror or error}"
-            self._change(problem)
+            self._set_problem(problem)
             nursery.cancel_scope.cancel()
 
-    async def _complain_when_late(self) -> None:
+    async def _report_timeout(self) -> None:
         await trio.sleep(self._timeout_s)
-        self._change(f"a write to {self._directory} takes longer than {self._timeout_s:g} s")
+        self._set_problem(f"a write to {self._directory} takes longer than {self._timeout_s:g} s")
 
-    def _change(self, problem: str | None) -> None:
+    def _set_problem(self, problem: str | None) -> None:
         if problem != self.problem:
             self.problem = problem
             self._on_change(problem)

@@ -46,7 +46,7 @@ class IsolationMonitor:
         if self._without_lease_s < limits.NO_MASTER_PATIENCE_S or self._has_master():
             return False
         transport = self._transport
-        return not self._is_quorum({transport.node_id, *filter(transport.connected, transport.peers)})
+        return not self._is_quorum({transport.node_id, *filter(transport.is_connected, transport.peers)})
 
     async def run(self) -> None:
         """Until cancelled, ping the peers whenever there is no lease, and call ``on_cut_off`` while the node is cut

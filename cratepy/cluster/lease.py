@@ -27,28 +27,28 @@ class Lease:
     def __init__(self, node_id: str) -> None:
         self._node_id = node_id
         #: The send time of the oldest unanswered check to each node. A reply may belong to any check since then.
-        self._asked: dict[str, float] = {}
+        self._check_sent_at: dict[str, float] = {}
         #: A lower bound on the time at which each node last recognized this one.
-        self._heard: dict[str, float] = {}
+        self._confirmed_at: dict[str, float] = {}
         self.until = -math.inf
 
-    def ask(self, node_id: str, now: float) -> None:
+    def record_check(self, node_id: str, now: float) -> None:
         """Record that a check is being sent to the node."""
-        self._asked.setdefault(node_id, now)
+        self._check_sent_at.setdefault(node_id, now)
 
-    def hear(self, node_id: str, *, age_s: float = 0.0) -> None:
+    def record_reply(self, node_id: str, *, age_s: float = 0.0) -> None:
         """Record a positive reply from the node.
 
         For a master, ``age_s`` is the time since a majority last confirmed it as master.
         """
-        asked = self._asked.pop(node_id, None)
+        asked = self._check_sent_at.pop(node_id, None)
         if asked is not None:
-            self._heard[node_id] = asked - age_s
+            self._confirmed_at[node_id] = asked - age_s
 
-    def lose(self, node_id: str) -> None:
+    def forget_node(self, node_id: str) -> None:
         """Forget the checks and replies of a node that has disconnected or no longer recognizes this one."""
-        self._asked.pop(node_id, None)
-        self._heard.pop(node_id, None)
+        self._check_sent_at.pop(node_id, None)
+        self._confirmed_at.pop(node_id, None)
 
     def renew(self, leader_id: str | None, configs: Iterable[tuple[str, ...]]) -> None:
         """Recompute when the lease expires.
@@ -58,12 +58,12 @@ class Lease:
         if leader_id is None:
             self.until = -math.inf
         elif leader_id == self._node_id:
-            self.until = min(map(self._heard_by_majority, configs)) + limits.LEASE_S
+            self.until = min(map(self._majority_confirmed_at, configs)) + limits.LEASE_S
         else:
-            self.until = self._heard.get(leader_id, -math.inf) + limits.LEASE_S
+            self.until = self._confirmed_at.get(leader_id, -math.inf) + limits.LEASE_S
 
-    def _heard_by_majority(self, voters: tuple[str, ...]) -> float:
+    def _majority_confirmed_at(self, voters: tuple[str, ...]) -> float:
         """Return the latest time at which a majority of the voters is known to have recognized this node."""
-        heard: Mapping[str, float] = self._heard
+        heard: Mapping[str, float] = self._confirmed_at
         times = sorted(math.inf if voter == self._node_id else heard.get(voter, -math.inf) for voter in voters)
         return times[(len(times) - 1) // 2] if times else math.inf

@@ -43,7 +43,7 @@ STEP_DOWN_ACTION = "cluster/step_down"
 #: The pause before retrying a master that declined or could not be reached.
 _RETRY_S = 0.02
 #: How long to keep waiting for the reply of a master that was replaced during the request.
-_REPLACED_PATIENCE_S = 0.1
+_REPLACED_MASTER_GRACE_S = 0.1
 
 
 class SubmitReply(msgspec.Struct, frozen=True):
@@ -57,10 +57,10 @@ class SubmitReply(msgspec.Struct, frozen=True):
     is_lost: bool = False
 
 
-class StepDownRequest(msgspec.Struct, frozen=True):
+class StepDownRequest(msgspec.Struct, frozen=True, rename={"successor": "heir"}):
     """Asks the master to hand over to the node with the given id, or to the best candidate if the id is None."""
 
-    heir: str | None = None
+    successor: str | None = None
 
 
 class KnownMaster:
@@ -76,21 +76,21 @@ class KnownMaster:
         self._changed.set()
         self._changed = trio.Event()
 
-    async def changed(self) -> None:
+    async def wait_for_change(self) -> None:
         """Wait until the master or term is next updated."""
         await self._changed.wait()
 
-    async def is_none_of(self, *ids: str | None) -> None:
+    async def wait_until_none_of(self, *ids: str | None) -> None:
         """Wait until the master's id is none of ``ids``. The id None stands for having no master."""
         while self.id in ids:
             await self._changed.wait()
 
-    async def required(self) -> None:
+    async def require(self) -> None:
         """Wait briefly for a master if there is none, and raise NoMaster if none appears."""
         if self.id is not None:
             return
         with trio.move_on_after(limits.NO_MASTER_PATIENCE_S):
-            await self.is_none_of(None)
+            await self.wait_until_none_of(None)
         if self.id is None:
             raise NoMaster(NO_MASTER)
 
@@ -157,7 +157,7 @@ class MasterRequests:
             reply = SubmitReply()
             if (leader_id := self._master.id) is not None:
                 change = replace(change, term=self._master.term)
-                reply = await self._ask_while_leading(leader_id, change, scope)
+                reply = await self._send_unless_replaced(leader_id, change, scope)
                 if reply.version is not None:
                     return reply.version
             now = trio.current_time()
@@ -169,9 +169,9 @@ class MasterRequests:
             if remaining_s <= 0:
                 raise outcome_unknown(command) if change.is_repeated else NoMaster(NO_MASTER)
             with trio.move_on_after(min(remaining_s, _RETRY_S if self._master.id is not None else remaining_s)):
-                await self._master.changed()
+                await self._master.wait_for_change()
 
-    async def _ask_while_leading(self, leader_id: str, change: Change, scope: trio.CancelScope) -> SubmitReply:
+    async def _send_unless_replaced(self, leader_id: str, change: Change, scope: trio.CancelScope) -> SubmitReply:
         """Send a change to the master and return the reply.
 
         Report it as lost if that master is replaced, since it may never reply.
@@ -180,12 +180,12 @@ class MasterRequests:
         async with trio.open_nursery() as nursery:
 
             async def give_up_when_replaced() -> None:
-                await self._until_replaced(leader_id)
+                await self._wait_until_replaced(leader_id)
                 nursery.cancel_scope.cancel()
 
             nursery.start_soon(give_up_when_replaced)
             try:
-                reply = await self._ask(leader_id, change, max(scope.deadline - trio.current_time(), 0.001))
+                reply = await self._send_change(leader_id, change, max(scope.deadline - trio.current_time(), 0.001))
             except CrateError as error:
                 refusal = error  # re-raised outside the nursery, which would wrap it
             nursery.cancel_scope.cancel()
@@ -193,22 +193,22 @@ class MasterRequests:
             raise refusal
         return reply
 
-    async def _until_replaced(self, leader_id: str) -> None:
+    async def _wait_until_replaced(self, leader_id: str) -> None:
         """Wait until another node is master, or there has been no master for so long that a reply is no longer
         expected.
         """
         while True:
-            await self._master.is_none_of(leader_id)
+            await self._master.wait_until_none_of(leader_id)
             with trio.move_on_after(limits.LOST_ANSWER_PATIENCE_S):
-                await self._master.is_none_of(None)
+                await self._master.wait_until_none_of(None)
             if self._master.id is None:
                 return
             if self._master.id != leader_id:
                 # If it is reachable, the old master may still know the outcome.
-                await trio.sleep(_REPLACED_PATIENCE_S)
+                await trio.sleep(_REPLACED_MASTER_GRACE_S)
                 return
 
-    async def _ask(self, leader_id: str, change: Change, timeout_s: float) -> SubmitReply:
+    async def _send_change(self, leader_id: str, change: Change, timeout_s: float) -> SubmitReply:
         """Send a change to the master once and return the reply.
 
         Raise the CrateError that the change is rejected with.
@@ -268,7 +268,7 @@ class MasterRequests:
 
     # --- stepping down -----------------------------------------------------------------------------------------------
 
-    async def step_down(self, heir: str | None = None) -> str:
+    async def step_down(self, successor: str | None = None) -> str:
         """Make the master hand over to ``successor``, or to the best candidate, and return the new master's id.
 
         A successor whose state is out of date loses the election, and the winner is then asked to step down in turn.
@@ -280,30 +280,30 @@ class MasterRequests:
         if self._master.id is None:
             raise NoMaster(NO_MASTER)
         old = self._master.id
-        _check_heir(await self._wait_for(lambda _: True, timeout_s=0), old, heir)
+        _check_successor(await self._wait_for(lambda _: True, timeout_s=0), old, successor)
         with trio.move_on_after(limits.STEP_DOWN_TIMEOUT_S):
             while True:
-                if old != heir and old == self._master.id:
-                    await self._ask_to_step_down(old, heir)
+                if old != successor and old == self._master.id:
+                    await self._ask_to_step_down(old, successor)
                 with trio.move_on_after(limits.STEP_DOWN_PATIENCE_S):
-                    new = await self._next_master(old, heir)
-                    if heir in (None, new):
+                    new = await self._wait_for_next_master(old, successor)
+                    if successor in (None, new):
                         return new
                     old = new
-        who = "no other node" if heir is None else f"node {heir}"
+        who = "no other node" if successor is None else f"node {successor}"
         raise PublicationTimeout(f"{who} has not become master within {limits.STEP_DOWN_TIMEOUT_S:g} s")
 
-    async def _next_master(self, old: str, heir: str | None) -> str:
+    async def _wait_for_next_master(self, old: str, successor: str | None) -> str:
         """Wait for a master other than ``old`` and return its id. If ``old`` is the successor, any master will do."""
         state = await self._wait_for(
-            lambda state: state.master_id is not None and (state.master_id != old or old == heir),
+            lambda state: state.master_id is not None and (state.master_id != old or old == successor),
             timeout_s=float("inf"),
         )
         assert state.master_id is not None
         return state.master_id
 
-    async def _ask_to_step_down(self, master: str, heir: str | None) -> None:
-        request = StepDownRequest(heir)
+    async def _ask_to_step_down(self, master: str, successor: str | None) -> None:
+        request = StepDownRequest(successor)
         if master == self._node_id:
             self._on_step_down(master, request)
             return
@@ -313,7 +313,7 @@ class MasterRequests:
             logger.info("the master did not acknowledge the request to step down: %s", error)
 
     def _on_step_down(self, _: str, request: StepDownRequest) -> None:
-        self._post(StepDown(request.heir))
+        self._post(StepDown(request.successor))
 
 
 def outcome_unknown(command: Command, why: str = "the master was lost while it processed it") -> PublicationTimeout:
@@ -323,18 +323,18 @@ def outcome_unknown(command: Command, why: str = "the master was lost while it p
     )
 
 
-def _check_heir(state: ClusterState, master_id: str, heir: str | None) -> None:
+def _check_successor(state: ClusterState, master_id: str, successor: str | None) -> None:
     """Raise BadRequest if the master cannot hand over to ``successor``, or to any node if that is None."""
-    if heir is None:
+    if successor is None:
         if not any(node.is_master_eligible for node_id, node in state.nodes.items() if node_id != master_id):
             raise BadRequest("the master cannot step down: there is no other node that can be master")
         return
-    node = state.nodes.get(heir)
+    node = state.nodes.get(successor)
     if node is None:
-        raise BadRequest(f"the master cannot step down to node [{heir}]: it is not in the cluster")
-    if heir == master_id:
+        raise BadRequest(f"the master cannot step down to node [{successor}]: it is not in the cluster")
+    if successor == master_id:
         raise BadRequest(f"node [{node.name}] is master already")
     if not node.is_master_eligible:
         raise BadRequest(f"the master cannot step down to node [{node.name}]: it cannot be master (node.master: false)")
-    if heir in state.coordination.retired:
+    if successor in state.coordination.retired:
         raise BadRequest(f"the master cannot step down to node [{node.name}]: it is being taken out of service")

@@ -34,14 +34,14 @@ class PendingReply:
     def complete(self, answer: Any) -> None:
         assert not self.is_complete
         self._answer = answer
-        self._tell()
+        self._notify_listeners()
 
     def fail(self, error: BaseException) -> None:
         assert not self.is_complete
         self._error = error
-        self._tell()
+        self._notify_listeners()
 
-    def _tell(self) -> None:
+    def _notify_listeners(self) -> None:
         listeners, self._listeners = self._listeners, []
         for listener in listeners:
             listener(self._answer, self._error)

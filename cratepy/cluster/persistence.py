@@ -50,10 +50,10 @@ class NodeDirectory:
         # The process that created "nodes", "0" and "_state" may have been killed before they were durable.
         for above in (path, path.parent, path.parent.parent):
             self.files.sync_directory(above)
-        self._lock = _lock(path, self.files.real_path(path / "node.lock"))
+        self._lock = _lock_directory(path, self.files.real_path(path / "node.lock"))
         try:
             record = self._load_record(new_node_id, version)
-            if version and version_number(record.version) > version_number(version):
+            if version and parse_version(record.version) > parse_version(version):
                 raise StateDamaged(
                     f"{path} was written by version {record.version}, this is {version}: an older version may not understand "
                     "it. Start the newer version, or run `cratepy node override-version` and take the risk"
@@ -123,7 +123,7 @@ class NodeDirectory:
             os.close(self._lock)
 
 
-def version_number(text: str) -> tuple[int, ...]:
+def parse_version(text: str) -> tuple[int, ...]:
     """Parse a version such as ``1.2.3`` into a comparable tuple, ignoring any suffix."""
     return tuple(int(part) for part in re.findall(r"\d+", text.partition("-")[0].partition("+")[0])[:3])
 
@@ -132,7 +132,7 @@ def version_number(text: str) -> tuple[int, ...]:
 _held: set[Path] = set()
 
 
-def _lock(path: Path, lock_path: Path | None) -> int | None:
+def _lock_directory(path: Path, lock_path: Path | None) -> int | None:
     """Lock the directory and return the file descriptor that holds the lock, or None on a simulated disk.
 
     Raise DirectoryInUse if it is already locked.

@@ -24,15 +24,19 @@ def change_publications(state: ClusterState, command: PublicationCommand) -> Clu
                 raise PublicationAlreadyExists(f"Publication '{publication.name}' already exists")
             publications[publication.name] = publication
         case AlterPublication(name=name):
-            publications[name] = _altered(publications.get(name), command)
+            publications[name] = _alter_publication(publications.get(name), command)
         case DropPublication(name):
             publications.pop(name, None)
         case _:
             assert_never(command)
-    return state if publications == state.publications else _marked(replace(state, publications=publications))
+    return (
+        state
+        if publications == state.publications
+        else _update_published_flags(replace(state, publications=publications))
+    )
 
 
-def _altered(publication: Publication | None, command: AlterPublication) -> Publication:
+def _alter_publication(publication: Publication | None, command: AlterPublication) -> Publication:
     if publication is None:
         raise PublicationUnknown(f"Publication '{command.name}' unknown")
     if publication.tables is None:
@@ -46,10 +50,10 @@ def _altered(publication: Publication | None, command: AlterPublication) -> Publ
 
 def publish_new_tables(state: ClusterState) -> ClusterState:
     """Mark newly created tables as published if a FOR ALL TABLES publication exists."""
-    return _marked(state) if any(one.tables is None for one in state.publications.values()) else state
+    return _update_published_flags(state) if any(one.tables is None for one in state.publications.values()) else state
 
 
-def _marked(state: ClusterState) -> ClusterState:
+def _update_published_flags(state: ClusterState) -> ClusterState:
     """Update each table's ``is_published`` flag to match the publications.
 
     The shards of a published table retain their deletes.
@@ -57,6 +61,6 @@ def _marked(state: ClusterState) -> ClusterState:
     changed = [
         replace(table.definition, is_published=not table.definition.is_published)
         for table in state.tables.values()
-        if table.definition.is_published != any(one.names(table.definition) for one in state.publications.values())
+        if table.definition.is_published != any(one.includes(table.definition) for one in state.publications.values())
     ]
     return with_definitions(state, changed) if changed else state

@@ -18,7 +18,7 @@ import msgspec
 
 from cratepy import limits
 from cratepy.cluster import allocation
-from cratepy.cluster.table_commands import check_shards, with_definitions, without_tables
+from cratepy.cluster.table_commands import check_shard_limit, drop_tables, with_definitions
 from cratepy.errors import OperationOnInaccessibleRelation, RelationUnknown
 from cratepy.model.commands import AdvanceResize, BeginResize, MirrorReport
 from cratepy.model.mirrors import FormerIdentity, MirrorSource, Resize
@@ -44,19 +44,19 @@ def begin_resize(state: ClusterState, command: BeginResize, avoided: Collection[
     if running is not None:
         if running.shards == command.shards:
             return state
-        state = without_tables(state, (running.mirror_uuid,))
+        state = drop_tables(state, (running.mirror_uuid,))
     if command.shards == source.shards:
         return state if source.resize is None else with_definitions(state, (replace(source, resize=None),))
-    check_shards(state, command.shards)
-    mirror = _mirror(source, command, oid=state.next_oid)
+    check_shard_limit(state, command.shards)
+    mirror = _build_mirror_definition(source, command, oid=state.next_oid)
     term = max(routing.primary_term for routing in table.routing) + limits.RESIZE_TERM_GAP
-    (placed,) = allocation.new_tables(state, (mirror,), avoided, terms={mirror.uuid: [term] * command.shards})
+    (placed,) = allocation.allocate_new_tables(state, (mirror,), avoided, terms={mirror.uuid: [term] * command.shards})
     resize = Resize(mirror_uuid=mirror.uuid, shards=command.shards, started_ms=command.started_ms)
     state = with_definitions(state, (replace(source, resize=resize),))
     return replace(state, tables={**state.tables, mirror.uuid: placed}, next_oid=state.next_oid + 1)
 
 
-def _mirror(source: TableDefinition, command: BeginResize, *, oid: int) -> TableDefinition:
+def _build_mirror_definition(source: TableDefinition, command: BeginResize, *, oid: int) -> TableDefinition:
     """Build the definition of the hidden table that a resize copies the rows to."""
     # With the same routing modulus, a new shard reads only a few of the old shards; with another it must scan them all.
     fits = source.routing_shards % command.shards == 0
@@ -83,12 +83,12 @@ def advance_resize(state: ClusterState, command: AdvanceResize) -> ClusterState:
     if source is None or source.resize is None or source.resize.step != command.step:
         return state
     if command.failure:
-        state = without_tables(state, (command.mirror_uuid,))
+        state = drop_tables(state, (command.mirror_uuid,))
     resize = replace(source.resize, step=command.step + 1, failure=command.failure)
     return with_definitions(state, (replace(source, resize=resize),))
 
 
-def note_checkpoints(state: ClusterState, reports: Iterable[MirrorReport]) -> ClusterState:
+def record_mirror_checkpoints(state: ClusterState, reports: Iterable[MirrorReport]) -> ClusterState:
     """Record the mirror checkpoints reported by current primaries, and finish each sealed resize whose mirror has
     caught up.
     """
@@ -107,8 +107,8 @@ def note_checkpoints(state: ClusterState, reports: Iterable[MirrorReport]) -> Cl
     state = replace(state, tables={**state.tables, **changed})
     for uuid, mirror in changed.items():
         source = _source_of(state, uuid)
-        if source is not None and source.is_sealed and not waits_for(state, source):
-            state = _switched(state, source, mirror)
+        if source is not None and source.is_sealed and not describe_resize_wait(state, source):
+            state = _switch_to_mirror(state, source, mirror)
     return state
 
 
@@ -120,10 +120,10 @@ def _source_of(state: ClusterState, mirror_uuid: str) -> TableDefinition | None:
     return state.tables[mirror.definition.mirror_of.uuid].definition
 
 
-def waits_for(state: ClusterState, source: TableDefinition) -> str:
+def describe_resize_wait(state: ClusterState, source: TableDefinition) -> str:
     """Describe what keeps a running resize from its next step. Return an empty string if nothing does."""
     assert source.resize is not None
-    copies = min(map(_started, state.tables[source.uuid].routing))
+    copies = min(map(_count_started_copies, state.tables[source.uuid].routing))
     for routing in state.tables[source.resize.mirror_uuid].routing:
         checkpoint = routing.mirrored
         if routing.primary is None:
@@ -132,7 +132,7 @@ def waits_for(state: ClusterState, source: TableDefinition) -> str:
             return f"new shard {routing.shard}: {checkpoint.problem}"
         if checkpoint is None or checkpoint.caught_up != source.resize.step:
             return f"new shard {routing.shard} copies rows"
-        if _started(routing) < min(copies, sum(not copy.is_extra for copy in routing.copies)):
+        if _count_started_copies(routing) < min(copies, sum(not copy.is_extra for copy in routing.copies)):
             return f"new shard {routing.shard} has fewer started copies than the old ones"
     for snapshot in state.snapshots.values():
         if snapshot.is_running and source.uuid in snapshot.entries:
@@ -140,7 +140,7 @@ def waits_for(state: ClusterState, source: TableDefinition) -> str:
     return ""
 
 
-def failure_of(state: ClusterState, resize: Resize) -> str:
+def find_resize_failure(state: ClusterState, resize: Resize) -> str:
     """Return the reason why a running resize must be abandoned, with advice, or an empty string if it can continue."""
     if resize.step >= 2 * limits.RESIZE_SEALS_MAX:
         return (
@@ -158,11 +158,11 @@ def failure_of(state: ClusterState, resize: Resize) -> str:
     return ""
 
 
-def _started(routing: ShardRouting) -> int:
+def _count_started_copies(routing: ShardRouting) -> int:
     return sum(copy.state == "started" for copy in routing.copies)
 
 
-def _switched(state: ClusterState, source: TableDefinition, mirror: TableState) -> ClusterState:
+def _switch_to_mirror(state: ClusterState, source: TableDefinition, mirror: TableState) -> ClusterState:
     """Finish a resize: replace the source table's shards with the mirror's, and drop the old shards."""
     own = mirror.definition
     definition = replace(
@@ -182,4 +182,4 @@ def _switched(state: ClusterState, source: TableDefinition, mirror: TableState) 
     tables = {uuid: table for uuid, table in state.tables.items() if uuid != source.uuid}
     tables[own.uuid] = TableState(definition, tuple(replace(routing, mirrored=None) for routing in mirror.routing))
     dropped = (*state.dropped, source.uuid)[-limits.DROPPED_TABLES_MAX :]
-    return allocation.reroute(replace(state, tables=tables, dropped=dropped), of=(own.uuid,))
+    return allocation.reroute(replace(state, tables=tables, dropped=dropped), table_uuids=(own.uuid,))

@@ -12,7 +12,7 @@ from collections.abc import Iterator
 import msgspec
 
 from cratepy.errors import RestoreIncompatible
-from cratepy.model.guesses import is_guessed_at, is_widening, may_name
+from cratepy.model.guesses import is_guessed_at, is_widening, may_reference
 from cratepy.model.routing import clustered_position, routing_column
 from cratepy.model.schema import ColumnDefinition, Keys, TableDefinition
 from cratepy.model.subcolumns import split_path
@@ -37,15 +37,15 @@ def check_partition_fits(saved: TableDefinition, existing: TableDefinition, *, i
 def _find_differences(saved: TableDefinition, existing: TableDefinition, *, is_same_table: bool) -> Iterator[str]:
     """Yield each reason why rows of the ``saved`` table may not be valid in the ``existing`` table."""
     if not is_same_table:
-        yield from _find_other_columns(saved, existing)
-        yield from _find_other_placement(saved, existing)
-        yield from _find_other_indexes(saved, existing)
+        yield from _find_column_differences(saved, existing)
+        yield from _find_routing_differences(saved, existing)
+        yield from _find_index_differences(saved, existing)
     saved_columns = {column.oid: column for column in saved.columns}
     for column in existing.columns:
         before = saved_columns.get(column.oid)
         if before is None and (column.generated_sql is not None or column.identity is not None):
             yield f"the rows have no value of generated column '{column.name}'"
-        if before is not None and not _holds(column.type, before.type, before, ()):
+        if before is not None and not _can_read_as(column.type, before.type, before, ()):
             yield f"column '{column.name}' has another type"
         # ADD COLUMN leaves NULL in the table's old rows even if the column is NOT NULL.
         may_be_null = not is_same_table if before is None else before.is_nullable
@@ -56,11 +56,11 @@ def _find_differences(saved: TableDefinition, existing: TableDefinition, *, is_s
     has_new_names = any(column.name != saved_columns[column.oid].name for column in old_columns)
     for check in existing.checks:
         is_known = any(old.name == check.name if has_new_names else old.sql == check.sql for old in saved.checks)
-        if not is_known and any(may_name(check.sql, column.name) for column in old_columns):
+        if not is_known and any(may_reference(check.sql, column.name) for column in old_columns):
             yield f"the rows may violate constraint '{check.name}'"
 
 
-def _find_other_columns(saved: TableDefinition, existing: TableDefinition) -> Iterator[str]:
+def _find_column_differences(saved: TableDefinition, existing: TableDefinition) -> Iterator[str]:
     """Yield each mismatch between the columns of the two tables in name, oid, generation expression or required
     sub-columns.
     """
@@ -81,7 +81,7 @@ def _find_other_columns(saved: TableDefinition, existing: TableDefinition) -> It
             yield f"the rows may violate NOT NULL of column {path}"
 
 
-def _find_other_placement(saved: TableDefinition, existing: TableDefinition) -> Iterator[str]:
+def _find_routing_differences(saved: TableDefinition, existing: TableDefinition) -> Iterator[str]:
     """Yield each difference between the two tables in partition columns, primary key or routing column."""
     if saved.partitioned_by != existing.partitioned_by:
         yield "it is partitioned by other columns"
@@ -97,7 +97,7 @@ def _describe_routing(definition: TableDefinition) -> tuple[str | None, int | No
     return (None, None) if column is None else (column.source, clustered_position(definition))
 
 
-def _find_other_indexes(saved: TableDefinition, existing: TableDefinition) -> Iterator[str]:
+def _find_index_differences(saved: TableDefinition, existing: TableDefinition) -> Iterator[str]:
     """Yield a reason if the snapshot's full-text indexes are not those that the existing table needs for its rows."""
     sources = {f"c{column.oid}" for column in saved.columns}
     built = set(text_fields(saved))
@@ -111,18 +111,18 @@ def _find_other_indexes(saved: TableDefinition, existing: TableDefinition) -> It
         yield "it has other full-text indexes or analyzers"
 
 
-def _holds(current: DataType, saved: DataType, column: ColumnDefinition, keys: Keys) -> bool:
+def _can_read_as(current: DataType, saved: DataType, column: ColumnDefinition, keys: Keys) -> bool:
     """Return True if every value of the ``saved`` type, at ``keys`` of the saved column, can be read as ``current``."""
     if current == saved or saved.kind == "undefined":
         return True
     if is_widening(saved, current):
         return is_guessed_at(column, keys) and keys not in column.large_integers
     if current.element is not None and saved.element is not None and current.kind == saved.kind == "array":
-        return _holds(current.element, saved.element, column, keys)
+        return _can_read_as(current.element, saved.element, column, keys)
     if current.kind == saved.kind == "object" and current.policy == saved.policy:
         fields = {field.name: field.type for field in current.fields}
         return all(
-            field.name in fields and _holds(fields[field.name], field.type, column, (*keys, field.name))
+            field.name in fields and _can_read_as(fields[field.name], field.type, column, (*keys, field.name))
             for field in saved.fields
         )
     is_longer = current.length is None or (saved.length is not None and saved.length <= current.length)

@@ -16,7 +16,7 @@ from cratepy import limits
 from cratepy.cluster import allocation, table_commands
 from cratepy.cluster.catalog_objects import put_objects
 from cratepy.cluster.restored_partitions import check_partition_fits
-from cratepy.cluster.snapshots import known_repository, remembered
+from cratepy.cluster.snapshots import get_repository, trim_finished
 from cratepy.errors import PartitionAlreadyExists, RelationAlreadyExists
 from cratepy.model.commands import BeginRestore, RestoredTable
 from cratepy.model.partitions import partition_ident, partitions_of
@@ -36,8 +36,8 @@ def begin_restore(state: ClusterState, command: BeginRestore, avoided: Collectio
     restore = command.restore
     if restore.id in state.restores:
         return state
-    known_repository(state, restore.repository)
-    state, restore = _with_tables(state, restore, command.tables, avoided)
+    get_repository(state, restore.repository)
+    state, restore = _add_restored_tables(state, restore, command.tables, avoided)
     for view in command.views:
         if state.table(view.name) is not None:
             raise RelationAlreadyExists(f"Relation '{view.name}' already exists.")
@@ -57,11 +57,11 @@ def begin_restore(state: ClusterState, command: BeginRestore, avoided: Collectio
         settings_persistent={**state.settings_persistent, **command.settings}
         if command.settings
         else state.settings_persistent,
-        restores=remembered({**state.restores, restore.id: restore}),
+        restores=trim_finished({**state.restores, restore.id: restore}),
     )
 
 
-def _with_tables(
+def _add_restored_tables(
     state: ClusterState, restore: RunningRestore, tables: tuple[RestoredTable, ...], avoided: Collection[str]
 ) -> tuple[ClusterState, RunningRestore]:
     """Add and allocate the restored tables and partitions.
@@ -77,7 +77,7 @@ def _with_tables(
         if definition.partition is not None:
             parent = joined.get(definition.partition.table_uuid)
             if parent is not None:
-                definition = _joining(state, definition, parent)
+                definition = _attach_partition(state, definition, parent)
         else:
             existing = state.table(definition.name)
             if existing is not None and table.may_join and existing.definition.partitioned_by:
@@ -91,9 +91,9 @@ def _with_tables(
                 raise RelationAlreadyExists(f"Relation '{definition.name}' already exists.")
             names.add(str(definition.name))
         made[definition.uuid] = definition
-    table_commands.check_shards(state, sum(len(table.primary_terms) for table in tables))
+    table_commands.check_shard_limit(state, sum(len(table.primary_terms) for table in tables))
     terms = {table.definition.uuid: table.primary_terms for table in tables}
-    placed = allocation.new_tables(state, made.values(), avoided, terms=terms)
+    placed = allocation.allocate_new_tables(state, made.values(), avoided, terms=terms)
     state = replace(
         state,
         tables={**state.tables, **{table.definition.uuid: table for table in placed}},
@@ -103,7 +103,7 @@ def _with_tables(
     return state, replace(restore, relations=relations)
 
 
-def _joining(state: ClusterState, partition: TableDefinition, table_uuid: str) -> TableDefinition:
+def _attach_partition(state: ClusterState, partition: TableDefinition, table_uuid: str) -> TableDefinition:
     """Return the partition's definition attached to an existing table.
 
     Raise PartitionAlreadyExists if the table has that partition.
@@ -140,7 +140,7 @@ def end_restore(state: ClusterState, restore_id: str, reason: str) -> ClusterSta
     if reason:
         own = set(restore.entries)
         dropped = [uuid for uuid in there if own.issuperset(partitions_of(state, uuid).by_oid.values())]
-        state = table_commands.without_tables(state, dict.fromkeys(dropped))
+        state = table_commands.drop_tables(state, dict.fromkeys(dropped))
         ended = replace(restore, state="FAILURE", reason=reason)
     else:
         if restore_outcome(state, restore) != "":
@@ -156,7 +156,7 @@ def end_restore(state: ClusterState, restore_id: str, reason: str) -> ClusterSta
         state = replace(state, tables={**state.tables, **done})
         ended = replace(restore, state="SUCCESS")
     others = {key: known for key, known in state.restores.items() if key != restore_id}
-    return replace(state, restores=remembered({**others, restore_id: ended}))
+    return replace(state, restores=trim_finished({**others, restore_id: ended}))
 
 
 def restore_outcome(state: ClusterState, restore: RunningRestore) -> str | None:
@@ -173,12 +173,12 @@ def restore_outcome(state: ClusterState, restore: RunningRestore) -> str | None:
             if routing.in_sync:
                 continue
             is_complete = False
-            if _is_given_up(routing, int(retries or 0)):
+            if _has_exhausted_retries(routing, int(retries or 0)):
                 return f"[{table.definition.name}][{routing.shard}]: {routing.copies[0].reason}"
     return "" if is_complete else None
 
 
-def homeless_shard(state: ClusterState, restore: RunningRestore) -> str | None:
+def find_unassigned_shard(state: ClusterState, restore: RunningRestore) -> str | None:
     """Return the name of a shard of the restore whose primary is unrestored and has no node, or None."""
     for uuid in restore.entries:
         table = state.tables.get(uuid)
@@ -189,7 +189,7 @@ def homeless_shard(state: ClusterState, restore: RunningRestore) -> str | None:
     return None
 
 
-def _is_given_up(routing: ShardRouting, retries_max: int) -> bool:
+def _has_exhausted_retries(routing: ShardRouting, retries_max: int) -> bool:
     """Return True if the shard's primary is unassigned and has used up its allocation retries."""
     primary = routing.copies[0]
     return primary.node_id is None and 0 < retries_max <= primary.failed_attempts

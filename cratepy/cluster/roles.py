@@ -55,7 +55,7 @@ def _create_role(roles: Roles, command: CreateRole) -> Roles:
 
 
 def _alter_role(roles: Roles, command: AlterRole) -> Roles:
-    role = _role(roles, command.name)
+    role = _get_role(roles, command.name)
     if command.password and not role.is_user:
         raise UnsupportedFeature("Setting a password to a ROLE is not allowed")
     settings = {} if command.resets_settings else dict(role.settings)
@@ -79,7 +79,7 @@ def _drop_role(roles: Roles, command: DropRole) -> Roles:
     if command.name not in roles:
         if command.if_exists:
             return roles
-        raise _unknown(command.name)
+        raise _unknown_role_error(command.name)
     for role in roles.values():
         if any(granted.name == command.name for granted in role.granted):
             raise DependentObjects(f"Cannot drop ROLE: {command.name} as it is granted on role: {role.name}")
@@ -90,7 +90,7 @@ def _change_privileges(roles: Roles, command: ChangePrivileges) -> Roles:
     changed = dict(roles)
     for name in command.roles:
         _refuse_superuser(name, "privileges")
-        role = _role(roles, name)
+        role = _get_role(roles, name)
         known = {privilege.key: privilege for privilege in role.privileges}
         for privilege in command.privileges:
             if not command.is_revoked:
@@ -106,11 +106,11 @@ def _change_privileges(roles: Roles, command: ChangePrivileges) -> Roles:
 def _grant_roles(roles: Roles, command: GrantRoles) -> Roles:
     changed = dict(roles)
     for granted in command.granted:
-        if granted == SUPERUSER or _role(roles, granted).is_user:
+        if granted == SUPERUSER or _get_role(roles, granted).is_user:
             raise SQLParseError("Cannot GRANT a USER to a ROLE")
     for name in command.roles:
         _refuse_superuser(name, "roles")
-        role = _role(roles, name)
+        role = _get_role(roles, name)
         if command.is_revoked:
             kept = tuple(granted for granted in role.granted if granted.name not in command.granted)
         else:
@@ -130,16 +130,16 @@ def rename_relation(roles: Roles, old: RelationName, new: RelationName) -> Roles
             return privilege
         return replace(privilege, on=Securable(new.schema, new.name, privilege.on.is_view))
 
-    return _changed_each(roles, lambda role: map(renamed, role.privileges))
+    return _map_privileges(roles, lambda role: map(renamed, role.privileges))
 
 
 def forget_relations(roles: Roles, names: Iterable[RelationName]) -> Roles:
     """Remove all privileges on the dropped relations, so that a new relation with the same name starts without any."""
     gone = {(name.schema, name.name) for name in names}
-    return _changed_each(roles, lambda role: (p for p in role.privileges if (p.on.schema, p.on.relation) not in gone))
+    return _map_privileges(roles, lambda role: (p for p in role.privileges if (p.on.schema, p.on.relation) not in gone))
 
 
-def _changed_each(roles: Roles, change: Change) -> Roles:
+def _map_privileges(roles: Roles, change: Change) -> Roles:
     """Return the roles with the privileges of each replaced by ``change(role)``."""
     if not roles:
         return roles
@@ -152,14 +152,14 @@ def _with_privileges(role: Role, privileges: Iterable[Privilege]) -> Role:
     return role if kept == role.privileges else replace(role, privileges=kept)
 
 
-def _role(roles: Roles, name: str) -> Role:
+def _get_role(roles: Roles, name: str) -> Role:
     role = roles.get(name)
     if role is None:
-        raise _unknown(name)
+        raise _unknown_role_error(name)
     return role
 
 
-def _unknown(name: str) -> RoleUnknown:
+def _unknown_role_error(name: str) -> RoleUnknown:
     return RoleUnknown(f"Role '{name}' does not exist")
 
 

@@ -48,7 +48,7 @@ class StateSaver:
         """Run the writer thread until cancelled, then wait for the queued writes to finish."""
         token = trio.lowlevel.current_trio_token()
         ended = trio.Event()
-        thread = threading.Thread(target=self._work, args=(token, ended), name="cluster state", daemon=True)
+        thread = threading.Thread(target=self._write_loop, args=(token, ended), name="cluster state", daemon=True)
         thread.start()
         try:
             task_status.started()
@@ -58,7 +58,7 @@ class StateSaver:
             with trio.CancelScope(shield=True):
                 await ended.wait()
 
-    def _work(self, token: trio.lowlevel.TrioToken, ended: trio.Event) -> None:
+    def _write_loop(self, token: trio.lowlevel.TrioToken, ended: trio.Event) -> None:
         """Write the queued states until stopped, and report each result to the event loop.
 
         This is the thread's main loop.
@@ -74,10 +74,10 @@ class StateSaver:
                 outcome = error
             token.run_sync_soon(done, outcome)
             if outcome is None:
-                failure = self._prepared()
+                failure = self._prepare_log()
         token.run_sync_soon(ended.set)
 
-    def _prepared(self) -> Exception | None:
+    def _prepare_log(self) -> Exception | None:
         """Do the state log's slow maintenance after a write has been reported.
 
         Return the error, if any, to fail the next write with.

@@ -39,16 +39,16 @@ class TransportSecurity:
     #: For the log: ``TLS with certificates`` or ``TLS from the cluster secret``.
     name: str
     #: The server context for nodes of earlier versions, used while the cluster has any.
-    earlier_server: ssl.SSLContext | None = None
+    legacy_server: ssl.SSLContext | None = None
     #: The reason why the secret is easy to guess; empty if it is strong enough.
     weakness: str = ""
 
-    def answer(self, *, to_earlier: bool) -> ssl.SSLContext:
+    def select_server_context(self, *, allow_legacy: bool) -> ssl.SSLContext:
         """Return the TLS context for an incoming connection.
 
         ``allow_legacy`` means that the client may be of an earlier version.
         """
-        return self.earlier_server if to_earlier and self.earlier_server is not None else self.server
+        return self.legacy_server if allow_legacy and self.legacy_server is not None else self.server
 
 
 def from_files(*, certificate: Path, key: Path, authority: Path) -> TransportSecurity:
@@ -68,7 +68,7 @@ def from_files(*, certificate: Path, key: Path, authority: Path) -> TransportSec
         raise SecurityError(f"cannot use {certificate}, {key} and {authority} for the transport: {error}") from error
 
 
-def explain(error: ssl.SSLError) -> str:
+def explain_tls_error(error: ssl.SSLError) -> str:
     """Return a message for the operator that names the likely cause of a failed TLS handshake between nodes."""
     reason = error.reason or str(error)
     if "CERTIFICATE" in reason or "UNKNOWN_CA" in reason:
@@ -174,6 +174,6 @@ class SecureChannel:
         """The application protocol negotiated with ALPN."""
         return self._tls.selected_alpn_protocol()
 
-    def owed(self) -> bytes:
+    def take_pending_output(self) -> bytes:
         """Return and clear the bytes that TLS itself needs to send after a read, such as key updates."""
         return self._outgoing.read()

@@ -116,7 +116,7 @@ class _Provider:
         else:
             self._answer = [address for address in answer if is_address(*address)]
             wrong = [address for address in answer if not is_address(*address)]
-            self.problem = _no_addresses([str(address) for address in wrong])
+            self.problem = _describe_invalid_addresses([str(address) for address in wrong])
             if self._fresh_s:
                 self._ask_at = trio.current_time() + self._fresh_s
             self._pause_s = limits.SEED_RETRY_FIRST_S
@@ -137,7 +137,7 @@ class Seeds:
 
     def __init__(self, options: SeedOptions) -> None:
         self._options = options
-        self._complaints: dict[str, str] = {}
+        self._logged_problems: dict[str, str] = {}
         known = {
             "file": _Provider(self._from_file, is_remote=False),
             "srv": _Provider(self._from_srv, is_remote=True),
@@ -146,7 +146,7 @@ class Seeds:
         self._providers = {name: known[name] for name in options.providers}
         #: A thread that hangs is abandoned at its timeout; the limiter keeps a second one from starting meanwhile.
         self._threads = {name: trio.CapacityLimiter(1) for name in known}
-        self._static = self._parsed("discovery.seed_hosts", options.hosts)
+        self._static = self._parse_addresses("discovery.seed_hosts", options.hosts)
 
     async def addresses(self) -> list[Address]:
         """Query the providers and return all current seed addresses without duplicates, at most
@@ -156,7 +156,7 @@ class Seeds:
 
         async def ask(name: str, provider: _Provider) -> None:
             found[name] = await provider.addresses()
-            self._complain(f"discovery.seed_providers: {name}", provider.problem)
+            self._warn_once(f"discovery.seed_providers: {name}", provider.problem)
 
         async with trio.open_nursery() as nursery:
             for name, provider in self._providers.items():
@@ -166,15 +166,15 @@ class Seeds:
             every.extend(found[name])
         return list(dict.fromkeys(every))[: limits.DISCOVERY_PEERS_MAX]
 
-    def _complain(self, name: str, problem: str | None) -> None:
+    def _warn_once(self, name: str, problem: str | None) -> None:
         """Log a problem with the named seed source, unless it is the one last logged. None clears it."""
         if problem is None:
-            self._complaints.pop(name, None)
-        elif self._complaints.get(name) != problem:
-            self._complaints[name] = problem
+            self._logged_problems.pop(name, None)
+        elif self._logged_problems.get(name) != problem:
+            self._logged_problems[name] = problem
             logger.warning("%s: %s", name, problem)
 
-    def _parsed(self, name: str, texts: Sequence[str]) -> list[Address]:
+    def _parse_addresses(self, name: str, texts: Sequence[str]) -> list[Address]:
         """Parse the addresses from the named source, and log and skip the malformed ones."""
         addresses = []
         wrong = []
@@ -183,7 +183,7 @@ class Seeds:
                 addresses.append(parse_address(text))
             except ValueError:
                 wrong.append(text)
-        self._complain(name, _no_addresses(wrong))
+        self._warn_once(name, _describe_invalid_addresses(wrong))
         return addresses
 
     async def _from_file(self) -> Sequence[Address]:
@@ -198,22 +198,22 @@ class Seeds:
         except (OSError, UnicodeDecodeError) as error:
             raise SeedError(f"cannot read {path}: {error}") from error
         lines = (line.partition("#")[0].strip() for line in text.splitlines())
-        return self._parsed(str(path), [line for line in lines if line])
+        return self._parse_addresses(str(path), [line for line in lines if line])
 
     async def _from_srv(self) -> Sequence[Address]:
-        from cratepy.cluster.srv import service_records  # dnspython is needed only for this provider
+        from cratepy.cluster.srv import resolve_srv  # dnspython is needed only for this provider
 
-        return await service_records(self._options.srv_query, self._options.srv_resolver)
+        return await resolve_srv(self._options.srv_query, self._options.srv_resolver)
 
     async def _from_ec2(self) -> Sequence[Address]:
-        from cratepy.cluster.ec2 import instances
+        from cratepy.cluster.ec2 import list_instance_addresses
 
         return await trio.to_thread.run_sync(
-            instances, self._options.ec2, abandon_on_cancel=True, limiter=self._threads["ec2"]
+            list_instance_addresses, self._options.ec2, abandon_on_cancel=True, limiter=self._threads["ec2"]
         )
 
 
-def _no_addresses(texts: Sequence[str]) -> str | None:
+def _describe_invalid_addresses(texts: Sequence[str]) -> str | None:
     """Return a one-line message that lists the invalid addresses, or None if there are none."""
     if not texts:
         return None

@@ -25,7 +25,7 @@ def change_sequences(state: ClusterState, command: SequenceCommand) -> ClusterSt
             made = SequenceDefinition(name=name, oid=state.next_oid, options=command.options)
             return replace(state, sequences={**state.sequences, made.key: made}, next_oid=state.next_oid + 1)
         case DropSequences():
-            return _drop(state, command)
+            return _drop_sequences(state, command)
         case ReserveNumbers(key=key, seen=seen):
             if state.counters.get(key) != seen:
                 raise VersionConflict("Another node has reserved numbers of the sequence at the same time")
@@ -43,7 +43,7 @@ def _with_counter(state: ClusterState, key: str, counter: Counter) -> ClusterSta
     return replace(state, counters={**state.counters, key: counter})
 
 
-def _drop(state: ClusterState, command: DropSequences) -> ClusterState:
+def _drop_sequences(state: ClusterState, command: DropSequences) -> ClusterState:
     """Drop the sequences. Column defaults that use them are removed with CASCADE, and otherwise raise
     DependentObjects.
     """

@@ -18,7 +18,7 @@ import trio
 
 from cratepy import limits
 from cratepy.clock import Clock
-from cratepy.cluster.bootstrapping import Bootstrapping
+from cratepy.cluster.bootstrapping import Bootstrapper
 from cratepy.cluster.coordination.coordinator import Coordinator, Mode
 from cratepy.cluster.coordination.messages import Event, HealthChanged, ModeChanged, StepDown
 from cratepy.cluster.discovery import Discovery
@@ -42,7 +42,7 @@ from cratepy.storage.filesystem import FileSystem
 logger = logging.getLogger(__name__)
 replace = msgspec.structs.replace
 Applier = Callable[[ClusterState, ClusterState], None]
-Announcement = Callable[[Iterable[TableState], int], None]
+NewTablesListener = Callable[[Iterable[TableState], int], None]
 
 
 class _Waiter:
@@ -105,7 +105,7 @@ class ClusterService:
         self._state = ClusterState(cluster_name=options.cluster_name)
         self._master = KnownMaster()
         self._appliers: list[Applier] = []
-        self._announcements: list[Announcement] = []
+        self._new_tables_listeners: list[NewTablesListener] = []
         self._waiters: list[_Waiter] = []
         self._driver: Driver | None = None
         self._core: Coordinator | None = None
@@ -127,8 +127,10 @@ class ClusterService:
             self.transport,
             needs_peers=lambda: self.is_joined and not self.has_lease,
             has_master=lambda: self.has_master,
-            is_quorum=lambda node_ids: self._core is not None and self._core.kernel.is_election_quorum(node_ids),
-            on_cut_off=lambda: self._show(self._state),
+            is_quorum=lambda node_ids: (
+                self._core is not None and self._core.coordination_state.is_election_quorum(node_ids)
+            ),
+            on_cut_off=lambda: self._set_visible_state(self._state),
         )
 
     # --- reading the state --------------------------------------------------------------------------------------------
@@ -178,11 +180,11 @@ class ClusterService:
         """
         self._appliers.append(applier)
 
-    def on_new_tables(self, listener: Announcement) -> None:
+    def on_new_tables(self, listener: NewTablesListener) -> None:
         """Register ``listener(tables, version)`` to be called with the new tables of each accepted state, which may
         never be committed.
         """
-        self._announcements.append(listener)
+        self._new_tables_listeners.append(listener)
 
     async def wait_for(self, predicate: Callable[[ClusterState], bool], *, timeout_s: float) -> ClusterState:
         """Return the first state, starting with the current one, that satisfies the predicate.
@@ -214,7 +216,7 @@ class ClusterService:
         try:
             async with trio.open_nursery() as nursery:
                 try:
-                    await nursery.start(self._run_parts, is_stopping)
+                    await nursery.start(self._run_components, is_stopping)
                     task_status.started()
                     await trio.sleep_forever()
                 finally:
@@ -223,7 +225,7 @@ class ClusterService:
             self._log.close()
             self._directory.close()
 
-    async def _run_parts(
+    async def _run_components(
         self, is_stopping: trio.Event, *, task_status: trio.TaskStatus[None] = trio.TASK_STATUS_IGNORED
     ) -> None:
         """Run the transport, discovery, the driver and the monitors until ``is_stopping`` is set, then leave the
@@ -236,10 +238,10 @@ class ClusterService:
             async with trio.open_nursery() as nursery:
                 await nursery.start(self.transport.run)
                 me = self._node_info()
-                driver, discovery = self._build(me)
+                driver, discovery = self._build_components(me)
                 await nursery.start(discovery.run)
                 nursery.start_soon(driver.run)
-                bootstrapping = Bootstrapping(
+                bootstrapping = Bootstrapper(
                     self._options,
                     me=me,
                     transport=self.transport,
@@ -273,7 +275,7 @@ class ClusterService:
             attributes=dict(options.attributes),
         )
 
-    def _build(self, me: NodeInfo) -> tuple[Driver, Discovery]:
+    def _build_components(self, me: NodeInfo) -> tuple[Driver, Discovery]:
         """Create the coordinator, its driver and discovery for this node, and return the last two."""
         self._core = Coordinator(
             me=me,
@@ -300,18 +302,18 @@ class ClusterService:
             on_apply=self._apply,
             on_mode=self._on_mode,
             on_answer=self._requests.on_answer,
-            on_new_tables=self._announce,
-            learn=self._discovery.learn,
+            on_new_tables=self._notify_new_tables,
+            learn=self._discovery.add_node,
             monotonic=self._clock.monotonic,
         )
         for node in self._log.state.nodes.values():
-            self._discovery.learn(node)
+            self._discovery.add_node(node)
         return self._driver, self._discovery
 
     @property
     def _coordination(self) -> Coordination:
         """The coordination metadata of the last accepted state, whether or not the service is running."""
-        accepted = self._log.state if self._core is None else self._core.kernel.accepted
+        accepted = self._log.state if self._core is None else self._core.coordination_state.accepted
         return accepted.coordination
 
     def _voters(self) -> tuple[str, ...]:
@@ -333,7 +335,7 @@ class ClusterService:
         with trio.move_on_after(limits.LEAVE_TIMEOUT_S):
             if self.is_master and len(self._state.nodes) > 1:
                 self._post(StepDown())
-                await self._master.is_none_of(None, self.node_id)
+                await self._master.wait_until_none_of(None, self.node_id)
             leader_id = self._master.id
             if leader_id is None or leader_id == self.node_id:
                 return
@@ -360,13 +362,13 @@ class ClusterService:
                 # Only when membership changes: otherwise a joining node that is still being connected to would be
                 # forgotten.
                 removed = [node for node_id, node in old.nodes.items() if node_id not in state.nodes]
-                self._discovery.keep_only(state.nodes.values(), removed)
+                self._discovery.update_members(state.nodes.values(), removed)
             for applier in self._appliers:
                 applier(old, visible)
-        self._show(visible)
+        self._set_visible_state(visible)
 
-    def _announce(self, tables: Iterable[TableState], version: int) -> None:
-        for listener in self._announcements:
+    def _notify_new_tables(self, tables: Iterable[TableState], version: int) -> None:
+        for listener in self._new_tables_listeners:
             listener(tables, version)
 
     def _on_mode(self, change: ModeChanged) -> None:
@@ -374,11 +376,11 @@ class ClusterService:
         if change.leader_id != self._master.id:
             logger.info("master is %s in term %d", change.leader_id or "not known", change.term)
         self._master.set(change.leader_id, change.term)
-        self._discovery.search(change.leader_id is None)
+        self._discovery.set_searching(change.leader_id is None)
         if self._state.version:
-            self._show(replace(self._state, master_id=change.leader_id))
+            self._set_visible_state(replace(self._state, master_id=change.leader_id))
 
-    def _show(self, state: ClusterState) -> None:
+    def _set_visible_state(self, state: ClusterState) -> None:
         """Make the state the visible one, and wake the waiters whose predicate it satisfies."""
         self._state = state
         for waiter in [waiter for waiter in self._waiters if waiter.predicate(state)]:
@@ -401,7 +403,7 @@ class ClusterService:
 
     async def require_master(self) -> None:
         """Wait briefly for a master if there is none, and raise NoMaster if none appears."""
-        await self._master.required()
+        await self._master.require()
 
     @property
     def refuses_reads(self) -> bool:
@@ -421,7 +423,7 @@ class ClusterService:
     @property
     def may_read_by_key(self) -> bool:
         """True if local primaries that have replicas may serve reads by key now. Safe on any thread."""
-        return self.has_lease or self._answers_without_master
+        return self.has_lease or self._allows_stale_reads
 
     async def wait_lease(self) -> None:
         """Wait until this node may serve reads by key.
@@ -441,7 +443,7 @@ class ClusterService:
         )
 
     @property
-    def _answers_without_master(self) -> bool:
+    def _allows_stale_reads(self) -> bool:
         """True if there is no master and ``cluster.no_master_block`` is ``write``, which allows reads that may be
         stale.
         """
@@ -449,9 +451,9 @@ class ClusterService:
             return False
         return (self._state.setting("cluster.no_master_block") or self._options.no_master_block) == "write"
 
-    async def step_down(self, heir: str | None = None) -> str:
+    async def step_down(self, successor: str | None = None) -> str:
         """Make the master hand over, and return the new master's id; see :meth:`MasterRequests.step_down`."""
-        return await self._requests.step_down(heir)
+        return await self._requests.step_down(successor)
 
     def _on_health(self, problem: str | None) -> None:
         self._post(HealthChanged(problem))

@@ -26,7 +26,7 @@ from cratepy.model.snapshots import RunningRestore, RunningSnapshot
 from cratepy.model.state import ClusterState
 
 replace = msgspec.structs.replace
-Remembered = TypeVar("Remembered", RunningSnapshot, RunningRestore)
+SnapshotOperation = TypeVar("SnapshotOperation", RunningSnapshot, RunningRestore)
 
 
 def change_snapshots(
@@ -37,7 +37,7 @@ def change_snapshots(
         case PutRepository():
             return _put_repository(state, command)
         case DropRepository(name):
-            known_repository(state, name)
+            get_repository(state, name)
             _check_unused(state, name)
             return replace(state, repositories={key: r for key, r in state.repositories.items() if key != name})
         case BeginSnapshot(snapshot, whole_tables):
@@ -53,7 +53,7 @@ def change_snapshots(
             assert_never(command)
 
 
-def known_repository(state: ClusterState, name: str) -> Repository:
+def get_repository(state: ClusterState, name: str) -> Repository:
     """Return the repository with this name. Raise RepositoryUnknown if there is none."""
     repository = state.repositories.get(name)
     if repository is None:
@@ -68,7 +68,7 @@ def _put_repository(state: ClusterState, command: PutRepository) -> ClusterState
         if known is not None:
             raise RepositoryAlreadyExists(f"Repository '{name}' already exists")
     else:
-        if known_repository(state, name) != command.replaced:
+        if get_repository(state, name) != command.replaced:
             raise VersionConflict(f"Repository '{name}' was changed by another statement at the same time")
         _check_unused(state, name)
     return replace(state, repositories={**state.repositories, name: command.repository})
@@ -93,7 +93,7 @@ def _check_unused(state: ClusterState, name: str) -> None:
 def _begin_snapshot(state: ClusterState, snapshot: RunningSnapshot, whole_tables: tuple[str, ...]) -> ClusterState:
     if snapshot.id in state.snapshots:
         return state
-    if known_repository(state, snapshot.repository).is_read_only:
+    if get_repository(state, snapshot.repository).is_read_only:
         raise RepositoryFailed(f"[{snapshot.repository}] cannot create snapshot in a readonly repository")
     if running_snapshot(state, snapshot.repository, snapshot.name) is not None:
         raise SnapshotAlreadyExists(
@@ -106,7 +106,7 @@ def _begin_snapshot(state: ClusterState, snapshot: RunningSnapshot, whole_tables
 def _resolve_tables(state: ClusterState, snapshot: RunningSnapshot, whole_tables: tuple[str, ...]) -> RunningSnapshot:
     """List the tables and partitions as the master knows them; the state of the statement's node may be older."""
     if snapshot.has_global_state:
-        relations = tuple(uuid for uuid, table in state.tables.items() if table.definition.is_lasting)
+        relations = tuple(uuid for uuid, table in state.tables.items() if table.definition.is_permanent)
         whole_tables, entries = relations, []
     else:
         relations = tuple(map(state.current_uuid, snapshot.relations))
@@ -131,10 +131,10 @@ def _end_snapshot(state: ClusterState, command: EndSnapshot) -> ClusterState:
     if command.state == "ABORTED":
         return replace(state, snapshots=others)
     ended = replace(snapshot, state=command.state, ended_ms=command.ended_ms, reason=command.reason)
-    return replace(state, snapshots=remembered({**others, command.id: ended}))
+    return replace(state, snapshots=trim_finished({**others, command.id: ended}))
 
 
-def remembered(operations: dict[str, Remembered]) -> dict[str, Remembered]:
+def trim_finished(operations: dict[str, SnapshotOperation]) -> dict[str, SnapshotOperation]:
     """Return the running snapshots or restores and the most recent finished ones, dropping the rest."""
     ended = [key for key, operation in operations.items() if not operation.is_running]
     forgotten = set(ended[: -limits.SNAPSHOTS_REMEMBERED])

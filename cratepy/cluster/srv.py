@@ -18,7 +18,7 @@ from cratepy.cluster.seeds import Address, SeedError, parse_address
 _DNS_PORT = 53
 
 
-async def service_records(query: str, resolver_address: str) -> Sequence[Address]:
+async def resolve_srv(query: str, resolver_address: str) -> Sequence[Address]:
     """Return the targets of the SRV records, ordered by priority and then weight. Raise SeedError on failure.
 
     An empty ``resolver_address`` selects the system resolver.
@@ -28,7 +28,7 @@ async def service_records(query: str, resolver_address: str) -> Sequence[Address
     try:
         resolver = dns.asyncresolver.Resolver(configure=not resolver_address)
         if resolver_address:
-            host, port = _resolver_address(resolver_address)
+            host, port = _parse_resolver_address(resolver_address)
             resolver.nameservers, resolver.port = [host], port
         answer = await resolver.resolve(query, "SRV", search=False)
     except (dns.exception.DNSException, ValueError, OSError) as error:
@@ -41,7 +41,7 @@ async def service_records(query: str, resolver_address: str) -> Sequence[Address
     return [(record.target.to_text(omit_final_dot=True), record.port) for record in named]
 
 
-def _resolver_address(text: str) -> Address:
+def _parse_resolver_address(text: str) -> Address:
     """Parse a resolver's ``ip`` or ``ip:port``, defaulting to the DNS port. Raise ValueError if it is malformed."""
     has_port = text.rpartition("]")[2].startswith(":") if text.startswith("[") else text.count(":") == 1
     host, port = parse_address(text)

@@ -37,7 +37,7 @@ import msgspec
 from cratepy import limits
 from cratepy.cluster.diff import BaseMismatch, StateDiff, diff, patch
 from cratepy.model.state import ClusterState
-from cratepy.storage.filesystem import FULL, AppendFile, FileSystem, RealFileSystem, is_disk_full
+from cratepy.storage.filesystem import DISK_FULL_ERRNOS, AppendFile, FileSystem, RealFileSystem, is_disk_full
 
 _MAGIC: Final = b"cpS1"
 _RECORD: Final = struct.Struct(">4sII")
@@ -52,14 +52,14 @@ class StateLogFull(OSError):
     """Raised when a write fails on a full disk. The log is unchanged, and the write may be retried."""
 
 
-class Whole(msgspec.Struct, frozen=True, tag_field="$", tag="whole"):
+class FullStateRecord(msgspec.Struct, frozen=True, tag_field="$", tag="whole"):
     """A log record with the term and a full cluster state. It starts each generation."""
 
     term: int
     state: ClusterState
 
 
-class Change(msgspec.Struct, frozen=True, tag_field="$", tag="change"):
+class DiffRecord(msgspec.Struct, frozen=True, tag_field="$", tag="change"):
     """A log record with the term and the diff from the previous state, or no diff if only the term changed."""
 
     term: int
@@ -67,7 +67,7 @@ class Change(msgspec.Struct, frozen=True, tag_field="$", tag="change"):
 
 
 _encode = msgspec.msgpack.Encoder().encode
-_record_decoder = msgspec.msgpack.Decoder(Whole | Change)
+_record_decoder = msgspec.msgpack.Decoder(FullStateRecord | DiffRecord)
 
 
 class StateLog:
@@ -111,13 +111,13 @@ class StateLog:
         path = self._file_path(self._generation)
         data = self._files.read(path)
         records, end = _read_records(data)
-        if end < len(data) and _finds_record_after(data, end):
+        if end < len(data) and _has_record_after(data, end):
             raise StateDamaged(f"{path} is damaged at byte {end}: records after it are intact. Restore this node")
-        if not records or not isinstance(records[0], Whole):
+        if not records or not isinstance(records[0], FullStateRecord):
             raise StateDamaged(f"{path} is damaged: it does not begin with a state. Restore this node")
         self.term, self.state = records[0].term, records[0].state
         for record in records[1:]:
-            if not isinstance(record, Change):
+            if not isinstance(record, DiffRecord):
                 raise StateDamaged(f"{path} is damaged: a second whole state")
             self.term = record.term
             if record.diff is not None:
@@ -129,12 +129,12 @@ class StateLog:
         if data[end:].strip(b"\0"):
             file.truncate(end)
             file.sync()
-        self._use(file, first_bytes=_record_bytes(data, 0), end=end)
+        self._switch_to_file(file, first_bytes=_valid_record_size(data, 0), end=end)
         # The previous process may have been killed between a write and its fsync. What was just read must be durable.
         file.sync()
         self._files.sync_directory(self._path)
 
-    def _use(self, file: AppendFile, *, first_bytes: int, end: int) -> None:
+    def _switch_to_file(self, file: AppendFile, *, first_bytes: int, end: int) -> None:
         """Make ``file`` the one that records are appended to, and reserve space in it if little is left.
 
         ``first_bytes`` is the size of its first record, and ``end`` is the offset after its last.
@@ -180,8 +180,8 @@ class StateLog:
         if change is None and term == self.term:
             return
         self._is_usable = False
-        if self._end <= self._renew_at or not self._has_begun_generation(term, state):
-            self._append(_record(_encode(Change(term, change)), self._end))
+        if self._end <= self._renew_at or not self._try_begin_generation(term, state):
+            self._append(_frame_record(_encode(DiffRecord(term, change)), self._end))
         self.term, self.state = term, state
         self._is_usable = True
 
@@ -193,7 +193,7 @@ class StateLog:
         """
         self._is_usable = False
         if self._end > self._renew_at:
-            self._has_begun_generation(self.term, self.state)
+            self._try_begin_generation(self.term, self.state)
         if self.reserved_bytes < limits.STATE_LOG_RESERVE_BYTES // 2:
             before = self._reserved
             self._reserve(0)
@@ -209,7 +209,7 @@ class StateLog:
         except OSError as error:
             if not is_disk_full(error):
                 raise
-            self._cut_back()
+            self._truncate_to_last_record()
             self._is_usable = True
             raise StateLogFull(error.errno, error.strerror, str(self._file_path(self._generation))) from error
         self._file.sync()
@@ -220,7 +220,7 @@ class StateLog:
         self._file.reserve(self._end + record_bytes + limits.STATE_LOG_RESERVE_BYTES, is_written=True)
         self._reserved = self._files.size(self._file_path(self._generation))
 
-    def _cut_back(self) -> None:
+    def _truncate_to_last_record(self) -> None:
         """Durably truncate the log to its last good record and verify it by reading it back.
 
         Raise OSError if that fails.
@@ -233,14 +233,14 @@ class StateLog:
             raise OSError(f"{path} cannot be truncated to its last good record on a full disk")
         self._reserved = self._end
 
-    def _has_begun_generation(self, term: int, state: ClusterState) -> bool:
+    def _try_begin_generation(self, term: int, state: ClusterState) -> bool:
         """Start a new generation and return True.
 
         Return False, and keep using the old one, if there is no space or file descriptor for it.
         """
         try:
             self._begin_generation(term, state)
-        except _NoRoom:
+        except _OutOfResources:
             self._renew_at = self._end + limits.STATE_LOG_BYTES_MIN
             return False
         return True
@@ -251,85 +251,89 @@ class StateLog:
         Raise _OutOfResources or OSError on failure.
         """
         old_file: AppendFile | None = getattr(self, "_file", None)
-        record = _record(_encode(Whole(term, state)), 0)
+        record = _frame_record(_encode(FullStateRecord(term, state)), 0)
         path = self._file_path(self._generation + 1)
         temporary = path.with_name(path.name + ".tmp")
         try:
             file = self._files.create(temporary)
         except OSError as error:
-            if old_file is None or error.errno not in FULL:
+            if old_file is None or error.errno not in DISK_FULL_ERRNOS:
                 raise
-            raise _NoRoom from error
+            raise _OutOfResources from error
         try:
             file.write(record)
             file.reserve(len(record) + limits.STATE_LOG_RESERVE_BYTES, is_written=True)
             file.sync()
         except OSError as error:
             file.close()
-            if old_file is None or error.errno not in FULL:  # even from fsync: the file is not part of the log yet
+            if (
+                old_file is None or error.errno not in DISK_FULL_ERRNOS
+            ):  # even from fsync: the file is not part of the log yet
                 raise
             self._files.unlink(temporary)
-            raise _NoRoom from error
+            raise _OutOfResources from error
         self._files.rename(temporary, path)
         self._files.sync_directory(self._path)
         self._generation += 1
         if old_file is not None:
             old_file.close()
             self._files.unlink(self._file_path(self._generation - 1))
-        self._use(file, first_bytes=len(record), end=len(record))  # the old file's reserved space is free now
+        self._switch_to_file(
+            file, first_bytes=len(record), end=len(record)
+        )  # the old file's reserved space is free now
 
     def close(self) -> None:
         self._file.close()
 
 
-class _NoRoom(Exception):
+class _OutOfResources(Exception):
     """Raised when there is no disk space or file descriptor for a new generation. The old generation is untouched."""
 
 
-def _record(body: bytes, place: int) -> bytes:
+def _frame_record(body: bytes, offset: int) -> bytes:
     """Frame the body as a log record that is valid at this file offset."""
-    return _RECORD.pack(_MAGIC, len(body), _checksum(body, place)) + body
+    return _RECORD.pack(_MAGIC, len(body), _checksum(body, offset)) + body
 
 
-def _checksum(body: bytes, place: int) -> int:
-    value: int = google_crc32c.extend(google_crc32c.value(place.to_bytes(8, "big")), body)
+def _checksum(body: bytes, offset: int) -> int:
+    value: int = google_crc32c.extend(google_crc32c.value(offset.to_bytes(8, "big")), body)
     return value
 
 
-def _record_bytes(data: bytes, place: int) -> int:
+def _valid_record_size(data: bytes, offset: int) -> int:
     """Return the size of the record at the offset, or 0 if it is incomplete or corrupt."""
-    if len(data) - place < _RECORD.size:
+    if len(data) - offset < _RECORD.size:
         return 0
-    magic, length, checksum = _RECORD.unpack_from(data, place)
-    start = place + _RECORD.size
+    magic, length, checksum = _RECORD.unpack_from(data, offset)
+    start = offset + _RECORD.size
     if magic != _MAGIC or len(data) - start < length:
         return 0
-    return _RECORD.size + length if _checksum(data[start : start + length], place) == checksum else 0
+    return _RECORD.size + length if _checksum(data[start : start + length], offset) == checksum else 0
 
 
-def _read_records(data: bytes) -> tuple[list[Whole | Change], int]:
+def _read_records(data: bytes) -> tuple[list[FullStateRecord | DiffRecord], int]:
     """Decode the valid records at the start of the data, and return them with the offset at which they end."""
-    records: list[Whole | Change] = []
-    place = 0
-    while size := _record_bytes(data, place):
+    records: list[FullStateRecord | DiffRecord] = []
+    offset = 0
+    while size := _valid_record_size(data, offset):
         try:
-            records.append(_record_decoder.decode(data[place + _RECORD.size : place + size]))
+            records.append(_record_decoder.decode(data[offset + _RECORD.size : offset + size]))
         except msgspec.MsgspecError as error:
             raise StateDamaged(
                 f"a state log record has a valid checksum but cannot be read (a newer version?): {error}"
             ) from error
-        place += size
-    return records, place
+        offset += size
+    return records, offset
 
 
-def _finds_record_after(data: bytes, place: int) -> bool:
+def _has_record_after(data: bytes, offset: int) -> bool:
     """Return True if a valid record starts anywhere after the offset.
 
     The bytes at the offset are then corrupt, not a torn tail.
     """
-    place = data.find(_MAGIC, place + 1)
-    while place >= 0:
-        if _record_bytes(data, place):
+    offset = data.find(_MAGIC, offset + 1)
+    while offset >= 0:
+        if _valid_record_size(data, offset):
             return True
-        place = data.find(_MAGIC, place + 1)
+        offset = data.find(_MAGIC, offset + 1)
     return False

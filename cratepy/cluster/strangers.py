@@ -11,7 +11,7 @@ from collections.abc import Callable
 import trio
 
 
-class Strangers:
+class UnauthenticatedConnections:
     """The unauthenticated connections of one port, oldest first."""
 
     def __init__(self) -> None:

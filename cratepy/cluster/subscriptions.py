@@ -16,7 +16,7 @@ import msgspec
 
 from cratepy import limits
 from cratepy.cluster import allocation
-from cratepy.cluster.table_commands import check_shards, relation_exists, with_definitions, without_tables
+from cratepy.cluster.table_commands import check_shard_limit, drop_tables, relation_exists, with_definitions
 from cratepy.errors import (
     CrateError,
     PublicationUnknown,
@@ -44,7 +44,7 @@ from cratepy.model.state import ClusterState, TableState
 replace = msgspec.structs.replace
 #: Prefixes of the settings that are not copied, because they concern the publisher's nodes or its handling of its own
 #: rows.
-_PUBLISHERS_OWN: Final = ("blocks.", "routing.allocation.", "retention.")
+_UNCOPIED_SETTING_PREFIXES: Final = ("blocks.", "routing.allocation.", "retention.")
 
 
 def change_subscriptions(state: ClusterState, command: SubscriptionCommand, avoided: Collection[str]) -> ClusterState:
@@ -58,7 +58,7 @@ def change_subscriptions(state: ClusterState, command: SubscriptionCommand, avoi
                 raise SubscriptionAlreadyExists(f"Subscription '{subscription.name}' already exists")
             if published is None:
                 return _with_subscription(state, subscription)
-            state, problems = _synced(state, subscription, published, avoided)
+            state, problems = _sync_subscription(state, subscription, published, avoided)
             if problems:
                 raise problems[0]
             return state
@@ -72,9 +72,9 @@ def change_subscriptions(state: ClusterState, command: SubscriptionCommand, avoi
                 return state
             if published is None:
                 return _with_subscription(state, replace(known, problem=command.problem))
-            return _synced(state, known, published, avoided)[0]
+            return _sync_subscription(state, known, published, avoided)[0]
         case DropSubscription(name):
-            state = _released(state, _mirrors(state, name).values())
+            state = _detach_mirrors(state, _find_mirrors(state, name).values())
             return replace(state, subscriptions={key: one for key, one in state.subscriptions.items() if key != name})
         case _:
             assert_never(command)
@@ -86,7 +86,7 @@ def _with_subscription(state: ClusterState, subscription: Subscription) -> Clust
     return replace(state, subscriptions={**state.subscriptions, subscription.name: subscription})
 
 
-def _synced(
+def _sync_subscription(
     state: ClusterState, subscription: Subscription, published: PublishedTables, avoided: Collection[str]
 ) -> tuple[ClusterState, list[CrateError]]:
     """Create, update and detach the subscription's mirrors to match the published tables.
@@ -101,20 +101,20 @@ def _synced(
         return state, []
     before = state
     problems: list[CrateError] = [PublicationUnknown(f"Publication '{name}' unknown") for name in published.unknown]
-    mirrors = _mirrors(state, subscription.name)
+    mirrors = _find_mirrors(state, subscription.name)
     partitions: dict[str, list[TableDefinition]] = {}
     for remote in published.tables:
         if remote.partition is not None:
             partitions.setdefault(remote.partition.table_uuid, []).append(remote)
     for remote in published.tables:
         # Publishers of earlier versions list their BLOB tables, too.
-        if remote.partition is None and is_publishable(remote.detached()):
+        if remote.partition is None and is_publishable(remote.make_standalone()):
             try:
-                state, table = _follow_table(state, subscription, remote, _take(mirrors, remote), avoided)
-                state = _follow_partitions(state, subscription, table, partitions.get(remote.uuid, ()), avoided)
+                state, table = _sync_table(state, subscription, remote, _pop_mirror(mirrors, remote), avoided)
+                state = _sync_partitions(state, subscription, table, partitions.get(remote.uuid, ()), avoided)
             except CrateError as error:
                 problems.append(error)
-    state = _released(state, (table for source, table in mirrors.items() if source not in published.withheld))
+    state = _detach_mirrors(state, (table for source, table in mirrors.items() if source not in published.withheld))
     if state is not before:
         subscription = replace(subscription, version=published.version)
     problem = problems[0].message if problems else ""
@@ -122,7 +122,7 @@ def _synced(
     return state, problems
 
 
-def _mirrors(state: ClusterState, subscription: str) -> dict[str, TableDefinition]:
+def _find_mirrors(state: ClusterState, subscription: str) -> dict[str, TableDefinition]:
     """Return the subscription's local tables, keyed by the uuid of their source table."""
     tables = (table.definition for table in state.tables.values())
     return _by_source(table for table in tables if table.subscription == subscription and table.is_relation)
@@ -132,14 +132,14 @@ def _by_source(mirrors: Iterable[TableDefinition]) -> dict[str, TableDefinition]
     return {mirror.mirror_of.uuid: mirror for mirror in mirrors if mirror.mirror_of is not None}
 
 
-def _take(mirrors: dict[str, TableDefinition], remote: TableDefinition) -> TableDefinition | None:
+def _pop_mirror(mirrors: dict[str, TableDefinition], remote: TableDefinition) -> TableDefinition | None:
     """Remove from ``mirrors`` and return the mirror of a remote table or partition, which may have been resized since;
     or return None.
     """
     return next((mirrors.pop(source) for source in remote.uuids if source in mirrors), None)
 
 
-def _source(subscription: Subscription, remote: TableDefinition) -> MirrorSource:
+def _build_mirror_source(subscription: Subscription, remote: TableDefinition) -> MirrorSource:
     """Return the `MirrorSource` for a published table. Raise SubscriptionRefused if its number of shards is invalid."""
     if (
         not 0 < remote.shards <= min(limits.TABLE_SHARDS_MAX, remote.routing_shards)
@@ -149,7 +149,7 @@ def _source(subscription: Subscription, remote: TableDefinition) -> MirrorSource
     return MirrorSource(remote.uuid, remote.shards, remote.routing_shards, subscription.name)
 
 
-def _follow_table(
+def _sync_table(
     state: ClusterState,
     subscription: Subscription,
     remote: TableDefinition,
@@ -160,7 +160,7 @@ def _follow_table(
 
     Return the new state and its definition.
     """
-    wanted = replace(remote.detached(), is_closed=False, mirror_of=_source(subscription, remote))
+    wanted = replace(remote.make_standalone(), is_closed=False, mirror_of=_build_mirror_source(subscription, remote))
     if known is None:
         check_relation_name(remote.name)
         refuse_denied_name(Access(state.roles, subscription.owner), remote.name)
@@ -168,8 +168,10 @@ def _follow_table(
             raise RelationAlreadyExists(
                 f"Subscription '{subscription.name}' cannot be created as included relation '{remote.name}' already exists"
             )
-        settings = {name: value for name, value in remote.settings.items() if not name.startswith(_PUBLISHERS_OWN)}
-        state, (made,) = _with_new(state, subscription, [replace(wanted, settings=settings)], avoided)
+        settings = {
+            name: value for name, value in remote.settings.items() if not name.startswith(_UNCOPIED_SETTING_PREFIXES)
+        }
+        state, (made,) = _create_mirrors(state, subscription, [replace(wanted, settings=settings)], avoided)
         return state, made
     wanted = replace(
         wanted,
@@ -186,7 +188,7 @@ def _follow_table(
     return (state if wanted == known else with_definitions(state, (wanted,))), wanted
 
 
-def _follow_partitions(
+def _sync_partitions(
     state: ClusterState,
     subscription: Subscription,
     table: TableDefinition,
@@ -198,11 +200,11 @@ def _follow_partitions(
     new, resized = [], []
     for remote in remotes:
         assert remote.partition is not None
-        known, source = _take(mirrors, remote), _source(subscription, remote)
+        known, source = _pop_mirror(mirrors, remote), _build_mirror_source(subscription, remote)
         if known is None:
             new.append(
                 replace(
-                    remote.detached(),
+                    remote.make_standalone(),
                     name=table.name,
                     replicas=table.replicas,
                     settings=table.settings,
@@ -214,31 +216,31 @@ def _follow_partitions(
         elif known.mirror_of != source:
             resized.append(replace(known, mirror_of=source))
     if mirrors:
-        state = without_tables(state, [gone.uuid for gone in mirrors.values()])
+        state = drop_tables(state, [gone.uuid for gone in mirrors.values()])
     if resized:
         state = with_definitions(state, resized)
-    return _with_new(state, subscription, new, avoided)[0] if new else state
+    return _create_mirrors(state, subscription, new, avoided)[0] if new else state
 
 
-def _with_new(
+def _create_mirrors(
     state: ClusterState, subscription: Subscription, wanted: Sequence[TableDefinition], avoided: Collection[str]
 ) -> tuple[ClusterState, list[TableDefinition]]:
     """Add and allocate these tables or partitions with new local uuids and oids.
 
     Return the new state and their definitions.
     """
-    check_shards(state, sum(one.shards for one in wanted if not one.partitioned_by))
+    check_shard_limit(state, sum(one.shards for one in wanted if not one.partitioned_by))
     made = [
         replace(
             one, oid=oid, version=1, uuid=str(uuid.uuid5(uuid.NAMESPACE_OID, f"{subscription.id} {one.uuid} {oid}"))
         )
         for oid, one in enumerate(wanted, state.next_oid)
     ]
-    placed = {table.definition.uuid: table for table in allocation.new_tables(state, made, avoided)}
+    placed = {table.definition.uuid: table for table in allocation.allocate_new_tables(state, made, avoided)}
     return replace(state, tables={**state.tables, **placed}, next_oid=state.next_oid + len(made)), made
 
 
-def _released(state: ClusterState, tables: Iterable[TableDefinition]) -> ClusterState:
+def _detach_mirrors(state: ClusterState, tables: Iterable[TableDefinition]) -> ClusterState:
     """Turn these mirrors and their partitions into ordinary tables that no longer replicate."""
     changed = {}
     for table in tables:

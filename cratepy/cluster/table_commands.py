@@ -36,7 +36,7 @@ from cratepy.model.commands import (
     RenameTable,
     SwapTables,
 )
-from cratepy.model.guesses import as_guessed, find_widening_obstacle, is_guessed_at, is_widening, types_by_keys
+from cratepy.model.guesses import find_widening_obstacle, is_guessed_at, is_widening, mark_as_guessed, types_by_keys
 from cratepy.model.names import RelationName
 from cratepy.model.partitions import partitions_of, tables_with_shards
 from cratepy.model.retention import retention_policy
@@ -50,9 +50,9 @@ from cratepy.model.schema import (
     check_total_columns,
     column_paths,
 )
-from cratepy.model.search import IndexDefinition, part_path
+from cratepy.model.search import IndexDefinition, subcolumn_path
 from cratepy.model.state import ClusterState, TableState
-from cratepy.model.types import DataType, Field, array_of, innermost, is_open
+from cratepy.model.types import DataType, Field, array_of, innermost, is_undetermined
 
 replace = msgspec.structs.replace
 Numbered = TypeVar("Numbered", ColumnDefinition, IndexDefinition)
@@ -68,15 +68,15 @@ def create_table(state: ClusterState, command: CreateTable, avoided: Collection[
         raise RelationAlreadyExists(f"Relation '{definition.name}' already exists.")
     retention_policy(definition)
     if not definition.partitioned_by:
-        check_shards(state, definition.shards)
-    columns, next_oid = _with_oids(definition.columns, max(definition.next_column_oid, 1))
-    indexes, next_oid = _with_oids(definition.indexes, next_oid)
+        check_shard_limit(state, definition.shards)
+    columns, next_oid = _assign_oids(definition.columns, max(definition.next_column_oid, 1))
+    indexes, next_oid = _assign_oids(definition.indexes, next_oid)
     definition = replace(definition, oid=state.next_oid, columns=columns, indexes=indexes, next_column_oid=next_oid)
-    (table,) = allocation.new_tables(state, (definition,), avoided)
+    (table,) = allocation.allocate_new_tables(state, (definition,), avoided)
     return replace(state, tables={**state.tables, definition.uuid: table}, next_oid=state.next_oid + 1)
 
 
-def check_shards(state: ClusterState, added: int) -> None:
+def check_shard_limit(state: ClusterState, added: int) -> None:
     """Raise BadRequest if ``added`` more shards would exceed the limit set by ``cluster.max_shards_per_node``."""
     setting = state.setting("cluster.max_shards_per_node")
     data_nodes = sum(1 for node in state.nodes.values() if node.is_data)
@@ -90,7 +90,7 @@ def check_shards(state: ClusterState, added: int) -> None:
         )
 
 
-def _with_oids(columns: tuple[Numbered, ...], next_oid: int) -> tuple[tuple[Numbered, ...], int]:
+def _assign_oids(columns: tuple[Numbered, ...], next_oid: int) -> tuple[tuple[Numbered, ...], int]:
     """Number the columns or indexes with consecutive oids from ``next_oid``. Return them and the next free oid."""
     result = tuple(replace(column, oid=next_oid + index) for index, column in enumerate(columns))
     return result, next_oid + len(columns)
@@ -102,16 +102,19 @@ def drop_table(state: ClusterState, command: DropTable) -> ClusterState:
         if command.if_exists:
             return state
         raise RelationUnknown(f"Relation '{command.name}' unknown")
-    return without_tables(state, {table.definition.uuid})
+    return drop_tables(state, {table.definition.uuid})
 
 
-def without_tables(state: ClusterState, uuids: Collection[str]) -> ClusterState:
+def drop_tables(state: ClusterState, uuids: Collection[str]) -> ClusterState:
     """Drop these tables or partitions, together with their partitions, resize mirrors, privileges and identity
     counters.
     """
     definitions = [state.tables[uuid].definition for uuid in uuids]
     uuids = {*uuids, *(part for uuid in uuids for part in partitions_of(state, uuid).by_oid.values())}
-    uuids = {*uuids, *(mirror.uuid for mirror in _mirrors(state, (state.tables[uuid].definition for uuid in uuids)))}
+    uuids = {
+        *uuids,
+        *(mirror.uuid for mirror in _find_resize_mirrors(state, (state.tables[uuid].definition for uuid in uuids))),
+    }
     dropped = (*state.dropped, *(uuid for uuid in state.tables if uuid in uuids))
     names = [definition.name for definition in definitions if definition.is_relation]
     owners = tuple(f"{definition.oid}." for definition in definitions if definition.is_relation)
@@ -139,18 +142,18 @@ def add_columns(state: ClusterState, command: AddColumns) -> ClusterState:
         known = position.get(column.name)
         if known is None:
             position[column.name] = len(columns) + len(added)
-            added.append(_with_large_integers(as_guessed(column), command) if command.is_guessed else column)
+            added.append(_with_large_integers(mark_as_guessed(column), command) if command.is_guessed else column)
         elif known < len(columns):
-            columns[known] = _grown_column(definition, columns[known], column.type, command)
+            columns[known] = _extend_column(definition, columns[known], column.type, command)
     for column in command.object_fields:
         known = position.get(column.name)
         if known is None or known >= len(columns):
             raise ColumnValidation(f"Validation failed for {column.name}: the object column does not exist")
-        columns[known] = _grown_column(definition, columns[known], column.type, command)
+        columns[known] = _extend_column(definition, columns[known], column.type, command)
     first_oid = definition.next_column_oid or max((column.oid for column in columns), default=0) + 1
-    with_oids, next_oid = _with_oids(tuple(added), first_oid)
+    with_oids, next_oid = _assign_oids(tuple(added), first_oid)
     known_indexes = {index.name for index in definition.indexes}
-    indexes, next_oid = _with_oids(tuple(i for i in command.indexes if i.name not in known_indexes), next_oid)
+    indexes, next_oid = _assign_oids(tuple(i for i in command.indexes if i.name not in known_indexes), next_oid)
     all_columns = (*columns, *with_oids)
     known_checks = {check.name for check in definition.checks}
     checks = tuple(check for check in command.checks if check.name not in known_checks)
@@ -165,12 +168,12 @@ def add_columns(state: ClusterState, command: AddColumns) -> ClusterState:
         analyzers=(*definition.analyzers, *(a for a in command.analyzers if a.name not in known_analyzers)),
         checks=(*definition.checks, *checks),
     )
-    definition = _grown_ordinals(table.definition, definition)
+    definition = _extend_ordinals(table.definition, definition)
     check_total_columns(definition)
     return _with_definition(state, definition)
 
 
-def _grown_ordinals(before: TableDefinition, after: TableDefinition) -> TableDefinition:
+def _extend_ordinals(before: TableDefinition, after: TableDefinition) -> TableDefinition:
     """Return ``after`` with ordinals that put its new columns and sub-columns last.
 
     The ordinals are empty if that is the default order.
@@ -182,7 +185,7 @@ def _grown_ordinals(before: TableDefinition, after: TableDefinition) -> TableDef
     return replace(after, ordinals=() if list(order) == paths else order)
 
 
-def _grown_column(
+def _extend_column(
     definition: TableDefinition, column: ColumnDefinition, new: DataType, command: AddColumns
 ) -> ColumnDefinition:
     """Return the column with the sub-columns, widened types and type inference flags that the command adds."""
@@ -191,14 +194,14 @@ def _grown_column(
         for name, keys in command.widened
         if name == column.name and is_guessed_at(column, keys) and not find_widening_obstacle(definition, column, keys)
     }
-    grown = replace(column, type=_merged(column, (), column.type, new, widened))
+    grown = replace(column, type=_merge_types(column, (), column.type, new, widened))
     if not command.is_guessed:
         return grown
-    known = {keys for keys, data_type in types_by_keys(column.type) if not is_open(data_type)}
+    known = {keys for keys, data_type in types_by_keys(column.type) if not is_undetermined(data_type)}
     known.update(column.guessed_keys)
     added = tuple(keys for keys, _ in types_by_keys(grown.type) if keys and keys not in known)
     grown = replace(
-        grown, is_guessed=column.is_guessed or is_open(column.type), guessed_keys=(*column.guessed_keys, *added)
+        grown, is_guessed=column.is_guessed or is_undetermined(column.type), guessed_keys=(*column.guessed_keys, *added)
     )
     return _with_large_integers(grown, command)
 
@@ -212,7 +215,7 @@ def _with_large_integers(column: ColumnDefinition, command: AddColumns) -> Colum
     return replace(column, large_integers=(*column.large_integers, *added))
 
 
-def _merged(column: ColumnDefinition, keys: Keys, known: DataType, new: DataType, widened: Set[Keys]) -> DataType:
+def _merge_types(column: ColumnDefinition, keys: Keys, known: DataType, new: DataType, widened: Set[Keys]) -> DataType:
     """Merge the ``known`` type at ``keys`` of a column with the ``new`` type that a writer inferred, and return the
     result.
 
@@ -229,15 +232,15 @@ def _merged(column: ColumnDefinition, keys: Keys, known: DataType, new: DataType
     if known.kind == "array" and new.kind == "array":
         assert known.element is not None
         assert new.element is not None
-        return array_of(_merged(column, keys, known.element, new.element, widened))
+        return array_of(_merge_types(column, keys, known.element, new.element, widened))
     if known.kind != "object" or new.kind != "object":
         raise ColumnValidation(
-            f"Validation failed for {part_path(column.name, *keys)}: column exists with type {known.name} and cannot "
+            f"Validation failed for {subcolumn_path(column.name, *keys)}: column exists with type {known.name} and cannot "
             f"become {new.name}"
         )
     wanted = {field.name: field.type for field in new.fields}
     fields = [
-        Field(field.name, _merged(column, (*keys, field.name), field.type, wanted.pop(field.name), widened))
+        Field(field.name, _merge_types(column, (*keys, field.name), field.type, wanted.pop(field.name), widened))
         if field.name in wanted
         else field
         for field in known.fields
@@ -269,7 +272,7 @@ def _partitions(state: ClusterState, table: TableState) -> list[TableDefinition]
     return [state.tables[uuid].definition for uuid in uuids]
 
 
-def _mirrors(state: ClusterState, definitions: Iterable[TableDefinition]) -> list[TableDefinition]:
+def _find_resize_mirrors(state: ClusterState, definitions: Iterable[TableDefinition]) -> list[TableDefinition]:
     """Return the hidden mirror tables of those definitions that are being resized."""
     resizes = (definition.running_resize for definition in definitions)
     return [state.tables[resize.mirror_uuid].definition for resize in resizes if resize is not None]
@@ -308,7 +311,7 @@ def alter_settings(state: ClusterState, command: AlterTableSettings) -> ClusterS
     different = [new for old, new in zip(before, after, strict=True) if new != old]
     # The target of a running resize has to be allocated by the same rules as the table that it will replace.
     rules = {name: value for name, value in command.settings.items() if name.startswith(("routing.", "allocation."))}
-    different += [new for old in _mirrors(state, before) if (new := _with_settings(old, rules)) != old]
+    different += [new for old in _find_resize_mirrors(state, before) if (new := _with_settings(old, rules)) != old]
     return with_definitions(state, different) if different else state
 
 
@@ -326,10 +329,10 @@ def _with_settings(definition: TableDefinition, given: dict[str, SettingValue]) 
         if definition.partitioned_by:
             assert isinstance(shards, int)
             definition = replace(definition, shards=shards, routing_shards=routing_shards_of(shards))
-    return replace(definition, settings=changed_settings(definition.settings, settings))
+    return replace(definition, settings=merge_settings(definition.settings, settings))
 
 
-def changed_settings(settings: dict[str, SettingValue], changes: dict[str, SettingValue]) -> dict[str, SettingValue]:
+def merge_settings(settings: dict[str, SettingValue], changes: dict[str, SettingValue]) -> dict[str, SettingValue]:
     """Return the settings with the changes applied, sorted by name. A value of None removes a setting."""
     merged = {**settings, **changes}
     return {name: value for name, value in sorted(merged.items()) if value is not None}
@@ -353,14 +356,14 @@ def rename_table(state: ClusterState, command: RenameTable) -> ClusterState:
             views={**others, str(target): replace(view, name=target)},
             roles=roles.rename_relation(state.roles, command.name, target),
         )
-    renamed = with_definitions(state, _renamed(state, table, target))
+    renamed = with_definitions(state, _rename_definitions(state, table, target))
     return replace(renamed, roles=roles.rename_relation(state.roles, command.name, target))
 
 
-def _renamed(state: ClusterState, table: TableState, name: RelationName) -> list[TableDefinition]:
+def _rename_definitions(state: ClusterState, table: TableState, name: RelationName) -> list[TableDefinition]:
     """Return the definitions of a table, its partitions and their resize mirrors under the new name."""
     entries = (table.definition, *_partitions(state, table))
-    return [replace(definition, name=name) for definition in (*entries, *_mirrors(state, entries))]
+    return [replace(definition, name=name) for definition in (*entries, *_find_resize_mirrors(state, entries))]
 
 
 def swap_tables(state: ClusterState, command: SwapTables) -> ClusterState:
@@ -375,9 +378,12 @@ def swap_tables(state: ClusterState, command: SwapTables) -> ClusterState:
             _check_primaries(state.tables[uuid])
     source, target = found
     if source is not target:
-        swapped = (*_renamed(state, source, command.target), *_renamed(state, target, command.source))
+        swapped = (
+            *_rename_definitions(state, source, command.target),
+            *_rename_definitions(state, target, command.source),
+        )
         state = with_definitions(state, swapped)
-    return without_tables(state, {target.definition.uuid}) if command.drops_source else state
+    return drop_tables(state, {target.definition.uuid}) if command.drops_source else state
 
 
 def _check_primaries(table: TableState) -> None:
@@ -400,7 +406,7 @@ def relation_exists(state: ClusterState, name: RelationName) -> bool:
         str(name) in state.views
         or state.table(name) is not None
         or any(known.name == name for known in state.sequences.values())
-        or any(known.name == name for known in state.defined(ForeignTable))
+        or any(known.name == name for known in state.objects_of_kind(ForeignTable))
     )
 
 
@@ -425,12 +431,12 @@ def create_partitions(state: ClusterState, command: CreatePartitions, avoided: C
             f"Table '{definition.name}' has [{len(known)}] partitions, and [{len(new)}] more would exceed the limit of "
             f"[{allowed}] (cluster.max_partitions_per_table). Partition by a coarser value, or drop old partitions"
         )
-    check_shards(state, len(new) * definition.shards)
+    check_shard_limit(state, len(new) * definition.shards)
     partitions = [
         TableDefinition(
             name=definition.name,
             uuid=uuid,
-            oid=state.next_oid + place,
+            oid=state.next_oid + index,
             columns=(),
             shards=definition.shards,
             routing_shards=definition.routing_shards,
@@ -438,9 +444,9 @@ def create_partitions(state: ClusterState, command: CreatePartitions, avoided: C
             settings=definition.settings,
             partition=Partition(definition.uuid, values),
         )
-        for place, (values, uuid) in enumerate(new.items())
+        for index, (values, uuid) in enumerate(new.items())
     ]
-    made = allocation.new_tables(state, partitions, avoided)
+    made = allocation.allocate_new_tables(state, partitions, avoided)
     return replace(
         state,
         tables={**state.tables, **{one.definition.uuid: one for one in made}},
@@ -450,4 +456,4 @@ def create_partitions(state: ClusterState, command: CreatePartitions, avoided: C
 
 def drop_partitions(state: ClusterState, command: DropPartitions) -> ClusterState:
     uuids = set(map(state.current_uuid, command.partitions)) & state.tables.keys()
-    return without_tables(state, uuids) if uuids else state
+    return drop_tables(state, uuids) if uuids else state

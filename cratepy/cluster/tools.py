@@ -53,7 +53,7 @@ def unsafe_bootstrap(log: StateLog, node_id: str, *, new_uuid: str) -> None:
     Changes that only the lost nodes had accepted are lost. Nodes of the old cluster must be detached before they can
     join.
     """
-    state = _written_state(log)
+    state = _require_state(log)
     coordination = Coordination(
         term=log.term + 1,
         committed_config=(node_id,),
@@ -69,7 +69,7 @@ def detach_cluster(log: StateLog) -> None:
 
     It adopts the tables of the cluster that it joins. Its shards of other tables do not become part of that cluster.
     """
-    state = _written_state(log)
+    state = _require_state(log)
     config = (MUST_JOIN,)
     coordination = Coordination(term=0, committed_config=config, accepted_config=config)
     log.save(log.term, replace(state, version=state.version + 1, master_id=None, coordination=coordination))
@@ -80,7 +80,7 @@ def matching_settings(log: StateLog, patterns: Sequence[str]) -> list[str]:
 
     Raise ToolError if none does.
     """
-    state = _written_state(log)
+    state = _require_state(log)
     names = sorted(
         {name for name in state.settings_persistent for pattern in patterns if fnmatch.fnmatchcase(name, pattern)}
     )
@@ -120,7 +120,7 @@ def remove_state(path: Path) -> None:
     shutil.rmtree(path / "_state")
 
 
-def shown_state(directory: NodeDirectory, log: StateLog) -> dict[str, Any]:
+def describe_state(directory: NodeDirectory, log: StateLog) -> dict[str, Any]:
     """Return a JSON-compatible summary of the node's identity and persisted cluster state, for an operator."""
     state, coordination = log.state, log.state.coordination
     return {
@@ -136,7 +136,7 @@ def shown_state(directory: NodeDirectory, log: StateLog) -> dict[str, Any]:
         "accepted_voting_configuration": list(coordination.accepted_config),
         "nodes": {node.id: f"{node.name} {node.host}:{node.transport_port}" for node in state.nodes.values()},
         "tables": {
-            str(t.definition.name): _shown_table(state, uuid)
+            str(t.definition.name): _describe_table(state, uuid)
             for uuid, t in state.tables.items()
             if t.definition.is_relation
         },
@@ -145,14 +145,14 @@ def shown_state(directory: NodeDirectory, log: StateLog) -> dict[str, Any]:
     }
 
 
-def _shown_table(state: ClusterState, uuid: str) -> dict[str, Any]:
+def _describe_table(state: ClusterState, uuid: str) -> dict[str, Any]:
     """Return the table's uuid and number of shards. For a partitioned table, count its partitions and their shards."""
     entries = list(tables_with_shards(state, uuid))
     shown = {"uuid": uuid, "shards": sum(len(state.tables[entry].routing) for entry in entries)}
     return {**shown, "partitions": len(entries)} if state.tables[uuid].definition.partitioned_by else shown
 
 
-def _written_state(log: StateLog) -> ClusterState:
+def _require_state(log: StateLog) -> ClusterState:
     """Return the log's cluster state. Raise ToolError if the node has never been in a cluster."""
     if not log.state.version:
         raise ToolError("this node has never been in a cluster: there is no cluster state here to change")
@@ -214,15 +214,15 @@ def recover_from_file(directory: NodeDirectory, log: StateLog) -> tuple[str, ...
         raise ToolError(f"{path} names no voter")
     if directory.node_id not in ids:
         raise ToolError(f"{path} does not name this node, {directory.node_id}")
-    state = _written_state(log)
+    state = _require_state(log)
     coordination = replace(
         state.coordination,
         committed_config=voters,
         accepted_config=voters,
-        cluster_uuid=_recovered_uuid(state.coordination, voters, ids),
+        cluster_uuid=_derive_recovered_uuid(state.coordination, voters, ids),
         is_cluster_uuid_committed=True,
     )
-    recovered = replace(state, coordination=coordination, nodes=_recovered_nodes(state, peers), master_id=None)
+    recovered = replace(state, coordination=coordination, nodes=_build_recovered_nodes(state, peers), master_id=None)
     if recovered != state:
         log.save(log.term, recovered)
     files.rename(path, directory.path / RECOVERY_FILE_USED)
@@ -230,7 +230,7 @@ def recover_from_file(directory: NodeDirectory, log: StateLog) -> tuple[str, ...
     return voters
 
 
-def _recovered_uuid(before: Coordination, voters: tuple[str, ...], ids: Sequence[str]) -> str:
+def _derive_recovered_uuid(before: Coordination, voters: tuple[str, ...], ids: Sequence[str]) -> str:
     """Derive the recovered cluster's uuid from the old uuid and the file's nodes, so that all nodes with the file
     agree.
 
@@ -246,7 +246,7 @@ def _digest(text: str) -> str:
     return base64.urlsafe_b64encode(hashlib.sha256(text.encode()).digest()).decode()
 
 
-def _recovered_nodes(state: ClusterState, peers: Sequence[RecoveryPeer]) -> dict[str, NodeInfo]:
+def _build_recovered_nodes(state: ClusterState, peers: Sequence[RecoveryPeer]) -> dict[str, NodeInfo]:
     """Return the nodes listed in the recovery file, at the addresses it gives. Discovery probes them for a master."""
     nodes = {}
     for peer in peers:

@@ -23,19 +23,19 @@ import trio
 
 from cratepy import limits
 from cratepy.clock import Clock
-from cratepy.cluster.cluster_secret import EarlierNodes
-from cratepy.cluster.connections import Action, Handler, Incoming, Outgoing, report_bug
+from cratepy.cluster.cluster_secret import LegacyNodeTracker
+from cratepy.cluster.connections import Action, Handler, IncomingConnection, OutgoingConnection, report_bug
 from cratepy.cluster.network import Address, Listener, Network, TcpNetwork
 from cratepy.cluster.pending_reply import PendingReply
 from cratepy.cluster.security import SecureChannel, TransportSecurity
-from cratepy.cluster.strangers import Strangers
+from cratepy.cluster.strangers import UnauthenticatedConnections
 from cratepy.cluster.streams import StreamReceiver as StreamReceiver
 from cratepy.cluster.streams import StreamRegistry, local_stream, refused_stream
 from cratepy.cluster.streams import StreamSender as StreamSender
 from cratepy.cluster.wire import Wire, WireBroken
 from cratepy.errors import Condition, CrateError, PeerUnavailable, RequestTimeout
 from cratepy.protocols.node.frames import FrameError, Kind
-from cratepy.protocols.node.messages import MESSAGES, Hello, Refused, Welcome, decode_body, refusal
+from cratepy.protocols.node.messages import MESSAGES, Hello, Refused, Welcome, decode_body, rejection_reason
 
 logger = logging.getLogger(__name__)
 _encode = msgspec.msgpack.Encoder().encode
@@ -55,7 +55,7 @@ class _Peer:
     def __init__(self, node_id: str, address: Address) -> None:
         self.node_id = node_id
         self.address = address
-        self.connection: Outgoing | None = None
+        self.connection: OutgoingConnection | None = None
         self.scope = trio.CancelScope()
         self.retry_now = trio.Event()
         #: Set once the first connection attempt has succeeded or failed. Until then, requests wait for it.
@@ -91,11 +91,11 @@ class Transport:
         self._network = TcpNetwork() if network is None else network
         self._bind_host = bind_host
         self._security = security
-        self._earlier_nodes = EarlierNodes(clock)
+        self._legacy_nodes = LegacyNodeTracker(clock)
         #: Nodes of another cluster are refused, so that their votes and states cannot affect this one.
         self._cluster_uuid = cluster_uuid
         #: Connections that have not finished their handshake.
-        self._strangers = Strangers()
+        self._unauthenticated = UnauthenticatedConnections()
         self._handshakes = trio.Semaphore(limits.TRANSPORT_HANDSHAKES_AT_ONCE)
         self._bind_ports = bind_ports
         self._clock = clock
@@ -170,11 +170,11 @@ class Transport:
         peer = self._peers.get(node_id)
         connection = peer.connection if peer is not None else None
         if connection is None:
-            connection = await self._first_connection(node_id)
+            connection = await self._get_connection(node_id)
         answer = await connection.request(action, _encode(request), timeout_s=timeout_s)
         return None if reply_type is NoneType else self._decoder(reply_type).decode(answer)
 
-    def begin(
+    def request_nowait(
         self,
         node_id: str,
         action: str,
@@ -191,7 +191,7 @@ class Transport:
         peer = self._peers.get(node_id)
         if peer is None or peer.connection is None:
             return None
-        return peer.connection.begin(
+        return peer.connection.request_nowait(
             action, _encode(request), decode=self._decoder(reply_type).decode, timeout_s=timeout_s
         )
 
@@ -226,7 +226,7 @@ class Transport:
             return False
         return peer.connection.notify(action, _encode(request))
 
-    async def _first_connection(self, node_id: str) -> Outgoing:
+    async def _get_connection(self, node_id: str) -> OutgoingConnection:
         """Return the connection to a peer, waiting for the first attempt if the peer is new.
 
         Raise PeerUnavailable if there is none.
@@ -249,7 +249,7 @@ class Transport:
         if node_id == self.node_id:
             receiver = self._streams.open(key, now=self._clock.monotonic())
             return refused_stream() if receiver is None else local_stream(receiver)
-        return (await self._first_connection(node_id)).open_stream(key)
+        return (await self._get_connection(node_id)).open_stream(key)
 
     def accept_stream(self, key: str) -> StreamReceiver:
         """Return the receiving end of the stream ``key``, whether or not the sender has opened it yet.
@@ -263,15 +263,15 @@ class Transport:
         while True:
             await trio.sleep(_SWEEP_S)
             self._streams.expire(now=self._clock.monotonic())
-            if any(peer.connection is not None and peer.connection.is_earlier for peer in self._peers.values()):
-                self._earlier_nodes.hear(None)
+            if any(peer.connection is not None and peer.connection.is_legacy for peer in self._peers.values()):
+                self._legacy_nodes.record_sighting(None)
             for peer in self._peers.values():
                 if peer.connection is not None:
                     peer.connection.expire()
 
     # --- peers -------------------------------------------------------------------------------------------------------
 
-    def connected(self, node_id: str) -> bool:
+    def is_connected(self, node_id: str) -> bool:
         """Return True if the node is this one or has an open connection."""
         peer = self._peers.get(node_id)
         return node_id == self.node_id or (peer is not None and peer.connection is not None)
@@ -287,7 +287,7 @@ class Transport:
         if peer is not None and peer.connection is not None:
             peer.connection.wire.close(reason)
 
-    def messages(self, node_id: str) -> int:
+    def message_version(self, node_id: str) -> int:
         """Return the message set version that the node supports, or 1 if it is not connected.
 
         See :data:`~cratepy.protocols.node.messages.MESSAGES`.
@@ -302,13 +302,13 @@ class Transport:
 
         A new node takes a moment to connect.
         """
-        if self.connected(node_id):
+        if self.is_connected(node_id):
             return True
         with trio.move_on_after(timeout_s):
-            while not self.connected(node_id):
+            while not self.is_connected(node_id):
                 self.retry_now()
                 await trio.sleep(_CONNECTED_POLL_S)
-        return self.connected(node_id)
+        return self.is_connected(node_id)
 
     def peer_ephemeral_id(self, node_id: str) -> str | None:
         """Return the ephemeral id of the connected process that has this node id, or None if it is not connected."""
@@ -343,7 +343,7 @@ class Transport:
                 peer.address = address
                 return
             self.forget_peer(node_id)
-        self._adopt(_Peer(node_id, address), None)
+        self._start_peer(_Peer(node_id, address), None)
 
     def forget_peer(self, node_id: str) -> None:
         """Close the connection to a peer and stop reconnecting to it."""
@@ -367,7 +367,7 @@ class Transport:
                 connection.wire.close("already connected")
                 return peer_id
             self.forget_peer(peer_id)
-        self._adopt(_Peer(peer_id, address), connection)
+        self._start_peer(_Peer(peer_id, address), connection)
         return peer_id
 
     def retry_now(self) -> None:
@@ -375,13 +375,13 @@ class Transport:
         for peer in self._peers.values():
             peer.retry_now.set()
 
-    def _adopt(self, peer: _Peer, connection: Outgoing | None) -> None:
+    def _start_peer(self, peer: _Peer, connection: OutgoingConnection | None) -> None:
         """Register a peer and start the task that keeps it connected, beginning with ``connection`` if there is one."""
         self._peers[peer.node_id] = peer
         if self._nursery is not None:
             self._nursery.start_soon(self._keep_connected, peer, connection)
 
-    async def _keep_connected(self, peer: _Peer, connection: Outgoing | None = None) -> None:
+    async def _keep_connected(self, peer: _Peer, connection: OutgoingConnection | None = None) -> None:
         """Keep a connection to the peer open, reconnecting with back-off, until the peer is removed."""
         with peer.scope:
             backoff_s = limits.RECONNECT_FIRST_S
@@ -399,7 +399,7 @@ class Transport:
         if connection is not None:
             connection.wire.close("the peer was removed")
 
-    async def _serve(self, peer: _Peer, connection: Outgoing) -> None:
+    async def _serve(self, peer: _Peer, connection: OutgoingConnection) -> None:
         """Run an outgoing connection until it breaks, and call the connect and disconnect callbacks."""
         if self._peers.get(peer.node_id) is not peer:
             # The peer was removed while connecting, perhaps because a concurrent attempt succeeded.
@@ -407,23 +407,23 @@ class Transport:
             return
         peer.connection = connection
         peer.was_tried.set()
-        self._tell(self._on_connect, peer.node_id)
+        self._run_callbacks(self._on_connect, peer.node_id)
         try:
             await connection.run()
         finally:
             peer.connection = None
             logger.info("connection to node %s ended: %s", peer.node_id, connection.wire.reason)
-            self._tell(self._on_disconnect, peer.node_id)
-            if self.connected(peer.node_id):
+            self._run_callbacks(self._on_disconnect, peer.node_id)
+            if self.is_connected(peer.node_id):
                 # A new connection opened before this disconnect was reported. The last callback must reflect that.
-                self._tell(self._on_connect, peer.node_id)
+                self._run_callbacks(self._on_connect, peer.node_id)
 
     @staticmethod
-    def _tell(callbacks: Sequence[Callable[[str], None]], node_id: str) -> None:
+    def _run_callbacks(callbacks: Sequence[Callable[[str], None]], node_id: str) -> None:
         for callback in callbacks:
             callback(node_id)
 
-    async def _try_open(self, peer: _Peer) -> Outgoing | None:
+    async def _try_open(self, peer: _Peer) -> OutgoingConnection | None:
         try:
             connection = await self._open(peer.address, target_id=peer.node_id)
         except OSError:
@@ -440,15 +440,15 @@ class Transport:
 
     # --- handshakes --------------------------------------------------------------------------------------------------
 
-    async def _open(self, address: Address, *, target_id: str) -> Outgoing:
+    async def _open(self, address: Address, *, target_id: str) -> OutgoingConnection:
         """Open a connection to the address and perform the handshake. Raise OSError or HandshakeRefused on failure."""
         with trio.move_on_after(limits.TRANSPORT_CONNECT_TIMEOUT_S):
             wire = Wire(await self._network.connect(address))
             try:
                 async with self._handshakes:
                     if self._security is not None:
-                        await wire.secure(SecureChannel(self._security.client, is_server=False))
-                    welcome = await self._say_hello(wire, target_id)
+                        await wire.start_tls(SecureChannel(self._security.client, is_server=False))
+                    welcome = await self._initiate_handshake(wire, target_id)
             except (WireBroken, FrameError) as error:
                 wire.close(str(error))
                 hint = "" if self._security else "; if there is a node with a [cluster.secret], this one needs the same"
@@ -457,17 +457,17 @@ class Transport:
                 wire.close("handshake failed")
                 raise
             age_s = welcome.earlier_node_age_s
-            self._earlier_nodes.hear(age_s)
-            return Outgoing(
+            self._legacy_nodes.record_sighting(age_s)
+            return OutgoingConnection(
                 wire,
                 peer_id=welcome.node_id,
                 ephemeral_id=welcome.ephemeral_id,
-                is_earlier=age_s is None,
+                is_legacy=age_s is None,
                 messages=welcome.messages,
             )
         raise TimeoutError(errno.ETIMEDOUT, f"no connection to {address[0]}:{address[1]} in time")
 
-    async def _say_hello(self, wire: Wire, target_id: str) -> Welcome:
+    async def _initiate_handshake(self, wire: Wire, target_id: str) -> Welcome:
         """Perform the opening side of the handshake and return the peer's Welcome.
 
         Raise HandshakeRefused if it refuses.
@@ -478,7 +478,7 @@ class Transport:
             ephemeral_id=self.ephemeral_id,
             target_id=target_id,
             cluster_uuid=self._cluster_uuid(),
-            earlier_node_age_s=self._earlier_nodes.age_s,
+            earlier_node_age_s=self._legacy_nodes.age_s,
         )
         wire.send(Kind.HELLO, 0, _encode(hello))
         frames = await wire.read()
@@ -498,12 +498,12 @@ class Transport:
     async def _serve_incoming(self, wire: Wire) -> None:
         hello: Hello | None = None
         with trio.move_on_after(limits.TRANSPORT_HANDSHAKE_TIMEOUT_S) as scope:
-            forget = self._strangers.add(scope, at_most=limits.TRANSPORT_STRANGERS_MAX)
+            forget = self._unauthenticated.add(scope, at_most=limits.TRANSPORT_STRANGERS_MAX)
             try:
                 if self._security is not None:
-                    context = self._security.answer(to_earlier=self._earlier_nodes.are_expected)
-                    await wire.secure(SecureChannel(context, is_server=True))
-                hello = await self._shake_hands(wire)
+                    context = self._security.select_server_context(allow_legacy=self._legacy_nodes.are_expected)
+                    await wire.start_tls(SecureChannel(context, is_server=True))
+                hello = await self._accept_handshake(wire)
             except (WireBroken, FrameError) as error:
                 logger.debug("a connection ended in the handshake: %s", error)
             finally:
@@ -511,12 +511,12 @@ class Transport:
                 if hello is None:
                     wire.close("no handshake")
         if hello is not None:
-            incoming = Incoming(
+            incoming = IncomingConnection(
                 wire, peer_id=hello.node_id, actions=self._actions, streams=self._streams, now=self._clock.monotonic
             )
             await incoming.run()
 
-    async def _shake_hands(self, wire: Wire) -> Hello | None:
+    async def _accept_handshake(self, wire: Wire) -> Hello | None:
         """Perform the accepting side of the handshake. Return the peer's Hello, or None after refusing the peer.
 
         Raise WireBroken or FrameError on failure.
@@ -525,7 +525,9 @@ class Transport:
         if len(frames) != 1 or frames[0].kind is not Kind.HELLO:
             raise FrameError(f"expected a HELLO frame, got {frames[0].kind.name}")
         hello = decode_body(frames[0].body, Hello)
-        reason = refusal(hello, cluster_name=self.cluster_name, node_id=self.node_id, cluster_uuid=self._cluster_uuid())
+        reason = rejection_reason(
+            hello, cluster_name=self.cluster_name, node_id=self.node_id, cluster_uuid=self._cluster_uuid()
+        )
         if reason is not None:
             level = logging.DEBUG if hello.ephemeral_id == self.ephemeral_id else logging.WARNING
             logger.log(level, "refused a connection from node %s: %s", hello.node_id, reason)
@@ -533,12 +535,12 @@ class Transport:
             return None
         wire.decoder.body_bytes_max = limits.TRANSPORT_FRAME_BYTES_MAX
         wire.detect_silence(limits.TRANSPORT_SILENCE_S)
-        self._earlier_nodes.hear(hello.earlier_node_age_s)
+        self._legacy_nodes.record_sighting(hello.earlier_node_age_s)
         welcome = Welcome(
             cluster_name=self.cluster_name,
             node_id=self.node_id,
             ephemeral_id=self.ephemeral_id,
-            earlier_node_age_s=self._earlier_nodes.age_s,
+            earlier_node_age_s=self._legacy_nodes.age_s,
             messages=MESSAGES,
         )
         wire.send(Kind.WELCOME, 0, _encode(welcome))

@@ -21,7 +21,7 @@ import trio
 
 from cratepy import limits
 from cratepy.cluster.network import ByteStream
-from cratepy.cluster.security import SecureChannel, explain
+from cratepy.cluster.security import SecureChannel, explain_tls_error
 from cratepy.protocols.node.frames import Frame, FrameDecoder, FrameError, Kind, encode_header
 
 #: Bodies up to this size are joined with their header: one small copy is cheaper than a second buffer in the system
@@ -55,7 +55,7 @@ class Wire:
         self.is_broken = False
         self.reason = ""
 
-    async def secure(self, channel: SecureChannel) -> None:
+    async def start_tls(self, channel: SecureChannel) -> None:
         """Perform the TLS handshake, after which all frames are encrypted.
 
         Raise WireBroken, with the reason if known, on failure.
@@ -65,8 +65,8 @@ class Wire:
             try:
                 answer, is_done = channel.handshake(received)
             except ssl.SSLError as error:
-                self._say_last(channel.alert)
-                self.close(f"TLS handshake failed: {explain(error)}")
+                self._send_alert(channel.alert)
+                self.close(f"TLS handshake failed: {explain_tls_error(error)}")
                 raise WireBroken(self.reason) from error
             rest = self._write([memoryview(answer)]) if answer else []
             while rest:
@@ -77,9 +77,9 @@ class Wire:
             received = await self._receive()
         self._channel = channel
         # The client finishes before the server has checked its certificate, so a rejection shows up on the first read.
-        self._early = self._decrypted(b"")
+        self._early = self._decrypt(b"")
 
-    def _say_last(self, data: bytes) -> None:
+    def _send_alert(self, data: bytes) -> None:
         """Try to send a final TLS alert before closing, and ignore errors."""
         if data:
             with contextlib.suppress(OSError):  # the alert is best effort
@@ -114,7 +114,7 @@ class Wire:
     def is_congested(self) -> bool:
         return self._queued_bytes > limits.TRANSPORT_QUEUED_BYTES_MAX
 
-    async def drained(self) -> None:
+    async def wait_drained(self) -> None:
         """Wait until the send queue is within its size limit. Raise WireBroken if the connection breaks."""
         while self.is_congested and not self.is_broken:
             await self._drained.wait()
@@ -172,7 +172,7 @@ class Wire:
             else:
                 data = await self._receive()
                 if self._channel is not None:
-                    data = self._decrypted(data)
+                    data = self._decrypt(data)
             frames = self.decoder.feed(data) if data else []
             if frames:
                 return frames
@@ -198,7 +198,7 @@ class Wire:
                 raise WireBroken(self.reason)
             return data
 
-    def _decrypted(self, data: bytes) -> bytes:
+    def _decrypt(self, data: bytes) -> bytes:
         """Decrypt received bytes and queue any output that TLS produces in response.
 
         Raise WireBroken on a TLS error.
@@ -207,13 +207,13 @@ class Wire:
         try:
             plain = self._channel.decrypt(data)
         except ssl.SSLError as error:
-            self._say_last(self._channel.alert)
-            self.close(f"TLS: {explain(error)}")
+            self._send_alert(self._channel.alert)
+            self.close(f"TLS: {explain_tls_error(error)}")
             raise WireBroken(self.reason) from error
-        owed = self._channel.owed()
-        if owed:
-            self._queue.append(memoryview(owed))
-            self._queued_bytes += len(owed)
+        pending_output = self._channel.take_pending_output()
+        if pending_output:
+            self._queue.append(memoryview(pending_output))
+            self._queued_bytes += len(pending_output)
             self._writer_wakeup.set()
         return plain
 

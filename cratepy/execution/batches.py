@@ -80,7 +80,7 @@ def widest_row_bytes(batch: pa.RecordBatch) -> int:
     return total
 
 
-def slices(batch: pa.RecordBatch, rows_max: int = 0, bytes_max: int = 0) -> Iterator[pa.RecordBatch]:
+def split_batch(batch: pa.RecordBatch, rows_max: int = 0, bytes_max: int = 0) -> Iterator[pa.RecordBatch]:
     """Split a batch into slices of about ``bytes_max`` bytes and at most ``rows_max`` rows, each with at least one row.
 
     A limit of 0 means the default limit for streams between nodes.
@@ -112,7 +112,7 @@ def compact(batch: pa.RecordBatch) -> pa.RecordBatch:
     return batch_of(batch.schema, columns, batch.num_rows)
 
 
-def compressed_message(batch: pa.RecordBatch) -> pa.Buffer:
+def serialize_compressed(batch: pa.RecordBatch) -> pa.Buffer:
     """Serialize a batch as an LZ4-compressed Arrow IPC message. The message itself names the codec for the reader."""
     sink = pa.BufferOutputStream()
     with pa.ipc.new_stream(
@@ -123,7 +123,7 @@ def compressed_message(batch: pa.RecordBatch) -> pa.Buffer:
     return message.serialize()
 
 
-def renamed(batch: pa.RecordBatch, columns: Sequence[int], names: Sequence[str]) -> pa.RecordBatch:
+def select_and_rename(batch: pa.RecordBatch, columns: Sequence[int], names: Sequence[str]) -> pa.RecordBatch:
     """Return a batch with the columns at the given indexes, renamed to ``names``."""
     schema = pa.schema([pa.field(name, batch.schema.field(i).type) for i, name in zip(columns, names, strict=True)])
     return batch_of(schema, [batch.column(i) for i in columns], batch.num_rows)

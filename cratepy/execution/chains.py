@@ -16,14 +16,14 @@ from cratepy import limits
 from cratepy.errors import CardinalityViolation, CircuitBreaking, CrateError, ShardUnavailable, StaleRouting
 from cratepy.execution.results import Result
 from cratepy.execution.rows.executor import rows_of_batch
-from cratepy.model.plan import ChainPlan, DeletePlan, InsertPlan, Plan, QueryPlan, StatementContext, UpdatePlan
+from cratepy.model.plan import DeletePlan, InsertPlan, MultiStepPlan, Plan, QueryPlan, StatementContext, UpdatePlan
 from cratepy.model.relations import OutputColumn
 from cratepy.model.types import DataType, Field, array_of
 
 RunStep = Callable[[Plan, StatementContext], Awaitable[Result]]
 
 
-async def run_chain(plan: ChainPlan, context: StatementContext, run: RunStep) -> Result:
+async def run_multi_step(plan: MultiStepPlan, context: StatementContext, run: RunStep) -> Result:
     """Run the steps in order, passing the rows of each step to later steps as an extra parameter.
 
     Return the result of the last step or, for a MERGE, the number of changed rows.
@@ -31,13 +31,13 @@ async def run_chain(plan: ChainPlan, context: StatementContext, run: RunStep) ->
     values, types = context.parameters[: plan.first_parameter], context.parameter_types[: plan.first_parameter]
     counts: list[int] = []
     warnings: tuple[str, ...] = ()
-    for place, step in enumerate(plan.steps):
+    for index, step in enumerate(plan.steps):
         context = msgspec.structs.replace(context, parameters=values, parameter_types=types)
         try:
-            await _check_size(step, context, run)
+            await _check_returning_size(step, context, run)
             result = await run(step, context)
             counts.append(0 if isinstance(step, QueryPlan) else abs(result.rowcount))
-            rows = await all_rows(result)
+            rows = await collect_rows(result)
             warnings += result.warnings
         except (CrateError, StaleRouting) as error:
             if not any(counts):
@@ -45,7 +45,7 @@ async def run_chain(plan: ChainPlan, context: StatementContext, run: RunStep) ->
             # Do not re-raise StaleRouting: it would cause a retry of the whole statement.
             kind = type(error) if isinstance(error, CrateError) else ShardUnavailable
             raise kind(f"{error} (earlier steps of the statement have changed {sum(counts)} rows)") from error
-        if place == plan.merge:
+        if index == plan.merge:
             ids = [row[0] for row in rows if row[0] is not None]
             if len(set(ids)) < len(ids):
                 raise CardinalityViolation("MERGE command cannot affect row a second time")
@@ -58,7 +58,7 @@ async def run_chain(plan: ChainPlan, context: StatementContext, run: RunStep) ->
     return Result(columns=result.columns, rows=rows, warnings=warnings)
 
 
-async def _check_size(step: Plan, context: StatementContext, run: RunStep) -> None:
+async def _check_returning_size(step: Plan, context: StatementContext, run: RunStep) -> None:
     """Raise CircuitBreaking if a step with RETURNING would return too many rows, before it changes any.
 
     This runs the query that finds the step's rows and discards the result.
@@ -66,10 +66,10 @@ async def _check_size(step: Plan, context: StatementContext, run: RunStep) -> No
     if isinstance(step, InsertPlan | UpdatePlan | DeletePlan) and step.returning:
         query = step.query if isinstance(step, InsertPlan) else step.find
         if query is not None:
-            await all_rows(await run(query, context))
+            await collect_rows(await run(query, context))
 
 
-async def all_rows(result: Result) -> list[tuple[Any, ...]]:
+async def collect_rows(result: Result) -> list[tuple[Any, ...]]:
     """Read a whole result into a list of rows of SQL values.
 
     Raises CircuitBreaking if it exceeds the limits for one step.
@@ -80,7 +80,7 @@ async def all_rows(result: Result) -> list[tuple[Any, ...]]:
     size = 0
     try:
         while (batch := await result.receive()) is not None:
-            part, part_size = await trio.to_thread.run_sync(_decoded, batch, result.columns)
+            part, part_size = await trio.to_thread.run_sync(_decode_batch, batch, result.columns)
             rows += part
             size += part_size
             if len(rows) > limits.STEP_ROWS_MAX or size > limits.STEP_BYTES_MAX:
@@ -93,7 +93,7 @@ async def all_rows(result: Result) -> list[tuple[Any, ...]]:
     return rows
 
 
-def _decoded(batch: pa.RecordBatch, columns: tuple[OutputColumn, ...]) -> tuple[list[tuple[Any, ...]], int]:
+def _decode_batch(batch: pa.RecordBatch, columns: tuple[OutputColumn, ...]) -> tuple[list[tuple[Any, ...]], int]:
     """Convert a batch to rows of SQL values, and return them with their size as JSON."""
     rows = list(rows_of_batch(batch, columns))
     return rows, len(msgspec.json.encode(rows))

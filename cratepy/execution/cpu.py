@@ -43,7 +43,7 @@ class Workers:
         finally:
             self._computing -= 1
 
-    async def each(self, function: Callable[[_T], _R], items: Sequence[_T]) -> list[_R]:
+    async def compute_each(self, function: Callable[[_T], _R], items: Sequence[_T]) -> list[_R]:
         """Apply a function to each item on a single compute thread, and return the results in order.
 
         The thread is released between items if another caller is waiting for one. Only one thread is used because a
@@ -53,24 +53,24 @@ class Workers:
         found: list[_R] = []
         is_wanted = True
 
-        def go_on() -> None:
-            for place in range(len(found), len(items)):
-                found.append(function(items[place]))
+        def process_remaining() -> None:
+            for index in range(len(found), len(items)):
+                found.append(function(items[index]))
                 if not is_wanted or self._computing > self.compute_threads:
                     return
 
         try:
             while len(found) < len(items):
-                await self.compute(go_on)
+                await self.compute(process_remaining)
         finally:
             is_wanted = False
         return found
 
-    async def files(self, function: Callable[[*_Args], _R], *args: *_Args) -> _R:
+    async def run_file_io(self, function: Callable[[*_Args], _R], *args: *_Args) -> _R:
         """Run a function on a file I/O thread. A cancelled caller still waits for it to finish."""
         return await trio.to_thread.run_sync(function, *args, limiter=self._files)
 
-    async def open(self, function: Callable[[*_Args], _R], *args: *_Args) -> _R:
+    async def run_shard_opener(self, function: Callable[[*_Args], _R], *args: *_Args) -> _R:
         """Run a function that opens shards.
 
         It mostly waits for the disk, so it has its own pool and does not delay other file I/O.

@@ -33,7 +33,7 @@ class DatabaseAddress:
     sslmode: str
 
 
-class _NamedContext(ssl.SSLContext):
+class _HostnameSslContext(ssl.SSLContext):
     """A TLS context that verifies the certificate against the host name, although asyncpg connects to an IP address."""
 
     host: str
@@ -84,7 +84,7 @@ def _tls_context(address: DatabaseAddress) -> ssl.SSLContext:
     The verifying modes trust libpq's root certificate file, and ``verify-full`` also trusts the system's certificate
     authorities.
     """
-    context = _NamedContext(ssl.PROTOCOL_TLS_CLIENT)
+    context = _HostnameSslContext(ssl.PROTOCOL_TLS_CLIENT)
     context.host = address.host
     context.check_hostname = address.sslmode == "verify-full"
     if not address.sslmode.startswith("verify"):

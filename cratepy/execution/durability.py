@@ -23,7 +23,7 @@ from cratepy.storage.store import ShardStore
 class Waiter(Protocol):
     """The receiver of a durability notification: a waiting task, or a pending reply that has no task."""
 
-    def arrive(self, failure: BaseException | None) -> None:
+    def complete(self, failure: BaseException | None) -> None:
         """Report that the write is durable (``failure`` is None), or why it never will be."""
 
 
@@ -37,11 +37,11 @@ class Durability:
         self._store = store
         #: Waiters whose positions are durable but that have not been notified yet. The committer's thread appends to
         #: it.
-        self._arrived: deque[tuple[Waiter, BaseException | None]] = deque()
+        self._completed: deque[tuple[Waiter, BaseException | None]] = deque()
         #: True while a wake-up of the event loop is pending. Waking the loop is expensive.
         self._is_woken = False
         self._token: trio.lowlevel.TrioToken | None = None
-        store.on_commit(self._announce)
+        store.on_commit(self._wake_event_loop)
 
     async def wait(self, written: Sequence[tuple[Shard, int]]) -> None:
         """Wait until every (shard copy, translog position) pair is durable.
@@ -49,17 +49,19 @@ class Durability:
         Raises ShardFailed if one never will be, OutcomeUnknown if one of the primaries is demoted before or during the
         call, and TooManyRequests. Cancelling the wait does not undo the writes.
         """
-        waiting = [(copy, position) for copy, position in written if has_resigned(copy) or not copy.may_tell(position)]
+        waiting = [
+            (copy, position) for copy, position in written if is_demoted(copy) or not copy.may_acknowledge(position)
+        ]
         if not waiting:
             return
-        alone: list[tuple[Shard, int]] = []
+        unreplicated: list[tuple[Shard, int]] = []
         others: list[tuple[Shard, int]] = []
         for copy, position in waiting:
-            is_alone = copy.confirmation is None and not has_resigned(copy)
-            (alone if is_alone else others).append((copy, position))
-        barrier = Barrier(len(others) + bool(alone))
-        if alone:
-            self._call_when_all_durable(alone, barrier)
+            is_alone = copy.global_checkpoint is None and not is_demoted(copy)
+            (unreplicated if is_alone else others).append((copy, position))
+        barrier = Barrier(len(others) + bool(unreplicated))
+        if unreplicated:
+            self._call_when_all_durable(unreplicated, barrier)
         for copy, position in others:
             self._call_when_durable(copy, position, barrier)
         await barrier.event.wait()
@@ -71,31 +73,31 @@ class Durability:
 
         The waiter is called on the event loop, possibly before this returns. Raises TooManyRequests.
         """
-        if copy.is_synchronous or copy.confirmation is not None or has_resigned(copy):
+        if copy.is_synchronous or copy.global_checkpoint is not None or is_demoted(copy):
             self._call_when_durable(copy, position, waiter)
         else:
-            waiter.arrive(None)
+            waiter.complete(None)
 
     def _call_when_durable(self, copy: Shard, position: int, waiter: Waiter) -> None:
         """Complete ``waiter`` once the position is synced locally (unless durability is ASYNC) and replicated.
 
         The waiter fails with OutcomeUnknown if the primary has been demoted.
         """
-        if has_resigned(copy):
+        if is_demoted(copy):
             # A demoted primary's global checkpoint no longer advances, and its translog may be truncated.
-            waiter.arrive(primary_changed(copy))
+            waiter.complete(primary_changed_error(copy))
             return
-        if copy.confirmation is not None:
+        if copy.global_checkpoint is not None:
             # Notify the replicas immediately, so that they write the operation while it is being synced here.
-            waiter = _Both(waiter)
-            copy.confirmation.when_reached(copy.last_seq_no, waiter.arrive)
+            waiter = _SyncAndReplicationWaiter(waiter)
+            copy.global_checkpoint.when_reached(copy.last_seq_no, waiter.complete)
             if not copy.is_synchronous:
-                waiter.arrive(None)
+                waiter.complete(None)
                 return
         if self._token is None:
             self._token = trio.lowlevel.current_trio_token()
-        arrived = self._arrived.append
-        self._store.when_durable(copy, position, lambda failure: arrived((waiter, failure)))
+        completed = self._completed.append
+        self._store.when_durable(copy, position, lambda failure: completed((waiter, failure)))
 
     def _call_when_all_durable(self, written: Sequence[tuple[Shard, int]], waiter: Waiter) -> None:
         """Complete ``waiter`` once all positions are on the local disk. The shards must have no replicas to wait for.
@@ -111,35 +113,35 @@ class Durability:
             if failure is not None:
                 failures.append(failure)
             if next(numbers) == len(written):
-                self._arrived.append((waiter, failures[0] if failures else None))
+                self._completed.append((waiter, failures[0] if failures else None))
 
         for copy, position in written:
             self._store.when_durable(copy, position, note)
 
-    def _announce(self) -> None:
+    def _wake_event_loop(self) -> None:
         """Wake the event loop to notify the completed waiters, unless a wake-up is pending.
 
         Runs on the committer's thread.
         """
-        if self._arrived and not self._is_woken and self._token is not None:
+        if self._completed and not self._is_woken and self._token is not None:
             self._is_woken = True
             try:
-                self._token.run_sync_soon(self._let_through)
+                self._token.run_sync_soon(self._notify_waiters)
             except trio.RunFinishedError:
                 # The event loop has ended, so there are no waiters left to notify.
-                self._arrived.clear()
+                self._completed.clear()
 
-    def _let_through(self) -> None:
+    def _notify_waiters(self) -> None:
         """Notify every waiter whose position has become durable or failed. Runs on the event loop."""
         # Reset the flag first, so that a position that completes during the loop below triggers another wake-up.
         self._is_woken = False
-        arrived = self._arrived
-        while arrived:
-            waiter, failure = arrived.popleft()
-            waiter.arrive(None if failure is None else _as_client_error(failure))
+        completed = self._completed
+        while completed:
+            waiter, failure = completed.popleft()
+            waiter.complete(None if failure is None else _as_client_error(failure))
 
 
-class _Both:
+class _SyncAndReplicationWaiter:
     """A waiter that completes another waiter after two completions: the local sync and replication."""
 
     __slots__ = ("_failure", "_missing", "_waiter")
@@ -149,11 +151,11 @@ class _Both:
         self._missing = 2
         self._failure: BaseException | None = None
 
-    def arrive(self, failure: BaseException | None) -> None:
+    def complete(self, failure: BaseException | None) -> None:
         self._missing -= 1
         self._failure = self._failure or failure
         if self._missing == 0:
-            self._waiter.arrive(self._failure)
+            self._waiter.complete(self._failure)
 
 
 class Barrier:
@@ -169,7 +171,7 @@ class Barrier:
         self.missing = missing
         self.failure: BaseException | None = None
 
-    def arrive(self, failure: BaseException | None) -> None:
+    def complete(self, failure: BaseException | None) -> None:
         self.missing -= 1
         if failure is not None:
             self.failure = failure
@@ -177,12 +179,12 @@ class Barrier:
             self.event.set()
 
 
-def has_resigned(copy: Shard) -> bool:
+def is_demoted(copy: Shard) -> bool:
     """Return True if the shard copy was the primary and has been demoted in favour of another copy."""
-    return not copy.is_leading and not copy.is_following
+    return not copy.is_primary and not copy.is_replica
 
 
-def primary_changed(copy: Shard) -> OutcomeUnknown:
+def primary_changed_error(copy: Shard) -> OutcomeUnknown:
     """Return the error for a write that was in flight when its primary was demoted.
 
     The outcome is unknown, because it depends on what the new primary received.

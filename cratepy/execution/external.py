@@ -15,7 +15,7 @@ from cratepy.execution.engine.engine import Engine
 from cratepy.execution.engine.inputs import FileChunks, ParquetFiles
 from cratepy.execution.file_reports import FileReport
 from cratepy.execution.jobs import JobRegistry
-from cratepy.execution.outside import Outside
+from cratepy.execution.outside import ExternalAccessPolicy
 from cratepy.model.access_paths import AccessPath, is_open
 from cratepy.model.external import FileCall, FileTable
 from cratepy.model.plan import StatementContext
@@ -26,14 +26,14 @@ if TYPE_CHECKING:
     from cratepy.execution.foreign import ForeignDatabases
 
 #: A callback that consumes a batch and returns False if it needs no more.
-Take = Callable[[pa.RecordBatch], Awaitable[bool]]
+BatchConsumer = Callable[[pa.RecordBatch], Awaitable[bool]]
 
 
 class ExternalData:
     """A node's entry point for describing and scanning files and foreign tables."""
 
     def __init__(
-        self, *, outside: Outside, engine: Engine, state: Callable[[], ClusterState], jobs: JobRegistry
+        self, *, outside: ExternalAccessPolicy, engine: Engine, state: Callable[[], ClusterState], jobs: JobRegistry
     ) -> None:
         self._jobs = jobs
         self._state = state
@@ -48,9 +48,9 @@ class ExternalData:
         """Infer the columns of the files that a table function reads, and cache the result in ``described``."""
 
         def look() -> FileTable:
-            from cratepy.execution.files.inference import describe
+            from cratepy.execution.files.inference import infer_file_table
 
-            return describe(call, self._outside)
+            return infer_file_table(call, self._outside)
 
         found: FileTable = await self._in_thread(look)
         others = [pair for pair in self.described.items() if pair[0] != call]
@@ -71,16 +71,18 @@ class ExternalData:
             if scan.limit is None:
                 return True
             passed += (
-                batch.num_rows if scan.filter is None else await self._in_thread(self._passing, scan, batch, context)
+                batch.num_rows
+                if scan.filter is None
+                else await self._in_thread(self._count_matching_rows, scan, batch, context)
             )
             return passed < scan.limit
 
         if isinstance(scan.origin, FileTable):
             await self._read_files(scan, scan.origin, context, take)
         else:
-            await (await self.foreign()).read(scan, scan.origin, context, take)
+            await (await self.foreign_databases()).read(scan, scan.origin, context, take)
 
-    async def for_engine(
+    async def files_for_engine(
         self, scan: ExternalScan, context: StatementContext, *, is_scanned_once: bool
     ) -> ParquetFiles | FileChunks | None:
         """Return the scan's files in a form that the engine reads on its own threads, or None if the scan does not
@@ -95,12 +97,12 @@ class ExternalData:
         files = FileScan(scan, scan.origin, context, self._outside, self._file_report(context))
         found: ParquetFiles | FileChunks | None = await self._in_thread(
             partial(
-                files.for_engine, is_scanned_once=is_scanned_once, decoded_bytes_max=self._engine.memory_of(context)
+                files.for_engine, is_scanned_once=is_scanned_once, decoded_bytes_max=self._engine.memory_limit(context)
             )
         )
         return found
 
-    async def foreign(self) -> ForeignDatabases:
+    async def foreign_databases(self) -> ForeignDatabases:
         """Return the node's client for foreign databases, importing and creating it on first use."""
         module = await self._in_thread(importlib.import_module, "cratepy.execution.foreign")
         databases: ForeignDatabases = self._foreign or module.ForeignDatabases(self._outside, self._state)
@@ -115,12 +117,14 @@ class ExternalData:
         job.file_report = job.file_report or FileReport()
         return job.file_report
 
-    def _passing(self, scan: ExternalScan, batch: pa.RecordBatch, context: StatementContext) -> int:
+    def _count_matching_rows(self, scan: ExternalScan, batch: pa.RecordBatch, context: StatementContext) -> int:
         """Return the number of rows in the batch that satisfy the scan's filter."""
         assert scan.filter is not None
         return self._engine.evaluate((Item(0, "passes", scan.filter),), batch, context).column(0).true_count
 
-    async def _read_files(self, scan: ExternalScan, table: FileTable, context: StatementContext, take: Take) -> None:
+    async def _read_files(
+        self, scan: ExternalScan, table: FileTable, context: StatementContext, take: BatchConsumer
+    ) -> None:
         """Pass the batches of the files to ``take`` in order.
 
         Several chunks are parsed concurrently while the next is read.
@@ -131,7 +135,7 @@ class ExternalData:
         chunks, ahead = files.chunks(), trio.Semaphore(limits.COPY_CHUNKS_AHEAD if scan.limit is None else 1)
 
         async def parse(found: Any, turn: trio.Event, done: trio.Event) -> None:
-            batch = await self._in_thread(files.batch, *found)
+            batch = await self._in_thread(files.parse_chunk, *found)
             await turn.wait()
             if batch.num_rows and not await take(batch):
                 nursery.cancel_scope.cancel()

@@ -16,15 +16,15 @@ from cratepy.clock import Clock
 from cratepy.cluster.service import ClusterService
 from cratepy.errors import CrateError, JobKilled, OutcomeUnknown, StaleRouting
 from cratepy.execution.access.key_reads import KeyReads
-from cratepy.execution.access.short_searches import ShortSearches
-from cratepy.execution.commands.statements import classification
-from cratepy.execution.distributed.phases import client_error
+from cratepy.execution.access.short_searches import InlineSearches
+from cratepy.execution.commands.statements import classify_plan
+from cratepy.execution.distributed.phases import to_client_error
 from cratepy.execution.jobs import Job, JobRegistry
 from cratepy.execution.pending_jobs import Answer, OnAnswer, PendingJob, Unanswered
 from cratepy.execution.results import Result
 from cratepy.execution.rows.constant_rows import constant_row, is_constant_query
 from cratepy.execution.rows.executor import rows_of_batch
-from cratepy.execution.writes.begun import Outcome, settled
+from cratepy.execution.writes.begun import Outcome, resolve_outcome
 from cratepy.execution.writes.write_service import WriteService
 from cratepy.model.access_paths import AccessPath, is_open
 from cratepy.model.plan import (
@@ -39,10 +39,10 @@ from cratepy.model.plan import (
 )
 
 #: Runs a statement within its job, retrying while its routing is stale. The caller finishes the job.
-Run = Callable[[Job, CompiledStatement, StatementContext], Awaitable[Result]]
+RunStatement = Callable[[Job, CompiledStatement, StatementContext], Awaitable[Result]]
 
 
-class Starter:
+class FastPath:
     """Executes short reads and single-row writes on the event loop, without a task."""
 
     def __init__(
@@ -52,9 +52,9 @@ class Starter:
         jobs: JobRegistry,
         clock: Clock,
         key_reads: KeyReads,
-        searches: ShortSearches,
+        searches: InlineSearches,
         writes: WriteService,
-        run: Run,
+        run: RunStatement,
         name_of: Callable[[str], str],
     ) -> None:
         self._cluster = cluster
@@ -79,7 +79,7 @@ class Starter:
         """
         plan = compiled.plan
         if type(plan) is QueryPlan:
-            rows = self.answer(plan, context)
+            rows = self.answer_inline(plan, context)
             if rows is not None:
                 return rows
             return Unanswered.NEEDS_TASK if has_timeout else self._begin_read(plan, compiled, context, on_answer)
@@ -96,28 +96,28 @@ class Starter:
         """
         if key_read(plan) is None or not self._may_begin(context):
             return Unanswered.NEEDS_TASK
-        begun = self._key_reads.begin(plan, context)
-        if begun is None:
+        pending = self._key_reads.start_remote_read(plan, context)
+        if pending is None:
             return Unanswered.NEEDS_TASK
-        waiting = PendingJob(self._started(plan, context), self._jobs, on_answer=on_answer)
+        waiting = PendingJob(self._start_job(plan, context), self._jobs, on_answer=on_answer)
 
         def done(rows: list[tuple[Any, ...]] | None) -> None:
             if rows is not None:
-                waiting.arrive(rows)
+                waiting.complete(rows)
             elif self.nursery is None:
-                waiting.arrive(JobKilled("Job killed. The node is shutting down"))
+                waiting.complete(JobKilled("Job killed. The node is shutting down"))
             else:
                 self.nursery.start_soon(self._read_in_task, waiting, compiled, context)
 
-        begun.when_done(done)
+        pending.when_done(done)
         return Unanswered.PENDING
 
     def _may_begin(self, context: StatementContext) -> bool:
         """Return True if a statement may start on the event loop and be answered later by a callback."""
-        return self._cluster.has_master and self._jobs.has_room and is_open(AccessPath.EVENT_LOOP, context.settings)
+        return self._cluster.has_master and self._jobs.has_capacity and is_open(AccessPath.EVENT_LOOP, context.settings)
 
-    def _started(self, plan: Plan, context: StatementContext) -> Job:
-        return self._jobs.start(context, classification=classification(plan), timeout_s=None)
+    def _start_job(self, plan: Plan, context: StatementContext) -> Job:
+        return self._jobs.start(context, classification=classify_plan(plan), timeout_s=None)
 
     async def _read_in_task(self, waiting: PendingJob, compiled: CompiledStatement, context: StatementContext) -> None:
         """Retry a pending read by key in a task, after the remote node failed to answer or no longer has the shard."""
@@ -138,12 +138,12 @@ class Starter:
         cancellation.
         """
         try:
-            waiting.arrive(await answer())
+            waiting.complete(await answer())
         except trio.Cancelled:
-            waiting.arrive(if_stopped)
+            waiting.complete(if_stopped)
             raise
         except Exception as raised:  # any error becomes the statement's answer
-            waiting.arrive(client_error(raised, job_id=waiting.job.context.job_id, name_of=self._name_of))
+            waiting.complete(to_client_error(raised, job_id=waiting.job.context.job_id, name_of=self._name_of))
 
     def _begin_write(
         self,
@@ -160,24 +160,24 @@ class Starter:
             return Unanswered.NEEDS_TASK
         started = self._clock.monotonic()
         try:
-            begun = self._writes.begin(plan, context)
+            pending = self._writes.write_nowait(plan, context)
         except StaleRouting:
             return Unanswered.NEEDS_TASK
         except Exception as raised:
-            raise self._noted(raised, context, classification(plan), started) from raised
-        if begun is None:
+            raise self._log_failure(raised, context, classify_plan(plan), started) from raised
+        if pending is None:
             return Unanswered.NEEDS_TASK
-        waiting = PendingJob(self._started(plan, context), self._jobs, on_answer=on_answer)
+        waiting = PendingJob(self._start_job(plan, context), self._jobs, on_answer=on_answer)
 
         def done(outcome: Outcome) -> None:
             if isinstance(outcome, int | CrateError):
-                waiting.arrive(outcome)
+                waiting.complete(outcome)
             elif self.nursery is None:
-                waiting.arrive(_unknown())
+                waiting.complete(_shutdown_error())
             else:
                 self.nursery.start_soon(self._finish_write, waiting, outcome, compiled, context)
 
-        begun.when_done(done)
+        pending.when_done(done)
         return Unanswered.PENDING
 
     async def _finish_write(
@@ -191,14 +191,14 @@ class Starter:
 
         async def finish() -> int:
             with job.scope():
-                rowcount = await settled(outcome)
+                rowcount = await resolve_outcome(outcome)
             if rowcount is not None:
                 return rowcount
             return (await self._run(job, compiled, context)).rowcount
 
-        await self._answer_in_task(waiting, finish, _unknown())
+        await self._answer_in_task(waiting, finish, _shutdown_error())
 
-    def answer(self, plan: Plan, context: StatementContext) -> list[tuple[Any, ...]] | None:
+    def answer_inline(self, plan: Plan, context: StatementContext) -> list[tuple[Any, ...]] | None:
         """Return the rows of a local read by key, a constant query or a short search, or None for any other statement.
 
         These take microseconds and cannot be cancelled, so they are logged but not registered as jobs. Raises
@@ -220,21 +220,25 @@ class Starter:
                 row = constant_row(plan.phases[0].relation, context)
                 rows = None if row is None else [row]
             else:
-                rows = self._searches.answer(plan, context)
+                rows = self._searches.try_search(plan, context)
         except StaleRouting:
             return None
         except Exception as raised:
-            raise self._noted(raised, context, "SELECT", started) from raised
+            raise self._log_failure(raised, context, "SELECT", started) from raised
         if rows is not None:
-            self._jobs.note(context, classification="SELECT", started=started, error=None, rowcount=len(rows))
+            self._jobs.log_finished(context, classification="SELECT", started=started, error=None, rowcount=len(rows))
         return rows
 
-    def _noted(self, raised: Exception, context: StatementContext, classification: str, started: float) -> CrateError:
+    def _log_failure(
+        self, raised: Exception, context: StatementContext, classification: str, started: float
+    ) -> CrateError:
         """Add a statement that failed before it became a job to the jobs log, and return the error for the client."""
-        error = client_error(raised, job_id=context.job_id, name_of=self._name_of)
-        self._jobs.note(context, classification=classification, started=started, error=error.message, rowcount=0)
+        error = to_client_error(raised, job_id=context.job_id, name_of=self._name_of)
+        self._jobs.log_finished(
+            context, classification=classification, started=started, error=error.message, rowcount=0
+        )
         return error
 
 
-def _unknown() -> OutcomeUnknown:
+def _shutdown_error() -> OutcomeUnknown:
     return OutcomeUnknown("The node is shutting down; the write may or may not have been done")

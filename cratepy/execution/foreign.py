@@ -20,10 +20,10 @@ from cratepy import limits
 from cratepy.errors import ConversionError, CrateError, RelationUnknown, RemoteFailed
 from cratepy.execution.batches import batch_of
 from cratepy.execution.database_client import DatabaseAddress, connect
-from cratepy.execution.engine.constants import constant_values
+from cratepy.execution.engine.constants import compute_constants
 from cratepy.execution.engine.loop import LoopThread
-from cratepy.execution.foreign_types import adapt_sql, decode_column, describing_sql, is_read_in_binary
-from cratepy.execution.outside import Outside
+from cratepy.execution.foreign_types import adapt_sql, build_describe_sql, decode_column, is_read_in_binary
+from cratepy.execution.outside import ExternalAccessPolicy
 from cratepy.model.arrow import DECIMAL128_DIGITS_MAX, arrow_schema
 from cratepy.model.catalog_objects import ForeignTable, UserMapping
 from cratepy.model.external import ForeignQuery, connection_options
@@ -68,7 +68,7 @@ _IMPORTED: Final = (
 class ForeignDatabases:
     """A node's client for foreign servers. It limits the number of concurrent connections."""
 
-    def __init__(self, outside: Outside, state: Callable[[], ClusterState]) -> None:
+    def __init__(self, outside: ExternalAccessPolicy, state: Callable[[], ClusterState]) -> None:
         self._outside, self._state = outside, state
         self._loop = LoopThread("foreign-loop")
         self._connections = trio.Semaphore(limits.FOREIGN_CONNECTIONS_MAX)
@@ -81,20 +81,20 @@ class ForeignDatabases:
         take: Callable[[pa.RecordBatch], Awaitable[bool]],
     ) -> None:
         """Run the query on the foreign server and pass its batches to ``take`` until that returns False."""
-        values = constant_values(query.parameters, context)
+        values = compute_constants(query.parameters, context)
         async with self._connection(query.server, query.user, f"Foreign table {scan.table}") as connection:
             fetch = await self._loop.run(_declare_cursor(connection, query, values))
             oids = _result_oids(fetch)
             while rows := await self._loop.run(fetch.fetch()):
-                if not await take(await trio.to_thread.run_sync(_batch, rows, oids, scan)):
+                if not await take(await trio.to_thread.run_sync(_decode_rows, rows, oids, scan)):
                     return
 
-    async def tables(self, plan: ImportSchemaPlan, user: str) -> list[ForeignTable]:
+    async def import_tables(self, plan: ImportSchemaPlan, user: str) -> list[ForeignTable]:
         """Return the foreign table definitions for IMPORT FOREIGN SCHEMA, from the server's information_schema."""
         async with self._connection(plan.server, user, f"Schema {plan.remote_schema}") as connection:
             rows = await self._loop.run(connection.fetch(_COLUMNS, plan.remote_schema))
         found = {
-            table: tuple(Field(row[1], _imported(*row[2:])) for row in own)
+            table: tuple(Field(row[1], _local_type_for(*row[2:])) for row in own)
             for table, own in itertools.groupby(rows, lambda row: row[0])
         }
         missing = set(plan.tables) - found.keys() if plan.is_limited else ()
@@ -120,7 +120,7 @@ class ForeignDatabases:
         Errors are raised as RemoteFailed, with ``what`` as their subject.
         """
         state = self._state()
-        mappings = {one.name.name: one.options for one in state.defined(UserMapping) if one.server == server}
+        mappings = {one.name.name: one.options for one in state.objects_of_kind(UserMapping) if one.server == server}
         options = {
             "user": user,
             **connection_options(state.server(server).options),
@@ -154,7 +154,7 @@ async def _declare_cursor(connection: Any, query: ForeignQuery, values: Sequence
     for oid in PARAMETER_TYPES:
         _pass_through(connection, oid)
     await connection.execute("BEGIN" if is_crate else "BEGIN READ ONLY")
-    remote = _result_oids(await connection.prepare(describing_sql(query))) if query.columns else []
+    remote = _result_oids(await connection.prepare(build_describe_sql(query))) if query.columns else []
     for oid in set(remote) - PARAMETER_TYPES.keys():
         _pass_through(connection, oid)
     parameters = [
@@ -192,21 +192,21 @@ async def _close(connection: Any) -> None:
         connection.terminate()
 
 
-def _batch(rows: list[Any], remote: Sequence[int], scan: ExternalScan) -> pa.RecordBatch:
+def _decode_rows(rows: list[Any], remote: Sequence[int], scan: ExternalScan) -> pa.RecordBatch:
     """Decode fetched rows into a batch of the scan's declared types. ``remote`` has the type oids of the result."""
     cells, arrays = list(zip(*rows, strict=True)), []
-    for place, column in enumerate(scan.columns):
+    for index, column in enumerate(scan.columns):
         try:
-            arrays.append(decode_column(list(cells[place]), remote[place], column.type))
+            arrays.append(decode_column(list(cells[index]), remote[index], column.type))
         except CrateError as error:
             raise ConversionError(f"Column {column.name} of foreign table {scan.table}: {error.message}") from error
     return batch_of(arrow_schema(output_columns(scan)), arrays, len(rows))
 
 
-def _imported(name: str, own_name: str, precision: int | None, scale: int | None) -> DataType:
+def _local_type_for(name: str, udt_name: str, precision: int | None, scale: int | None) -> DataType:
     """Return the local type for a column as described by the information_schema of PostgreSQL or CrateDB."""
     if name == "ARRAY" or name.endswith("_array"):
-        element = _imported(own_name[1:] if name == "ARRAY" else name.removesuffix("_array"), "", None, None)
+        element = _local_type_for(udt_name[1:] if name == "ARRAY" else name.removesuffix("_array"), "", None, None)
         return TEXT if element.named else JSON if element.element else array_of(element)
     if name in ("object", "geo_shape", "float_vector"):
         return array_of(REAL) if name == "float_vector" else object_of((), "ignored")

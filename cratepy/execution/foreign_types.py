@@ -35,7 +35,7 @@ _LAST_DAY_MS: Final = 253_402_214_400_000
 _LAST_MS: Final = _LAST_DAY_MS + 86_399_999
 
 
-def describing_sql(query: ForeignQuery) -> str:
+def build_describe_sql(query: ForeignQuery) -> str:
     """Return a SELECT of ``query.columns`` that can be prepared to learn their remote types."""
     names = ", ".join(quoted_name(column.name) for column in query.columns)
     return f"SELECT {names} FROM {quoted_name(query.schema, query.table)}"
@@ -110,12 +110,12 @@ def decode_column(cells: list[bytes | None], oid: int, declared: DataType) -> pa
     elif remote.element is not None:
         is_json = declared.element is not None and declared.element.kind in JSON_TEXT_KINDS
         element = declared.element if is_json and remote.element.kind == "object" else remote.element
-        for infinite, moment in _finite_cells(remote.element).items() if remote.element.kind in _TIMES else ():
+        for infinite, moment in _infinity_replacements(remote.element).items() if remote.element.kind in _TIMES else ():
             size = struct.pack(">i", len(moment))  # The length prefix of each element.
             cells = [cell and cell.replace(size + infinite, size + moment) for cell in cells]
         values = [None if cell is None else _array_decoder(element, oid, cell[3])(cell) for cell in cells]
     else:
-        if remote.kind in _TIMES and not (finite := _finite_cells(remote)).keys().isdisjoint(cells):
+        if remote.kind in _TIMES and not (finite := _infinity_replacements(remote)).keys().isdisjoint(cells):
             cells = [cell and finite.get(cell, cell) for cell in cells]
         values = column_decoder(remote, oid, is_binary=True)(cells)
     errors: dict[int, CrateError] = {}
@@ -136,7 +136,7 @@ def _array_decoder(element: DataType, oid: int, dimensions: int) -> Decoder:
     return parameter_decoder(element, oid, is_binary=True)
 
 
-def _finite_cells(remote: DataType) -> dict[bytes, bytes]:
+def _infinity_replacements(remote: DataType) -> dict[bytes, bytes]:
     """Return a map from the binary encodings of the two infinities to the finite values that replace them."""
     code, bits, last = (">i", 31, _LAST_DAY_MS) if remote.kind == "date" else (">q", 63, _LAST_MS)
     encode = binary_encoder(remote)

@@ -24,8 +24,8 @@ from cratepy.clock import Clock
 from cratepy.errors import Condition, CrateError, JobKilled, StatementTimeout, TooManyRequests, first_cause
 from cratepy.execution.file_reports import FileReport
 from cratepy.execution.local_view import JobEntry, JobLogEntry, OperationEntry, OperationLogEntry
-from cratepy.execution.tally import Durations, Ended
-from cratepy.model.masking import masked_error
+from cratepy.execution.tally import CompletionEvent, DurationHistogram
+from cratepy.model.masking import mask_error
 from cratepy.model.plan import StatementContext
 
 if TYPE_CHECKING:
@@ -174,10 +174,10 @@ class Operation:
         self.bytes_sent = 0
         self.bytes_spilled = 0
 
-    def spills(self, size_bytes: int) -> None:
+    def record_spill(self, size_bytes: int) -> None:
         self.bytes_spilled += size_bytes
 
-    def uses(self, used_bytes: int) -> None:
+    def record_memory_use(self, used_bytes: int) -> None:
         """Record the current memory use, keeping the peak."""
         self.used_bytes = max(self.used_bytes, used_bytes)
 
@@ -237,19 +237,19 @@ class JobRegistry:
         self._jobs_max = jobs_max
         self._jobs: dict[str, Job] = {}
         #: A counter that increases whenever this node starts or logs a statement.
-        self.begun = 0
+        self.activity_count = 0
         self._operations: dict[str, Operation] = {}
         self._operation_numbers = itertools.count()
         self._jobs_log = _JobsLog()
         #: Duration statistics per statement classification, since the node started.
-        self.durations: defaultdict[str, Durations] = defaultdict(Durations)
+        self.durations: defaultdict[str, DurationHistogram] = defaultdict(DurationHistogram)
         #: Callbacks that are invoked on the event loop when a statement or a phase ends.
-        self.on_statement: list[Callable[[Ended], None]] = []
-        self.on_phase: list[Callable[[Ended], None]] = []
+        self.on_statement: list[Callable[[CompletionEvent], None]] = []
+        self.on_phase: list[Callable[[CompletionEvent], None]] = []
         self._operations_log: deque[OperationLogEntry] = deque(maxlen=limits.OPERATIONS_LOG_MAX)
 
     @property
-    def has_room(self) -> bool:
+    def has_capacity(self) -> bool:
         """Return True if another job can be started without exceeding the limit."""
         return len(self._jobs) < self._jobs_max
 
@@ -267,7 +267,7 @@ class JobRegistry:
             started_ms=clock.wall_ms(),
         )
         self._jobs[context.job_id] = job
-        self.begun += 1
+        self.activity_count += 1
         return job
 
     def finish(self, job: Job, *, error: str | None, rowcount: int) -> None:
@@ -278,7 +278,9 @@ class JobRegistry:
         del self._jobs[job.context.job_id]
         if error is None and job.classification == REPLICATION:
             return
-        self.note(job.context, classification=job.classification, started=job.started, error=error, rowcount=rowcount)
+        self.log_finished(
+            job.context, classification=job.classification, started=job.started, error=error, rowcount=rowcount
+        )
 
     def discard(self, job: Job) -> None:
         """Remove the job from sys.jobs without an entry in the log, unless it has finished already."""
@@ -286,21 +288,21 @@ class JobRegistry:
             job.is_finished = True
             del self._jobs[job.context.job_id]
 
-    def note(
+    def log_finished(
         self, context: StatementContext, *, classification: str, started: float, error: str | None, rowcount: int
     ) -> None:
         """Record a finished statement in the jobs log and the statistics, and notify the listeners.
 
         This is also called for statements that never waited and so were never registered as jobs.
         """
-        self.begun += 1
+        self.activity_count += 1
         clock, text = self._clock, context.text
         if error is not None:
-            error = masked_error(error, context.secrets)
+            error = mask_error(error, context.secrets)
         took_s, ended_ms = clock.monotonic() - started, clock.wall_ms()
         self.durations[classification].add(took_s, error is not None, rowcount)
-        for tell in self.on_statement:
-            tell(Ended(context, classification, ended_ms, took_s, error is not None, rowcount))
+        for listener in self.on_statement:
+            listener(CompletionEvent(context, classification, ended_ms, took_s, error is not None, rowcount))
         self._jobs_log.add(
             text,
             (context.job_id, context.user, text, context.session_id, classification, ended_ms, error, took_s, rowcount),
@@ -363,15 +365,15 @@ class JobRegistry:
         except BaseException as raised:
             error = _operation_error(first_cause(raised), stopped_by)
             if error is not None and context is not None:
-                error = masked_error(error, context.secrets)
+                error = mask_error(error, context.secrets)
             raise
         finally:
             del self._operations[entry.id]
             ended_ms = self._clock.wall_ms()
             if context is not None:
-                for tell in self.on_phase:
-                    tell(
-                        Ended(
+                for listener in self.on_phase:
+                    listener(
+                        CompletionEvent(
                             context,
                             name,
                             ended_ms,

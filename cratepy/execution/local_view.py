@@ -1,6 +1,6 @@
 """Defines `LocalView`, the node-local data from which the sys tables are built.
 
-The view draws on the node's job registry, shard store and cluster state. ``SystemTables.batch`` turns it into the rows
+The view draws on the node's job registry, shard store and cluster state. ``SystemTables.read_table`` turns it into the rows
 of sys.jobs, sys.operations, sys.shards, sys.nodes and similar tables. It is a separate module so that system tables and
 jobs do not import each other. Data that is expensive to collect (logs of 10,000 entries, statistics of a thousand
 shards) is provided by callables, so a table fetches only what it needs. Every callable may be called from any thread.
@@ -164,7 +164,7 @@ def no_problem() -> None:
     """Return None. This is the default for health checks without a provider."""
 
 
-def none() -> int:
+def zero_count() -> int:
     """Return 0. This is the default for counters without a provider."""
     return 0
 
@@ -194,13 +194,13 @@ class LocalView:
     #: The uuids of tables that have files on this node but are not in the cluster state.
     dangling_tables: Callable[[], Sequence[str]] = no_entries
     #: The number of cluster state changes queued on this node as master.
-    pending_changes: Callable[[], int] = none
+    pending_changes: Callable[[], int] = zero_count
     #: The disk space reserved for future cluster states.
-    state_reserve_bytes: Callable[[], int] = none
+    state_reserve_bytes: Callable[[], int] = zero_count
     #: Lists the snapshots of a repository as pairs of a key and either the head or the error from reading it.
     snapshot_heads: Callable[[str], Iterable[tuple[str, SnapshotHead | CrateError]]] = no_snapshots
     #: True if the statement queries no other node, so this node answers for the whole cluster.
-    speaks_for_all: bool = False
+    is_only_node_queried: bool = False
 
     @property
     def node(self) -> NodeInfo | None:

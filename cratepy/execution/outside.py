@@ -35,7 +35,7 @@ _NAT64: Final = ip_network("64:ff9b::/96")
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)
-class Outside:
+class ExternalAccessPolicy:
     """The policy for outgoing connections, plus the scratch directory and uploads that statements use to read external
     data.
     """

@@ -44,9 +44,9 @@ class PendingJob:
         job.add(self)
 
     def cancel(self) -> None:
-        self.arrive(self.job.stopped_error())
+        self.complete(self.job.stopped_error())
 
-    def arrive(self, answer: Answer | CrateError) -> None:
+    def complete(self, answer: Answer | CrateError) -> None:
         """Finish the job and pass the answer to the completion callback, unless the job has already finished.
 
         Call this only when the answer would survive a failure of this node.

@@ -10,16 +10,16 @@ import trio
 
 from cratepy.clock import Clock
 from cratepy.errors import UnsupportedFeature
-from cratepy.execution.chains import run_chain
-from cratepy.execution.commands.alter_cluster import Steering
-from cratepy.execution.commands.passwords import run_role
-from cratepy.execution.commands.statements import Killer, explain, run_command, wants_no_rows
+from cratepy.execution.chains import run_multi_step
+from cratepy.execution.commands.alter_cluster import AlterClusterExecutor
+from cratepy.execution.commands.passwords import run_role_command
+from cratepy.execution.commands.statements import KillExecutor, explain, run_command, table_required_empty
 from cratepy.execution.distributed.profiles import Profiles
 from cratepy.execution.external import ExternalData
-from cratepy.execution.files.copy_to import Exporter
-from cratepy.execution.files.readers import Readers
+from cratepy.execution.files.copy_to import CopyToExecutor
+from cratepy.execution.files.readers import DistributedCopy
 from cratepy.execution.mirroring.mirror_service import MirrorService
-from cratepy.execution.outside import Outside
+from cratepy.execution.outside import ExternalAccessPolicy
 from cratepy.execution.results import Result
 from cratepy.execution.snapshots.snapshot_service import SnapshotService
 from cratepy.execution.writes.write_service import WriteService
@@ -28,7 +28,6 @@ from cratepy.model.catalog_objects import UserFunction
 from cratepy.model.commands import PutObjects
 from cratepy.model.expressions import Expression
 from cratepy.model.plan import (
-    ChainPlan,
     ClosePlan,
     ClusterPlan,
     CommandPlan,
@@ -49,6 +48,7 @@ from cratepy.model.plan import (
     ImportSchemaPlan,
     InsertPlan,
     KillPlan,
+    MultiStepPlan,
     NoOperationPlan,
     OptimizePlan,
     Plan,
@@ -86,14 +86,14 @@ class PlanExecutor:
         cluster: ClusterService,
         clock: Clock,
         writes: WriteService,
-        killer: Killer,
+        killer: KillExecutor,
         profiles: Profiles,
-        steering: Steering,
+        alter_cluster: AlterClusterExecutor,
         snapshots: SnapshotService,
         mirrors: MirrorService,
-        readers: Readers,
+        readers: DistributedCopy,
         external: ExternalData,
-        outside: Outside,
+        outside: ExternalAccessPolicy,
         run_query: Callable[[QueryPlan, StatementContext], Awaitable[Result]],
         count: Callable[[RowCount], Awaitable[int]],
         value_of: Callable[[Expression, StatementContext], Any],
@@ -103,13 +103,13 @@ class PlanExecutor:
         self._writes = writes
         self._killer = killer
         self._profiles = profiles
-        self._steering = steering
+        self._alter_cluster = alter_cluster
         self._snapshots = snapshots
         self._mirrors = mirrors
         self._run_query = run_query
         self._count = count
         self._value_of = value_of
-        self._exporter = Exporter(cluster=cluster, run_query=run_query, outside=outside)
+        self._exporter = CopyToExecutor(cluster=cluster, run_query=run_query, outside=outside)
         self._readers = readers
         self._external = external
 
@@ -128,8 +128,8 @@ class PlanExecutor:
                 return await self._writes.update(plan, context)
             case DeletePlan():
                 return await (self._truncate if plan.refreshes else self._writes.delete)(plan, context)
-            case ChainPlan():
-                return await self._chain(plan, compiled, context)
+            case MultiStepPlan():
+                return await self._run_multi_step(plan, compiled, context)
             case CopyFromPlan():
                 return await self._readers.copy_from(plan, compiled, context)
             case CopyToPlan():
@@ -139,7 +139,7 @@ class PlanExecutor:
             case OptimizePlan():
                 return await self._writes.optimize(plan, context)
             case ImportSchemaPlan():
-                tables = await (await self._external.foreign()).tables(plan, context.user)
+                tables = await (await self._external.foreign_databases()).import_tables(plan, context.user)
                 await run_command(PutObjects(objects=tuple(tables)), self._cluster)
                 return Result(rowcount=len(tables))
             case CommandPlan(command=PutObjects(objects=(UserFunction() as function,))):
@@ -148,14 +148,14 @@ class PlanExecutor:
                 await trio.to_thread.run_sync(check_function, function, abandon_on_cancel=True)
                 return await run_command(plan.command, self._cluster)
             case CommandPlan():
-                table_uuid = wants_no_rows(plan.command)
+                table_uuid = table_required_empty(plan.command)
                 if table_uuid is not None:
                     await self._check_empty(table_uuid, context)
                 return await run_command(plan.command, self._cluster)
             case CreateTableAsPlan():
-                return await self._create_as(plan, context)
+                return await self._create_table_as(plan, context)
             case ClusterPlan():
-                return await self._steering.run(plan, context)
+                return await self._alter_cluster.run(plan, context)
             case PutRepositoryPlan() | CreateSnapshotPlan() | DropSnapshotPlan() | RestoreSnapshotPlan():
                 return await self._snapshots.execute(plan, context.user)
             case ResizePlan():
@@ -164,12 +164,14 @@ class PlanExecutor:
                 connection = self._value_of(plan.connection, context) or ""
                 return await self._mirrors.subscriber.subscribe(plan, connection, context.user)
             case ReadPublicationPlan():
-                answer = await self._mirrors.publisher.answer(self._value_of(plan.request, context) or "", context.user)
+                answer = await self._mirrors.publisher.handle_request(
+                    self._value_of(plan.request, context) or "", context.user
+                )
                 return Result(columns=compiled.columns, rows=[(answer,)])
             case KillPlan():
                 return await self._killer.kill(plan, context)
             case RolePlan():
-                return await run_role(plan, context, self._cluster, self._value_of)
+                return await run_role_command(plan, context, self._cluster, self._value_of)
             case ExplainPlan():
                 assert compiled.columns is not None
                 return await explain(
@@ -177,7 +179,7 @@ class PlanExecutor:
                     compiled.columns,
                     self._clock,
                     lambda analyzed: self._run_query(analyzed, msgspec.structs.replace(context, is_profiled=True)),
-                    lambda analyzed: self._profiles.gathered(context.job_id, analyzed, self._cluster),
+                    lambda analyzed: self._profiles.collect(context.job_id, analyzed, self._cluster),
                 )
             case NoOperationPlan():
                 notices = () if plan.notice is None else (plan.notice,)
@@ -204,7 +206,7 @@ class PlanExecutor:
             case _:
                 assert_never(plan)
 
-    async def _create_as(self, plan: CreateTableAsPlan, context: StatementContext) -> Result:
+    async def _create_table_as(self, plan: CreateTableAsPlan, context: StatementContext) -> Result:
         """Execute CREATE TABLE AS: create the table, insert the rows, and refresh so that they are
         visible immediately.
         """
@@ -215,7 +217,9 @@ class PlanExecutor:
         await self._writes.refresh(RefreshPlan(tables=(plan.insert.table_uuid,)))
         return result
 
-    async def _chain(self, plan: ChainPlan, compiled: CompiledStatement, context: StatementContext) -> Result:
+    async def _run_multi_step(
+        self, plan: MultiStepPlan, compiled: CompiledStatement, context: StatementContext
+    ) -> Result:
         """Execute a multi-step write. The target table of a MERGE is refreshed first."""
 
         async def run(step: Plan, given: StatementContext) -> Result:
@@ -227,7 +231,7 @@ class PlanExecutor:
         if plan.merge is not None and not isinstance(last, QueryPlan):
             # A target row that the join does not see would be inserted again.
             await self._writes.refresh(RefreshPlan(tables=(last.table_uuid,)))
-        return await run_chain(plan, context, run)
+        return await run_multi_step(plan, context, run)
 
     async def _truncate(self, plan: DeletePlan, context: StatementContext) -> Result:
         """Delete every row written so far, refreshing before and after so that queries see the effect immediately."""

@@ -12,7 +12,7 @@ from typing import TYPE_CHECKING, TypeVar
 from cratepy import limits
 from cratepy.errors import ShardUnavailable, StaleRouting
 from cratepy.execution.access.primary_routing import any_opening
-from cratepy.execution.access.routing_waits import wait_routing
+from cratepy.execution.access.routing_waits import wait_for_routing
 from cratepy.execution.distributed.unroutable import Unroutable, unroutable_error
 from cratepy.execution.jobs import Job
 from cratepy.model.plan import CompiledStatement, StatementContext
@@ -26,7 +26,7 @@ _T = TypeVar("_T")
 Recompile = Callable[[CompiledStatement, StatementContext, Collection[str]], Awaitable[CompiledStatement]]
 
 
-class Rerouting:
+class RoutingRetrier:
     """Recompiles and retries statements that fail with StaleRouting."""
 
     def __init__(self, *, cluster: ClusterService, recompile: Recompile | None) -> None:
@@ -34,7 +34,7 @@ class Rerouting:
         #: Supplied by the server, the only layer that may import both the compiler and the executor.
         self.recompile = recompile
 
-    async def repeated(
+    async def run_with_retries(
         self,
         job: Job,
         compiled: CompiledStatement,
@@ -51,10 +51,10 @@ class Rerouting:
             except StaleRouting as stale:
                 job.materialized.clear()  # The new plan may produce different columns.
                 with job.scope():
-                    compiled = await self._compiled_again(compiled, context, stale)
+                    compiled = await self._recompile_for_new_routing(compiled, context, stale)
         raise ShardUnavailable(f"routing kept changing; gave up after {limits.ROUTING_RETRIES_MAX} attempts")
 
-    async def _compiled_again(
+    async def _recompile_for_new_routing(
         self, compiled: CompiledStatement, context: StatementContext, stale: StaleRouting
     ) -> CompiledStatement:
         """Recompile a statement after StaleRouting, either avoiding unreachable nodes or after waiting for a newer
@@ -66,12 +66,12 @@ class Rerouting:
             raise unroutable_error(stale)
         if isinstance(stale, Unroutable) and stale.nodes:
             try:
-                return await self.recompile(compiled, context, self._unreachable(stale.nodes))
+                return await self.recompile(compiled, context, self._unreachable_nodes(stale.nodes))
             except ShardUnavailable:
                 pass  # No other shard copy is available, so wait for the master to reroute.
         wanted = stale.shards if isinstance(stale, Unroutable) else ()
         is_opening = any_opening(self._cluster.state, wanted)
-        if not await wait_routing(
+        if not await wait_for_routing(
             self._cluster,
             lambda state: state.version > compiled.state_version and not any_opening(state, wanted),
             timeout_s=limits.SHARDS_STARTED_WAIT_S if is_opening else limits.ROUTING_WAIT_S,
@@ -79,7 +79,7 @@ class Rerouting:
             raise unroutable_error(stale) from stale
         return await self.recompile(compiled, context, ())
 
-    def _unreachable(self, nodes: Collection[str]) -> set[str]:
+    def _unreachable_nodes(self, nodes: Collection[str]) -> set[str]:
         """Return the given nodes plus all other nodes that this node is not connected to."""
         known, transport = self._cluster.state.nodes, self._cluster.transport
-        return {*nodes, *(n for n in known if n != self._cluster.node_id and not transport.connected(n))}
+        return {*nodes, *(n for n in known if n != self._cluster.node_id and not transport.is_connected(n))}

@@ -41,7 +41,7 @@ class BulkItem:
     error: CrateError | None = None
 
 
-def runs_of(items: Sequence[BulkItem]) -> Iterator[tuple[BulkItem, int]]:
+def run_length_encode(items: Sequence[BulkItem]) -> Iterator[tuple[BulkItem, int]]:
     """Run-length encode bulk items as (item, count) pairs.
 
     Only the common case is compressed, in which all items are the same object. Otherwise each item has a count of 1.

@@ -17,8 +17,8 @@ import pyarrow as pa
 from cratepy import limits
 from cratepy.execution.batches import reserve_for_rows
 from cratepy.execution.engine.inputs import FragmentInput
-from cratepy.execution.rows.executor import VALUES_MAX, Input, RowInput, Rows, few_rows, rows_of_batch
-from cratepy.execution.rows.unnested_arrays import unnested_arrays
+from cratepy.execution.rows.executor import VALUES_MAX, Input, RowInput, Rows, rows_of_batch, try_run_in_python
+from cratepy.execution.rows.unnested_arrays import as_unnested_arrays
 from cratepy.model.access_paths import AccessPath, is_open
 from cratepy.model.plan import StatementContext
 from cratepy.model.relations import (
@@ -52,7 +52,7 @@ if TYPE_CHECKING:
 
 
 @dataclass(frozen=True, slots=True)
-class Ran:
+class OperatorResult:
     """The result of running operators locally: the complete ``rows`` or ``batches``.
 
     If it has neither, the caller must start an engine stream over ``inputs``.
@@ -72,16 +72,16 @@ class Ran:
         return [row for batch in self.batches for row in rows_of_batch(batch, columns)]
 
 
-async def run(
+async def run_operators(
     relation: Relation,
     inputs: Sequence[Input] | Callable[[], Sequence[Input]],
     context: StatementContext,
     *,
     engine: Engine,
     workers: Workers,
-    values_here_max: int = VALUES_MAX,
+    inline_values_max: int = VALUES_MAX,
     may_stream: bool = True,
-) -> Ran:
+) -> OperatorResult:
     """Evaluate a relation over its inputs, in Python or with one engine call, or return the inputs for an engine
     stream.
 
@@ -90,22 +90,22 @@ async def run(
     ``values_here_max`` values. If ``may_stream`` is False, the complete result is returned whatever its size. Raises
     CrateError.
     """
-    arrays = None if inputs else unnested_arrays(relation, context)
+    arrays = None if inputs else as_unnested_arrays(relation, context)
     if arrays is not None:
         is_short_list = sum(arrays.lengths(context)) <= limits.UNNESTED_INLINE_VALUES
         batches = arrays.batches(context) if is_short_list else await workers.compute(arrays.batches, context)
         if batches is not None:
-            return Ran(batches=batches)
+            return OperatorResult(batches=batches)
     if callable(inputs):
         given, rows = await workers.compute(_read_and_run, relation, inputs, context)
     else:
-        rows = few_rows(relation, inputs, context, values_max=values_here_max)
-        given = [] if rows is not None else _for_engine(inputs)
+        rows = try_run_in_python(relation, inputs, context, values_max=inline_values_max)
+        given = [] if rows is not None else _to_engine_inputs(inputs)
     if rows is not None:
-        return Ran(rows=rows)
-    if may_stream and not is_short(relation, [of_leaf.row_count for of_leaf in given], context):
-        return Ran(inputs=given)
-    return Ran(batches=await engine.run_small(relation, given, context))
+        return OperatorResult(rows=rows)
+    if may_stream and not fits_single_engine_call(relation, [of_leaf.row_count for of_leaf in given], context):
+        return OperatorResult(inputs=given)
+    return OperatorResult(batches=await engine.run_small(relation, given, context))
 
 
 def _read_and_run(
@@ -113,25 +113,25 @@ def _read_and_run(
 ) -> tuple[list[FragmentInput], Rows | None]:
     """Read the inputs and evaluate the relation in Python if they are small. Otherwise return them for the engine."""
     inputs = read()
-    rows = few_rows(relation, inputs, context)
-    return ([], rows) if rows is not None else (_for_engine(inputs), None)
+    rows = try_run_in_python(relation, inputs, context)
+    return ([], rows) if rows is not None else (_to_engine_inputs(inputs), None)
 
 
-def _for_engine(inputs: Sequence[Input]) -> list[FragmentInput]:
-    return [given.for_engine() if isinstance(given, RowInput) else given for given in inputs]
+def _to_engine_inputs(inputs: Sequence[Input]) -> list[FragmentInput]:
+    return [given.to_fragment_input() if isinstance(given, RowInput) else given for given in inputs]
 
 
-def is_short(relation: Relation, input_rows: Sequence[int], context: StatementContext) -> bool:
+def fits_single_engine_call(relation: Relation, input_rows: Sequence[int], context: StatementContext) -> bool:
     """Return True if the relation touches few enough rows to be run in one engine call, which cannot be cancelled.
 
     ``input_rows`` has the row count of each input leaf, in the engine's order.
     """
     if not all(is_open(path, context.settings) for path in (AccessPath.SHORT_FRAGMENTS, AccessPath.IN_MEMORY)):
         return False
-    return rows_touched(relation, iter(input_rows)) <= limits.SMALL_FRAGMENT_ROWS_MAX
+    return row_count_upper_bound(relation, iter(input_rows)) <= limits.SMALL_FRAGMENT_ROWS_MAX
 
 
-def rows_touched(relation: Relation, inputs: Iterator[int]) -> float:
+def row_count_upper_bound(relation: Relation, inputs: Iterator[int]) -> float:
     """Return an upper bound on the number of rows that any operator of the tree produces.
 
     ``inputs`` yields the row counts of the leaves in order.
@@ -144,19 +144,19 @@ def rows_touched(relation: Relation, inputs: Iterator[int]) -> float:
         case TableFunction() | RecursiveReference():
             return math.inf
         case Filter() | Project() | Aggregation() | WindowCalculation() | Sort() | Limit():
-            return max(1, rows_touched(relation.child, inputs))
+            return max(1, row_count_upper_bound(relation.child, inputs))
         case ProjectSet():
-            rows_touched(relation.child, inputs)
+            row_count_upper_bound(relation.child, inputs)
             return math.inf
         case Join() | Apply():
-            left = rows_touched(relation.left, inputs)
-            right = rows_touched(relation.right, inputs)
+            left = row_count_upper_bound(relation.left, inputs)
+            right = row_count_upper_bound(relation.right, inputs)
             return max(left, 1) * max(right, 1)
         case SetOperation():
-            return sum([rows_touched(child, inputs) for child in relation.children])
+            return sum([row_count_upper_bound(child, inputs) for child in relation.children])
         case RecursiveQuery():
-            rows_touched(relation.base, inputs)
-            rows_touched(relation.step, inputs)
+            row_count_upper_bound(relation.base, inputs)
+            row_count_upper_bound(relation.step, inputs)
             return math.inf
         case _:
             assert_never(relation)

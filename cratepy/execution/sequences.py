@@ -24,7 +24,7 @@ if TYPE_CHECKING:
 FarthestValue = Callable[[SequenceDefinition], Awaitable[int | None]]
 
 
-class _Reserved:
+class _Reservation:
     """The unused part of the range that this node has reserved from one sequence."""
 
     def __init__(self) -> None:
@@ -40,27 +40,29 @@ class Sequences:
     def __init__(self, cluster: ClusterService, farthest: FarthestValue) -> None:
         self._cluster = cluster
         self._farthest = farthest
-        self._reserved: dict[str, _Reserved] = {}
+        self._reserved: dict[str, _Reservation] = {}
 
-    async def draw(self, sequence: SequenceDefinition, count: int, drawn: dict[str, int] | None) -> list[int]:
+    async def allocate(self, sequence: SequenceDefinition, count: int, last_values: dict[str, int] | None) -> list[int]:
         """Return the next ``count`` values of a sequence, and record the last one in the session's map ``last_values``.
 
         Raises SequenceExhausted, and the errors of a cluster state command.
         """
-        own = self._of(sequence.key)
-        async with own.lock:
+        reservation = self._reservation_for(sequence.key)
+        async with reservation.lock:
             counter = self._cluster.state.counters.get(sequence.key)
-            if counter is None or counter.epoch != own.epoch:
-                own.numbers = range(0)
-            numbers = list(own.numbers[:count])
+            if counter is None or counter.epoch != reservation.epoch:
+                reservation.numbers = range(0)
+            numbers = list(reservation.numbers[:count])
             if missing := count - len(numbers):
-                await self._reserve(sequence, own, missing)
-                numbers += own.numbers[:missing]
-            own.numbers = own.numbers[missing or count :]
-        _note(drawn, sequence, numbers[-1])
+                await self._reserve(sequence, reservation, missing)
+                numbers += reservation.numbers[:missing]
+            reservation.numbers = reservation.numbers[missing or count :]
+        _record_last_value(last_values, sequence, numbers[-1])
         return numbers
 
-    async def set(self, sequence: SequenceDefinition, value: int, drawn: dict[str, int], *, is_taken: bool) -> None:
+    async def set(
+        self, sequence: SequenceDefinition, value: int, last_values: dict[str, int], *, is_taken: bool
+    ) -> None:
         """Set a sequence's current value (``setval``).
 
         If ``is_taken`` is False, the next allocation returns ``value`` itself.
@@ -72,9 +74,9 @@ class Sequences:
             )
         await self._cluster.submit(SetCounter(key=sequence.key, last=value, is_taken=is_taken))
         if is_taken:
-            _note(drawn, sequence, value)
+            _record_last_value(last_values, sequence, value)
 
-    def _of(self, key: str) -> _Reserved:
+    def _reservation_for(self, key: str) -> _Reservation:
         """Return this node's reservation for a sequence.
 
         Creating a new one also discards those of dropped sequences.
@@ -82,12 +84,14 @@ class Sequences:
         if key not in self._reserved:
             counters = self._cluster.state.counters
             self._reserved = {
-                known: own for known, own in self._reserved.items() if known in counters or own.lock.locked()
+                known: reservation
+                for known, reservation in self._reserved.items()
+                if known in counters or reservation.lock.locked()
             }
-            self._reserved[key] = _Reserved()
+            self._reserved[key] = _Reservation()
         return self._reserved[key]
 
-    async def _reserve(self, sequence: SequenceDefinition, own: _Reserved, count: int) -> None:
+    async def _reserve(self, sequence: SequenceDefinition, reservation: _Reservation, count: int) -> None:
         """Reserve at least ``count`` values in the cluster state, retrying on conflicts with other nodes.
 
         The number of extra values reserved doubles each time, up to a limit.
@@ -101,21 +105,21 @@ class Sequences:
             left = (end - first) // step + 1
             if left < count:
                 raise SequenceExhausted(f"nextval: sequence {sequence.name} has reached its limit ({end})")
-            size = count + min(own.ahead, (left - count) // limits.SEQUENCE_RANGE_SHARE)
+            size = count + min(reservation.ahead, (left - count) // limits.SEQUENCE_RANGE_SHARE)
             numbers = range(first, first + size * step, step)
             try:
                 await self._cluster.submit(ReserveNumbers(key=sequence.key, seen=seen, last=numbers[-1]))
             except VersionConflict:
-                await self._wait_moved(sequence.key, seen)
+                await self._wait_for_counter_change(sequence.key, seen)
                 continue
-            own.numbers, own.epoch = numbers, counter.epoch
-            own.ahead = min(2 * max(own.ahead, count), limits.SEQUENCE_RANGE_MAX)
+            reservation.numbers, reservation.epoch = numbers, counter.epoch
+            reservation.ahead = min(2 * max(reservation.ahead, count), limits.SEQUENCE_RANGE_MAX)
             return
         raise VersionConflict(
             f"Could not reserve values of sequence {sequence.name}: too many conflicts with other nodes"
         )
 
-    async def _wait_moved(self, key: str, seen: Counter | None) -> None:
+    async def _wait_for_counter_change(self, key: str, seen: Counter | None) -> None:
         """Wait for a limited time until the sequence's counter in the local cluster state differs from ``seen``."""
         with trio.move_on_after(limits.ROUTING_WAIT_S):
             await self._cluster.wait_for(lambda state: state.counters.get(key) != seen, timeout_s=float("inf"))
@@ -133,10 +137,10 @@ class Sequences:
         return Counter(start + (farthest - start) // step * step)
 
 
-def _note(drawn: dict[str, int] | None, sequence: SequenceDefinition, value: int) -> None:
+def _record_last_value(last_values: dict[str, int] | None, sequence: SequenceDefinition, value: int) -> None:
     """Record a session's latest value of a sequence, evicting the oldest entry if the map is full."""
-    if drawn is not None:
-        drawn.pop(sequence.key, None)
-        drawn[sequence.key] = value
-        if len(drawn) > limits.SESSION_WRITTEN_TABLES_MAX:
-            del drawn[next(iter(drawn))]
+    if last_values is not None:
+        last_values.pop(sequence.key, None)
+        last_values[sequence.key] = value
+        if len(last_values) > limits.SESSION_WRITTEN_TABLES_MAX:
+            del last_values[next(iter(last_values))]

@@ -22,55 +22,55 @@ from cratepy import limits
 from cratepy.clock import Clock
 from cratepy.cluster.service import ClusterService
 from cratepy.errors import (
-    CLIENT_HUNG_UP,
+    CLIENT_DISCONNECTED,
     CrateError,
     JobKilled,
     StaleRouting,
     TooManyRequests,
 )
 from cratepy.execution.access.searchable_copies import SearchableCopies
-from cratepy.execution.access.short_searches import ShortSearches
-from cratepy.execution.commands.alter_cluster import Steering
-from cratepy.execution.commands.statements import Killer, classification
+from cratepy.execution.access.short_searches import InlineSearches
+from cratepy.execution.commands.alter_cluster import AlterClusterExecutor
+from cratepy.execution.commands.statements import KillExecutor, classify_plan
 from cratepy.execution.cpu import Workers
-from cratepy.execution.distributed.phases import NodeParts, client_error
+from cratepy.execution.distributed.phases import NodeServices, to_client_error
 from cratepy.execution.distributed.queries import QueryRunner
-from cratepy.execution.distributed.runs import RunTable
+from cratepy.execution.distributed.runs import QueryRegistry
 from cratepy.execution.distributed.unroutable import unroutable_error
 from cratepy.execution.durability import Durability
 from cratepy.execution.engine.engine import Engine
 from cratepy.execution.external import ExternalData
-from cratepy.execution.fast_path import Starter
-from cratepy.execution.files.readers import Readers
+from cratepy.execution.fast_path import FastPath
+from cratepy.execution.files.readers import DistributedCopy
 from cratepy.execution.jobs import Job, JobRegistry
 from cratepy.execution.local_view import JobProgress, LocalView, SessionEntry, no_entries
 from cratepy.execution.mirroring.mirror_service import MirrorService
-from cratepy.execution.outside import Outside
+from cratepy.execution.outside import ExternalAccessPolicy
 from cratepy.execution.pending_jobs import Answer, OnAnswer, Unanswered
 from cratepy.execution.plans import PlanExecutor
 from cratepy.execution.replication.replicator import Replicator
-from cratepy.execution.rerouting import Recompile, Rerouting
-from cratepy.execution.results import BulkItem, Result, runs_of
+from cratepy.execution.rerouting import Recompile, RoutingRetrier
+from cratepy.execution.results import BulkItem, Result, run_length_encode
 from cratepy.execution.sequences import Sequences
-from cratepy.execution.snapshots.places import NO_PLACES, RepositoryPlaces
+from cratepy.execution.snapshots.places import NO_LOCATIONS, RepositoryLocations
 from cratepy.execution.snapshots.snapshot_service import SnapshotService
 from cratepy.execution.system.tables import SystemTables
-from cratepy.execution.upkeep.indexing import build_ordered_indexes
+from cratepy.execution.upkeep.indexing import build_requested_indexes
 from cratepy.execution.upkeep.refresh import Refresher
 from cratepy.execution.upkeep.scrubbing import Scrubber
-from cratepy.execution.upkeep.shards import ShardKeeper
+from cratepy.execution.upkeep.shards import ShardLifecycle
 from cratepy.execution.writes.inserts import StaleInBulk
 from cratepy.execution.writes.write_service import WriteService
-from cratepy.functions.evaluate import value_of
+from cratepy.functions.evaluate import evaluate_expression
 from cratepy.model.expressions import Expression
 from cratepy.model.external import FileCall, FileTable
 from cratepy.model.plan import (
-    ChainPlan,
     CompiledStatement,
     CopyFromPlan,
     CopyToPlan,
     DeletePlan,
     InsertPlan,
+    MultiStepPlan,
     Plan,
     QueryPlan,
     RefreshPlan,
@@ -99,22 +99,22 @@ class ExecutionService:
         recompile: Recompile | None = None,
         spill_path: Path | None = None,
         sessions: Callable[[], Sequence[SessionEntry]] = no_entries,
-        places: RepositoryPlaces = NO_PLACES,
+        places: RepositoryLocations = NO_LOCATIONS,
         sequences: Sequences | None = None,
-        outside: Outside | None = None,
+        outside: ExternalAccessPolicy | None = None,
     ) -> None:
-        outside = outside or Outside()
+        outside = outside or ExternalAccessPolicy()
         self._background_copies = 0
         self._cluster = cluster
         self._store = store
         self._clock = clock
-        self.rerouting = Rerouting(cluster=cluster, recompile=recompile)
+        self.rerouting = RoutingRetrier(cluster=cluster, recompile=recompile)
         self.sessions = sessions
         self._jobs = JobRegistry(clock=clock)
         self.external = ExternalData(outside=outside, engine=engine, state=lambda: cluster.state, jobs=self._jobs)
-        self._runs = RunTable()
+        self._runs = QueryRegistry()
         self._workers = Workers()
-        self._parts = NodeParts(
+        self._parts = NodeServices(
             node_id=cluster.node_id,
             engine=engine,
             streams=cluster.transport,
@@ -127,11 +127,11 @@ class ExecutionService:
             clock=clock,
             external=self.external,
         )
-        self._queries = QueryRunner(cluster=cluster, store=store, parts=self._parts, runs=self._runs)
+        self._queries = QueryRunner(cluster=cluster, store=store, services=self._parts, runs=self._runs)
         self._snapshots = SnapshotService(
             cluster=cluster, store=store, workers=self._workers, clock=clock, places=places, outside=outside
         )
-        self._keeper = ShardKeeper(
+        self._shard_lifecycle = ShardLifecycle(
             cluster=cluster,
             store=store,
             workers=self._workers,
@@ -147,15 +147,21 @@ class ExecutionService:
             clock=clock,
         )
         self._mirrors = MirrorService(
-            cluster=cluster, store=store, clock=clock, outside=outside, show_everywhere=self._replicator.show_everywhere
+            cluster=cluster,
+            store=store,
+            clock=clock,
+            outside=outside,
+            wait_visible_on_replicas=self._replicator.wait_visible_on_replicas,
         )
-        self._refresher = Refresher(store=store, workers=self._workers, clock=clock, on_failed=self._keeper.on_failed)
+        self._refresher = Refresher(
+            store=store, workers=self._workers, clock=clock, on_failed=self._shard_lifecycle.on_failed
+        )
         self._scrubber = Scrubber(store=store, clock=clock)
-        self._killer = Killer(cluster=cluster, jobs=self._jobs)
-        self.steering = Steering(
+        self._killer = KillExecutor(cluster=cluster, jobs=self._jobs)
+        self.alter_cluster = AlterClusterExecutor(
             cluster=cluster,
             value_of=self._value_of,
-            remove_dangling=self._keeper.remove_dangling,
+            remove_dangling=self._shard_lifecycle.remove_dangling,
         )
         self._writes = WriteService(
             cluster=cluster,
@@ -165,27 +171,29 @@ class ExecutionService:
             sequences=sequences,
             outside=outside,
             run_query=self.run_query,
-            show_everywhere=self._replicator.show_everywhere,
+            show_everywhere=self._replicator.wait_visible_on_replicas,
             clock=clock,
         )
-        self._starter = Starter(
+        self._fast_path = FastPath(
             cluster=cluster,
             jobs=self._jobs,
             clock=clock,
             key_reads=self._queries.key_reads,
-            searches=ShortSearches(SearchableCopies(cluster=cluster, store=store), node_id=cluster.node_id),
+            searches=InlineSearches(SearchableCopies(cluster=cluster, store=store), node_id=cluster.node_id),
             writes=self._writes,
-            run=self._run_started,
+            run=self._resume_in_task,
             name_of=self._node_name,
         )
-        self._readers = Readers(cluster, copy=self._writes.copy_from, execute=partial(self.execute, timeout_s=None))
+        self._readers = DistributedCopy(
+            cluster, copy=self._writes.copy_from, execute=partial(self.execute, timeout_s=None)
+        )
         self._plans = PlanExecutor(
             cluster=cluster,
             clock=clock,
             writes=self._writes,
             killer=self._killer,
             profiles=self._parts.profiles,
-            steering=self.steering,
+            alter_cluster=self.alter_cluster,
             snapshots=self._snapshots,
             mirrors=self._mirrors,
             readers=self._readers,
@@ -201,33 +209,33 @@ class ExecutionService:
         return self._jobs
 
     @property
-    def statements_begun(self) -> int:
+    def statement_activity_count(self) -> int:
         """Return a counter that increases with every statement from this node's clients."""
-        return self._jobs.begun
+        return self._jobs.activity_count
 
     async def run(self, *, task_status: trio.TaskStatus[None] = trio.TASK_STATUS_IGNORED) -> None:
         """Register the request handlers and run the background tasks (replication, shard lifecycle, refresh) until
         cancelled.
         """
         async with trio.open_nursery() as nursery:
-            self._starter.nursery = nursery
+            self._fast_path.nursery = nursery
             self._queries.start(nursery)
             self._killer.start()
-            self.steering.register()
+            self.alter_cluster.register()
             self._writes.register()
             self._readers.register()
             nursery.start_soon(self._replicator.run)
-            nursery.start_soon(self._keeper.run)
+            nursery.start_soon(self._shard_lifecycle.run)
             nursery.start_soon(self._snapshots.run)
             nursery.start_soon(self._mirrors.run)
             nursery.start_soon(self._refresher.run)
             nursery.start_soon(self._scrubber.run)
-            nursery.start_soon(build_ordered_indexes, self._store.column_indexes)
+            nursery.start_soon(build_requested_indexes, self._store.column_indexes)
             task_status.started()
             try:
                 await trio.sleep_forever()
             finally:
-                self._starter.nursery = None
+                self._fast_path.nursery = None
                 self._queries.stop()
 
     async def execute(
@@ -238,19 +246,19 @@ class ExecutionService:
         A streaming Result owns the job until it is drained, fails or is closed. Raises the CrateError that ended the
         statement. Cancelling the caller stops the statement on all nodes.
         """
-        rows = self._starter.answer(compiled.plan, context)
+        rows = self._fast_path.answer_inline(compiled.plan, context)
         if rows is not None:
             return Result(columns=compiled.columns, rows=rows)
         await self._check_master(compiled.plan)
         if isinstance(compiled.plan, CopyFromPlan | CopyToPlan) and not compiled.plan.waits:
             return self._copy_in_background(replace(compiled, plan=replace(compiled.plan, waits=True)), context)
-        job = self._jobs.start(context, classification=classification(compiled.plan), timeout_s=timeout_s)
+        job = self._jobs.start(context, classification=classify_plan(compiled.plan), timeout_s=timeout_s)
         try:
-            result = await self.rerouting.repeated(
+            result = await self.rerouting.run_with_retries(
                 job, compiled, context, lambda current: self._dispatch(job, current.plan, current, context)
             )
         except BaseException as raised:
-            error = self._failed(job, raised)
+            error = self._fail_job(job, raised)
             if error is raised:
                 raise
             raise error from raised
@@ -264,23 +272,23 @@ class ExecutionService:
 
         Its outcome appears in sys.jobs_log and the node's log.
         """
-        if self._starter.nursery is None or self._background_copies >= limits.BACKGROUND_COPIES_MAX:
+        if self._fast_path.nursery is None or self._background_copies >= limits.BACKGROUND_COPIES_MAX:
             raise TooManyRequests(
                 f"A node runs at most {limits.BACKGROUND_COPIES_MAX} COPY statements in the background"
             )
 
         async def copy() -> None:
             try:
-                told = (await self.execute(compiled, context, timeout_s=None)).warnings
+                warnings = (await self.execute(compiled, context, timeout_s=None)).warnings
             except CrateError as error:
-                told = (error.message,)
+                warnings = (error.message,)
             finally:
                 self._background_copies -= 1
-            for text in told:
+            for text in warnings:
                 log.warning("job %s: %r", context.job_id, text)
 
         self._background_copies += 1
-        self._starter.nursery.start_soon(copy)
+        self._fast_path.nursery.start_soon(copy)
         return Result(
             notices=(f"COPY continues in the background as job {context.job_id}: see sys.jobs, then sys.jobs_log",)
         )
@@ -295,7 +303,7 @@ class ExecutionService:
             with job.scope():
                 table = await self.external.describe(call)
         except BaseException as raised:
-            raise self._failed(job, raised) from None
+            raise self._fail_job(job, raised) from None
         self._jobs.finish(job, error=None, rowcount=0)
         return table
 
@@ -312,7 +320,7 @@ class ExecutionService:
             if job.is_stopped:
                 raise job.stopped_error()
         except (JobKilled, trio.Cancelled) as raised:
-            self._failed(job, raised)
+            self._fail_job(job, raised)
             raise
         finally:
             self._jobs.discard(job)
@@ -321,7 +329,7 @@ class ExecutionService:
         self, compiled: CompiledStatement, context: StatementContext, on_answer: OnAnswer, *, has_timeout: bool
     ) -> Answer | Unanswered:
         """Answer or start a statement inline on the event loop if possible. See `FastPath.start` for the protocol."""
-        return self._starter.start(compiled, context, on_answer, has_timeout=has_timeout)
+        return self._fast_path.start(compiled, context, on_answer, has_timeout=has_timeout)
 
     async def execute_bulk(
         self,
@@ -338,7 +346,7 @@ class ExecutionService:
         omitted.
         """
         await self._check_master(compiled.plan)
-        job = self._jobs.start(context, classification=classification(compiled.plan), timeout_s=timeout_s)
+        job = self._jobs.start(context, classification=classify_plan(compiled.plan), timeout_s=timeout_s)
 
         job.is_bulk = True
         done: list[BulkItem] = []
@@ -354,13 +362,13 @@ class ExecutionService:
                 return done + rest if done else rest
 
         try:
-            items = await self.rerouting.repeated(job, compiled, context, write)
+            items = await self.rerouting.run_with_retries(job, compiled, context, write)
         except BaseException as raised:
-            error = self._failed(job, raised)
+            error = self._fail_job(job, raised)
             if error is raised:
                 raise
             raise error from raised
-        rowcount = sum(max(item.rowcount, 0) * count for item, count in runs_of(items))
+        rowcount = sum(max(item.rowcount, 0) * count for item, count in run_length_encode(items))
         self._jobs.finish(job, error=None, rowcount=rowcount)
         return items
 
@@ -373,7 +381,7 @@ class ExecutionService:
         if self._cluster.has_master:
             return
         match plan:
-            case InsertPlan() | UpdatePlan() | DeletePlan() | CopyFromPlan() | ChainPlan():
+            case InsertPlan() | UpdatePlan() | DeletePlan() | CopyFromPlan() | MultiStepPlan():
                 await self._cluster.require_master()
             case CopyToPlan() if self._cluster.refuses_reads:
                 await self._cluster.require_master()
@@ -382,7 +390,7 @@ class ExecutionService:
             case _:
                 pass
 
-    async def show_writes(self, tables: Collection[str]) -> None:
+    async def refresh_best_effort(self, tables: Collection[str]) -> None:
         """Refresh the given tables and partitions so that queries see the latest writes.
 
         This is best effort and has a timeout: a full disk or a lost node must not block reads.
@@ -413,7 +421,7 @@ class ExecutionService:
         job.has_read = True
         return result
 
-    async def finish_runs(self) -> None:
+    async def wait_for_running_queries(self) -> None:
         """Wait until this node has finished its share of all running queries, including those of other
         nodes' clients.
         """
@@ -442,7 +450,7 @@ class ExecutionService:
             dangling_tables=self._dangling_tables,
             state_reserve_bytes=lambda: self._cluster.state_reserve_bytes,
             pending_changes=lambda: self._cluster.pending_changes,
-            snapshot_heads=self._snapshots.heads,
+            snapshot_heads=self._snapshots.list_snapshots,
         )
 
     def _dangling_tables(self) -> list[str]:
@@ -458,12 +466,12 @@ class ExecutionService:
 
     # --- one statement -----------------------------------------------------------------------------------------------
 
-    def note_refused(self, context: StatementContext, error: CrateError) -> None:
+    def log_compile_failure(self, context: StatementContext, error: CrateError) -> None:
         """Add a statement that failed to compile to the jobs log, with the classification UNDEFINED."""
         started = self._clock.monotonic()
-        self._jobs.note(context, classification="UNDEFINED", started=started, error=error.message, rowcount=0)
+        self._jobs.log_finished(context, classification="UNDEFINED", started=started, error=error.message, rowcount=0)
 
-    async def _run_started(self, job: Job, compiled: CompiledStatement, context: StatementContext) -> Result:
+    async def _resume_in_task(self, job: Job, compiled: CompiledStatement, context: StatementContext) -> Result:
         """Run a statement that started on the fast path but needs a task, retrying while its routing is stale."""
 
         async def run(current: CompiledStatement) -> Result:
@@ -473,7 +481,7 @@ class ExecutionService:
                 )
             return await self._dispatch(job, current.plan, current, context)
 
-        return await self.rerouting.repeated(job, compiled, context, run)
+        return await self.rerouting.run_with_retries(job, compiled, context, run)
 
     async def _dispatch(self, job: Job, plan: Plan, compiled: CompiledStatement, context: StatementContext) -> Result:
         if isinstance(plan, QueryPlan):
@@ -482,13 +490,13 @@ class ExecutionService:
                 plan,
                 context,
                 state_version=compiled.state_version,
-                on_end=self._finisher(job),
-                may_give_rows=True,
+                on_end=self._make_query_end_callback(job),
+                allow_tuple_rows=True,
             )
         with job.scope():
             return await self._plans.execute(plan, compiled, context)
 
-    def _finisher(self, job: Job) -> Callable[[Exception | None, int], None]:
+    def _make_query_end_callback(self, job: Job) -> Callable[[Exception | None, int], None]:
         """Return a callback that finishes the job when its query ends, unless the query will be retried for stale
         routing.
         """
@@ -499,21 +507,21 @@ class ExecutionService:
 
         return finish
 
-    def _failed(self, job: Job, raised: BaseException) -> BaseException:
+    def _fail_job(self, job: Job, raised: BaseException) -> BaseException:
         """Stop and finish a failed job, and return the exception that the caller should raise."""
         if isinstance(raised, Exception):
-            error = client_error(raised, job_id=job.context.job_id, name_of=self._node_name)
+            error = to_client_error(raised, job_id=job.context.job_id, name_of=self._node_name)
             job.stop(error)
             self._jobs.finish(job, error=error.message, rowcount=0)
             return error
         # Cancelled from outside: the client disconnected, or the process is shutting down.
-        job.stop(JobKilled(CLIENT_HUNG_UP))
+        job.stop(JobKilled(CLIENT_DISCONNECTED))
         self._jobs.finish(job, error=job.stopped_error().message, rowcount=0)
         return raised
 
     @staticmethod
     def _value_of(expression: Expression, context: StatementContext) -> Any:
-        return value_of(expression, {}, context)
+        return evaluate_expression(expression, {}, context)
 
     def _node_name(self, node_id: str) -> str:
         node = self._cluster.state.nodes.get(node_id)

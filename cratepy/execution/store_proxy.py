@@ -17,7 +17,7 @@ from urllib.parse import urlsplit
 
 from cratepy import limits
 from cratepy.errors import CrateError
-from cratepy.execution.outside import Outside
+from cratepy.execution.outside import ExternalAccessPolicy
 from cratepy.execution.web import connect, receive_head
 from cratepy.model.repositories import Authority
 
@@ -29,7 +29,7 @@ class StoreProxy:
     destination comes from a redirect and is checked as if an ordinary user had named it.
     """
 
-    def __init__(self, outside: Outside, named_by: Authority) -> None:
+    def __init__(self, outside: ExternalAccessPolicy, named_by: Authority) -> None:
         self._outside, self._named_by = outside, named_by
         self._endpoint: tuple[str, int] | None = None
         self._slots = threading.Semaphore(limits.STORE_CONNECTIONS_MAX)
@@ -42,7 +42,7 @@ class StoreProxy:
         with contextlib.suppress(OSError):
             self._listener.shutdown(socket.SHUT_RDWR)  # This wakes the accepting thread, which closes the socket.
 
-    def failure(self) -> str:
+    def last_failure(self) -> str:
         """Return why the latest connection failed, or "" if it succeeded.
 
         The library itself reports only that a tunnel failed.
@@ -93,12 +93,12 @@ class StoreProxy:
                 client.sendall(b"HTTP/1.1 200 OK\r\n\r\n")
                 _relay(client, server, lambda: client.recv(limits.STORE_RELAY_BYTES))
             else:
-                requests = _requests(client, f"{parts.scheme}://{parts.netloc}".encode("latin-1"), head, body)
+                requests = _rewrite_requests(client, f"{parts.scheme}://{parts.netloc}".encode("latin-1"), head, body)
                 server.sendall(next(requests))
                 _relay(client, server, lambda: next(requests))
 
 
-def _requests(client: socket.socket, origin: bytes, head: bytes, body: bytes) -> Iterator[bytes]:
+def _rewrite_requests(client: socket.socket, origin: bytes, head: bytes, body: bytes) -> Iterator[bytes]:
     """Yield the bytes of the client's unencrypted requests, with each absolute URL rewritten to a path for the server.
 
     Everything after the first item is read from the socket on demand. This relies on the library giving every body a

@@ -11,7 +11,7 @@ from cratepy.model.plan import StatementContext
 DURATION_BOUNDS: Final = (0.0002, 0.001, 0.005, 0.025, 0.1, 0.5, 2.5, 10.0, 60.0)
 
 
-class Durations:
+class DurationHistogram:
     """A histogram of statement durations.
 
     It has no lock and is for one thread only, because every read by key updates it.
@@ -32,7 +32,7 @@ class Durations:
             self.rows += rows
 
 
-class Ended(NamedTuple):
+class CompletionEvent(NamedTuple):
     """An event for a finished statement or phase. ``name`` is the statement's classification or the phase's name."""
 
     context: StatementContext

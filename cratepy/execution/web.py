@@ -17,13 +17,13 @@ from urllib.parse import SplitResult, quote, unquote, urlsplit
 
 from cratepy import limits
 from cratepy.errors import BadRequest, RemoteFailed
-from cratepy.execution.outside import Outside
-from cratepy.model.masking import masked
+from cratepy.execution.outside import ExternalAccessPolicy
+from cratepy.model.masking import mask_secrets
 from cratepy.model.repositories import Authority
 
 
 def send_get(
-    url: str, headers: dict[str, str], *, outside: Outside, named_by: Authority, timeout_s: float
+    url: str, headers: dict[str, str], *, outside: ExternalAccessPolicy, named_by: Authority, timeout_s: float
 ) -> http.client.HTTPResponse:
     """Send one GET request without following redirects, and return the response, which the caller must close.
 
@@ -31,9 +31,9 @@ def send_get(
     """
     parts = urlsplit(url)
     if parts.scheme not in ("http", "https") or not parts.hostname:
-        raise BadRequest(f"{masked(url)} is not an http or https address")
+        raise BadRequest(f"{mask_secrets(url)} is not an http or https address")
     if parts.username:
-        headers = {**headers, "Authorization": _basic_login(parts)}
+        headers = {**headers, "Authorization": _basic_auth_header(parts)}
     is_secure = parts.scheme == "https"
     port = parts.port or (443 if is_secure else 80)
     plain = connect(parts.hostname, port, outside=outside, named_by=named_by, is_secure=is_secure, timeout_s=timeout_s)
@@ -50,7 +50,7 @@ def send_get(
 
 
 def connect(
-    host: str, port: int, *, outside: Outside, named_by: Authority, is_secure: bool, timeout_s: float
+    host: str, port: int, *, outside: ExternalAccessPolicy, named_by: Authority, is_secure: bool, timeout_s: float
 ) -> socket.socket:
     """Return a TCP connection to the host, through the operator's proxy if the environment names one for it.
 
@@ -64,9 +64,9 @@ def connect(
         # users are refused.
         if proxy is None or named_by == "user":
             raise
-        return _tunnel(proxy, host, port, timeout_s=timeout_s)
+        return _open_tunnel(proxy, host, port, timeout_s=timeout_s)
     if proxy is not None and not ip_address(addresses[0]).is_loopback:
-        return _tunnel(proxy, host, port, timeout_s=timeout_s)
+        return _open_tunnel(proxy, host, port, timeout_s=timeout_s)
     for address in addresses[:-1]:
         with contextlib.suppress(OSError):  # The error of the last address is reported.
             return socket.create_connection((address, port), timeout_s)
@@ -85,11 +85,11 @@ def receive_head(connection: socket.socket) -> tuple[bytes, bytes]:
     return head, rest
 
 
-def _tunnel(proxy: str, host: str, port: int, *, timeout_s: float) -> socket.socket:
+def _open_tunnel(proxy: str, host: str, port: int, *, timeout_s: float) -> socket.socket:
     """Open a tunnel to the host through an HTTP proxy with CONNECT. Raises OSError if the proxy refuses."""
     parts = urlsplit(proxy if "://" in proxy else f"http://{proxy}")
     target = f"[{host}]:{port}" if ":" in host else f"{host.encode('idna').decode()}:{port}"
-    login = f"Proxy-Authorization: {_basic_login(parts)}\r\n" if parts.username else ""
+    login = f"Proxy-Authorization: {_basic_auth_header(parts)}\r\n" if parts.username else ""
     with contextlib.ExitStack() as stack:
         connection = stack.enter_context(socket.create_connection((parts.hostname, parts.port or 80), timeout_s))
         connection.sendall(f"CONNECT {target} HTTP/1.1\r\nHost: {target}\r\n{login}\r\n".encode())
@@ -100,5 +100,5 @@ def _tunnel(proxy: str, host: str, port: int, *, timeout_s: float) -> socket.soc
     return connection
 
 
-def _basic_login(parts: SplitResult) -> str:
+def _basic_auth_header(parts: SplitResult) -> str:
     return "Basic " + base64.b64encode(unquote(f"{parts.username}:{parts.password or ''}").encode()).decode()

@@ -1,7 +1,7 @@
 """Compares IP addresses and tests them against CIDR blocks.
 
 Addresses sort numerically, with an IPv4 address treated as its IPv6 form (``::ffff:a.b.c.d``), as in CrateDB's index.
-:func:`cratepy.model.addresses.address_order` gives the sort key of one address; this module handles Arrow arrays.
+:func:`cratepy.model.addresses.address_sort_key` gives the sort key of one address; this module handles Arrow arrays.
 """
 
 from __future__ import annotations
@@ -14,19 +14,26 @@ import numpy as np
 import pyarrow as pa
 
 from cratepy.errors import SQLParseError
-from cratepy.functions.kernel_results import Partly, flags, nulls_of, only_value, plain_texts, text
+from cratepy.functions.kernel_results import (
+    PartialResult,
+    as_large_string,
+    constant_value_of,
+    null_mask,
+    string_scalar,
+    to_mask,
+)
 from cratepy.functions.signatures import Declaration, signatures
 from cratepy.model import compute as pc
-from cratepy.model.addresses import address_order
+from cratepy.model.addresses import address_sort_key
 from cratepy.model.types import DataType
 
 
 def in_network(address: str, block: str) -> bool:
     """Return True if the IP address is in the CIDR block."""
-    return ipaddress.ip_address(address) in _network(block)
+    return ipaddress.ip_address(address) in _parse_network(block)
 
 
-def _network(block: str) -> ipaddress.IPv4Network | ipaddress.IPv6Network:
+def _parse_network(block: str) -> ipaddress.IPv4Network | ipaddress.IPv6Network:
     """Parse a CIDR block, which may have a short IPv4 prefix such as ``192.168/16``."""
     prefix, slash, length = block.partition("/")
     if slash and ":" not in prefix:
@@ -37,35 +44,35 @@ def _network(block: str) -> ipaddress.IPv4Network | ipaddress.IPv6Network:
         raise SQLParseError(f"Invalid CIDR block: {block}") from error
 
 
-def in_networks(addresses: Any, blocks: Any) -> Partly | None:
+def in_network_kernel(addresses: Any, blocks: Any) -> PartialResult | None:
     """Test an array of addresses against one constant IPv4 CIDR block, or return None if this kernel does not apply.
 
     Rows with IPv6 addresses are marked for the row-by-row fallback.
     """
-    block = only_value(blocks)
-    if block is None or addresses.null_count == len(addresses) or (network := _network(block)).version != 4:
+    block = constant_value_of(blocks)
+    if block is None or addresses.null_count == len(addresses) or (network := _parse_network(block)).version != 4:
         return None
     values, is_ipv6 = _ipv4_numbers(addresses)
     is_inside = (values & int(network.netmask)) == int(network.network_address)
-    return Partly(pa.array(is_inside, mask=nulls_of(addresses)), is_ipv6)
+    return PartialResult(pa.array(is_inside, mask=null_mask(addresses)), is_ipv6)
 
 
 def _ipv4_numbers(addresses: Any) -> tuple[np.ndarray, np.ndarray]:
     """Return the addresses as 32-bit integers, and a mask of the IPv6 addresses, for which the integer is 0."""
-    plain = plain_texts(addresses)
+    plain = as_large_string(addresses)
     is_ipv6 = pc.match_substring(plain, ":")
-    octets = pc.split_pattern(pc.if_else(is_ipv6.fill_null(True), text("0.0.0.0"), plain), ".").flatten()
-    return octets.cast(pa.uint8()).to_numpy().view(">u4"), flags(is_ipv6)
+    octets = pc.split_pattern(pc.if_else(is_ipv6.fill_null(True), string_scalar("0.0.0.0"), plain), ".").flatten()
+    return octets.cast(pa.uint8()).to_numpy().view(">u4"), to_mask(is_ipv6)
 
 
-def address_orders(addresses: Any) -> Any:
+def address_sort_keys(addresses: Any) -> Any:
     """Return the sort key of each IP address in an array, computing it once per distinct address."""
     encoded = addresses.cast(pa.string()).dictionary_encode()
-    known = [None if address is None else address_order(address) for address in encoded.dictionary.to_pylist()]
+    known = [None if address is None else address_sort_key(address) for address in encoded.dictionary.to_pylist()]
     return pa.array(known, pa.string()).take(encoded.indices)
 
 
-def ordered_addresses(comparison: str) -> Callable[[tuple[DataType, ...], DataType], Callable[..., Any] | None]:
+def make_address_comparison(comparison: str) -> Callable[[tuple[DataType, ...], DataType], Callable[..., Any] | None]:
     """Return a kernel factory for the Arrow comparison with this name (``less``, ``greater_equal`` …) on IP addresses.
 
     The factory returns None for arguments of other types.
@@ -75,8 +82,8 @@ def ordered_addresses(comparison: str) -> Callable[[tuple[DataType, ...], DataTy
         compare = getattr(pc, comparison)
         (first, is_first_ipv6), (second, is_second_ipv6) = _ipv4_numbers(left), _ipv4_numbers(right)
         if is_first_ipv6.any() or is_second_ipv6.any():
-            return compare(address_orders(left), address_orders(right))
-        return compare(pa.array(first.astype(np.uint32), mask=nulls_of(left, right)), second.astype(np.uint32))
+            return compare(address_sort_keys(left), address_sort_keys(right))
+        return compare(pa.array(first.astype(np.uint32), mask=null_mask(left, right)), second.astype(np.uint32))
 
     def choose(arguments: tuple[DataType, ...], _result: DataType) -> Callable[..., Any] | None:
         if arguments[0].kind != "ip":
@@ -90,8 +97,8 @@ DECLARATIONS: Final[tuple[Declaration, ...]] = (
     Declaration(
         name="_address_order",
         signatures=signatures("ip -> text"),
-        row=address_order,
-        arrow=lambda _arguments, _result: lambda addresses: address_orders(addresses).cast(pa.string_view()),
+        row=address_sort_key,
+        arrow=lambda _arguments, _result: lambda addresses: address_sort_keys(addresses).cast(pa.string_view()),
         doc="the sort key of an IP address",
     ),
 )

@@ -46,7 +46,7 @@ def _sum_sql(arguments: tuple[DataType, ...], result: DataType) -> str | None:
     if kind == "real":
         return "arrow_cast(sum({distinct}CAST({0} AS DOUBLE){order}){filter}, 'Float32')"
     if kind == "numeric":
-        return _decimal_sum(arguments[0], result)
+        return _decimal_sum_sql(arguments[0], result)
     return None
 
 
@@ -60,7 +60,7 @@ SUM_OF_HALVES: Final = (
 
 #: Sums bigints as decimals. Needed for DISTINCT, where different values may share a half, and for constants, where the
 #: engine confuses equal halves.
-SUM_OF_WHOLES: Final = "sum({distinct}CAST({0} AS DECIMAL(38,0)){order}){filter}"
+SUM_AS_DECIMAL: Final = "sum({distinct}CAST({0} AS DECIMAL(38,0)){order}){filter}"
 
 
 def _exact_sum_sql(arguments: tuple[DataType, ...], _result: DataType) -> str | None:
@@ -68,7 +68,7 @@ def _exact_sum_sql(arguments: tuple[DataType, ...], _result: DataType) -> str | 
     return SUM_OF_HALVES if arguments[0].is_integer else "sum(CAST({0} AS DECIMAL(38,0))){filter}"
 
 
-def _decimal_sum(argument: DataType, result: DataType) -> str | None:
+def _decimal_sum_sql(argument: DataType, result: DataType) -> str | None:
     """Return the engine SQL template for summing a numeric, or None if no decimal type is known to hold the sum.
 
     The values are cast to the maximum precision of their decimal width. Otherwise the engine would add ten digits for
@@ -92,7 +92,7 @@ def _average_sql(arguments: tuple[DataType, ...], _result: DataType) -> str | No
     return None
 
 
-def _extreme_sql(name: str) -> TemplateChooser:
+def _min_max_sql(name: str) -> TemplateChooser:
     """Return a template chooser for the aggregate ``name``, which is ``min`` or ``max``."""
 
     def choose(arguments: tuple[DataType, ...], _result: DataType) -> str | None:
@@ -103,7 +103,7 @@ def _extreme_sql(name: str) -> TemplateChooser:
     return choose
 
 
-def _spread_sql(name: str) -> TemplateChooser:
+def _dispersion_sql(name: str) -> TemplateChooser:
     """Return a template chooser for the engine's variance or standard deviation function ``name``."""
 
     def choose(arguments: tuple[DataType, ...], _result: DataType) -> str | None:
@@ -115,22 +115,22 @@ def _spread_sql(name: str) -> TemplateChooser:
     return choose
 
 
-def _aggregate(
+def _declare_aggregate(
     name: str, *texts: str, sql: str | TemplateChooser | None = None, aliases: tuple[str, ...] = ()
 ) -> Declaration:
     """Build the declaration of an aggregate from its signature strings."""
     return Declaration(name=name, aliases=aliases, signatures=signatures(*texts), sql=sql, takes_null=True)
 
 
-def _geometric_sql(arguments: tuple[DataType, ...], _result: DataType) -> str:
-    return f"exp(avg({{distinct}}{_logarithm(arguments[0])}){{filter}})"
+def _geometric_mean_sql(arguments: tuple[DataType, ...], _result: DataType) -> str:
+    return f"exp(avg({{distinct}}{_logarithm_sql(arguments[0])}){{filter}})"
 
 
-def _logarithms_sql(arguments: tuple[DataType, ...], _result: DataType) -> str:
-    return f"sum({_logarithm(arguments[0])}){{filter}}"
+def _sum_of_logarithms_sql(arguments: tuple[DataType, ...], _result: DataType) -> str:
+    return f"sum({_logarithm_sql(arguments[0])}){{filter}}"
 
 
-def _logarithm(argument: DataType) -> str:
+def _logarithm_sql(argument: DataType) -> str:
     """Return the engine SQL template for the natural logarithm of the first argument.
 
     The logarithm of 0 is minus infinity and that of a negative number is NaN. Adding 0.0 turns -0.0 into 0.0.
@@ -178,9 +178,9 @@ _SPREAD: Final = (*(f"{n} -> double" for n in _MEASURED), "numeric -> numeric")
 _TO_DOUBLE: Final = tuple(f"{n} -> double" for n in (*_MEASURED, "numeric"))
 
 DECLARATIONS: Final[tuple[Declaration, ...]] = (
-    _aggregate("count", "V -> bigint", "-> bigint", sql=_count_sql),
-    _aggregate("sum", *_SUMS, sql=_sum_sql),
-    _aggregate(
+    _declare_aggregate("count", "V -> bigint", "-> bigint", sql=_count_sql),
+    _declare_aggregate("sum", *_SUMS, sql=_sum_sql),
+    _declare_aggregate(
         "avg",
         *(f"{n} -> double" for n in _MEASURED),
         "numeric -> numeric",
@@ -188,39 +188,39 @@ DECLARATIONS: Final[tuple[Declaration, ...]] = (
         sql=_average_sql,
         aliases=("mean",),
     ),
-    _aggregate("min", *(f"{n} -> {n}" for n in _PRIMITIVES), sql=_extreme_sql("min")),
-    _aggregate("max", *(f"{n} -> {n}" for n in _PRIMITIVES), sql=_extreme_sql("max")),
-    _aggregate("any_value", "T -> T", sql=_any_value_sql, aliases=("arbitrary",)),
-    _aggregate("array_agg", "E -> E[]"),
-    _aggregate("collect_set", *(f"{n} -> {n}[]" for n in _PRIMITIVES)),
-    _aggregate("string_agg", "text,text -> text"),
-    _aggregate("stddev_samp", *_SPREAD, sql=_spread_sql("stddev_samp"), aliases=("stddev",)),
-    _aggregate("stddev_pop", *_SPREAD, sql=_spread_sql("stddev_pop")),
-    _aggregate("variance", *_TO_DOUBLE, sql=_spread_sql("var_pop"), aliases=("var_pop",)),
-    _aggregate("var_samp", *_TO_DOUBLE, sql=_spread_sql("var_samp")),
-    _aggregate("geometric_mean", *_TO_DOUBLE, sql=_geometric_sql),
-    _aggregate("min_by", *_BY_ORDER),
-    _aggregate("max_by", *_BY_ORDER),
-    _aggregate("percentile", *_PERCENTILE),
-    _aggregate("median", *(f"{n} -> double" for n in ("double", "real", "numeric", *_INTEGERS))),
-    _aggregate("hyperloglog_distinct", "V -> bigint", "V,integer -> bigint"),
-    _aggregate("topk", "V -> object", "V,integer -> object", "V,integer,integer -> object"),
-    _aggregate("lttb", "timestamp,double,integer -> object", "timestamptz,double,integer -> object"),
-    _aggregate("bool_and", "boolean -> boolean", sql="bool_and({0}){filter}", aliases=("every",)),
-    _aggregate("bool_or", "boolean -> boolean", sql="bool_or({0}){filter}"),
-    _aggregate("bit_and", *(f"{n} -> {n}" for n in _INTEGERS), sql="bit_and({0}){filter}"),
-    _aggregate("bit_or", *(f"{n} -> {n}" for n in _INTEGERS), sql="bit_or({0}){filter}"),
-    _aggregate("corr", "double,double -> double", sql=_CORRELATION_SQL),
-    _aggregate("covar_pop", "double,double -> double", sql="covar_pop({0}, {1}){filter}"),
-    _aggregate("covar_samp", "double,double -> double", sql="covar_samp({0}, {1}){filter}"),
-    _aggregate("_only", "T -> T"),
-    _aggregate("_sum_of_logarithms", *_TO_DOUBLE, sql=_logarithms_sql),
-    _aggregate("_merge_sets", "E[] -> E[]"),
+    _declare_aggregate("min", *(f"{n} -> {n}" for n in _PRIMITIVES), sql=_min_max_sql("min")),
+    _declare_aggregate("max", *(f"{n} -> {n}" for n in _PRIMITIVES), sql=_min_max_sql("max")),
+    _declare_aggregate("any_value", "T -> T", sql=_any_value_sql, aliases=("arbitrary",)),
+    _declare_aggregate("array_agg", "E -> E[]"),
+    _declare_aggregate("collect_set", *(f"{n} -> {n}[]" for n in _PRIMITIVES)),
+    _declare_aggregate("string_agg", "text,text -> text"),
+    _declare_aggregate("stddev_samp", *_SPREAD, sql=_dispersion_sql("stddev_samp"), aliases=("stddev",)),
+    _declare_aggregate("stddev_pop", *_SPREAD, sql=_dispersion_sql("stddev_pop")),
+    _declare_aggregate("variance", *_TO_DOUBLE, sql=_dispersion_sql("var_pop"), aliases=("var_pop",)),
+    _declare_aggregate("var_samp", *_TO_DOUBLE, sql=_dispersion_sql("var_samp")),
+    _declare_aggregate("geometric_mean", *_TO_DOUBLE, sql=_geometric_mean_sql),
+    _declare_aggregate("min_by", *_BY_ORDER),
+    _declare_aggregate("max_by", *_BY_ORDER),
+    _declare_aggregate("percentile", *_PERCENTILE),
+    _declare_aggregate("median", *(f"{n} -> double" for n in ("double", "real", "numeric", *_INTEGERS))),
+    _declare_aggregate("hyperloglog_distinct", "V -> bigint", "V,integer -> bigint"),
+    _declare_aggregate("topk", "V -> object", "V,integer -> object", "V,integer,integer -> object"),
+    _declare_aggregate("lttb", "timestamp,double,integer -> object", "timestamptz,double,integer -> object"),
+    _declare_aggregate("bool_and", "boolean -> boolean", sql="bool_and({0}){filter}", aliases=("every",)),
+    _declare_aggregate("bool_or", "boolean -> boolean", sql="bool_or({0}){filter}"),
+    _declare_aggregate("bit_and", *(f"{n} -> {n}" for n in _INTEGERS), sql="bit_and({0}){filter}"),
+    _declare_aggregate("bit_or", *(f"{n} -> {n}" for n in _INTEGERS), sql="bit_or({0}){filter}"),
+    _declare_aggregate("corr", "double,double -> double", sql=_CORRELATION_SQL),
+    _declare_aggregate("covar_pop", "double,double -> double", sql="covar_pop({0}, {1}){filter}"),
+    _declare_aggregate("covar_samp", "double,double -> double", sql="covar_samp({0}, {1}){filter}"),
+    _declare_aggregate("_only", "T -> T"),
+    _declare_aggregate("_sum_of_logarithms", *_TO_DOUBLE, sql=_sum_of_logarithms_sql),
+    _declare_aggregate("_merge_sets", "E[] -> E[]"),
     *(
-        _aggregate(f"_merge_{name}", "bigint,double,double -> double")
+        _declare_aggregate(f"_merge_{name}", "bigint,double,double -> double")
         for name in ("variance", "var_samp", "stddev_pop", "stddev_samp")
     ),
-    _aggregate(
+    _declare_aggregate(
         "_sum_exact",
         *(f"{n} -> numeric" for n in (*_INTEGERS, "numeric")),
         sql=_exact_sum_sql,

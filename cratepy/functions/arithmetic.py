@@ -17,7 +17,7 @@ from cratepy.errors import RowDivisionByZero, RowOverflow
 from cratepy.functions import intervals
 from cratepy.functions.arrow_kernels import checked_arithmetic, float_power
 from cratepy.functions.signatures import ArrowMaker, Declaration, Signature, signatures
-from cratepy.functions.time_kernels import differences
+from cratepy.functions.time_kernels import subtract_timestamps
 from cratepy.functions.values import (
     DAY_MS,
     EXACT_CONTEXT,
@@ -31,7 +31,7 @@ from cratepy.model.arrow import DECIMAL128_DIGITS_MAX, decimal_name
 from cratepy.model.ordered_numbers import WHOLE_DIGITS_MAX, out_of_range
 from cratepy.model.types import INTEGER_DIGITS, DataType, decimal_digits
 
-_BOTH: Final = (
+_SAME_TYPE_SIGNATURES: Final = (
     "integer,integer -> integer",
     "bigint,bigint -> bigint",
     "timestamp,timestamp -> timestamp",
@@ -111,27 +111,27 @@ def _decimal_remainder(left: decimal.Decimal, right: decimal.Decimal) -> decimal
 
 
 #: The operators whose cost grows faster than the number of digits.
-_LONG_WORK: Final = frozenset({"*", "%"})
+_SUPERLINEAR_OPERATORS: Final = frozenset({"*", "%"})
 
 
 def _numeric_row(symbol: str) -> Callable[[str, str], str]:
     """Return the row function of an arithmetic operator for two numerics, which are decimal strings."""
     compute = _DECIMAL[symbol]
-    has_long_work = symbol in _LONG_WORK
+    is_superlinear = symbol in _SUPERLINEAR_OPERATORS
 
     def calculate(left: str, right: str) -> str:
         first, second = decimal_of(left), decimal_of(right)
-        if has_long_work and len(left) + len(right) > limits.NUMERIC_WORK_DIGITS_MAX:
+        if is_superlinear and len(left) + len(right) > limits.NUMERIC_WORK_DIGITS_MAX:
             first, second = EXACT_CONTEXT.normalize(first), EXACT_CONTEXT.normalize(second)
             # Computing a remainder also computes the digits of the quotient.
             quotient = max(first.adjusted() - second.adjusted(), 0) if symbol == "%" else 0
-            refuse_long_work(symbol, len(first.as_tuple().digits) + len(second.as_tuple().digits) + quotient)
+            check_digit_limit(symbol, len(first.as_tuple().digits) + len(second.as_tuple().digits) + quotient)
         return numeric_text(compute(first, second))
 
     return calculate
 
 
-def refuse_long_work(symbol: str, digits: float) -> None:
+def check_digit_limit(symbol: str, digits: float) -> None:
     """Raise RowOverflow if a numeric operation would process more digits than the limit allows."""
     if digits > limits.NUMERIC_WORK_DIGITS_MAX:
         raise RowOverflow(
@@ -181,7 +181,7 @@ def _arithmetic_row(symbol: str) -> Callable[[tuple[DataType, ...], DataType], C
         if left or right or result.kind == "interval":
             return _INTERVAL[symbol, left, right]
         if result.kind == "date":
-            return _date_and_days(symbol, arguments)
+            return _date_and_days_row(symbol, arguments)
         if result.kind == "numeric":
             return _numeric_row(symbol)
         if result.kind in _FLOATS:
@@ -193,7 +193,7 @@ def _arithmetic_row(symbol: str) -> Callable[[tuple[DataType, ...], DataType], C
     return make
 
 
-def _date_and_days(symbol: str, arguments: tuple[DataType, ...]) -> Callable[[int, int], int]:
+def _date_and_days_row(symbol: str, arguments: tuple[DataType, ...]) -> Callable[[int, int], int]:
     """Return the row function that adds days to a date or subtracts them from it."""
 
     def moved(date: int, days: int) -> int:
@@ -232,7 +232,7 @@ def _arithmetic_arrow(symbol: str) -> ArrowMaker:
 
     def choose(arguments: tuple[DataType, ...], result: DataType) -> Callable[..., Any] | None:
         if result.kind == "interval" and all(argument.is_timestamp for argument in arguments):
-            return differences
+            return subtract_timestamps
         return checked_arithmetic(symbol)(arguments, result)
 
     return choose
@@ -296,7 +296,7 @@ def _numeric_power(left: str, right: str) -> str:
         if base.adjusted() * exponent >= WHOLE_DIGITS_MAX:
             raise RowOverflow(out_of_range().message)
         coefficient = base.scaleb(-base.as_tuple().exponent, EXACT_CONTEXT)  # type: ignore[operator]
-        refuse_long_work("^", min(float(abs(coefficient).log10(_QUOTIENT) * exponent), 2.0**63))
+        check_digit_limit("^", min(float(abs(coefficient).log10(_QUOTIENT) * exponent), 2.0**63))
         context = EXACT_CONTEXT
     try:
         return numeric_text(context.power(base, exponent))
@@ -306,7 +306,7 @@ def _numeric_power(left: str, right: str) -> str:
         raise RowOverflow(out_of_range().message) from error
 
 
-def _arithmetic(symbol: str, texts: tuple[str, ...], strict: tuple[Signature, ...] = ()) -> Declaration:
+def _declare_operator(symbol: str, texts: tuple[str, ...], strict: tuple[Signature, ...] = ()) -> Declaration:
     """Build the declaration of a binary arithmetic operator."""
     return Declaration(
         name=f"op_{symbol}",
@@ -320,15 +320,15 @@ def _arithmetic(symbol: str, texts: tuple[str, ...], strict: tuple[Signature, ..
 
 
 DECLARATIONS: Final[tuple[Declaration, ...]] = (
-    _arithmetic("+", _BOTH + _WITH_INTERVAL, _DATE_AND_DAYS + _DAYS_AND_DATE),
-    _arithmetic("-", _MINUS, _DATE_AND_DAYS),
-    _arithmetic("*", (*_BOTH, "integer,interval -> interval", "interval,integer -> interval")),
-    _arithmetic("/", _BOTH),
-    _arithmetic("%", _BOTH),
+    _declare_operator("+", _SAME_TYPE_SIGNATURES + _WITH_INTERVAL, _DATE_AND_DAYS + _DAYS_AND_DATE),
+    _declare_operator("-", _MINUS, _DATE_AND_DAYS),
+    _declare_operator("*", (*_SAME_TYPE_SIGNATURES, "integer,interval -> interval", "interval,integer -> interval")),
+    _declare_operator("/", _SAME_TYPE_SIGNATURES),
+    _declare_operator("%", _SAME_TYPE_SIGNATURES),
     Declaration(
         name="mod",
         aliases=("modulus",),
-        signatures=signatures(*_BOTH),
+        signatures=signatures(*_SAME_TYPE_SIGNATURES),
         row_of=_arithmetic_row("%"),
         sql=_arithmetic_sql("%"),
         doc="the remainder, with the sign of the dividend",

@@ -18,7 +18,7 @@ from typing import Any, Final
 import numpy as np
 import pyarrow as pa
 
-from cratepy.functions.collectors import check_fraction, shown_item, topk_limit, wanted_fractions
+from cratepy.functions.collectors import check_fraction, format_topk_item, percentile_fractions, topk_limit
 from cratepy.functions.comparison_keys import comparison_keys_of_array
 from cratepy.model import compute as pc
 from cratepy.model.arrow import arrow_type, from_arrow, to_arrow
@@ -37,7 +37,7 @@ _HASHED: Final = _NUMBERS | {"boolean", "text", "ip", *ORDERED_AS_TEXT, *CONSTRU
 }  # fmt: skip
 
 
-def array_collector(name: str, types: Types, result: DataType, constants: Constants) -> ArrayCollector | None:
+def find_array_collector(name: str, types: Types, result: DataType, constants: Constants) -> ArrayCollector | None:
     """Return the vectorized implementation of an aggregate, or None if it must be computed in Python.
 
     ``constants`` holds the values of the arguments after the first.
@@ -45,19 +45,19 @@ def array_collector(name: str, types: Types, result: DataType, constants: Consta
     kind = types[0].kind
     match name:
         case "array_agg":
-            return _without_null_lists
+            return _null_lists_to_empty
         case "percentile" if kind in _NUMBERS:
-            return _percentile(constants[0], result)
+            return _make_percentile(constants[0], result)
         case "median" if kind in _NUMBERS:
             return _median
         case "collect_set" if kind in _HASHED:
-            return _collect_set(result)
+            return _make_collect_set(result)
         case "_merge_sets" if result.element is not None and result.element.kind in _HASHED:
-            return _merge_sets(result)
+            return _make_merge_sets(result)
         case "topk" if kind in _HASHED:
-            return _topk(types[0], result, constants)
+            return _make_topk(types[0], result, constants)
         case "string_agg":
-            return lambda lists: joined_texts(lists, constants[0])
+            return lambda lists: join_string_lists(lists, constants[0])
     return None
 
 
@@ -80,15 +80,15 @@ class _Groups:
         return np.diff(self.bounds)
 
 
-def _bounds(lists: Any) -> Any:
+def _list_offsets(lists: Any) -> Any:
     """Return the offsets of the lists of a list array, starting at 0 and counting a NULL list as empty."""
     lengths = pc.fill_null(pc.list_value_length(lists), 0).to_numpy(zero_copy_only=False)
     return np.concatenate(([0], np.cumsum(lengths, dtype=np.int64)))
 
 
-def _present(lists: Any) -> _Groups:
+def _non_null_groups(lists: Any) -> _Groups:
     """Flatten a list array into its groups' values, dropping NULLs."""
-    values, bounds = _movable(lists.flatten()), _bounds(lists)
+    values, bounds = _without_views(lists.flatten()), _list_offsets(lists)
     if values.null_count:
         valid = values.is_valid().to_numpy(zero_copy_only=False)
         bounds = np.concatenate(([0], np.cumsum(valid, dtype=np.int64)))[bounds]
@@ -96,7 +96,7 @@ def _present(lists: Any) -> _Groups:
     return _Groups(values, bounds)
 
 
-def _movable(values: Any) -> Any:
+def _without_views(values: Any) -> Any:
     """Cast a ``string_view`` array to ``large_string``, because Arrow cannot filter or take views.
 
     Keep other arrays.
@@ -104,17 +104,17 @@ def _movable(values: Any) -> Any:
     return values.cast(pa.large_string()) if pa.types.is_string_view(values.type) else values
 
 
-def _without_null_lists(lists: Any) -> Any:
+def _null_lists_to_empty(lists: Any) -> Any:
     """Replace NULL lists by empty lists, because array_agg of no rows is an empty array."""
     if not lists.null_count:
         return lists
-    return pa.ListArray.from_arrays(_bounds(lists).astype(np.int32), lists.flatten(), type=lists.type)
+    return pa.ListArray.from_arrays(_list_offsets(lists).astype(np.int32), lists.flatten(), type=lists.type)
 
 
 # --- numbers in order ------------------------------------------------------------------------------------------------
 
 
-def _ordered(groups: _Groups) -> Any:
+def _sort_groups(groups: _Groups) -> Any:
     """Return a NumPy array of the values with each group sorted in ascending order, NaN last."""
     values = np.array(groups.values.to_numpy(zero_copy_only=False))
     for start, end in itertools.pairwise(groups.bounds.tolist()):
@@ -123,18 +123,18 @@ def _ordered(groups: _Groups) -> Any:
     return values
 
 
-def _percentile(wanted: Any, result: DataType) -> ArrayCollector:
+def _make_percentile(wanted: Any, result: DataType) -> ArrayCollector:
     """Return the collector for ``percentile``. ``wanted`` is one fraction or a list of fractions."""
 
     def percentile(lists: Any) -> Any:
-        groups = _present(lists)
+        groups = _non_null_groups(lists)
         is_empty = groups.sizes == 0
         if is_empty.all():
             return pa.nulls(groups.count, arrow_type(result))
-        fractions = wanted_fractions(wanted)
+        fractions = percentile_fractions(wanted)
         for fraction in fractions:
             check_fraction(fraction)
-        ordered, starts, sizes = _ordered(groups), groups.bounds[:-1], groups.sizes
+        ordered, starts, sizes = _sort_groups(groups), groups.bounds[:-1], groups.sizes
         # Positions of empty groups lie anywhere in the values; they are masked below.
         places = [np.minimum((fraction * sizes).astype(np.int64), sizes - 1) for fraction in fractions]
         picked = [ordered[np.clip(starts + place, 0, len(ordered) - 1)].astype(np.float64) for place in places]
@@ -149,10 +149,10 @@ def _percentile(wanted: Any, result: DataType) -> ArrayCollector:
 
 def _median(lists: Any) -> Any:
     """Return the median of each list of numbers, or NULL for a list without values."""
-    groups = _present(lists)
+    groups = _non_null_groups(lists)
     sizes, starts = groups.sizes, groups.bounds[:-1]
     filled = np.flatnonzero(sizes)
-    ordered = _ordered(groups)
+    ordered = _sort_groups(groups)
     high = starts[filled] + sizes[filled] // 2
     low = high - (sizes[filled] % 2 == 0)
     found = np.zeros(groups.count)
@@ -179,9 +179,9 @@ class _Distinct:
     counts: Any
 
 
-def _distinct(groups: _Groups) -> _Distinct:
+def _count_distinct(groups: _Groups) -> _Distinct:
     """Find the distinct values of each group and count them."""
-    encoded = _hashable(groups.values).dictionary_encode()
+    encoded = _to_hashable(groups.values).dictionary_encode()
     codes, known = encoded.indices.to_numpy(zero_copy_only=False), max(len(encoded.dictionary), 1)
     if groups.count == 1:
         codes_found: Any = np.arange(len(encoded.dictionary))
@@ -198,7 +198,7 @@ def _distinct(groups: _Groups) -> _Distinct:
     return _Distinct(numbers, values, counts)
 
 
-def _hashable(values: Any) -> Any:
+def _to_hashable(values: Any) -> Any:
     """Return floats as the bits of their comparison keys, and other values as they are."""
     if not pa.types.is_floating(values.type):
         return values
@@ -223,7 +223,7 @@ def _restore_zeros(keys: Any, group_numbers: Any, groups: _Groups) -> Any:
 
 def drop_repeated_zeros(lists: Any) -> Any:
     """Keep only the first of 0.0 and -0.0 in each list of floats. The engine's DISTINCT treats them as different."""
-    values, bounds = lists.flatten(), _bounds(lists)
+    values, bounds = lists.flatten(), _list_offsets(lists)
     zeros, _, firsts = _first_zeros(values, bounds)
     repeated = np.setdiff1d(zeros, firsts)
     if not len(repeated):
@@ -232,12 +232,12 @@ def drop_repeated_zeros(lists: Any) -> Any:
     return pa.ListArray.from_arrays(offsets, values.take(np.delete(np.arange(len(values)), repeated)), type=lists.type)
 
 
-def _collect_set(result: DataType) -> ArrayCollector:
+def _make_collect_set(result: DataType) -> ArrayCollector:
     wanted = arrow_type(result)
 
     def collect_set(lists: Any) -> Any:
-        groups = _present(lists)
-        found = _distinct(groups)
+        groups = _non_null_groups(lists)
+        found = _count_distinct(groups)
         ends = np.concatenate(([0], np.cumsum(np.bincount(found.groups, minlength=groups.count))))
         values = found.values.cast(wanted.value_type)
         return pa.ListArray.from_arrays(pa.array(ends, pa.int32()), values, type=wanted)
@@ -245,25 +245,25 @@ def _collect_set(result: DataType) -> ArrayCollector:
     return collect_set
 
 
-def _merge_sets(result: DataType) -> ArrayCollector:
+def _make_merge_sets(result: DataType) -> ArrayCollector:
     """Return the collector that unites the partial ``collect_set`` results of each group, given as lists of lists."""
-    collect = _collect_set(result)
+    collect = _make_collect_set(result)
 
     def merge_sets(lists: Any) -> Any:
         sets = lists.flatten()
-        bounds = _bounds(sets)[_bounds(lists)]
+        bounds = _list_offsets(sets)[_list_offsets(lists)]
         return collect(pa.ListArray.from_arrays(pa.array(bounds, pa.int32()), sets.flatten()))
 
     return merge_sets
 
 
-def _topk(item: DataType, result: DataType, constants: Constants) -> ArrayCollector:
+def _make_topk(item: DataType, result: DataType, constants: Constants) -> ArrayCollector:
     """Return the collector for ``topk``, which reports the most frequent values of each group."""
 
     def topk(lists: Any) -> Any:
         limit = topk_limit(*constants)
-        groups = _present(lists)
-        found = _distinct(groups)
+        groups = _non_null_groups(lists)
+        found = _count_distinct(groups)
         # Sort by group, then by descending frequency, then by first appearance.
         order = np.argsort(-found.counts, kind="stable")
         order = order[np.argsort(found.groups[order], kind="stable")]
@@ -275,7 +275,7 @@ def _topk(item: DataType, result: DataType, constants: Constants) -> ArrayCollec
         for number, value, count in zip(found.groups[kept].tolist(), items, found.counts[kept].tolist(), strict=True):
             answer = answers[number] or answers[number].setdefault("maximum_error", 0) or answers[number]
             answer.setdefault("frequencies", []).append(
-                {"item": shown_item(value, item), "estimate": count, "lower_bound": count, "upper_bound": count}
+                {"item": format_topk_item(value, item), "estimate": count, "lower_bound": count, "upper_bound": count}
             )
         return to_arrow(answers, result)
 
@@ -285,9 +285,9 @@ def _topk(item: DataType, result: DataType, constants: Constants) -> ArrayCollec
 # --- texts -----------------------------------------------------------------------------------------------------------
 
 
-def joined_texts(lists: Any, separator: str | None) -> Any:
+def join_string_lists(lists: Any, separator: str | None) -> Any:
     """Join the strings of each list with the separator. A list without non-NULL strings gives NULL."""
-    groups = _present(lists)
+    groups = _non_null_groups(lists)
     if not len(groups.values):
         return pa.nulls(groups.count, pa.string_view())
     is_first: Any = np.zeros(len(groups.values), np.bool_)

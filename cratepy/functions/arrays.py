@@ -12,10 +12,10 @@ from typing import Any, Final
 from cratepy import limits
 from cratepy.errors import BadRequest, SQLParseError, UnsupportedFeature
 from cratepy.functions.arithmetic import decimal_quotient
-from cratepy.functions.list_kernels import extremes, first_lengths, lengths, overlaps
+from cratepy.functions.list_kernels import array_length_kernel, lengths, min_max_kernel, overlaps
 from cratepy.functions.operators import array_depth
 from cratepy.functions.signatures import Declaration, signatures
-from cratepy.functions.values import checked_integer, decimal_of, exact_total, numeric_text, order_key
+from cratepy.functions.values import checked_integer, decimal_of, exact_sum, numeric_text, order_key
 from cratepy.model.types import DataType
 
 _INDEX_MAX: Final = 2_147_483_647
@@ -94,7 +94,7 @@ def _position_row(arguments: tuple[DataType, ...], _result: DataType) -> Callabl
     return position
 
 
-def _upper(array: list[Any] | None, dimension: int | None) -> int | None:
+def _dimension_length(array: list[Any] | None, dimension: int | None) -> int | None:
     """Return the length of an array in the given dimension, or None if the array is empty, as in PostgreSQL."""
     if not array or dimension is None or dimension < 1:
         return None
@@ -109,7 +109,7 @@ def _upper(array: list[Any] | None, dimension: int | None) -> int | None:
 def _upper_row(arguments: tuple[DataType, ...], _result: DataType) -> Callable[..., Any]:
     """Return the row function for ``array_upper`` and ``array_length``."""
     depth = array_depth(arguments[0])
-    return lambda array, dimension: _upper(array, dimension) if (dimension or 0) <= depth else None
+    return lambda array, dimension: _dimension_length(array, dimension) if (dimension or 0) <= depth else None
 
 
 def _lower_row(arguments: tuple[DataType, ...], _result: DataType) -> Callable[..., Any]:
@@ -128,7 +128,7 @@ def _slice(array: list[Any] | None, start: int | None, end: int | None) -> list[
     return array[(start or 1) - 1 : end]
 
 
-def _set(array: list[Any], index: Any, value: Any) -> list[Any]:
+def _set_elements(array: list[Any], index: Any, value: Any) -> list[Any]:
     """Return a copy of the array with one or several 1-based indexes set, padded with NULLs where needed."""
     if not isinstance(index, list):
         index, value = [index], [value]
@@ -149,31 +149,31 @@ def _set(array: list[Any], index: Any, value: Any) -> list[Any]:
 
 def _set_row(arguments: tuple[DataType, ...], _result: DataType) -> Callable[..., Any]:
     def array_set(array: list[Any] | None, index: Any, value: Any) -> list[Any] | None:
-        return None if array is None or index is None else _set(array, index, value)
+        return None if array is None or index is None else _set_elements(array, index, value)
 
     return array_set
 
 
-def _present(array: list[Any]) -> list[Any]:
+def _drop_nulls(array: list[Any]) -> list[Any]:
     return [item for item in array if item is not None]
 
 
-def _extreme_row(choose: Callable[..., Any]) -> Callable[[tuple[DataType, ...], DataType], Callable[..., Any]]:
+def _min_max_row(choose: Callable[..., Any]) -> Callable[[tuple[DataType, ...], DataType], Callable[..., Any]]:
     """Return a row function factory for ``array_min`` or ``array_max``. ``choose`` is ``min`` or ``max``."""
 
     def make(_arguments: tuple[DataType, ...], result: DataType) -> Callable[..., Any]:
-        return lambda array: choose(_present(array), key=lambda item: order_key(item, result), default=None)
+        return lambda array: choose(_drop_nulls(array), key=lambda item: order_key(item, result), default=None)
 
     return make
 
 
 def _sum_row(_arguments: tuple[DataType, ...], result: DataType) -> Callable[..., Any]:
     def array_sum(array: list[Any]) -> Any:
-        items = _present(array)
+        items = _drop_nulls(array)
         if not items:
             return None
         if result.kind == "numeric":
-            return numeric_text(exact_total(items))
+            return numeric_text(exact_sum(items))
         total = sum(items)
         return checked_integer(total, "bigint") if result.is_integer else float(total)
 
@@ -182,11 +182,11 @@ def _sum_row(_arguments: tuple[DataType, ...], result: DataType) -> Callable[...
 
 def _average_row(arguments: tuple[DataType, ...], result: DataType) -> Callable[..., Any]:
     def array_avg(array: list[Any]) -> Any:
-        items = _present(array)
+        items = _drop_nulls(array)
         if not items:
             return None
         if result.kind == "numeric":
-            return numeric_text(decimal_quotient(exact_total(items), decimal_of(len(items))))
+            return numeric_text(decimal_quotient(exact_sum(items), decimal_of(len(items))))
         return sum(items) / len(items)
 
     return array_avg
@@ -224,13 +224,13 @@ _ORDERED: Final = (
 )
 
 
-def _array(name: str, types: str | tuple[str, ...], row_of: Any, **more: Any) -> Declaration:
+def _declare_array_function(name: str, types: str | tuple[str, ...], row_of: Any, **more: Any) -> Declaration:
     """Build the declaration of an array function that also receives NULL arguments."""
     texts = (types,) if isinstance(types, str) else types
     return Declaration(name=name, signatures=signatures(*texts), row_of=row_of, takes_null=True, **more)
 
 
-def _null_is_empty(array: list[Any] | None) -> list[Any]:
+def _or_empty(array: list[Any] | None) -> list[Any]:
     return array or []
 
 
@@ -241,20 +241,22 @@ DECLARATIONS: Final[tuple[Declaration, ...]] = (
         row=lambda *items: list(items),
         takes_null=True,
     ),
-    _array("array_append", "E[],E -> E[]", lambda _a, _r: lambda array, item: [*_null_is_empty(array), item]),
-    _array("array_prepend", "E,E[] -> E[]", lambda _a, _r: lambda item, array: [item, *_null_is_empty(array)]),
-    _array(
+    _declare_array_function(
+        "array_append", "E[],E -> E[]", lambda _a, _r: lambda array, item: [*_or_empty(array), item]
+    ),
+    _declare_array_function(
+        "array_prepend", "E,E[] -> E[]", lambda _a, _r: lambda item, array: [item, *_or_empty(array)]
+    ),
+    _declare_array_function(
         "array_cat",
         "E[],E[] -> E[]",
         lambda _a, _r: (
-            lambda left, right: (
-                None if left is None and right is None else [*_null_is_empty(left), *_null_is_empty(right)]
-            )
+            lambda left, right: None if left is None and right is None else [*_or_empty(left), *_or_empty(right)]
         ),
     ),
-    _array("array_unique", ("E[] -> E[]", "E[],E[] -> E[]"), _unique_row),
-    _array("array_remove", "E[],E -> E[]", _remove_row),
-    _array("array_difference", "E[],E[] -> E[]", _difference_row),
+    _declare_array_function("array_unique", ("E[] -> E[]", "E[],E[] -> E[]"), _unique_row),
+    _declare_array_function("array_remove", "E[],E -> E[]", _remove_row),
+    _declare_array_function("array_difference", "E[],E[] -> E[]", _difference_row),
     Declaration(
         name="array_overlap",
         aliases=("op_&&",),
@@ -263,28 +265,28 @@ DECLARATIONS: Final[tuple[Declaration, ...]] = (
         arrow=overlaps,
         doc="whether the arrays share an element",
     ),
-    _array("array_position", ("E[],E -> integer", "E[],E,integer -> integer"), _position_row),
-    _array(
+    _declare_array_function("array_position", ("E[],E -> integer", "E[],E,integer -> integer"), _position_row),
+    _declare_array_function(
         "array_upper",
         "E[],integer -> integer",
         _upper_row,
         aliases=("array_length",),
-        arrow=lambda _a, _r: first_lengths,
+        arrow=lambda _a, _r: array_length_kernel,
     ),
-    _array("array_lower", "E[],integer -> integer", _lower_row),
-    _array("array_slice", "E[],integer,integer -> E[]", lambda _a, _r: _slice),
-    _array("array_set", ("E[],integer[],E[] -> E[]", "E[],integer,E -> E[]"), _set_row),
+    _declare_array_function("array_lower", "E[],integer -> integer", _lower_row),
+    _declare_array_function("array_slice", "E[],integer,integer -> E[]", lambda _a, _r: _slice),
+    _declare_array_function("array_set", ("E[],integer[],E[] -> E[]", "E[],integer,E -> E[]"), _set_row),
     Declaration(
         name="array_min",
         signatures=signatures(*(f"{n}[] -> {n}" for n in _ORDERED)),
-        row_of=_extreme_row(min),
-        arrow=extremes(is_largest=False),
+        row_of=_min_max_row(min),
+        arrow=min_max_kernel(is_largest=False),
     ),
     Declaration(
         name="array_max",
         signatures=signatures(*(f"{n}[] -> {n}" for n in _ORDERED)),
-        row_of=_extreme_row(max),
-        arrow=extremes(is_largest=True),
+        row_of=_min_max_row(max),
+        arrow=min_max_kernel(is_largest=True),
     ),
     Declaration(
         name="array_sum",

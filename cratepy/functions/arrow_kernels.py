@@ -14,8 +14,8 @@ import numpy as np
 import pyarrow as pa
 
 from cratepy.errors import RowOverflow
-from cratepy.functions.kernel_results import Partly, flags, nulls_of, numbers, only_value
-from cratepy.functions.values import DAY_MS, INTEGER_RANGES, overflow_word
+from cratepy.functions.kernel_results import PartialResult, constant_value_of, null_mask, to_mask, to_numbers
+from cratepy.functions.values import DAY_MS, INTEGER_RANGES, overflow_message
 from cratepy.model import compute as pc
 from cratepy.model.arrow import arrow_type
 from cratepy.model.types import DOUBLE, DataType
@@ -42,9 +42,9 @@ def checked_arithmetic(symbol: str) -> Callable[[tuple[DataType, ...], DataType]
             return None
         kernel = getattr(pc, name)
         if result.is_integer:
-            return lambda *arrays: _checked(kernel, arrays, result.kind)
+            return lambda *arrays: _call_checked(kernel, arrays, result.kind)
         if result.is_timestamp:
-            return lambda *arrays: _checked(kernel, [_as_integer(a) for a in arrays], result.kind).cast(
+            return lambda *arrays: _call_checked(kernel, [_as_integer(a) for a in arrays], result.kind).cast(
                 arrow_type(result)
             )
         return None
@@ -57,7 +57,7 @@ def float_power(base: Any, exponent: Any) -> Any:
     return pc.power(base, exponent)
 
 
-def rounded_floats(how: str, result: DataType) -> Callable[[Any], Any]:
+def make_rounding_kernel(how: str, result: DataType) -> Callable[[Any], Any]:
     """Return a kernel that rounds floats to the integer type ``result``.
 
     ``how`` is ``ceil``, ``floor``, ``trunc`` or ``round``, which rounds halves up. The kernel raises RowOverflow for
@@ -66,18 +66,18 @@ def rounded_floats(how: str, result: DataType) -> Callable[[Any], Any]:
     low, high = INTEGER_RANGES[result.kind]
 
     def kernel(array: Any) -> Any:
-        values = numbers(array.cast(pa.float64()))
+        values = to_numbers(array.cast(pa.float64()))
         with np.errstate(invalid="ignore"):
             whole = _ROUND[how](values)
         # The largest bigint cannot be represented as a double, but the next integer can.
         if np.isnan(whole).any() or (whole < low).any() or (whole >= float(high) + 1.0).any():
-            raise RowOverflow(overflow_word(result.kind))
-        return pa.array(whole.astype(np.int64), mask=nulls_of(array)).cast(arrow_type(result))
+            raise RowOverflow(overflow_message(result.kind))
+        return pa.array(whole.astype(np.int64), mask=null_mask(array)).cast(arrow_type(result))
 
     return kernel
 
 
-def _half_up(values: Any) -> Any:
+def _round_half_up(values: Any) -> Any:
     floor = np.floor(values)
     return floor + (values - floor >= 0.5)
 
@@ -86,7 +86,7 @@ _ROUND: Final[dict[str, Callable[[Any], Any]]] = {
     "ceil": np.ceil,
     "floor": np.floor,
     "trunc": np.trunc,
-    "round": _half_up,
+    "round": _round_half_up,
 }
 
 #: Units of a fixed length, in milliseconds, and where the first one starts (weeks start on Mondays).
@@ -100,19 +100,19 @@ _FIXED_UNITS: Final = {
 _MONTHS: Final = {"month": 1, "quarter": 3, "year": 12}
 
 
-def truncated_timestamps(units: Any, timestamps: Any) -> Any | None:
+def truncate_timestamps(units: Any, timestamps: Any) -> Any | None:
     """Apply date_trunc to an array of timestamps. Return None if the unit varies by row or is unknown."""
-    unit = only_value(units)
+    unit = constant_value_of(units)
     if unit is None or (unit.lower() not in _FIXED_UNITS and unit.lower() not in _MONTHS):
         return None
     unit = unit.lower()
-    values = numbers(timestamps.cast(pa.timestamp("ms")))
+    values = to_numbers(timestamps.cast(pa.timestamp("ms")))
     if unit in _FIXED_UNITS:
         width, origin = _FIXED_UNITS[unit]
         found = values - (values - origin) % width
     else:
         found = _month_starts(values, _MONTHS[unit])
-    return pa.array(found, mask=nulls_of(timestamps)).cast(pa.timestamp("ms"))
+    return pa.array(found, mask=null_mask(timestamps)).cast(pa.timestamp("ms"))
 
 
 def _month_starts(values: Any, step: int) -> Any:
@@ -124,25 +124,25 @@ def _month_starts(values: Any, step: int) -> Any:
     days = values // DAY_MS
     first, last = int(days.min()), int(days.max())
     if last - first < len(values):
-        return _starts_of_days(np.arange(first, last + 1), step)[days - first]
-    return _starts_of_days(days, step)
+        return _month_starts_of_days(np.arange(first, last + 1), step)[days - first]
+    return _month_starts_of_days(days, step)
 
 
-def _starts_of_days(days: Any, step: int) -> Any:
+def _month_starts_of_days(days: Any, step: int) -> Any:
     """Return, for each epoch day, the start of its period of ``step`` months in epoch milliseconds."""
     months = days.astype("datetime64[D]").astype("datetime64[M]").astype(np.int64)
     return (months - months % step).astype("datetime64[M]").astype("datetime64[ms]").astype(np.int64)
 
 
-def of_floats(compute: Callable[..., Any]) -> Callable[[tuple[DataType, ...], DataType], Callable[..., Any] | None]:
+def double_kernel(compute: Callable[..., Any]) -> Callable[[tuple[DataType, ...], DataType], Callable[..., Any] | None]:
     """Return a kernel factory that applies ``compute`` to arrays of doubles.
 
     Rows with a result that is not finite are marked for the row-by-row fallback.
     """
 
-    def kernel(*arrays: Any) -> Partly:
+    def kernel(*arrays: Any) -> PartialResult:
         found = compute(*arrays)
-        return Partly(found, flags(pc.invert(pc.is_finite(found))))
+        return PartialResult(found, to_mask(pc.invert(pc.is_finite(found))))
 
     return lambda arguments, _result: kernel if all(argument == DOUBLE for argument in arguments) else None
 
@@ -151,9 +151,9 @@ def _as_integer(array: Any) -> Any:
     return array.cast(pa.int64())
 
 
-def _checked(kernel: Callable[..., Any], arrays: Any, kind: str) -> Any:
+def _call_checked(kernel: Callable[..., Any], arrays: Any, kind: str) -> Any:
     """Call a checked Arrow function and report an overflow as RowOverflow for the type ``kind``."""
     try:
         return kernel(*arrays)
     except pa.ArrowInvalid as error:
-        raise RowOverflow(overflow_word(kind)) from error
+        raise RowOverflow(overflow_message(kind)) from error

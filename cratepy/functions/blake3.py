@@ -36,12 +36,12 @@ Words = list[Word]
 def digest(data: bytes) -> str:
     """Return the BLAKE3 hash of the data as 64 hexadecimal digits."""
     whole = (len(data) - 1) // _CHUNK_BYTES if data else 0
-    last = _chunk(data[whole * _CHUNK_BYTES :], whole, flags=0 if whole else _ROOT)
-    root = last if not whole else _tree(_whole_chunks(data, whole), last)
+    last = _hash_chunk(data[whole * _CHUNK_BYTES :], whole, flags=0 if whole else _ROOT)
+    root = last if not whole else _hash_tree(_hash_full_chunks(data, whole), last)
     return b"".join(int(word).to_bytes(4, "little") for word in root).hex()
 
 
-def _tree(values: Words, last: Words) -> Words:
+def _hash_tree(values: Words, last: Words) -> Words:
     """Combine the chaining values of the full chunks and of the last chunk into the root hash.
 
     Every left subtree is a full binary tree.
@@ -51,12 +51,12 @@ def _tree(values: Words, last: Words) -> Words:
     while (count := len(level[0])) > 2:
         paired = count - count % 2
         lefts, rights = [word[:paired:2] for word in level], [word[1:paired:2] for word in level]
-        parents = _parent(lefts, rights, flags=0)
+        parents = _hash_parent(lefts, rights, flags=0)
         level = [numpy.append(parent, word[paired:]) for parent, word in zip(parents, level, strict=True)]
-    return _parent([int(word[0]) for word in level], [int(word[1]) for word in level], flags=_ROOT)
+    return _hash_parent([int(word[0]) for word in level], [int(word[1]) for word in level], flags=_ROOT)
 
 
-def _parent(left: Words, right: Words, *, flags: int) -> Words:
+def _hash_parent(left: Words, right: Words, *, flags: int) -> Words:
     """Return the chaining value of the parent of two tree nodes."""
     zero = left[0] * 0
     return _compress(
@@ -64,7 +64,7 @@ def _parent(left: Words, right: Words, *, flags: int) -> Words:
     )
 
 
-def _chunk(data: bytes, index: int, *, flags: int) -> Words:
+def _hash_chunk(data: bytes, index: int, *, flags: int) -> Words:
     """Return the chaining value of one chunk of up to 1,024 bytes. With the root flag, this is the digest."""
     value: Words = list(_IV)
     starts = range(0, max(len(data), 1), _BLOCK_BYTES)
@@ -77,7 +77,7 @@ def _chunk(data: bytes, index: int, *, flags: int) -> Words:
     return value
 
 
-def _whole_chunks(data: bytes, count: int) -> Words:
+def _hash_full_chunks(data: bytes, count: int) -> Words:
     """Return the chaining values of the first ``count`` chunks, which are full, as arrays with one
     element per chunk.
     """
@@ -108,10 +108,10 @@ def _round(state: Words, block: Sequence[Word]) -> None:
     for quarter, (a, b, c, d) in enumerate(_QUARTERS):
         for word, right, back in ((block[2 * quarter], 16, 12), (block[2 * quarter + 1], 8, 7)):
             state[a] = (state[a] + state[b] + word) & _MASK
-            state[d] = _rotated(state[d] ^ state[a], right)
+            state[d] = _rotate_right(state[d] ^ state[a], right)
             state[c] = (state[c] + state[d]) & _MASK
-            state[b] = _rotated(state[b] ^ state[c], back)
+            state[b] = _rotate_right(state[b] ^ state[c], back)
 
 
-def _rotated(word: Word, bits: int) -> Word:
+def _rotate_right(word: Word, bits: int) -> Word:
     return (word >> bits | word << (32 - bits)) & _MASK

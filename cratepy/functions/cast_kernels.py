@@ -12,7 +12,15 @@ from typing import Any, Final
 import numpy as np
 import pyarrow as pa
 
-from cratepy.functions.kernel_results import Partly, flags, nulls_of, numbers, of_form, plain_texts, text
+from cratepy.functions.kernel_results import (
+    PartialResult,
+    as_large_string,
+    keep_matching,
+    null_mask,
+    string_scalar,
+    to_mask,
+    to_numbers,
+)
 from cratepy.functions.texts_of_times import timestamp_texts
 from cratepy.functions.values import DATE_DAYS_MAX, DAY_MS, INTEGER_RANGES
 from cratepy.model import compute as pc
@@ -27,16 +35,16 @@ _ZONE: Final = r"(?:Z|[+-](?:0[0-9]|1[0-7])(?::[0-5][0-9])?)"
 _SCALED_MAX: Final = 1e12
 
 
-def cast_kernel(source: DataType, target: DataType, *, is_implicit: bool = False) -> Callable[[Any], Any] | None:
+def find_cast_kernel(source: DataType, target: DataType, *, is_implicit: bool = False) -> Callable[[Any], Any] | None:
     """Return the kernel that casts an array from ``source`` to ``target``, or None if there is none."""
     if source.kind == target.kind == "text" and target.length is not None:
-        return partial(_short_texts if is_implicit else _cut_texts, length=target.length)
+        return partial(_check_string_lengths if is_implicit else _truncate_strings, length=target.length)
     if source.kind == "text":
-        return _of_texts(target)
+        return _find_parsing_kernel(target)
     if source.is_timestamp or source == DATE:
-        return timestamp_texts if target == TEXT else _dates if target == DATE else None
+        return timestamp_texts if target == TEXT else _to_dates if target == DATE else None
     if target.is_integer and (source.is_integer or source in (REAL, DOUBLE)):
-        return partial(_integers, target=target)
+        return partial(_to_integers, target=target)
     if source != DOUBLE:
         return None
     if (
@@ -45,8 +53,8 @@ def cast_kernel(source: DataType, target: DataType, *, is_implicit: bool = False
         and target.scale is not None
         and target.precision <= 38
     ):
-        return partial(_decimals, target=target) if 0 <= target.scale <= 12 else None
-    return _texts_of_doubles if target == TEXT else _reals if target == REAL else None
+        return partial(_to_decimals, target=target) if 0 <= target.scale <= 12 else None
+    return _format_doubles if target == TEXT else _to_reals if target == REAL else None
 
 
 def cast_name(source: DataType, target: DataType) -> str:
@@ -54,84 +62,90 @@ def cast_name(source: DataType, target: DataType) -> str:
     return f"{source.name}::{target.name}"
 
 
-def _of_texts(target: DataType) -> Callable[[Any], Any] | None:
+def _find_parsing_kernel(target: DataType) -> Callable[[Any], Any] | None:
     """Return the kernel that parses a string array into ``target``, or None if there is none."""
     if target.is_integer:
-        return _then(_parsed(_INTEGER, pa.int64()), partial(_integers, target=target))
+        return _compose(_make_parsing_kernel(_INTEGER, pa.int64()), partial(_to_integers, target=target))
     if target in (DOUBLE, REAL):
-        return _parsed(_FLOAT, pa.float64()) if target == DOUBLE else _then(_parsed(_FLOAT, pa.float64()), _reals)
+        return (
+            _make_parsing_kernel(_FLOAT, pa.float64())
+            if target == DOUBLE
+            else _compose(_make_parsing_kernel(_FLOAT, pa.float64()), _to_reals)
+        )
     if target.is_timestamp or target == DATE:
-        times = partial(_timestamps, keeps_zone=target.kind == "timestamp with time zone")
-        return _then(times, _dates) if target == DATE else times
+        times = partial(_parse_timestamps, keeps_zone=target.kind == "timestamp with time zone")
+        return _compose(times, _to_dates) if target == DATE else times
     return None
 
 
-def _then(first: Callable[[Any], Partly | None], second: Callable[[Any], Partly]) -> Callable[[Any], Partly | None]:
+def _compose(
+    first: Callable[[Any], PartialResult | None], second: Callable[[Any], PartialResult]
+) -> Callable[[Any], PartialResult | None]:
     """Compose two kernels. A row falls back to the row function if either kernel marks it."""
 
-    def kernel(array: pa.Array) -> Partly | None:
+    def kernel(array: pa.Array) -> PartialResult | None:
         if (between := first(array)) is None:
             return None
         found = second(between.values)
-        return Partly(found.values, found.is_left | between.is_left)
+        return PartialResult(found.values, found.needs_fallback | between.needs_fallback)
 
     return kernel
 
 
-def _parsed(form: str, kind: pa.DataType) -> Callable[[Any], Partly]:
+def _make_parsing_kernel(form: str, kind: pa.DataType) -> Callable[[Any], PartialResult]:
     """Return a kernel that casts the strings matching the regex ``form`` to ``kind`` and marks the
     rest for fallback.
     """
 
-    def kernel(texts: pa.Array) -> Partly:
-        usual, is_left = of_form(texts, form)
-        return Partly(usual.cast(kind), is_left)
+    def kernel(texts: pa.Array) -> PartialResult:
+        usual, is_left = keep_matching(texts, form)
+        return PartialResult(usual.cast(kind), is_left)
 
     return kernel
 
 
-def _short_texts(texts: pa.Array, length: int) -> Partly:
+def _check_string_lengths(texts: pa.Array, length: int) -> PartialResult:
     """Pass strings through unchanged, marking those longer than ``length`` for fallback."""
-    return Partly(texts, flags(pc.greater(pc.utf8_length(plain_texts(texts)), length)))
+    return PartialResult(texts, to_mask(pc.greater(pc.utf8_length(as_large_string(texts)), length)))
 
 
-def _cut_texts(texts: pa.Array, length: int) -> pa.Array:
-    return pc.utf8_slice_codeunits(plain_texts(texts), 0, length)
+def _truncate_strings(texts: pa.Array, length: int) -> pa.Array:
+    return pc.utf8_slice_codeunits(as_large_string(texts), 0, length)
 
 
-def _integers(array: pa.Array, target: DataType) -> Partly:
+def _to_integers(array: pa.Array, target: DataType) -> PartialResult:
     """Truncate numbers to integers, marking those outside the range of ``target`` for fallback."""
-    values, (low, high) = numbers(array), INTEGER_RANGES[target.kind]
+    values, (low, high) = to_numbers(array), INTEGER_RANGES[target.kind]
     if values.dtype.kind == "f":
         values = np.trunc(values.astype(np.float64))
         # The largest bigint cannot be represented as a double, but the next integer can.
         fits = (values >= low) & (values < float(high + 1))
     else:
         fits = (values >= low) & (values <= high)
-    return Partly(pa.array(np.where(fits, values, 0).astype(np.int64), mask=nulls_of(array)), ~fits)
+    return PartialResult(pa.array(np.where(fits, values, 0).astype(np.int64), mask=null_mask(array)), ~fits)
 
 
-def _reals(doubles: pa.Array) -> Partly:
+def _to_reals(doubles: pa.Array) -> PartialResult:
     """Cast doubles to 32-bit floats, marking infinite results for fallback."""
     found = doubles.cast(pa.float32(), safe=False)
-    return Partly(found, flags(pc.is_inf(found)))
+    return PartialResult(found, to_mask(pc.is_inf(found)))
 
 
-def _dates(timestamps: pa.Array) -> Partly:
+def _to_dates(timestamps: pa.Array) -> PartialResult:
     """Cast timestamps to days, marking those out of range for fallback."""
-    days: np.ndarray = numbers(timestamps) // DAY_MS
-    return Partly(pa.array(days.astype(np.int32), mask=nulls_of(timestamps)), np.abs(days) > DATE_DAYS_MAX)
+    days: np.ndarray = to_numbers(timestamps) // DAY_MS
+    return PartialResult(pa.array(days.astype(np.int32), mask=null_mask(timestamps)), np.abs(days) > DATE_DAYS_MAX)
 
 
-def _timestamps(texts: pa.Array, *, keeps_zone: bool) -> Partly | None:
+def _parse_timestamps(texts: pa.Array, *, keeps_zone: bool) -> PartialResult | None:
     """Parse ISO 8601 strings into timestamps, marking other formats for fallback. Return None if a date is invalid.
 
     Arrow cannot parse strings with and without a zone in one call, so they are handled separately.
     """
-    usual, is_left = of_form(texts, f"{_LOCAL_TIME}{_ZONE}?)?")
+    usual, is_left = keep_matching(texts, f"{_LOCAL_TIME}{_ZONE}?)?")
     has_zone = pc.match_substring_regex(usual, rf":.*{_ZONE}\z")
     try:
-        if not flags(has_zone).any():
+        if not to_mask(has_zone).any():
             found = usual.cast(pa.timestamp("us"))
         elif not keeps_zone:
             found = pc.if_else(has_zone, pc.replace_substring_regex(usual, rf"{_ZONE}\z", ""), usual).cast(
@@ -142,21 +156,21 @@ def _timestamps(texts: pa.Array, *, keeps_zone: bool) -> Partly | None:
             found = pc.coalesce(zoned, pc.if_else(has_zone, None, usual).cast(pa.timestamp("us")))
     except pa.ArrowInvalid:
         return None  # A day or an hour that does not exist.
-    return Partly(pa.array(numbers(found) // 1_000, pa.timestamp("ms"), mask=nulls_of(found)), is_left)
+    return PartialResult(pa.array(to_numbers(found) // 1_000, pa.timestamp("ms"), mask=null_mask(found)), is_left)
 
 
-def _texts_of_doubles(doubles: pa.Array) -> Partly:
+def _format_doubles(doubles: pa.Array) -> PartialResult:
     """Format doubles as strings, marking those that need an exponent for fallback.
 
     Arrow produces the same shortest digits but omits ``.0``.
     """
-    sizes, digits = np.abs(numbers(doubles)), doubles.cast(pa.large_string())
-    ends = pc.if_else(pc.match_substring(digits, "."), text(""), text(".0"))
+    sizes, digits = np.abs(to_numbers(doubles)), doubles.cast(pa.large_string())
+    ends = pc.if_else(pc.match_substring(digits, "."), string_scalar(""), string_scalar(".0"))
     is_plain = ((sizes >= 1e-3) & (sizes < 1e7)) | (sizes == 0)
-    return Partly(pc.binary_join_element_wise(digits, ends, text("")), ~is_plain)
+    return PartialResult(pc.binary_join_element_wise(digits, ends, string_scalar("")), ~is_plain)
 
 
-def _decimals(doubles: pa.Array, target: DataType) -> Partly:
+def _to_decimals(doubles: pa.Array, target: DataType) -> PartialResult:
     """Round doubles to the decimal type ``target``.
 
     Values that are too large, or nearly halfway between two results, are marked for fallback, where their shortest
@@ -165,8 +179,8 @@ def _decimals(doubles: pa.Array, target: DataType) -> Partly:
     assert target.precision is not None
     assert target.scale is not None
     with np.errstate(over="ignore", invalid="ignore"):
-        scaled = numbers(doubles) * 10.0**target.scale
+        scaled = to_numbers(doubles) * 10.0**target.scale
         whole = np.rint(scaled)
         is_sure = (np.abs(whole) < min(_SCALED_MAX, 10.0**target.precision)) & (np.abs(scaled - whole) < 0.499)
-    units = pa.array(np.where(is_sure, whole, 0).astype(np.int64), mask=nulls_of(doubles))
-    return Partly(units.cast(pa.decimal128(38, 0)).view(arrow_type(target)), ~is_sure)
+    units = pa.array(np.where(is_sure, whole, 0).astype(np.int64), mask=null_mask(doubles))
+    return PartialResult(units.cast(pa.decimal128(38, 0)).view(arrow_type(target)), ~is_sure)

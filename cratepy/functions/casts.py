@@ -85,14 +85,14 @@ def _check_size(value: Any, source: DataType, target: DataType) -> None:
         check_result(f"a cast from {source.kind} to {target.name}", size, largest_argument=given, work_bytes=work)
 
 
-def tried(value: Any, source: DataType, target: DataType) -> Any:
+def try_convert(value: Any, source: DataType, target: DataType) -> Any:
     """Cast a value, returning None if the cast fails. The elements of an array are cast one by one in the same way."""
     if isinstance(value, list) and source.kind == "array" and target.kind == "array":
         assert source.element is not None
         assert target.element is not None
         inner, element = source.element, target.element
         _check_size(value, source, target)
-        return [tried(item, inner, element) for item in value]
+        return [try_convert(item, inner, element) for item in value]
     try:
         return convert(value, source, target)
     except CircuitBreaking:
@@ -103,7 +103,7 @@ def tried(value: Any, source: DataType, target: DataType) -> Any:
 
 def conversion_error(value: Any, source: DataType, target: DataType) -> ValueConversionError:
     """Build the "Cannot cast value" error for a value."""
-    shown = str(value) if source.kind in _TIMES else text_of(value, source)
+    shown = str(value) if source.kind in _TIMES else cast_to_text(value, source)
     return ValueConversionError(f"Cannot cast value `{shown}` to type `{target.name}`")
 
 
@@ -113,24 +113,24 @@ def _convert(value: Any, source: DataType, target: DataType, *, is_implicit: boo
     if kind == "array":
         return _to_array(value, source, target, is_implicit=is_implicit)
     if kind in _TEXTS:
-        text = text_of(value, source)
+        text = cast_to_text(value, source)
         # The padding of a character(n) is not part of its text.
         text = text.rstrip(" ") if source.kind == "character" else text
-        return fitted_text(text, target, is_implicit=is_implicit)
+        return fit_text(text, target, is_implicit=is_implicit)
     if target.named is not None:
-        from cratepy.functions.constructed import constructed_value  # a circular import: it casts its components here
+        from cratepy.functions.constructed import cast_to_user_type  # a circular import: it casts its components here
 
-        return constructed_value(value, source, target, is_implicit=is_implicit)
+        return cast_to_user_type(value, source, target, is_implicit=is_implicit)
     if kind in JSON_TEXT_KINDS:
         return _to_json(value, source, target)
     if source.kind == "jsonb" and kind not in _OBJECTS:
-        return _of_jsonb(value, target)
+        return _from_jsonb(value, target)
     if kind in _OBJECTS:
         return _to_document(value, source, target, is_implicit=is_implicit)
     return _SCALAR[kind](value, source, target)
 
 
-def fitted_text(text: str, target: DataType, *, is_implicit: bool) -> str:
+def fit_text(text: str, target: DataType, *, is_implicit: bool) -> str:
     """Fit a string to ``varchar(n)`` or ``char(n)`` by truncating it and, for ``char(n)``, padding it.
 
     An implicit cast raises ValueConversionError instead of cutting off anything other than spaces.
@@ -148,7 +148,7 @@ def fitted_text(text: str, target: DataType, *, is_implicit: bool) -> str:
 # --- to text ---------------------------------------------------------------------------------------------------------
 
 
-def text_of(value: Any, source: DataType) -> str:
+def cast_to_text(value: Any, source: DataType) -> str:
     """Return the value as a cast to text formats it: ``true`` is ``t``, and a timestamp is its date and time in UTC."""
     kind = source.kind
     if isinstance(value, str):
@@ -174,7 +174,7 @@ def text_of(value: Any, source: DataType) -> str:
     return str(value)
 
 
-def plain_text(value: Any) -> str:
+def format_for_message(value: Any) -> str:
     """Format a value as CrateDB does in messages: ``null``, ``true``, ``[1, 2]``, ``{a=x}``, and strings unquoted."""
     match value:
         case None:
@@ -182,9 +182,9 @@ def plain_text(value: Any) -> str:
         case bool():
             return "true" if value else "false"
         case dict():
-            return "{" + ", ".join(f"{key}={plain_text(part)}" for key, part in value.items()) + "}"
+            return "{" + ", ".join(f"{key}={format_for_message(part)}" for key, part in value.items()) + "}"
         case list() | tuple():
-            return "[" + ", ".join(plain_text(part) for part in value) + "]"
+            return "[" + ", ".join(format_for_message(part) for part in value) + "]"
         case _:
             return str(value)
 
@@ -200,7 +200,7 @@ def _to_boolean(value: Any, source: DataType, _target: DataType) -> bool:
     raise Unparsable(str(value))
 
 
-def _whole(value: Any, source: DataType) -> int:
+def _truncate_to_integer(value: Any, source: DataType) -> int:
     """Truncate a number to an integer. Raise Unparsable for NaN and infinity."""
     if source.kind in _FLOATS:
         if math.isnan(value) or math.isinf(value):
@@ -215,7 +215,7 @@ def _to_integer(value: Any, source: DataType, target: DataType) -> int:
     if source.kind in _TEXTS:
         number = parsing.parse_integer(value)
     elif source.kind in _NUMBERS or source.kind in _TIMES or source.kind.startswith("reg"):
-        number = _whole(value, source)
+        number = _truncate_to_integer(value, source)
     else:
         raise Unparsable(str(value))
     low, high = INTEGER_RANGES[target.kind]
@@ -250,10 +250,10 @@ def _to_numeric(value: Any, source: DataType, target: DataType) -> str:
         raise Unparsable(str(value))
     if not number.is_finite():
         raise Unparsable(str(value))
-    return fitted_numeric(number, target)
+    return fit_numeric(number, target)
 
 
-def fitted_numeric(number: decimal.Decimal, target: DataType) -> str:
+def fit_numeric(number: decimal.Decimal, target: DataType) -> str:
     """Return a decimal as a value of the numeric type ``target``, rounded half up to its scale.
 
     Raises Unparsable if it has more digits than the precision allows.
@@ -274,13 +274,13 @@ def _to_timestamp(value: Any, source: DataType, target: DataType) -> int:
     if source.kind in _FLOATS:
         if math.isnan(value) or math.isinf(value):
             raise Unparsable(str(value))
-        return _in_long_range(math.floor(decimal.Decimal(repr(value)) * _MS_PER_S))
+        return _check_int64(math.floor(decimal.Decimal(repr(value)) * _MS_PER_S))
     if source.kind in _NUMBERS or source.kind in _TIMES:
-        return _in_long_range(_whole(value, source))
+        return _check_int64(_truncate_to_integer(value, source))
     raise Unparsable(str(value))
 
 
-def _in_long_range(value: int) -> int:
+def _check_int64(value: int) -> int:
     """Return the value, or raise Unparsable if it does not fit in a signed 64-bit integer."""
     if not -(2**63) <= value < 2**63:
         raise Unparsable(str(value))
@@ -307,7 +307,7 @@ def _to_time(value: Any, source: DataType, _target: DataType) -> str:
 
 def _to_ip(value: Any, source: DataType, _target: DataType) -> str:
     if source.kind in _NUMBERS:
-        number = _whole(value, source)
+        number = _truncate_to_integer(value, source)
         if not 0 <= number < 2**32:
             raise Unparsable(str(value))
         return str(ipaddress.IPv4Address(number))
@@ -328,7 +328,7 @@ def _to_bit(value: Any, source: DataType, target: DataType) -> str:
 def _to_point(value: Any, source: DataType, _target: DataType) -> list[float]:
     if source.kind in _TEXTS:
         return parsing.parse_point(value)
-    return parsing.checked_point(value, value)
+    return parsing.validate_point(value, value)
 
 
 def _to_vector(value: Any, source: DataType, target: DataType) -> list[float]:
@@ -358,14 +358,14 @@ def _to_catalog_id(value: Any, source: DataType, target: DataType) -> Any:
             raise Unparsable(value)
         return oid
     if target.kind == "regproc":
-        return _procedure(value)
+        return _lookup_procedure_oid(value)
     oid = system_relation_oid(value)
     if oid is None:
         raise RelationUnknown(f"Relation '{value}' unknown")
     return oid
 
 
-def _procedure(text: str) -> int:
+def _lookup_procedure_oid(text: str) -> int:
     """Return the oid of the function with this name, or 0 for ``-``. Raise Unparsable if there is no such function."""
     if text == "-":
         return 0
@@ -375,7 +375,7 @@ def _procedure(text: str) -> int:
     return oid
 
 
-def _plain(parse: Callable[[str], Any]) -> Callable[[Any, DataType, DataType], Any]:
+def _cast_from_parser(parse: Callable[[str], Any]) -> Callable[[Any, DataType, DataType], Any]:
     """Wrap a string parser as a cast function that rejects anything but strings."""
 
     def to_value(value: Any, _source: DataType, _target: DataType) -> Any:
@@ -394,12 +394,12 @@ _SCALAR: Final[dict[str, Callable[[Any, DataType, DataType], Any]]] = {
     "timestamp with time zone": _to_timestamp,
     "timestamp without time zone": _to_timestamp,
     "date": _to_date,
-    "time with time zone": _plain(parsing.parse_time),
-    "interval": _plain(parsing.parse_interval),
+    "time with time zone": _cast_from_parser(parsing.parse_time),
+    "interval": _cast_from_parser(parsing.parse_interval),
     "ip": _to_ip,
-    "bytea": _plain(parse_bytea),
+    "bytea": _cast_from_parser(parse_bytea),
     "time without time zone": _to_time,
-    "uuid": _plain(parsing.parse_uuid),
+    "uuid": _cast_from_parser(parsing.parse_uuid),
     "bit": _to_bit,
     "geo_point": _to_point,
     "float_vector": _to_vector,
@@ -426,26 +426,26 @@ def _to_array(value: Any, source: DataType, target: DataType, *, is_implicit: bo
         return [convert(item, DataType("integer"), element, is_implicit=is_implicit) for item in value]
     if not isinstance(value, str):
         raise Unparsable(str(value))
-    value = parsing.without_array_bounds(value)
+    value = parsing.strip_array_bounds(value)
     if value.lstrip().startswith("["):
-        items = _decoded(value)
+        items = _decode_json(value)
         if not isinstance(items, list):
             raise Unparsable(value)
-        return [json_value_as(item, element, is_implicit=is_implicit) for item in items]
-    return [_array_item(item, element, is_implicit=is_implicit) for item in parsing.parse_array(value)]
+        return [cast_json_value(item, element, is_implicit=is_implicit) for item in items]
+    return [_cast_array_item(item, element, is_implicit=is_implicit) for item in parsing.parse_array(value)]
 
 
-def _array_item(item: Any, element: DataType, *, is_implicit: bool) -> Any:
+def _cast_array_item(item: Any, element: DataType, *, is_implicit: bool) -> Any:
     """Cast one element of a parsed array literal, which may be a nested list, to the element type."""
     if isinstance(item, list) and element.kind == "array":
         assert element.element is not None
-        return [_array_item(inner, element.element, is_implicit=is_implicit) for inner in item]
+        return [_cast_array_item(inner, element.element, is_implicit=is_implicit) for inner in item]
     if isinstance(item, list):
         raise Unparsable(str(item))
     return convert(item, TEXT, element, is_implicit=is_implicit)
 
 
-def _decoded(text: str) -> Any:
+def _decode_json(text: str) -> Any:
     try:
         return msgspec.json.decode(text)
     except (msgspec.DecodeError, UnicodeEncodeError, RecursionError) as error:
@@ -461,7 +461,7 @@ def _to_json(value: Any, source: DataType, target: DataType) -> str:
     return parse_jsonb(text) if target.kind == "jsonb" else text
 
 
-def _of_jsonb(text: str, target: DataType) -> Any:
+def _from_jsonb(text: str, target: DataType) -> Any:
     """Cast a jsonb number or boolean to a scalar type."""
     if text in ("true", "false") and target.kind == "boolean":
         return text == "true"
@@ -476,26 +476,26 @@ def _to_document(value: Any, source: DataType, target: DataType, *, is_implicit:
         raise Unparsable(value)
     if isinstance(value, str) and target.kind == "geo_shape" and not value.lstrip().startswith("{"):
         return shapes.parse_wkt(value)
-    document = _decoded(value) if isinstance(value, str) and value.strip() else value
+    document = _decode_json(value) if isinstance(value, str) and value.strip() else value
     if isinstance(document, str):
         document = {}
     if not isinstance(document, dict):
         raise Unparsable(str(value))
     if target.kind == "geo_shape":
-        return shapes.checked_shape(document)
+        return shapes.validate_shape(document)
     known = {field.name: field.type for field in target.fields}
     old = {field.name: field.type for field in source.fields}
     return {
-        name: _object_part(part, old.get(name), known[name], is_implicit=is_implicit) if name in known else part
+        name: _cast_object_field(part, old.get(name), known[name], is_implicit=is_implicit) if name in known else part
         for name, part in document.items()
     }
 
 
-def _object_part(part: Any, source: DataType | None, target: DataType, *, is_implicit: bool) -> Any:
+def _cast_object_field(part: Any, source: DataType | None, target: DataType, *, is_implicit: bool) -> Any:
     """Cast the value of one object key to its target type, in the form in which an object holds it."""
     if source is not None and source.kind != "undefined" and (source == target or not _is_conflict(part, source)):
         return to_json_value(convert(part, source, target, is_implicit=is_implicit), target)
-    return to_json_value(json_value_as(part, target, is_implicit=is_implicit), target)
+    return to_json_value(cast_json_value(part, target, is_implicit=is_implicit), target)
 
 
 def _is_conflict(part: Any, declared: DataType) -> bool:
@@ -528,7 +528,7 @@ def to_json_value(value: Any, data_type: DataType) -> Any:
     if data_type.kind == "interval":
         return interval_text(value)
     try:
-        return _decoded(value)
+        return _decode_json(value)
     except Unparsable as error:
         raise conversion_error(value, TEXT, data_type) from error
 
@@ -541,7 +541,7 @@ def _has_other_form(data_type: DataType) -> bool:
     )
 
 
-def json_value_as(value: Any, target: DataType, *, is_implicit: bool = False) -> Any:
+def cast_json_value(value: Any, target: DataType, *, is_implicit: bool = False) -> Any:
     """Cast a decoded JSON value to the SQL type ``target``, or raise ValueConversionError.
 
     ``is_implicit`` has the same meaning as for :func:`convert`.
@@ -558,7 +558,7 @@ def json_value_as(value: Any, target: DataType, *, is_implicit: bool = False) ->
         assert target.element is not None
         if not isinstance(value, list):
             raise conversion_error(value, source, target)
-        return [json_value_as(item, target.element, is_implicit=is_implicit) for item in value]
+        return [cast_json_value(item, target.element, is_implicit=is_implicit) for item in value]
     if target.kind == "interval" and isinstance(value, list):
         return value
     if isinstance(value, dict) and target.kind not in _OBJECTS and target.kind not in _TEXTS:

@@ -56,7 +56,7 @@ def index_definition(definition: TableDefinition) -> str:
 
 
 @dataclass(slots=True)
-class _Index:
+class _CatalogIndex:
     """Lookup tables for relations, indexes and constraints by oid and by name."""
 
     names: dict[int, RelationName] = field(default_factory=dict)
@@ -72,17 +72,17 @@ class _Index:
 
 
 #: The lookup tables of the two most recently used catalogs. A statement may need one for every row.
-_LAST: Final[list[tuple[CatalogFacts, _Index]]] = []
-_NOTHING: Final = CatalogFacts()
+_INDEX_CACHE: Final[list[tuple[CatalogFacts, _CatalogIndex]]] = []
+_EMPTY_CATALOG: Final = CatalogFacts()
 
 
-def _index(context: StatementContext) -> _Index:
+def _get_catalog_index(context: StatementContext) -> _CatalogIndex:
     """Return the lookup tables for the statement's catalog, building and caching them on first use."""
-    facts = context.catalog if context.catalog is not None else _NOTHING
-    for known, index in _LAST:
+    facts = context.catalog if context.catalog is not None else _EMPTY_CATALOG
+    for known, index in _INDEX_CACHE:
         if known is facts:
             return index
-    index = _Index()
+    index = _CatalogIndex()
     for name, oid in system_relation_oids().items():
         index.add(oid, name)
     for table in facts.tables:
@@ -103,11 +103,11 @@ def _index(context: StatementContext) -> _Index:
     for sequence in facts.sequences:
         index.add(sequence.oid, sequence.name)
         index.sequences[sequence.oid] = sequence
-    _LAST[:] = [(facts, index), *_LAST[:1]]
+    _INDEX_CACHE[:] = [(facts, index), *_INDEX_CACHE[:1]]
     return index
 
 
-def _found(context: StatementContext, index: _Index, name: str) -> int | None:
+def _resolve_on_search_path(context: StatementContext, index: _CatalogIndex, name: str) -> int | None:
     """Return the oid of the relation that an unqualified name refers to on the search path, or None."""
     path = context.search_path if "pg_catalog" in context.search_path else ("pg_catalog", *context.search_path)
     for schema in path:
@@ -121,23 +121,23 @@ def _is_visible(context: StatementContext, oid: int) -> bool | None:
     """Return True if the relation's unqualified name resolves to it on the search path, or None if the
     oid is unknown.
     """
-    index = _index(context)
+    index = _get_catalog_index(context)
     name = index.names.get(oid)
-    return None if name is None else _found(context, index, name.name) == oid
+    return None if name is None else _resolve_on_search_path(context, index, name.name) == oid
 
 
 def _regclass_text(context: StatementContext, oid: int) -> str:
     """Format a regclass as PostgreSQL does: the relation's name, qualified unless the search path finds it."""
-    index = _index(context)
+    index = _get_catalog_index(context)
     name = index.names.get(oid)
     if name is None:
         return str(oid) if oid else "-"
-    if _found(context, index, name.name) == oid:
+    if _resolve_on_search_path(context, index, name.name) == oid:
         return quote_identifier(name.name)
     return f"{quote_identifier(name.schema)}.{quote_identifier(name.name)}"
 
 
-def name_parts(text: str) -> tuple[str, ...]:
+def split_qualified_name(text: str) -> tuple[str, ...]:
     """Split a qualified name such as ``a."B c"`` into its identifiers, lowercasing the unquoted ones."""
     parts: list[str] = []
     current: list[str] = []
@@ -155,32 +155,32 @@ def name_parts(text: str) -> tuple[str, ...]:
 
 def _to_regclass(context: StatementContext, text: str) -> int | None:
     """Return the oid of the relation with this possibly qualified name, or None."""
-    index = _index(context)
-    match name_parts(text):
+    index = _get_catalog_index(context)
+    match split_qualified_name(text):
         case (name,):
-            return _found(context, index, name)
+            return _resolve_on_search_path(context, index, name)
         case (*_, schema, name):
             return index.oids.get(RelationName(schema, name))
     return None
 
 
-def relation_named(context: StatementContext, relation: str | int) -> RelationName | None:
+def find_relation_name(context: StatementContext, relation: str | int) -> RelationName | None:
     """Return the name of the relation with this name or oid, or None if there is none that the user may see."""
     oid = relation if isinstance(relation, int) else _to_regclass(context, relation)
-    return None if oid is None else _index(context).names.get(oid)
+    return None if oid is None else _get_catalog_index(context).names.get(oid)
 
 
-def schema_named(context: StatementContext, schema: str | int) -> str | None:
+def find_schema_name(context: StatementContext, schema: str | int) -> str | None:
     """Return the name of the schema with this name or oid, or None for an unknown oid.
 
     Any name is accepted, because privileges can be granted on a schema before it has a table.
     """
     if isinstance(schema, str):
-        return name_parts(schema)[-1]
+        return split_qualified_name(schema)[-1]
     return next((name for name in _schemas(context) if schema_oid(name) == schema), None)
 
 
-def _oid_of_number(text: str) -> int | None:
+def _parse_oid(text: str) -> int | None:
     """Return the oid that the text gives as a number, or None if it is not a 32-bit integer."""
     is_number = text.isascii() and text.removeprefix("-").isdigit() and len(text) <= len(str(-(2**31)))
     return int(text) if is_number and -(2**31) <= int(text) < 2**31 else None
@@ -188,22 +188,22 @@ def _oid_of_number(text: str) -> int | None:
 
 def _regclass(context: StatementContext, text: str) -> int:
     """Cast a relation name or an oid in digits to regclass. Raise RelationUnknown for an unknown name."""
-    number = _oid_of_number(text)
+    number = _parse_oid(text)
     oid = _to_regclass(context, text) if number is None else number
     if oid is None:
         raise RelationUnknown(f"Relation '{text}' unknown")
     return oid
 
 
-def _constraint(context: StatementContext, oid: int, _pretty: bool = False) -> str | None:
-    return _index(context).constraints.get(oid)
+def _get_constraintdef(context: StatementContext, oid: int, _pretty: bool = False) -> str | None:
+    return _get_catalog_index(context).constraints.get(oid)
 
 
-def _index_of(context: StatementContext, oid: int, column: int = 0, _pretty: bool = False) -> str | None:
+def _get_indexdef(context: StatementContext, oid: int, column: int = 0, _pretty: bool = False) -> str | None:
     """Implement pg_get_indexdef: return the definition of a primary key index, or the name of its
     1-based ``column``.
     """
-    table = _index(context).tables.get(oid - PRIMARY_KEY_INDEX_OFFSET)
+    table = _get_catalog_index(context).tables.get(oid - PRIMARY_KEY_INDEX_OFFSET)
     if table is None:
         return None
     if column == 0:
@@ -211,36 +211,36 @@ def _index_of(context: StatementContext, oid: int, column: int = 0, _pretty: boo
     return quote_identifier(table.primary_key[column - 1]) if 1 <= column <= len(table.primary_key) else None
 
 
-def _view(context: StatementContext, oid: int, _pretty: object = None) -> str | None:
-    view = _index(context).views.get(oid)
+def _get_viewdef(context: StatementContext, oid: int, _pretty: object = None) -> str | None:
+    view = _get_catalog_index(context).views.get(oid)
     return None if view is None else f" {show_view_query(view.sql)};"
 
 
-def _view_by_name(context: StatementContext, name: str, _pretty: object = None) -> str | None:
-    oid = _oid_of_number(name) or _to_regclass(context, name)
-    return None if oid is None else _view(context, oid)
+def _get_viewdef_by_name(context: StatementContext, name: str, _pretty: object = None) -> str | None:
+    oid = _parse_oid(name) or _to_regclass(context, name)
+    return None if oid is None else _get_viewdef(context, oid)
 
 
-def _comment(context: StatementContext, oid: int, catalog: str = "pg_class") -> str | None:
+def _obj_description(context: StatementContext, oid: int, catalog: str = "pg_class") -> str | None:
     """Implement obj_description: return the comment on a table or view, or None."""
-    found = _index(context).tables.get(oid) or _index(context).views.get(oid)
+    found = _get_catalog_index(context).tables.get(oid) or _get_catalog_index(context).views.get(oid)
     return None if found is None or catalog != "pg_class" else found.comment or None
 
 
 def _column_comment(context: StatementContext, oid: int, number: int) -> str | None:
-    table = _index(context).tables.get(oid)
+    table = _get_catalog_index(context).tables.get(oid)
     return table.columns[number - 1].comment or None if table and 1 <= number <= len(table.columns) else None
 
 
 def _is_other_temporary(context: StatementContext, oid: int) -> bool:
     """Return True if the oid is that of another session's temporary schema."""
-    name = schema_named(context, oid)
+    name = find_schema_name(context, oid)
     return name is not None and is_temporary(name) and name not in context.search_path
 
 
-def sequence_of(context: StatementContext, name: str | int) -> SequenceDefinition:
+def resolve_sequence(context: StatementContext, name: str | int) -> SequenceDefinition:
     """Return the sequence with this name or oid. Raise RelationUnknown if there is none."""
-    found = _index(context).sequences.get(_regclass(context, str(name)))
+    found = _get_catalog_index(context).sequences.get(_regclass(context, str(name)))
     if found is None:
         raise RelationUnknown(f"Sequence '{name}' unknown")
     return found
@@ -249,7 +249,7 @@ def sequence_of(context: StatementContext, name: str | int) -> SequenceDefinitio
 def _current_value(context: StatementContext, name: str | int | None = None) -> int:
     """Implement ``currval``, or ``lastval`` if no name is given: return the value that the session last allocated."""
     drawn = context.drawn or {}
-    key = next(reversed(drawn), "") if name is None else sequence_of(context, name).key
+    key = next(reversed(drawn), "") if name is None else resolve_sequence(context, name).key
     if key not in drawn:
         raise NothingDrawn(f"{'lastval' if name is None else f'currval of {name}'} is not yet defined in this session")
     return drawn[key]
@@ -257,14 +257,14 @@ def _current_value(context: StatementContext, name: str | int | None = None) -> 
 
 def _serial_sequence(context: StatementContext, table: str, column: str) -> str | None:
     """Implement pg_get_serial_sequence: return the name of the sequence that a column owns, or None."""
-    found = _index(context).tables.get(_to_regclass(context, table) or 0)
+    found = _get_catalog_index(context).tables.get(_to_regclass(context, table) or 0)
     owned = own_sequences([found] if found else [])
     return next((sequence.sql_name for sequence in owned if sequence.column == column), None)
 
 
 def _to_regtype(context: StatementContext, text: str) -> int | None:
-    *schema, name = name_parts(text.removesuffix("[]"))
-    types = (context.catalog or _NOTHING).types
+    *schema, name = split_qualified_name(text.removesuffix("[]"))
+    types = (context.catalog or _EMPTY_CATALOG).types
     found = (
         kind
         for place in schema[-1:] or context.search_path
@@ -276,7 +276,7 @@ def _to_regtype(context: StatementContext, text: str) -> int | None:
 
 def _regtype(context: StatementContext, text: str) -> int:
     """Cast a type name or an oid in digits to regtype. Raise ConversionError for an unknown name."""
-    number = _oid_of_number(text)
+    number = _parse_oid(text)
     oid = _to_regtype(context, text) if number is None else number
     if oid is None:
         raise ConversionError(f"Cannot cast `'{text}'` of type `text` to type `regtype`")
@@ -284,7 +284,7 @@ def _regtype(context: StatementContext, text: str) -> int:
 
 
 def _format_type(context: StatementContext, oid: int | None, modifier: int | None = None) -> str | None:
-    for kind in (context.catalog or _NOTHING).types:
+    for kind in (context.catalog or _EMPTY_CATALOG).types:
         if oid in (kind.oid, kind.oid + 1):
             name = quote_identifier(kind.name) + ("" if oid == kind.oid else "[]")
             return name if _to_regtype(context, name) == oid else f"{quote_identifier(kind.schema)}.{name}"
@@ -292,7 +292,7 @@ def _format_type(context: StatementContext, oid: int | None, modifier: int | Non
 
 
 def _is_type_visible(context: StatementContext, oid: int) -> bool:
-    types = (kind for kind in (context.catalog or _NOTHING).types if oid in (kind.oid, kind.oid + 1))
+    types = (kind for kind in (context.catalog or _EMPTY_CATALOG).types if oid in (kind.oid, kind.oid + 1))
     return all(_to_regtype(context, quote_identifier(kind.name)) == kind.oid for kind in types)
 
 
@@ -312,7 +312,7 @@ def catalog_function(name: str, types: str, row: Callable[..., object], *, takes
 def _regnamespace(context: StatementContext, schema: int | str) -> int | str:
     """Convert a schema name to its oid, or a schema oid to its name."""
     if isinstance(schema, str):
-        name = name_parts(schema)[-1]
+        name = split_qualified_name(schema)[-1]
         if name not in _schemas(context):
             raise SchemaUnknown(f"Schema '{name}' unknown")
         return schema_oid(name)
@@ -321,14 +321,14 @@ def _regnamespace(context: StatementContext, schema: int | str) -> int | str:
 
 
 def _schemas(context: StatementContext) -> set[str]:
-    return {name.schema for name in _index(context).oids} | {DEFAULT_SCHEMA}
+    return {name.schema for name in _get_catalog_index(context).oids} | {DEFAULT_SCHEMA}
 
 
 DECLARATIONS: Final[tuple[Declaration, ...]] = (
     catalog_function("_regclass_text", "regclass -> text", _regclass_text),
     catalog_function("_regclass", "text -> regclass", _regclass),
     catalog_function("_regnamespace", "integer -> text; text -> integer", _regnamespace),
-    catalog_function("obj_description", "integer,text -> text; integer -> text", _comment),
+    catalog_function("obj_description", "integer,text -> text; integer -> text", _obj_description),
     catalog_function("col_description", "integer,integer -> text", _column_comment),
     catalog_function("pg_is_other_temp_schema", "integer -> boolean", _is_other_temporary),
     catalog_function("currval", "text -> bigint; regclass -> bigint", _current_value),
@@ -341,8 +341,8 @@ DECLARATIONS: Final[tuple[Declaration, ...]] = (
     catalog_function("pg_type_is_visible", "integer -> boolean", _is_type_visible),
     catalog_function("to_regclass", "text -> regclass", _to_regclass),
     catalog_function("pg_table_is_visible", "integer -> boolean", _is_visible),
-    catalog_function("pg_get_constraintdef", "integer -> text; integer,boolean -> text", _constraint),
-    catalog_function("pg_get_indexdef", "integer -> text; integer,integer,boolean -> text", _index_of),
+    catalog_function("pg_get_constraintdef", "integer -> text; integer,boolean -> text", _get_constraintdef),
+    catalog_function("pg_get_indexdef", "integer -> text; integer,integer,boolean -> text", _get_indexdef),
     Declaration(
         name="pg_get_viewdef",
         signatures=signatures(
@@ -352,7 +352,7 @@ DECLARATIONS: Final[tuple[Declaration, ...]] = (
             "text -> text",
             "text,boolean -> text",
         ),
-        row_of=lambda arguments, _result: _view_by_name if arguments[0].kind == "text" else _view,
+        row_of=lambda arguments, _result: _get_viewdef_by_name if arguments[0].kind == "text" else _get_viewdef,
         takes_context=True,
         is_deterministic=False,
         reads_catalog=True,
@@ -360,12 +360,12 @@ DECLARATIONS: Final[tuple[Declaration, ...]] = (
 )
 
 #: The most recently built catalog, with the cluster state and the user it was built for.
-_FACTS: Final[list[tuple[ClusterState, str, CatalogFacts]]] = []
+_CATALOG_CACHE: Final[list[tuple[ClusterState, str, CatalogFacts]]] = []
 
 
-def facts_for(state: ClusterState, user: str) -> CatalogFacts:
+def visible_catalog(state: ClusterState, user: str) -> CatalogFacts:
     """Return the catalog objects of a cluster state that the user may see. The most recent result is cached."""
-    for known, of, facts in _FACTS:
+    for known, of, facts in _CATALOG_CACHE:
         if known is state and of == user:
             return facts
     visible = filter_visible(state, Access(state.roles, user))
@@ -377,5 +377,5 @@ def facts_for(state: ClusterState, user: str) -> CatalogFacts:
         tuple(kind.named for kind in visible.user_types() if kind.named),
         tuple(known for known in visible.objects.values() if isinstance(known, ForeignTable | UserFunction)),
     )
-    _FACTS[:] = [(state, user, made)]
+    _CATALOG_CACHE[:] = [(state, user, made)]
     return made

@@ -16,9 +16,9 @@ from typing import Any, Final
 from cratepy.errors import CardinalityViolation, SQLParseError
 from cratepy.functions import intervals
 from cratepy.functions.arithmetic import decimal_quotient
-from cratepy.functions.casts import text_of
+from cratepy.functions.casts import cast_to_text
 from cratepy.functions.intervals import DAY_MS
-from cratepy.functions.values import DECIMAL_CONTEXT, decimal_of, exact_total, numeric_text, order_key
+from cratepy.functions.values import DECIMAL_CONTEXT, decimal_of, exact_sum, numeric_text, order_key
 from cratepy.model.types import DataType
 
 Collector = Callable[..., Any]
@@ -29,7 +29,7 @@ _TOPK_LIMIT_MAX: Final = 5_000
 PRECISIONS: Final = (4, 18)
 
 
-def _present(values: list[Any]) -> list[Any]:
+def _drop_nulls(values: list[Any]) -> list[Any]:
     return [value for value in values if value is not None]
 
 
@@ -44,7 +44,7 @@ def _first_constant(values: list[Any]) -> Any:
     return next(iter(values), None)
 
 
-def _keyed(values: list[Any], data_type: DataType) -> dict[Any, list[Any]]:
+def _group_equal_values(values: list[Any], data_type: DataType) -> dict[Any, list[Any]]:
     """Group values that are equal in SQL, keeping the order of first appearance."""
     groups: dict[Any, list[Any]] = {}
     for value in values:
@@ -53,10 +53,10 @@ def _keyed(values: list[Any], data_type: DataType) -> dict[Any, list[Any]]:
 
 
 def _any_value(_types: Types, _result: DataType) -> Collector:
-    return lambda values: next(iter(_present(values)), None)
+    return lambda values: next(iter(_drop_nulls(values)), None)
 
 
-def _only(_types: Types, _result: DataType) -> Collector:
+def _single_value(_types: Types, _result: DataType) -> Collector:
     """Return the collector for a scalar subquery, which yields its single value and raises if there are several."""
 
     def only(values: list[Any]) -> Any:
@@ -72,7 +72,7 @@ def _array_agg(_types: Types, _result: DataType) -> Collector:
 
 
 def _collect_set(types: Types, _result: DataType) -> Collector:
-    return lambda values: [group[0] for group in _keyed(_present(values), types[0]).values()]
+    return lambda values: [group[0] for group in _group_equal_values(_drop_nulls(values), types[0]).values()]
 
 
 def _merge_sets(types: Types, result: DataType) -> Collector:
@@ -99,19 +99,19 @@ def _string_agg(_types: Types, _result: DataType) -> Collector:
 
 def _count(types: Types, _result: DataType) -> Collector:
     """Return the collector that counts non-NULL values, for types that the engine cannot compare."""
-    return lambda values: len(_present(values))
+    return lambda values: len(_drop_nulls(values))
 
 
-def _extreme(choose: Callable[..., Any]) -> Callable[[Types, DataType], Collector]:
+def _min_max(choose: Callable[..., Any]) -> Callable[[Types, DataType], Collector]:
     """Return a collector factory for ``min`` or ``max``, whichever ``choose`` is."""
 
     def make(types: Types, _result: DataType) -> Collector:
-        return lambda values: choose(_present(values), key=lambda value: order_key(value, types[0]), default=None)
+        return lambda values: choose(_drop_nulls(values), key=lambda value: order_key(value, types[0]), default=None)
 
     return make
 
 
-def _extreme_by(choose: Callable[..., Any]) -> Callable[[Types, DataType], Collector]:
+def _min_max_by(choose: Callable[..., Any]) -> Callable[[Types, DataType], Collector]:
     """Return a collector factory for ``min_by`` or ``max_by``. ``choose`` is ``min`` or ``max``."""
 
     def make(types: Types, _result: DataType) -> Collector:
@@ -129,14 +129,14 @@ def _sum(_types: Types, result: DataType) -> Collector:
     """Return the collector that sums numerics or intervals."""
 
     def sum_intervals(values: list[Any]) -> Any:
-        present = _present(values)
+        present = _drop_nulls(values)
         if not present:
             return None
-        return intervals.normalized(*(sum(parts) for parts in zip(*present, strict=True)))
+        return intervals.make_interval(*(sum(parts) for parts in zip(*present, strict=True)))
 
     def sum_numerics(values: list[Any]) -> Any:
-        present = _present(values)
-        return numeric_text(exact_total(present)) if present else None
+        present = _drop_nulls(values)
+        return numeric_text(exact_sum(present)) if present else None
 
     if result.kind == "numeric":
         return sum_numerics
@@ -148,13 +148,13 @@ def _average(types: Types, result: DataType) -> Collector:
     """Return the collector that averages numerics or intervals."""
 
     def average(values: list[Any]) -> Any:
-        present = _present(values)
+        present = _drop_nulls(values)
         if not present:
             return None
         if result.kind == "numeric":
-            return numeric_text(decimal_quotient(exact_total(present), decimal_of(len(present))))
+            return numeric_text(decimal_quotient(exact_sum(present), decimal_of(len(present))))
         assert result.kind == "interval"
-        return intervals.normalized(0, 0, int(sum(map(_interval_ms, present)) / len(present)))
+        return intervals.make_interval(0, 0, int(sum(map(_interval_ms, present)) / len(present)))
 
     return average
 
@@ -164,12 +164,12 @@ def _interval_ms(value: list[int]) -> int:
     return value[0] * 30 * DAY_MS + value[1] * DAY_MS + value[2]
 
 
-def _spread(*, is_sample: bool, is_root: bool) -> Callable[[Types, DataType], Collector]:
+def _dispersion(*, is_sample: bool, is_root: bool) -> Callable[[Types, DataType], Collector]:
     """Return a collector factory for the variance or, with ``is_root``, the standard deviation."""
 
     def make(types: Types, result: DataType) -> Collector:
         def spread(values: list[Any]) -> Any:
-            present = [decimal_of(value) for value in _present(values)]
+            present = [decimal_of(value) for value in _drop_nulls(values)]
             divisor = len(present) - is_sample
             if divisor < 1:
                 return None
@@ -186,7 +186,7 @@ def _spread(*, is_sample: bool, is_root: bool) -> Callable[[Types, DataType], Co
     return make
 
 
-def _merged_spread(*, is_sample: bool, is_root: bool) -> Callable[[Types, DataType], Collector]:
+def _merge_dispersion(*, is_sample: bool, is_root: bool) -> Callable[[Types, DataType], Collector]:
     """Return a collector factory that merges partial variances with Chan's formula.
 
     Each partial aggregate is (count, mean, population variance). ``is_root`` gives the standard deviation.
@@ -238,7 +238,7 @@ def check_fraction(fraction: float) -> None:
         raise SQLParseError(f"q should be in [0,1], got {fraction}")
 
 
-def wanted_fractions(wanted: Any) -> list[float]:
+def percentile_fractions(wanted: Any) -> list[float]:
     """Return the second argument of ``percentile`` as a list of fractions.
 
     Raise SQLParseError if it is empty or has NULL.
@@ -263,21 +263,21 @@ def _nan_last(number: float) -> tuple[bool, float]:
 
 def _percentile(types: Types, _result: DataType) -> Collector:
     order = _interval_ms if types[0].kind == "interval" else _nan_last
-    present: Callable[[list[Any]], list[Any]] = _as_floats if types[0].kind == "numeric" else _present
+    present: Callable[[list[Any]], list[Any]] = _as_floats if types[0].kind == "numeric" else _drop_nulls
 
     def percentile(values: list[Any], fractions: list[Any], _compression: list[Any] | None = None) -> Any:
         ordered = sorted(present(values), key=order)
         wanted = _first_constant(fractions)
         if not ordered:
             return None
-        found = [_quantile(ordered, fraction) for fraction in wanted_fractions(wanted)]
+        found = [_quantile(ordered, fraction) for fraction in percentile_fractions(wanted)]
         return found if isinstance(wanted, list) else found[0]
 
     return percentile
 
 
 def _median(types: Types, _result: DataType) -> Collector:
-    present: Callable[[list[Any]], list[Any]] = _as_floats if types[0].kind == "numeric" else _present
+    present: Callable[[list[Any]], list[Any]] = _as_floats if types[0].kind == "numeric" else _drop_nulls
 
     def median(values: list[Any]) -> float | None:
         ordered = sorted(present(values), key=_nan_last)
@@ -296,7 +296,7 @@ def _distinct_count(types: Types, _result: DataType) -> Collector:
         precision = _first_constant(precisions or [])
         if precision is not None and not PRECISIONS[0] <= precision <= PRECISIONS[1]:
             raise SQLParseError(f"precision must be >= {PRECISIONS[0]} and <= {PRECISIONS[1]}")
-        return len(_keyed(_present(values), types[0]))
+        return len(_group_equal_values(_drop_nulls(values), types[0]))
 
     return distinct_count
 
@@ -313,13 +313,13 @@ def topk_limit(limit: int | None = _TOPK_DEFAULT, capacity: int | None = None) -
 def _topk(types: Types, _result: DataType) -> Collector:
     def topk(values: list[Any], limits: list[Any] | None = None, capacities: list[Any] | None = None) -> Any:
         limit = topk_limit(*(_first_constant(given) for given in (limits, capacities) if given is not None))
-        groups = _keyed(_present(values), types[0])
+        groups = _group_equal_values(_drop_nulls(values), types[0])
         if not groups:
             return {}
         counts = collections.Counter({key: len(group) for key, group in groups.items()})
         frequencies = [
             {
-                "item": shown_item(groups[key][0], types[0]),
+                "item": format_topk_item(groups[key][0], types[0]),
                 "estimate": count,
                 "lower_bound": count,
                 "upper_bound": count,
@@ -331,11 +331,11 @@ def _topk(types: Types, _result: DataType) -> Collector:
     return topk
 
 
-def shown_item(value: Any, data_type: DataType) -> Any:
+def format_topk_item(value: Any, data_type: DataType) -> Any:
     """Convert a value to its form in the result of ``topk``: a numeric becomes a float, an interval text."""
     if data_type.kind == "numeric":
         return float(value)
-    return text_of(value, data_type) if data_type.kind == "interval" else value
+    return cast_to_text(value, data_type) if data_type.kind == "interval" else value
 
 
 def _lttb(_types: Types, _result: DataType) -> Collector:
@@ -376,28 +376,28 @@ def _largest_triangles(points: list[tuple[Any, Any]], limit: int) -> list[tuple[
     return [*chosen, points[-1]]
 
 
-_MAKERS: Final[dict[str, Callable[[Types, DataType], Collector]]] = {
+_COLLECTOR_FACTORIES: Final[dict[str, Callable[[Types, DataType], Collector]]] = {
     "any_value": _any_value,
-    "_only": _only,
+    "_only": _single_value,
     "array_agg": _array_agg,
     "collect_set": _collect_set,
     "_merge_sets": _merge_sets,
     "string_agg": _string_agg,
     "count": _count,
-    "min": _extreme(min),
-    "max": _extreme(max),
-    "min_by": _extreme_by(min),
-    "max_by": _extreme_by(max),
+    "min": _min_max(min),
+    "max": _min_max(max),
+    "min_by": _min_max_by(min),
+    "max_by": _min_max_by(max),
     "sum": _sum,
     "avg": _average,
-    "variance": _spread(is_sample=False, is_root=False),
-    "var_samp": _spread(is_sample=True, is_root=False),
-    "stddev_pop": _spread(is_sample=False, is_root=True),
-    "stddev_samp": _spread(is_sample=True, is_root=True),
-    "_merge_variance": _merged_spread(is_sample=False, is_root=False),
-    "_merge_var_samp": _merged_spread(is_sample=True, is_root=False),
-    "_merge_stddev_pop": _merged_spread(is_sample=False, is_root=True),
-    "_merge_stddev_samp": _merged_spread(is_sample=True, is_root=True),
+    "variance": _dispersion(is_sample=False, is_root=False),
+    "var_samp": _dispersion(is_sample=True, is_root=False),
+    "stddev_pop": _dispersion(is_sample=False, is_root=True),
+    "stddev_samp": _dispersion(is_sample=True, is_root=True),
+    "_merge_variance": _merge_dispersion(is_sample=False, is_root=False),
+    "_merge_var_samp": _merge_dispersion(is_sample=True, is_root=False),
+    "_merge_stddev_pop": _merge_dispersion(is_sample=False, is_root=True),
+    "_merge_stddev_samp": _merge_dispersion(is_sample=True, is_root=True),
     "geometric_mean": _geometric_mean,
     "percentile": _percentile,
     "median": _median,
@@ -407,6 +407,6 @@ _MAKERS: Final[dict[str, Callable[[Types, DataType], Collector]]] = {
 }
 
 
-def collector(name: str, types: Types, result: DataType) -> Collector:
+def make_collector(name: str, types: Types, result: DataType) -> Collector:
     """Return the Python implementation of the aggregate ``name`` for these argument and result types."""
-    return _MAKERS[name](types, result)
+    return _COLLECTOR_FACTORIES[name](types, result)

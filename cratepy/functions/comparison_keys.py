@@ -19,9 +19,9 @@ import msgspec
 import numpy as np
 import pyarrow as pa
 
-from cratepy.functions.constructed import composite_parts, composite_text
+from cratepy.functions.constructed import format_composite, parse_composite
 from cratepy.functions.engine_casts import arrow_cast
-from cratepy.functions.kernel_results import flags, numbers, plain_texts
+from cratepy.functions.kernel_results import as_large_string, to_mask, to_numbers
 from cratepy.functions.signatures import Declaration, signatures
 from cratepy.model import compute as pc
 from cratepy.model.expressions import Call, Cast, Expression, Literal
@@ -77,8 +77,8 @@ def _key_of_value(value: Any, data_type: DataType) -> Any:
     if isinstance(value, dict):
         return {name: _key_of_value(item, data_type) for name, item in sorted(value.items())}
     if value is not None and data_type.kind == "composite":
-        parts = zip(composite_parts(value, data_type), data_type.attributes, strict=True)
-        return composite_text([_key_of_value(part, field.type) for part, field in parts], data_type)
+        parts = zip(parse_composite(value, data_type), data_type.attributes, strict=True)
+        return format_composite([_key_of_value(part, field.type) for part, field in parts], data_type)
     return value
 
 
@@ -87,13 +87,13 @@ def comparison_keys_of_array(array: pa.Array, data_type: DataType) -> pa.Array:
     if pa.types.is_floating(array.type):
         return pc.if_else(pc.is_nan(array), pa.scalar(math.nan, array.type), pc.add(array, pa.scalar(0.0, array.type)))
     if pa.types.is_list(array.type):
-        offsets = pa.array(np.append(0, numbers(pc.list_value_length(array)).cumsum()), pa.int32())
+        offsets = pa.array(np.append(0, to_numbers(pc.list_value_length(array)).cumsum()), pa.int32())
         elements = comparison_keys_of_array(array.flatten(), data_type.element or data_type)
         return pa.ListArray.from_arrays(offsets, elements, type=array.type, mask=array.is_null())
     # Objects and composite values are strings, in which NaN has only one spelling.
-    strings = plain_texts(array)
+    strings = as_large_string(array)
     is_suspect = pc.match_substring_regex(strings, _MAY_DIFFER_FROM_KEY)
-    if not flags(is_suspect).any():
+    if not to_mask(is_suspect).any():
         return array
     suspects = pc.dictionary_encode(strings.filter(is_suspect))
     keys = [

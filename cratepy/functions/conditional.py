@@ -9,7 +9,7 @@ from __future__ import annotations
 from collections.abc import Callable
 from typing import Any, Final
 
-from cratepy.functions.operators import compared
+from cratepy.functions.operators import make_comparator
 from cratepy.functions.signatures import Declaration, signatures
 from cratepy.functions.values import order_key
 from cratepy.model.expressions import BIND, BOUND_OPERAND
@@ -21,11 +21,11 @@ def _coalesce(*values: Any) -> Any:
 
 
 def _nullif_row(arguments: tuple[DataType, ...], _result: DataType) -> Callable[[Any, Any], Any]:
-    equal = compared("=", arguments[0])
+    equal = make_comparator("=", arguments[0])
     return lambda left, right: None if left is not None and right is not None and equal(left, right) else left
 
 
-def _extreme_row(choose: Callable[..., Any]) -> Callable[[tuple[DataType, ...], DataType], Callable[..., Any]]:
+def _greatest_least_row(choose: Callable[..., Any]) -> Callable[[tuple[DataType, ...], DataType], Callable[..., Any]]:
     """Return a row function factory for GREATEST or LEAST. ``choose`` is ``max`` or ``min``."""
 
     def make(_arguments: tuple[DataType, ...], result: DataType) -> Callable[..., Any]:
@@ -46,7 +46,7 @@ def _computed_by_evaluator(*_values: Any) -> Any:
     raise AssertionError("bound operands are computed by functions.evaluate")
 
 
-def _native_extreme(name: str) -> Callable[[tuple[DataType, ...], DataType], str | None]:
+def _greatest_least_sql(name: str) -> Callable[[tuple[DataType, ...], DataType], str | None]:
     """Return a template chooser that uses the engine's ``greatest`` or ``least`` for the types it orders correctly."""
     native = {"byte", "smallint", "integer", "bigint", "text", "timestamp with time zone"}
     native |= {"timestamp without time zone", "date", "numeric", "boolean"}
@@ -75,16 +75,16 @@ DECLARATIONS: Final[tuple[Declaration, ...]] = (
     Declaration(
         name="greatest",
         signatures=signatures("E... -> E"),
-        row_of=_extreme_row(max),
-        sql=_native_extreme("greatest"),
+        row_of=_greatest_least_row(max),
+        sql=_greatest_least_sql("greatest"),
         takes_null=True,
         doc="the largest argument; NULLs are ignored",
     ),
     Declaration(
         name="least",
         signatures=signatures("E... -> E"),
-        row_of=_extreme_row(min),
-        sql=_native_extreme("least"),
+        row_of=_greatest_least_row(min),
+        sql=_greatest_least_sql("least"),
         takes_null=True,
         doc="the smallest argument; NULLs are ignored",
     ),

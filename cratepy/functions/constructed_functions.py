@@ -10,7 +10,7 @@ from typing import Any, Final
 import pyarrow as pa
 
 from cratepy.errors import FunctionUnknown
-from cratepy.functions.constructed import composite_parts, composite_text, constructed_order
+from cratepy.functions.constructed import format_composite, parse_composite, user_type_order_key
 from cratepy.functions.signatures import Declaration, signatures
 from cratepy.model.types import DataType
 
@@ -19,7 +19,7 @@ _COMPLEMENT: Final = str.maketrans("0123456789", "9876543210")
 _EXPONENT_BIAS: Final = 5_000_000
 
 
-def sort_text(key: Any) -> str:
+def encode_sort_key(key: Any) -> str:
     """Encode a key of numbers, strings and sequences as a string that sorts as Python sorts the key.
 
     No encoding is a prefix of another.
@@ -27,7 +27,7 @@ def sort_text(key: Any) -> str:
     if isinstance(key, str):
         return f"'{key.encode().hex()} "
     if isinstance(key, list | tuple):
-        return f"({''.join(map(sort_text, key))} "
+        return f"({''.join(map(encode_sort_key, key))} "
     number = Decimal(key)
     if not number:
         return "1"
@@ -38,7 +38,7 @@ def sort_text(key: Any) -> str:
 
 def _sort_row(arguments: tuple[DataType, ...], _result: DataType) -> Callable[[str], str]:
     """Return the row function that maps an enum, composite or range value to its sortable string."""
-    return lambda value: sort_text(constructed_order(value, arguments[0]))
+    return lambda value: encode_sort_key(user_type_order_key(value, arguments[0]))
 
 
 def _sort_kernel(arguments: tuple[DataType, ...], result: DataType) -> Callable[[Any], Any]:
@@ -52,7 +52,7 @@ def _sort_kernel(arguments: tuple[DataType, ...], result: DataType) -> Callable[
     return kernel
 
 
-def _of_labels(name: str, types: str, compute: Callable[..., Any]) -> Declaration:
+def _declare_enum_function(name: str, types: str, compute: Callable[..., Any]) -> Declaration:
     """Declare an enum function. ``compute`` receives the enum's labels followed by the arguments."""
 
     def row_of(arguments: tuple[DataType, ...], _result: DataType) -> Callable[..., Any]:
@@ -64,7 +64,7 @@ def _of_labels(name: str, types: str, compute: Callable[..., Any]) -> Declaratio
     return Declaration(name=name, signatures=signatures(*types.split("; ")), row_of=row_of, takes_null=True)
 
 
-def _between(labels: list[str], *ends: str | None) -> list[str]:
+def _enum_range(labels: list[str], *ends: str | None) -> list[str]:
     """Implement enum_range: return the labels between two ends, inclusive. A missing end is unbounded."""
     first, last = ends if len(ends) == 2 else (None, None)
     return labels[labels.index(first) if first in labels else None : labels.index(last) + 1 if last in labels else None]
@@ -75,16 +75,16 @@ DECLARATIONS: Final[tuple[Declaration, ...]] = (
     Declaration(
         name="_row",
         signatures=signatures("V... -> C"),
-        row_of=lambda _arguments, result: lambda *parts: composite_text(parts, result),
+        row_of=lambda _arguments, result: lambda *parts: format_composite(parts, result),
         takes_null=True,
     ),
     Declaration(
         name="_attribute",
         signatures=signatures("C,integer -> V"),
-        row_of=lambda arguments, _result: lambda value, place: composite_parts(value, arguments[0])[place],
+        row_of=lambda arguments, _result: lambda value, place: parse_composite(value, arguments[0])[place],
     ),
     Declaration(name="_enum_op_||", signatures=signatures("C,text -> text", "text,C -> text"), row=operator.add),
-    _of_labels("enum_first", "C -> C", lambda labels, _: next(iter(labels), None)),
-    _of_labels("enum_last", "C -> C", lambda labels, _: next(reversed(labels), None)),
-    _of_labels("enum_range", "C -> C[]; C,C -> C[]", _between),
+    _declare_enum_function("enum_first", "C -> C", lambda labels, _: next(iter(labels), None)),
+    _declare_enum_function("enum_last", "C -> C", lambda labels, _: next(reversed(labels), None)),
+    _declare_enum_function("enum_range", "C -> C[]; C,C -> C[]", _enum_range),
 )

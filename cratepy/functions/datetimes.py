@@ -20,10 +20,10 @@ import numpy as np
 
 from cratepy.errors import SQLParseError
 from cratepy.functions import intervals
-from cratepy.functions.arrow_kernels import truncated_timestamps
+from cratepy.functions.arrow_kernels import truncate_timestamps
 from cratepy.functions.intervals import DAY_MS, civil_from_days, days_from_civil
 from cratepy.functions.signatures import Declaration, signatures
-from cratepy.functions.time_kernels import by_day, interval_seconds, shifted, time_kernel
+from cratepy.functions.time_kernels import interval_seconds, map_by_day, shift_timestamps, time_kernel
 from cratepy.functions.values import checked_integer
 from cratepy.model.types import DataType
 
@@ -72,24 +72,24 @@ _FROM_TIMESTAMP: Final[dict[str, Callable[[int], int]]] = {
 }
 
 
-def _truncated(value: int, by: int) -> int:
+def _divide_truncating(value: int, by: int) -> int:
     return value // by if value >= 0 else -(-value // by)
 
 
-def _part(value: int, by: int, modulus: int) -> int:
+def _signed_component(value: int, by: int, modulus: int) -> int:
     """Return ``abs(value) // by % modulus`` with the sign of ``value``."""
     magnitude = abs(value) // by % modulus
     return -magnitude if value < 0 else magnitude
 
 
 _FROM_INTERVAL: Final[dict[str, Callable[[list[int]], int]]] = {
-    "year": lambda value: _truncated(value[0], 12),
-    "quarter": lambda value: _part(value[0], 1, 12) // 3,
-    "month": lambda value: _part(value[0], 1, 12),
+    "year": lambda value: _divide_truncating(value[0], 12),
+    "quarter": lambda value: _signed_component(value[0], 1, 12) // 3,
+    "month": lambda value: _signed_component(value[0], 1, 12),
     "day": lambda value: value[1],
-    "hour": lambda value: _truncated(value[2], 3_600_000),
-    "minute": lambda value: _part(value[2], 60_000, 60),
-    "second": lambda value: _part(value[2], 1_000, 60),
+    "hour": lambda value: _divide_truncating(value[2], 3_600_000),
+    "minute": lambda value: _signed_component(value[2], 60_000, 60),
+    "second": lambda value: _signed_component(value[2], 1_000, 60),
 }
 #: The fields for which the engine's date_part gives the same result, with their names there.
 _NATIVE_PARTS: Final = {
@@ -133,7 +133,10 @@ _NOT_OF_INTERVALS: Final = frozenset({"century", "week", "day_of_week", "day_of_
 def _epoch_row(arguments: tuple[DataType, ...], _result: DataType) -> Callable[..., Any]:
     if arguments[0].kind == "interval":
         return lambda value: (
-            _truncated(value[0], 12) * _YEAR_S + _part(value[0], 1, 12) * _MONTH_S + value[1] * 86_400 + value[2] / 1000
+            _divide_truncating(value[0], 12) * _YEAR_S
+            + _signed_component(value[0], 1, 12) * _MONTH_S
+            + value[1] * 86_400
+            + value[2] / 1000
         )
     return lambda timestamp: timestamp / 1000
 
@@ -165,7 +168,7 @@ _TRUNCATE: Final[dict[str, Callable[[int], int]]] = {
 }
 
 
-_OF_THE_CLOCK: Final = frozenset({"second", "minute", "hour"})
+_SUB_DAY_UNITS: Final = frozenset({"second", "minute", "hour"})
 
 
 def _date_trunc(unit: str, *arguments: Any) -> int:
@@ -178,7 +181,7 @@ def _date_trunc(unit: str, *arguments: Any) -> int:
     zone = time_zone(arguments[0], "invalid time zone value '{}'")
     start = truncate(to_local(timestamp, zone))
     first = from_local(start, zone)
-    if unit.lower() not in _OF_THE_CLOCK:
+    if unit.lower() not in _SUB_DAY_UNITS:
         return first
     # When clocks go back an hour occurs twice. Use the occurrence that contains the timestamp.
     second = from_local(start, zone, is_second=True)
@@ -186,19 +189,25 @@ def _date_trunc(unit: str, *arguments: Any) -> int:
 
 
 def _date_trunc_arrow(arguments: tuple[DataType, ...], result: DataType) -> Callable[..., Any] | None:
-    return truncated_timestamps if len(arguments) == 2 else time_kernel(_truncated_in_zone, -1)(arguments, result)
+    return truncate_timestamps if len(arguments) == 2 else time_kernel(_truncate_in_zone, -1)(arguments, result)
 
 
-def _truncated_in_zone(values: Any, unit: str, name: str) -> Any:
+def _truncate_in_zone(values: Any, unit: str, name: str) -> Any:
     """Apply date_trunc in the time zone ``name`` to a NumPy array of timestamps. Return None for an unknown unit."""
     truncate: Any = _TRUNCATE.get(unit.lower())
     if truncate is None:
         return None
     zone = time_zone(name, "invalid time zone value '{}'")
-    local, back = shifted(values, functools.partial(to_local, zone=zone)), functools.partial(from_local, zone=zone)
-    if unit.lower() not in _OF_THE_CLOCK:
-        return by_day(lambda day: back(truncate(day)), local)
-    first, second = shifted(truncate(local), back), shifted(truncate(local), functools.partial(back, is_second=True))
+    local, back = (
+        shift_timestamps(values, functools.partial(to_local, zone=zone)),
+        functools.partial(from_local, zone=zone),
+    )
+    if unit.lower() not in _SUB_DAY_UNITS:
+        return map_by_day(lambda day: back(truncate(day)), local)
+    first, second = (
+        shift_timestamps(truncate(local), back),
+        shift_timestamps(truncate(local), functools.partial(back, is_second=True)),
+    )
     return np.where((first < second) & (second <= values), second, first)
 
 
@@ -305,7 +314,9 @@ def _timezone_row(arguments: tuple[DataType, ...], _result: DataType) -> Callabl
 
 def _timezone_arrow(arguments: tuple[DataType, ...], result: DataType) -> Callable[..., Any] | None:
     row = _timezone_row(arguments, result)
-    return time_kernel(lambda values, zone: shifted(values, functools.partial(row, zone)), 1)(arguments, result)
+    return time_kernel(lambda values, zone: shift_timestamps(values, functools.partial(row, zone)), 1)(
+        arguments, result
+    )
 
 
 # --- the statement's clock -------------------------------------------------------------------------------------------
@@ -337,7 +348,7 @@ def _age(context: Any, left: int, right: int | None = None) -> list[int]:
     return intervals.age(left, right)
 
 
-def _extract(field: str) -> Declaration:
+def _declare_extract(field: str) -> Declaration:
     """Build the declaration of ``extract_<field>``."""
     interval = () if field in _NOT_OF_INTERVALS else ("interval -> integer",)
     return Declaration(
@@ -346,19 +357,19 @@ def _extract(field: str) -> Declaration:
         signatures=signatures(*_TIMESTAMP_FIELDS, *interval),
         row_of=_extract_row(field),
         sql=_extract_sql(field),
-        arrow=None if field in _NATIVE_PARTS else time_kernel(functools.partial(by_day, _FROM_TIMESTAMP[field]), 0),
+        arrow=None if field in _NATIVE_PARTS else time_kernel(functools.partial(map_by_day, _FROM_TIMESTAMP[field]), 0),
         doc=f"the {field.replace('_', ' ')} of a timestamp or interval",
     )
 
 
-_TRUNCATED: Final = tuple(
+_DATE_TRUNC_SIGNATURES: Final = tuple(
     text
     for kind in ("timestamp", "timestamptz", "bigint", "date")
     for text in (f"text,{kind} -> timestamptz", f"text,text,{kind} -> timestamptz")
 )
 
 DECLARATIONS: Final[tuple[Declaration, ...]] = (
-    *(_extract(field) for field in _FROM_TIMESTAMP),
+    *(_declare_extract(field) for field in _FROM_TIMESTAMP),
     Declaration(
         name="extract_epoch",
         signatures=signatures("timestamp -> double", "timestamptz -> double", "date -> double", "interval -> double"),
@@ -373,7 +384,7 @@ DECLARATIONS: Final[tuple[Declaration, ...]] = (
     ),
     Declaration(
         name="date_trunc",
-        signatures=signatures(*_TRUNCATED),
+        signatures=signatures(*_DATE_TRUNC_SIGNATURES),
         row=_date_trunc,
         arrow=_date_trunc_arrow,
         doc="the start of a unit",

@@ -44,14 +44,14 @@ def _arctan_inverse(number: int) -> Decimal:
 
 
 def _sin(value: Decimal) -> Decimal:
-    return _series(_reduced(value), start=1)
+    return _series(_reduce_angle(value), start=1)
 
 
 def _cos(value: Decimal) -> Decimal:
-    return _series(_reduced(value), start=0)
+    return _series(_reduce_angle(value), start=0)
 
 
-def _reduced(value: Decimal) -> Decimal:
+def _reduce_angle(value: Decimal) -> Decimal:
     """Reduce an angle to the range from -pi to pi. Raise RowOverflow if it is too large to reduce accurately."""
     if value.adjusted() >= _GUARD_DIGITS:
         raise RowOverflow(f"the angle has more than {_GUARD_DIGITS} digits before the decimal point")
@@ -94,20 +94,20 @@ def _atan(value: Decimal) -> Decimal:
     return total * 2**halvings
 
 
-def _refuse_beyond_one(value: Decimal) -> None:
+def _check_unit_range(value: Decimal) -> None:
     if abs(value) > 1:
         raise SQLParseError(f"input value {value} is out of range. Values must be in range of [-1.0, 1.0]")
 
 
 def _asin(value: Decimal) -> Decimal:
-    _refuse_beyond_one(value)
+    _check_unit_range(value)
     if abs(value) == 1:
         return pi() / 2 * int(value)
     return _atan(_WORK.divide(value, _WORK.sqrt(1 - _WORK.multiply(value, value))))
 
 
 def _acos(value: Decimal) -> Decimal:
-    _refuse_beyond_one(value)
+    _check_unit_range(value)
     return pi() / 2 - _asin(value)
 
 
@@ -121,20 +121,20 @@ def _atan2(y: Decimal, x: Decimal) -> Decimal:
     return pi() / 2 if y > 0 else -pi() / 2
 
 
-def _no_logarithm(call: str, value: Decimal) -> SQLParseError:
+def _logarithm_error(call: str, value: Decimal) -> SQLParseError:
     """Build the error for the logarithm of a non-positive number. It names the result that a double would give."""
     return SQLParseError(f"{call}: given arguments would result in: '{'NaN' if value < 0 else '-Infinity'}'")
 
 
 def _ln(value: Decimal) -> Decimal:
     if value <= 0:
-        raise _no_logarithm("ln(x)", value)
+        raise _logarithm_error("ln(x)", value)
     return _WORK.ln(value)
 
 
 def _log10(value: Decimal) -> Decimal:
     if value <= 0:
-        raise _no_logarithm("log(x)", value)
+        raise _logarithm_error("log(x)", value)
     return _WORK.log10(value)
 
 
@@ -144,7 +144,7 @@ def _sqrt(value: Decimal) -> Decimal:
     return _WORK.sqrt(value)
 
 
-def _rounded(function: Callable[..., Decimal]) -> Callable[..., Decimal]:
+def _with_final_rounding(function: Callable[..., Decimal]) -> Callable[..., Decimal]:
     """Wrap a function so that it computes with guard digits and rounds its result to 34 digits."""
 
     def rounded(*values: Decimal) -> Decimal:
@@ -158,18 +158,18 @@ def _rounded(function: Callable[..., Decimal]) -> Callable[..., Decimal]:
 
 
 DECIMAL_FUNCTIONS: Final[dict[str, Callable[..., Decimal]]] = {
-    "exp": _rounded(_WORK.exp),
-    "ln": _rounded(_ln),
-    "log": _rounded(_log10),
-    "sqrt": _rounded(_sqrt),
-    "sin": _rounded(_sin),
-    "cos": _rounded(_cos),
-    "tan": _rounded(_tan),
-    "cot": _rounded(_cot),
-    "asin": _rounded(_asin),
-    "acos": _rounded(_acos),
-    "atan": _rounded(_atan),
-    "atan2": _rounded(_atan2),
-    "degrees": _rounded(lambda value: _WORK.divide(value * 180, pi())),
-    "radians": _rounded(lambda value: _WORK.divide(_WORK.multiply(value, pi()), Decimal(180))),
+    "exp": _with_final_rounding(_WORK.exp),
+    "ln": _with_final_rounding(_ln),
+    "log": _with_final_rounding(_log10),
+    "sqrt": _with_final_rounding(_sqrt),
+    "sin": _with_final_rounding(_sin),
+    "cos": _with_final_rounding(_cos),
+    "tan": _with_final_rounding(_tan),
+    "cot": _with_final_rounding(_cot),
+    "asin": _with_final_rounding(_asin),
+    "acos": _with_final_rounding(_acos),
+    "atan": _with_final_rounding(_atan),
+    "atan2": _with_final_rounding(_atan2),
+    "degrees": _with_final_rounding(lambda value: _WORK.divide(value * 180, pi())),
+    "radians": _with_final_rounding(lambda value: _WORK.divide(_WORK.multiply(value, pi()), Decimal(180))),
 }

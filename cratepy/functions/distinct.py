@@ -14,7 +14,7 @@ from cratepy.model.expressions import Aggregate, Call, Expression, Literal
 from cratepy.model.types import BIGINT
 
 
-def exact_count(aggregate: Aggregate) -> Aggregate:
+def rewrite_as_count_distinct(aggregate: Aggregate) -> Aggregate:
     """Return ``count(DISTINCT x)`` for a hyperloglog_distinct whose values the engine can compare, else the aggregate
     itself.
 
@@ -23,7 +23,7 @@ def exact_count(aggregate: Aggregate) -> Aggregate:
     if aggregate.function != "hyperloglog_distinct":
         return aggregate
     value, *precision = aggregate.arguments
-    if not all(isinstance(one, Literal) and _is_valid(one.value) for one in precision):
+    if not all(isinstance(one, Literal) and _is_valid_precision(one.value) for one in precision):
         return aggregate
     distinct: Expression | None = None
     if value.type.kind in NATIVE_EQUALITY:
@@ -35,7 +35,7 @@ def exact_count(aggregate: Aggregate) -> Aggregate:
     return msgspec.structs.replace(aggregate, function="count", arguments=(distinct,), is_distinct=True, order_by=())
 
 
-def _is_valid(precision: object) -> bool:
+def _is_valid_precision(precision: object) -> bool:
     """Return True if the value is NULL or a precision that hyperloglog_distinct accepts."""
     low, high = PRECISIONS
     return precision is None or (isinstance(precision, int) and low <= precision <= high)

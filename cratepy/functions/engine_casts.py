@@ -46,7 +46,7 @@ def _arrow_name(target: Any) -> str:
 
 
 def arrow_cast(sql: str, data_type: DataType) -> str:
-    """Wrap engine SQL in an ``arrow_cast`` to the Arrow type of ``data_type``."""
+    """Wrap engine SQL in an ``arrow_cast`` to the Arrow type of ``resolve_type_name``."""
     return f"arrow_cast({sql}, '{arrow_name(data_type)}')"
 
 
@@ -65,7 +65,7 @@ def native_cast(sql: str, source: DataType, target: DataType) -> str | None:
     if source.kind == "boolean" and target.kind == "text" and target.length is None:
         return arrow_cast(f"CASE WHEN {sql} THEN 't' WHEN NOT {sql} THEN 'f' END", target)
     if source.kind == "numeric" and target.kind == "numeric":
-        return arrow_cast(sql, target) if _holds(target, source) else None
+        return arrow_cast(sql, target) if _holds_all_values(target, source) else None
     if source.kind == "numeric" and target.kind == "double precision":
         return arrow_cast(sql, target) if decimal_digits(source) is not None else None
     if source.kind == target.kind == "bit" and target.length is None:
@@ -88,7 +88,7 @@ def _from_integer(sql: str, source: DataType, target: DataType) -> str | None:
     if kind in ("real", "double precision"):
         return arrow_cast(sql, target)
     if kind == "numeric":
-        return arrow_cast(sql, target) if _holds(target, source) else None
+        return arrow_cast(sql, target) if _holds_all_values(target, source) else None
     if kind == "text" and target.length is None:
         return arrow_cast(sql, target)
     if kind == "boolean":
@@ -110,6 +110,6 @@ def _from_time(sql: str, source: DataType, target: DataType) -> str | None:
     return None
 
 
-def _holds(target: DataType, source: DataType) -> bool:
+def _holds_all_values(target: DataType, source: DataType) -> bool:
     """Return True if ``target`` is an Arrow decimal that holds every value of ``source`` exactly."""
     return decimal_digits(target) is not None and common_type(target, source) == target

@@ -13,8 +13,8 @@ from collections.abc import Callable, Iterator, Mapping
 from typing import Any, Final, assert_never
 
 from cratepy.errors import CircuitBreaking, CrateError
-from cratepy.functions.casts import convert, tried
-from cratepy.functions.operators import any_of, compared
+from cratepy.functions.casts import convert, try_convert
+from cratepy.functions.operators import any_of, make_comparator
 from cratepy.functions.registry import declaration_of
 from cratepy.functions.result_sizes import with_size_check
 from cratepy.functions.signatures import Declaration
@@ -45,7 +45,7 @@ _ROW_FUNCTIONS_CACHED: Final = 4096
 OPERANDS_KEY: Final = -(2**62)
 
 
-def value_of(expression: Expression, row: Row, context: StatementContext) -> Any:
+def evaluate_expression(expression: Expression, row: Row, context: StatementContext) -> Any:
     """Evaluate an expression for one row. Raises the CrateError that the engine would raise for that row."""
     match expression:
         case Literal():
@@ -57,65 +57,65 @@ def value_of(expression: Expression, row: Row, context: StatementContext) -> Any
         case SubqueryValue():
             return context.subquery_values[expression.slot]
         case Cast():
-            return _cast(expression, row, context)
+            return _evaluate_cast(expression, row, context)
         case Call():
-            return _call(expression, row, context)
+            return _evaluate_call(expression, row, context)
         case Case():
             for branch in expression.branches:
-                if value_of(branch.condition, row, context) is True:
-                    return value_of(branch.value, row, context)
-            return value_of(expression.default, row, context)
+                if evaluate_expression(branch.condition, row, context) is True:
+                    return evaluate_expression(branch.value, row, context)
+            return evaluate_expression(expression.default, row, context)
         case InList():
-            return _in_list(expression, row, context)
+            return _evaluate_in_list(expression, row, context)
         case Aggregate() | Window():
             raise AssertionError(f"{expression.function} is not computed row by row")
         case _:
             assert_never(expression)
 
 
-def _cast(expression: Cast, row: Row, context: StatementContext) -> Any:
+def _evaluate_cast(expression: Cast, row: Row, context: StatementContext) -> Any:
     source = expression.argument.type
     if not expression.is_try:
-        value = value_of(expression.argument, row, context)
+        value = evaluate_expression(expression.argument, row, context)
         return convert(value, source, expression.type, is_implicit=expression.is_implicit)
     try:
-        value = value_of(expression.argument, row, context)
+        value = evaluate_expression(expression.argument, row, context)
     except CircuitBreaking:
         raise
     except CrateError:
         return None
-    return tried(value, source, expression.type)
+    return try_convert(value, source, expression.type)
 
 
-def _call(expression: Call, row: Row, context: StatementContext) -> Any:
+def _evaluate_call(expression: Call, row: Row, context: StatementContext) -> Any:
     function = expression.function
     if function == "op_and" or function == "op_or":
-        return _logic(expression, row, context, stops_at=function == "op_or")
+        return _evaluate_and_or(expression, row, context, stops_at=function == "op_or")
     if function == "coalesce":
-        found = (value_of(argument, row, context) for argument in expression.arguments)
+        found = (evaluate_expression(argument, row, context) for argument in expression.arguments)
         return next((value for value in found if value is not None), None)
     if function == "if":
         condition, *values = expression.arguments
-        chosen = values[:1] if value_of(condition, row, context) is True else values[1:]
-        return value_of(chosen[0], row, context) if chosen else None
+        chosen = values[:1] if evaluate_expression(condition, row, context) is True else values[1:]
+        return evaluate_expression(chosen[0], row, context) if chosen else None
     if function == BIND:
-        values = [value_of(operand, row, context) for operand in expression.arguments[:-1]]
-        return value_of(expression.arguments[-1], ChainMap({OPERANDS_KEY: values}, row), context)  # type: ignore[arg-type]
+        values = [evaluate_expression(operand, row, context) for operand in expression.arguments[:-1]]
+        return evaluate_expression(expression.arguments[-1], ChainMap({OPERANDS_KEY: values}, row), context)  # type: ignore[arg-type]
     if function == BOUND_OPERAND:
-        return row[OPERANDS_KEY][value_of(expression.arguments[0], row, context)]
+        return row[OPERANDS_KEY][evaluate_expression(expression.arguments[0], row, context)]
     declaration = declaration_of(function)
-    arguments = [value_of(argument, row, context) for argument in expression.arguments]
+    arguments = [evaluate_expression(argument, row, context) for argument in expression.arguments]
     if not declaration.takes_null and None in arguments:
         return None
     compute = row_function(function, tuple(a.type for a in expression.arguments), expression.type)
     return compute(context, *arguments) if declaration.takes_context else compute(*arguments)
 
 
-def _logic(expression: Call, row: Row, context: StatementContext, *, stops_at: bool) -> bool | None:
+def _evaluate_and_or(expression: Call, row: Row, context: StatementContext, *, stops_at: bool) -> bool | None:
     """Evaluate AND (``stops_at=False``) or OR (``stops_at=True``) in three-valued logic, with short-circuiting."""
     answer: bool | None = not stops_at
     for argument in expression.arguments:
-        value = value_of(argument, row, context)
+        value = evaluate_expression(argument, row, context)
         if value is stops_at:
             return stops_at
         if value is None:
@@ -123,10 +123,10 @@ def _logic(expression: Call, row: Row, context: StatementContext, *, stops_at: b
     return answer
 
 
-def _in_list(expression: InList, row: Row, context: StatementContext) -> bool | None:
-    operand = value_of(expression.operand, row, context)
-    items = [value_of(item, row, context) for item in expression.items]
-    return any_of(compared("=", expression.operand.type), operand, items)
+def _evaluate_in_list(expression: InList, row: Row, context: StatementContext) -> bool | None:
+    operand = evaluate_expression(expression.operand, row, context)
+    items = [evaluate_expression(item, row, context) for item in expression.items]
+    return any_of(make_comparator("=", expression.operand.type), operand, items)
 
 
 @functools.lru_cache(maxsize=_ROW_FUNCTIONS_CACHED)
@@ -200,7 +200,7 @@ def is_foldable(expression: Expression) -> bool:
 _WITH_EFFECT: Final = frozenset({"pg_sleep", "set_config"})
 
 
-def has_effect(expression: Expression) -> bool:
+def has_side_effect(expression: Expression) -> bool:
     """Return True if evaluating the expression has a side effect."""
     return any(isinstance(part, Call) and part.function in _WITH_EFFECT for part in subexpressions(expression))
 

@@ -19,11 +19,11 @@ import pyarrow as pa
 
 from cratepy.errors import ConversionError, CrateError
 from cratepy.functions import parsing
-from cratepy.functions.casts import convert, json_value_as, plain_text
+from cratepy.functions.casts import cast_json_value, convert, format_for_message
 from cratepy.functions.texts_of_numbers import float_text
 from cratepy.functions.values import DAY_MS, INTEGER_RANGES, float32
 from cratepy.model import compute as pc
-from cratepy.model.search import part_path
+from cratepy.model.search import subcolumn_path
 from cratepy.model.types import BIGINT, NUMERIC, TEXT, DataType, innermost
 
 #: Double precision holds every integer up to this magnitude.
@@ -90,7 +90,7 @@ def keep_value(value: Any, data_type: DataType) -> Any:
         if kind == "interval" and type(value) is list:
             return value
         _require(value, str, list, dict)
-        return json_value_as(value, data_type, is_implicit=True)
+        return cast_json_value(value, data_type, is_implicit=True)
     except (CrateError, ValueError, OverflowError, decimal.DecimalException) as error:
         raise ValueChanged("the value is not of that type") from error
 
@@ -131,7 +131,7 @@ def read_string(text: str, data_type: DataType) -> Any:
     value = read_text(text, data_type)
     if type(value) is list or (type(value) is Decimal and data_type.kind == "numeric"):
         return value
-    written = repr(float(value)) if type(value) is Decimal else plain_text(value)
+    written = repr(float(value)) if type(value) is Decimal else format_for_message(value)
     return value if written == text else text
 
 
@@ -162,12 +162,14 @@ def holds_large_integers(array: pa.Array) -> bool:
     return bool(numbers.min() < -EXACT_INTEGER_MAX or numbers.max() > EXACT_INTEGER_MAX)
 
 
-def refusal(column: str, keys: tuple[str, ...], value: Any, data_type: DataType, reason: str) -> ConversionError:
+def changed_value_error(
+    column: str, keys: tuple[str, ...], value: Any, data_type: DataType, reason: str
+) -> ConversionError:
     """Build the error for a value that a guessed type would change."""
     what = f"object element `{keys[-1]}` with value" if keys else "value"
     return ConversionError(
-        f"Cannot cast {what} `{plain_text(value)}` to type `{data_type.name}`: "
-        f"the type of column {part_path(column, *keys)} was guessed, and {reason}"
+        f"Cannot cast {what} `{format_for_message(value)}` to type `{data_type.name}`: "
+        f"the type of column {subcolumn_path(column, *keys)} was guessed, and {reason}"
     )
 
 
@@ -196,7 +198,11 @@ def _keep_float(value: Any, *, is_single: bool) -> float:
         return _NON_FINITE[value]
     _require(value, int, float, Decimal)
     number = float(value)
-    if type(value) is not float and number != value and not (type(value) is Decimal and _is_printed(value, number)):
+    if (
+        type(value) is not float
+        and number != value
+        and not (type(value) is Decimal and _is_printed_double(value, number))
+    ):
         raise ValueChanged("the value has more digits than that type holds")
     if not is_single or not math.isfinite(number):
         return number
@@ -206,7 +212,7 @@ def _keep_float(value: Any, *, is_single: bool) -> float:
     return single
 
 
-def _is_printed(value: Decimal, number: float) -> bool:
+def _is_printed_double(value: Decimal, number: float) -> bool:
     """Return True if the decimal is how a program would print the double: in its shortest form, or with 17 digits.
 
     Degrees with 15 decimal places also count, because GDAL, which writes most GeoJSON, prints them so.

@@ -48,7 +48,7 @@ _TOTAL_OF_FLOATS: Final = frozenset({"op_+", "op_-", "op_*", "op_/", "op_%", "mo
 _FLOATS: Final = frozenset({"real", "double precision"})
 _INTEGER_RANK: Final = {"byte": 0, "smallint": 1, "integer": 2, "bigint": 3}
 #: The type kinds whose cast to text never fails.
-_SHOWN: Final = frozenset(
+_ALWAYS_CASTABLE_TO_TEXT: Final = frozenset(
     {*_INTEGER_RANK, *_FLOATS, "boolean", "numeric", "text", "ip", *ORDERED_AS_TEXT, *CONSTRUCTED_KINDS, "date"}
 ) | {
     "timestamp with time zone",
@@ -63,11 +63,11 @@ def may_fail(expression: Expression, is_bad_constant: Callable[[Expression], boo
     ``is_bad_constant`` says whether a constant subexpression raises. Most constants are evaluated once, before the
     rows.
     """
-    depends_on_row, can_raise = _judge(expression, is_bad_constant)
+    depends_on_row, can_raise = _analyze_errors(expression, is_bad_constant)
     return can_raise if depends_on_row else not isinstance(expression, Literal) and is_bad_constant(expression)
 
 
-def _judge(expression: Expression, is_bad_constant: Callable[[Expression], bool]) -> tuple[bool, bool]:
+def _analyze_errors(expression: Expression, is_bad_constant: Callable[[Expression], bool]) -> tuple[bool, bool]:
     """Return whether the expression depends on the row and, if so, whether it can raise. Each node is visited once."""
     if isinstance(expression, Literal | Column):
         return isinstance(expression, Column), False
@@ -76,16 +76,16 @@ def _judge(expression: Expression, is_bad_constant: Callable[[Expression], bool]
     depends_on_row = isinstance(expression, OuterColumn | Aggregate | Window)
     constants: list[Expression] = []
     for part in children(expression):
-        part_depends, part_raises = _judge(part, is_bad_constant)
+        part_depends, part_raises = _analyze_errors(part, is_bad_constant)
         if part_raises:
             return True, True
         depends_on_row |= part_depends
         if not part_depends and not isinstance(part, Literal):
             constants.append(part)
-    return depends_on_row, depends_on_row and (_is_partial(expression) or any(map(is_bad_constant, constants)))
+    return depends_on_row, depends_on_row and (_node_can_raise(expression) or any(map(is_bad_constant, constants)))
 
 
-def _is_partial(expression: Expression) -> bool:
+def _node_can_raise(expression: Expression) -> bool:
     """Return True if this node itself can raise, not counting errors in its arguments."""
     match expression:
         case Cast():
@@ -102,7 +102,7 @@ def _is_total_cast(source: DataType, target: DataType) -> bool:
     if source == target or source.kind == "undefined":
         return True
     if target.kind == "text":
-        return target.length is None and source.kind in _SHOWN
+        return target.length is None and source.kind in _ALWAYS_CASTABLE_TO_TEXT
     if source.kind in _INTEGER_RANK:
         is_wider = _INTEGER_RANK.get(target.kind, -1) > _INTEGER_RANK[source.kind]
         return is_wider or target.kind in _FLOATS or (target.kind == "numeric" and target.precision is None)

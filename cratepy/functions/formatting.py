@@ -22,8 +22,8 @@ from cratepy.functions.time_kernels import (
     MINUTE,
     SECOND,
     SECOND_OF_DAY,
-    formatted,
-    shifted,
+    format_timestamps,
+    shift_timestamps,
     time_kernel,
 )
 from cratepy.model.types import DataType
@@ -38,7 +38,7 @@ _DEFAULT_FORMAT: Final = "%Y-%m-%dT%H:%i:%s.%fZ"
 _JULIAN_EPOCH: Final = 2_440_588
 
 
-class Moment:
+class TimestampFields:
     """The calendar and clock fields of a timestamp."""
 
     __slots__ = ("day", "day_of_year", "days", "hour", "minute", "month", "ms", "second", "weekday", "year")
@@ -56,16 +56,16 @@ class Moment:
         return self.hour % 12 or 12
 
     @property
-    def half(self) -> str:
+    def meridiem(self) -> str:
         return "AM" if self.hour < 12 else "PM"
 
 
-def ordinal(number: int) -> str:
+def ordinal_suffix(number: int) -> str:
     """Return the English ordinal suffix of a number: st, nd, rd or th."""
     return "th" if number % 100 in (11, 12, 13) else {1: "st", 2: "nd", 3: "rd"}.get(number % 10, "th")
 
 
-def _week_of_year(m: Moment, first_weekday: int) -> int:
+def _week_of_year(m: TimestampFields, first_weekday: int) -> int:
     """Return the week of the year for weeks that start on ``first_weekday`` (0 is Monday, 6 is Sunday).
 
     Days before the first such weekday are in week 0.
@@ -73,20 +73,20 @@ def _week_of_year(m: Moment, first_weekday: int) -> int:
     return (m.day_of_year + 6 - (m.weekday - first_weekday) % 7) // 7
 
 
-def _sunday_week(m: Moment) -> tuple[int, int]:
+def _sunday_week(m: TimestampFields) -> tuple[int, int]:
     """Return the year and the week (1 to 53) for weeks that start on Sunday."""
     week = _week_of_year(m, 6)
     if week:
         return m.year, week
-    last_day = Moment((days_from_civil(m.year, 1, 1) - 1) * DAY_MS)
+    last_day = TimestampFields((days_from_civil(m.year, 1, 1) - 1) * DAY_MS)
     return m.year - 1, _week_of_year(last_day, 6)
 
 
-_MYSQL: Final[dict[str, Callable[[Moment], str]]] = {
+_MYSQL: Final[dict[str, Callable[[TimestampFields], str]]] = {
     "a": lambda m: DAYS[m.weekday][:3],
     "b": lambda m: MONTHS[m.month - 1][:3],
     "c": lambda m: str(m.month),
-    "D": lambda m: f"{m.day}{ordinal(m.day)}",
+    "D": lambda m: f"{m.day}{ordinal_suffix(m.day)}",
     "d": lambda m: f"{m.day:02d}",
     "e": lambda m: str(m.day),
     "f": lambda m: f"{m.ms:03d}000",
@@ -99,8 +99,8 @@ _MYSQL: Final[dict[str, Callable[[Moment], str]]] = {
     "l": lambda m: str(m.hour12),
     "M": lambda m: MONTHS[m.month - 1],
     "m": lambda m: f"{m.month:02d}",
-    "p": lambda m: m.half,
-    "r": lambda m: f"{m.hour12:02d}:{m.minute:02d}:{m.second:02d} {m.half}",
+    "p": lambda m: m.meridiem,
+    "r": lambda m: f"{m.hour12:02d}:{m.minute:02d}:{m.second:02d} {m.meridiem}",
     "S": lambda m: f"{m.second:02d}",
     "s": lambda m: f"{m.second:02d}",
     "T": lambda m: f"{m.hour:02d}:{m.minute:02d}:{m.second:02d}",
@@ -117,7 +117,7 @@ _MYSQL: Final[dict[str, Callable[[Moment], str]]] = {
 }
 
 
-def _monday_week(m: Moment) -> int:
+def _monday_week(m: TimestampFields) -> int:
     """Return the ISO week, or 0 for a day that belongs to the last week of the previous year."""
     year, week = iso_week(m.days)
     return week if year == m.year else 0 if year < m.year else week
@@ -127,11 +127,11 @@ _SPECIFIER: Final = re.compile(r"%(.?)")
 
 
 def date_format(pattern: str, timestamp: int) -> str:
-    moment = Moment(timestamp)
+    moment = TimestampFields(timestamp)
     return _SPECIFIER.sub(lambda m: _MYSQL[m[1]](moment) if m[1] in _MYSQL else m[1], pattern)
 
 
-def _date_format(*arguments: Any) -> str:
+def _date_format_row(*arguments: Any) -> str:
     """Implement SQL's ``date_format([pattern, [zone,]] timestamp)`` for one row."""
     timestamp = arguments[-1]
     pattern = arguments[0] if len(arguments) > 1 else _DEFAULT_FORMAT
@@ -140,12 +140,12 @@ def _date_format(*arguments: Any) -> str:
     return date_format(pattern, timestamp)
 
 
-def _fraction(digits: int) -> Callable[[Moment], str]:
+def _fraction(digits: int) -> Callable[[TimestampFields], str]:
     """Return a formatter for the first ``digits`` digits of the fraction of a second."""
     return lambda m: str(m.ms * 1000 // 10 ** (6 - digits))
 
 
-_POSTGRES: Final[dict[str, Callable[[Moment], str]]] = {
+_POSTGRES: Final[dict[str, Callable[[TimestampFields], str]]] = {
     "HH12": lambda m: f"{m.hour12:02d}",
     "HH24": lambda m: f"{m.hour:02d}",
     "HH": lambda m: f"{m.hour12:02d}",
@@ -184,21 +184,23 @@ _POSTGRES: Final[dict[str, Callable[[Moment], str]]] = {
     "ID": lambda m: str(m.weekday + 1),
     "D": lambda m: str((m.weekday + 1) % 7 + 1),
     "IW": lambda m: f"{iso_week(m.days)[1]:02d}",
-    "WW": lambda m: f"{(m.day_of_year + Moment(days_from_civil(m.year, 1, 1) * DAY_MS).weekday - 1) // 7 + 1:02d}",
+    "WW": lambda m: (
+        f"{(m.day_of_year + TimestampFields(days_from_civil(m.year, 1, 1) * DAY_MS).weekday - 1) // 7 + 1:02d}"
+    ),
     "W": lambda m: str((m.day - 1) // 7 + 1),
     "CC": lambda m: f"{(m.year + 99) // 100:02d}",
     "J": lambda m: str(m.days + _JULIAN_EPOCH),
     "Q": lambda m: str((m.month + 2) // 3),
     "RM": lambda m: f"{_ROMAN[m.month - 1]:<4}",
     "rm": lambda m: f"{_ROMAN[m.month - 1].lower():<4}",
-    "AM": lambda m: m.half,
-    "PM": lambda m: m.half,
-    "am": lambda m: m.half.lower(),
-    "pm": lambda m: m.half.lower(),
-    "A.M.": lambda m: f"{m.half[0]}.M.",
-    "P.M.": lambda m: f"{m.half[0]}.M.",
-    "a.m.": lambda m: f"{m.half[0].lower()}.m.",
-    "p.m.": lambda m: f"{m.half[0].lower()}.m.",
+    "AM": lambda m: m.meridiem,
+    "PM": lambda m: m.meridiem,
+    "am": lambda m: m.meridiem.lower(),
+    "pm": lambda m: m.meridiem.lower(),
+    "A.M.": lambda m: f"{m.meridiem[0]}.M.",
+    "P.M.": lambda m: f"{m.meridiem[0]}.M.",
+    "a.m.": lambda m: f"{m.meridiem[0].lower()}.m.",
+    "p.m.": lambda m: f"{m.meridiem[0].lower()}.m.",
     "BC": lambda m: "AD" if m.year > 0 else "BC",
     "AD": lambda m: "AD" if m.year > 0 else "BC",
     "bc": lambda m: "ad" if m.year > 0 else "bc",
@@ -221,7 +223,7 @@ _TEMPLATE: Final = re.compile(
 
 
 def to_char(timestamp: int, pattern: str) -> str:
-    moment = Moment(timestamp)
+    moment = TimestampFields(timestamp)
 
     def replaced(match: re.Match[str]) -> str:
         quoted, word, suffix = match.groups()
@@ -229,7 +231,7 @@ def to_char(timestamp: int, pattern: str) -> str:
             return re.sub(r"\\(.)", r"\1", quoted)
         text = _POSTGRES[word](moment)
         if suffix and text.strip().isdigit():
-            ending = ordinal(int(text))
+            ending = ordinal_suffix(int(text))
             text += ending.upper() if suffix == "TH" else ending
         return text
 
@@ -257,16 +259,16 @@ _CLOCK: Final = {
 }
 
 
-def _date_formats(values: Any, pattern: str = _DEFAULT_FORMAT, zone: str | None = None) -> Any:
+def _date_format_kernel(values: Any, pattern: str = _DEFAULT_FORMAT, zone: str | None = None) -> Any:
     """Apply date_format to a NumPy array of timestamps."""
     if zone is not None:
-        values = shifted(values, partial(to_local, zone=time_zone(zone, "invalid time zone value '{}'")))
-    return formatted(values, pattern, _SPECIFIER, lambda part: _CLOCK.get(part[0], DAY), date_format)
+        values = shift_timestamps(values, partial(to_local, zone=time_zone(zone, "invalid time zone value '{}'")))
+    return format_timestamps(values, pattern, _SPECIFIER, lambda part: _CLOCK.get(part[0], DAY), date_format)
 
 
-def _to_chars(values: Any, pattern: str) -> Any:
+def _to_char_kernel(values: Any, pattern: str) -> Any:
     """Apply to_char to a NumPy array of timestamps."""
-    return formatted(
+    return format_timestamps(
         values, pattern, _TEMPLATE, lambda part: _CLOCK.get(part[2], DAY), lambda part, at: to_char(at, part)
     )
 
@@ -281,15 +283,15 @@ DECLARATIONS: Final[tuple[Declaration, ...]] = (
                 for prefix in ("", "text,", "text,text,")
             )
         ),
-        row=_date_format,
-        arrow=time_kernel(_date_formats, -1),
+        row=_date_format_row,
+        arrow=time_kernel(_date_format_kernel, -1),
         doc="a timestamp by a pattern with MySQL's specifiers",
     ),
     Declaration(
         name="to_char",
         signatures=signatures("timestamp,text -> text", "timestamptz,text -> text", "interval,text -> text"),
         row_of=_to_char_row,
-        arrow=time_kernel(_to_chars, 0),
+        arrow=time_kernel(_to_char_kernel, 0),
         doc="a timestamp or interval by a pattern with PostgreSQL's templates",
     ),
 )

@@ -16,7 +16,7 @@ from typing import Final
 import numpy as np
 import pyarrow as pa
 
-from cratepy.functions.kernel_results import nulls_of, numbers
+from cratepy.functions.kernel_results import null_mask, to_numbers
 
 #: Partial aggregates: a column for each range of rows, and a row for each number that the aggregate keeps.
 States = np.ndarray
@@ -62,15 +62,15 @@ def aggregate_frames(
 def _aggregate_chunk(
     function: str, arguments: Sequence[pa.Array], starts: np.ndarray, ends: np.ndarray, check: Callable[[], None]
 ) -> pa.Array:
-    nulls = nulls_of(*arguments)
+    nulls = null_mask(*arguments)
     is_present = np.ones(len(arguments[0]), bool) if nulls is None else ~nulls
     present_before: np.ndarray = np.append(0, is_present.cumsum())
     counts = present_before[ends] - present_before[starts]
     if function in BITWISE_AGGREGATES:
         merge, neutral = BITWISE_AGGREGATES[function]
-        bits = np.where(is_present, numbers(arguments[0].cast(pa.int64())), neutral)
+        bits = np.where(is_present, to_numbers(arguments[0].cast(pa.int64())), neutral)
         return pa.array(_fold(bits[None], merge, neutral, starts, ends, check)[0], mask=counts == 0)
-    values = np.stack([numbers(argument) for argument in arguments])
+    values = np.stack([to_numbers(argument) for argument in arguments])
     if function in ("sum", "avg", "geometric_mean"):
         terms = np.log(values[0] + 0.0) if function == "geometric_mean" else values[0]
         sums = _sum(np.where(is_present, terms, -0.0), starts, ends, check)

@@ -53,7 +53,7 @@ def _geohash(point: list[float]) -> str:
     return digits
 
 
-def _prepared() -> Callable[[Any], shape_relations.Planar]:
+def _make_cached_preparer() -> Callable[[Any], shape_relations.Planar]:
     """Return a function that converts a shape or point to planar form and caches its last result.
 
     A constant argument is therefore converted only once.
@@ -66,7 +66,7 @@ def _prepared() -> Callable[[Any], shape_relations.Planar]:
         if known is not None and known[0] == value:
             return known[1]
         shape = {"type": "Point", "coordinates": value} if isinstance(value, list) else value
-        last = value, shape_relations.planar(shape)
+        last = value, shape_relations.to_planar(shape)
         return last[1]
 
     return prepare
@@ -77,12 +77,12 @@ def _within_arrow(arguments: tuple[DataType, ...], _result: DataType) -> Callabl
 
 
 def _within_row(_arguments: tuple[DataType, ...], _result: DataType) -> Callable[..., Any]:
-    inner_of, outer_of = _prepared(), _prepared()
+    inner_of, outer_of = _make_cached_preparer(), _make_cached_preparer()
     return lambda inner, outer: shape_relations.covers(outer_of(outer), inner_of(inner))
 
 
 def _intersects_row(_arguments: tuple[DataType, ...], _result: DataType) -> Callable[..., Any]:
-    left_of, right_of = _prepared(), _prepared()
+    left_of, right_of = _make_cached_preparer(), _make_cached_preparer()
     return lambda left, right: shape_relations.intersects(left_of(left), right_of(right))
 
 

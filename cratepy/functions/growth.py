@@ -219,14 +219,14 @@ PREDICTIONS: Final[Mapping[str, Callable[..., int]]] = {
 }
 
 
-def _objects_of(place: int, bytes_each: int = _OBJECT_BYTES) -> Callable[..., int]:
+def _objects_per_item(place: int, bytes_each: int = _OBJECT_BYTES) -> Callable[..., int]:
     """Return a predictor of the temporary bytes of a function that makes a Python object per character or element of
     the argument at ``place``.
     """
     return lambda *values: bytes_each * len(values[place] or ())
 
 
-def _objects_of_all(*values: Any) -> int:
+def _predict_array_objects(*values: Any) -> int:
     """Predict the temporary bytes of a function that makes Python objects for the elements of all its
     array arguments.
     """
@@ -239,19 +239,19 @@ def _predict_parts(text: str | None, delimiter: str | None, _null: str | None = 
 
 
 #: Maps a function that makes a Python object for each character, word or element to the bytes of these objects.
-WORK: Final[Mapping[str, Callable[..., int]]] = {
-    **dict.fromkeys(("initcap", "parse_ident", "parse_uri", "parse_url", "format"), _objects_of(0)),
-    **dict.fromkeys(("array_unique", "array_difference", "array_overlap", "array_to_string"), _objects_of_all),
-    **dict.fromkeys(("_array_op_@>", "_array_op_<@"), _objects_of_all),
+WORK_PREDICTIONS: Final[Mapping[str, Callable[..., int]]] = {
+    **dict.fromkeys(("initcap", "parse_ident", "parse_uri", "parse_url", "format"), _objects_per_item(0)),
+    **dict.fromkeys(("array_unique", "array_difference", "array_overlap", "array_to_string"), _predict_array_objects),
+    **dict.fromkeys(("_array_op_@>", "_array_op_<@"), _predict_array_objects),
     "date_format": lambda *values: _OBJECT_BYTES * sum(len(value) for value in values if isinstance(value, str)),
-    "to_char": _objects_of(1, 2 * _OBJECT_BYTES),
-    "translate": _objects_of(1, 8),
+    "to_char": _objects_per_item(1, 2 * _OBJECT_BYTES),
+    "translate": _objects_per_item(1, 8),
     "decode": lambda text, form: 4 * len(text) + 2 * _OBJECT_BYTES * text.count("\\"),
     "string_to_array": _predict_parts,
 }
 
 #: Functions that return one of their arguments, a piece of one, or something as small.
-SELECTING: Final = frozenset(
+NON_GROWING_FUNCTIONS: Final = frozenset(
     {
         *("coalesce", "nullif", "greatest", "least", "if", "case", "subscript", "_with_blanks"),
         *("substring", "left", "right", "trim", "btrim", "ltrim", "rtrim", "split_part"),

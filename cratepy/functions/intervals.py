@@ -17,7 +17,7 @@ Interval = list[int]
 _DAYS_BEFORE_EPOCH: Final = 719_468
 
 
-def normalized(months: int, days: int, milliseconds: int) -> Interval:
+def make_interval(months: int, days: int, milliseconds: int) -> Interval:
     """Build an interval, carrying whole days out of the milliseconds.
 
     Raise RowOverflow if months or days exceed 32 bits.
@@ -31,7 +31,7 @@ def normalized(months: int, days: int, milliseconds: int) -> Interval:
 
 
 def add(left: Interval, right: Interval) -> Interval:
-    return normalized(*(a + b for a, b in zip(left, right, strict=True)))
+    return make_interval(*(a + b for a, b in zip(left, right, strict=True)))
 
 
 def subtract(left: Interval, right: Interval) -> Interval:
@@ -43,12 +43,12 @@ def negate(value: Interval) -> Interval:
 
 
 def multiply(value: Interval, factor: int) -> Interval:
-    return normalized(*(part * factor for part in value))
+    return make_interval(*(part * factor for part in value))
 
 
 def between(left: int, right: int) -> Interval:
     """Return the difference ``left - right`` of two timestamps as an interval of days and milliseconds."""
-    return normalized(0, 0, left - right)
+    return make_interval(0, 0, left - right)
 
 
 def days_from_civil(year: int, month: int, day: int) -> int:
@@ -110,4 +110,4 @@ def age(left: int, right: int) -> Interval:
     if (left_dom, left_time) < (clamped, right_time):
         months -= 1
     rest = left - add_to_timestamp(right, [months, 0, 0])
-    return normalized(months, 0, rest)
+    return make_interval(months, 0, rest)

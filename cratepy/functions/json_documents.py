@@ -8,8 +8,8 @@ from decimal import Decimal
 from typing import Any, Final
 
 from cratepy.errors import BadRequest, ConversionError
-from cratepy.functions.casts import text_of
-from cratepy.functions.constructed import composite_parts
+from cratepy.functions.casts import cast_to_text
+from cratepy.functions.constructed import parse_composite
 from cratepy.model.canonical_texts import document_text, json_document, jsonb_text
 from cratepy.model.types import JSON_TEXT_KINDS, DataType
 
@@ -20,7 +20,7 @@ _INDEX: Final = re.compile(r"\s*[+-]?[0-9]{1,10}")
 _TYPE_NAMES: Final = {dict: "object", list: "array", str: "string", bool: "boolean", type(None): "null"}
 
 
-def document_of(value: Any, data_type: DataType) -> Any:
+def to_document(value: Any, data_type: DataType) -> Any:
     """Convert any SQL value to a decoded JSON document. Raise ConversionError for invalid JSON text."""
     kind = data_type.kind
     if value is None:
@@ -31,23 +31,23 @@ def document_of(value: Any, data_type: DataType) -> Any:
         except ValueError as error:
             raise ConversionError(f"Cannot cast value `{value[:200]}` to type `json`") from error
     if data_type.element is not None:
-        return [document_of(item, data_type.element) for item in value]
+        return [to_document(item, data_type.element) for item in value]
     if kind == "composite":
-        pairs = zip(data_type.attributes, composite_parts(value, data_type), strict=True)
-        return {field.name: document_of(part, field.type) for field, part in pairs}
+        pairs = zip(data_type.attributes, parse_composite(value, data_type), strict=True)
+        return {field.name: to_document(part, field.type) for field, part in pairs}
     if kind == "record":
-        return {field.name: document_of(part, field.type) for field, part in zip(data_type.fields, value, strict=True)}
+        return {field.name: to_document(part, field.type) for field, part in zip(data_type.fields, value, strict=True)}
     if data_type.is_numeric and not data_type.is_integer:
-        number = Decimal(text_of(value, data_type).removesuffix("" if kind == "numeric" else ".0"))
+        number = Decimal(cast_to_text(value, data_type).removesuffix("" if kind == "numeric" else ".0"))
         return number if number.is_finite() else str(number)
     if data_type.is_timestamp:
-        text = text_of(value, data_type).replace(" ", "T", 1)
+        text = cast_to_text(value, data_type).replace(" ", "T", 1)
         text = text.rstrip("0").rstrip(".") if "." in text else text
         return text + "+00:00" if kind == "timestamp with time zone" else text
-    return text_of(value, data_type) if kind in ("date", "interval", "time with time zone") else value
+    return cast_to_text(value, data_type) if kind in ("date", "interval", "time with time zone") else value
 
 
-def sql_value(document: Any, result: DataType, *, is_jsonb: bool) -> Any:
+def document_to_sql_value(document: Any, result: DataType, *, is_jsonb: bool) -> Any:
     """Convert a decoded document to a SQL value of type ``result``: ``json``, ``jsonb``, or ``text`` as ``->>`` returns
     it.
     """
@@ -79,7 +79,7 @@ def child(document: Any, step: str | int | None) -> Any:
     return MISSING
 
 
-def _step(document: Any, text: str | None) -> Any:
+def _parse_path_step(document: Any, text: str | None) -> Any:
     """Return a path element as an integer index if the document is an array and the text is a number,
     else unchanged.
     """
@@ -89,7 +89,7 @@ def _step(document: Any, text: str | None) -> Any:
 def descendant(document: Any, path: Sequence[str | None]) -> Any:
     """Return the value at a path of keys and indexes, or MISSING."""
     for text in path:
-        document = child(document, _step(document, text))
+        document = child(document, _parse_path_step(document, text))
     return document
 
 
@@ -115,12 +115,14 @@ def _contains(whole: Any, part: Any) -> bool:
     )
 
 
-def order_of(document: Any) -> tuple[Any, ...]:
+def jsonb_sort_key(document: Any) -> tuple[Any, ...]:
     """Return a sort key for ``jsonb`` order: by type, then by length, then by contents."""
     rank = ("null", "string", "number", "boolean", "array", "object").index(type_of(document))
     if isinstance(document, dict):
-        return rank, len(document), [(key, order_of(value)) for key, value in document.items()]
-    return (rank, len(document), list(map(order_of, document))) if isinstance(document, list) else (rank, document)
+        return rank, len(document), [(key, jsonb_sort_key(value)) for key, value in document.items()]
+    return (
+        (rank, len(document), list(map(jsonb_sort_key, document))) if isinstance(document, list) else (rank, document)
+    )
 
 
 def has_key(document: Any, key: str) -> bool:
@@ -128,26 +130,26 @@ def has_key(document: Any, key: str) -> bool:
     return key in document if isinstance(document, dict | list) else bool(document == key)
 
 
-def concatenated(left: Any, right: Any) -> Any:
+def concatenate(left: Any, right: Any) -> Any:
     """Implement ``||``: merge two objects, or else concatenate both sides as arrays."""
     if isinstance(left, dict) and isinstance(right, dict):
         return left | right
     return [item for side in (left, right) for item in (side if isinstance(side, list) else [side])]
 
 
-def without(document: Any, what: str | int | list[str | None]) -> Any:
+def delete_items(document: Any, what: str | int | list[str | None]) -> Any:
     """Implement ``-``: return the document without these keys or string elements, or without the
     element at an index.
     """
     if isinstance(what, int):
-        return without_path(expect("array", document), [str(what)])
+        return delete_path(expect("array", document), [str(what)])
     keys = {what} if isinstance(what, str) else set(what)
     if isinstance(document, list):
         return [item for item in document if not (isinstance(item, str) and item in keys)]
     return {key: value for key, value in expect("object", document).items() if key not in keys}
 
 
-def _place(document: Any, path: Sequence[str | None]) -> tuple[Any, Any]:
+def _resolve_parent(document: Any, path: Sequence[str | None]) -> tuple[Any, Any]:
     """Return the container that the last element of a path applies to, and that element as a key or an index.
 
     Raises BadRequest for an invalid path.
@@ -159,32 +161,32 @@ def _place(document: Any, path: Sequence[str | None]) -> tuple[Any, Any]:
     if not path:
         return MISSING, None
     parent = descendant(document, path[:-1])
-    step = _step(parent, path[-1])
+    step = _parse_path_step(parent, path[-1])
     if isinstance(parent, list) and not isinstance(step, int):
         raise BadRequest(f"'{step}' is not an index of a JSON array")
     return parent, step
 
 
-def without_path(document: Any, path: Sequence[str | None]) -> Any:
+def delete_path(document: Any, path: Sequence[str | None]) -> Any:
     """Implement ``#-``: delete the value at a path in place, and return the document."""
-    parent, step = _place(document, path)
+    parent, step = _resolve_parent(document, path)
     if child(parent, step) is not MISSING:
         del parent[step]
     return document
 
 
-def with_value(document: Any, path: Sequence[str | None], value: Any, creates: bool = True) -> Any:
+def set_path(document: Any, path: Sequence[str | None], value: Any, creates: bool = True) -> Any:
     """Implement ``jsonb_set``: set the value at a path in place, adding it if it is missing and ``creates`` is true."""
-    parent, step = _place(document, path)
+    parent, step = _resolve_parent(document, path)
     if child(parent, step) is MISSING:
-        return with_inserted(document, path, value) if creates else document
+        return insert_at_path(document, path, value) if creates else document
     parent[step] = value
     return document
 
 
-def with_inserted(document: Any, path: Sequence[str | None], value: Any, is_after: bool = False) -> Any:
+def insert_at_path(document: Any, path: Sequence[str | None], value: Any, is_after: bool = False) -> Any:
     """Implement ``jsonb_insert``: insert an array element or a new object key at a path, in place."""
-    parent, step = _place(document, path)
+    parent, step = _resolve_parent(document, path)
     if isinstance(parent, list):
         parent.insert(max(0, (step + len(parent) if step < 0 else step) + is_after), value)
     elif isinstance(parent, dict):
@@ -194,11 +196,11 @@ def with_inserted(document: Any, path: Sequence[str | None], value: Any, is_afte
     return document
 
 
-def without_nulls(document: Any) -> Any:
+def strip_nulls(document: Any) -> Any:
     """Return a copy of the document without the object keys whose value is null, at all levels."""
     if isinstance(document, dict):
-        return {key: without_nulls(value) for key, value in document.items() if value is not None}
-    return list(map(without_nulls, document)) if isinstance(document, list) else document
+        return {key: strip_nulls(value) for key, value in document.items() if value is not None}
+    return list(map(strip_nulls, document)) if isinstance(document, list) else document
 
 
 def object_of_pairs(keys: Sequence[Any], values: Sequence[Any]) -> dict[str, Any]:

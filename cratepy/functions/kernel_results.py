@@ -17,43 +17,43 @@ from cratepy.records import dataclass
 
 
 @dataclass(frozen=True, slots=True)
-class Partly:
+class PartialResult:
     """A kernel's results for a batch, with a mask of the rows that the row implementation must compute instead."""
 
     values: pa.Array
-    is_left: np.ndarray
+    needs_fallback: np.ndarray
 
 
-def flags(booleans: pa.Array) -> np.ndarray:
+def to_mask(booleans: pa.Array) -> np.ndarray:
     """Convert a boolean Arrow array to a NumPy array, with NULL as False."""
     found: np.ndarray = (booleans.fill_null(False) if booleans.null_count else booleans).to_numpy(zero_copy_only=False)
     return found
 
 
-def numbers(array: pa.Array) -> np.ndarray:
+def to_numbers(array: pa.Array) -> np.ndarray:
     """Convert a numeric or timestamp Arrow array to a NumPy array, with NULL as 0 and timestamps as integers."""
     plain = array.view(pa.int64()) if pa.types.is_timestamp(array.type) else array
     found: np.ndarray = (plain.fill_null(0) if plain.null_count else plain).to_numpy()
     return found
 
 
-def nulls_of(*arrays: pa.Array) -> np.ndarray | None:
+def null_mask(*arrays: pa.Array) -> np.ndarray | None:
     """Return a mask of the rows in which any of the arrays is NULL, or None if there are no NULLs."""
-    masks = [flags(array.is_null()) for array in arrays if array.null_count]
+    masks = [to_mask(array.is_null()) for array in arrays if array.null_count]
     return np.logical_or.reduce(masks) if masks else None
 
 
-def plain_texts(array: pa.Array) -> pa.Array:
+def as_large_string(array: pa.Array) -> pa.Array:
     """Cast a ``string_view`` array to ``large_string``. Most Arrow compute functions do not accept views."""
     return array.cast(pa.large_string()) if array.type == pa.string_view() else array
 
 
-def text(value: str | None) -> pa.Scalar:
+def string_scalar(value: str | None) -> pa.Scalar:
     """Return a ``large_string`` scalar, for use with arrays from :func:`as_large_string`."""
     return pa.scalar(value, pa.large_string())
 
 
-def only_value(array: pa.Array) -> Any:
+def constant_value_of(array: pa.Array) -> Any:
     """Return the value that all rows of the array share, or None if they differ, are NULL or there are none."""
     return array[0].as_py() if is_repeated(array) else None
 
@@ -77,12 +77,12 @@ def value_codes(array: pa.Array) -> pa.Array:
     return pa.Array.from_buffers(pa.binary(16), len(array), array.buffers()[:2], offset=array.offset)
 
 
-def of_form(texts: pa.Array, form: str) -> tuple[pa.Array, np.ndarray]:
+def keep_matching(texts: pa.Array, form: str) -> tuple[pa.Array, np.ndarray]:
     """Replace the strings that do not fully match the RE2 pattern ``form`` by NULL.
 
     Also return a mask of those rows.
     """
-    plain = plain_texts(texts)
+    plain = as_large_string(texts)
     fits = pc.match_substring_regex(plain, rf"\A(?:{form})\z")
-    is_left = flags(pc.invert(fits))
+    is_left = to_mask(pc.invert(fits))
     return pc.if_else(fits, plain, None) if is_left.any() else plain, is_left

@@ -14,7 +14,7 @@ from typing import Any, Final
 
 from cratepy.clock import SystemClock
 from cratepy.errors import RowDivisionByZero, RowOverflow, SQLParseError
-from cratepy.functions.arrow_kernels import checked_arithmetic, of_floats, rounded_floats
+from cratepy.functions.arrow_kernels import checked_arithmetic, double_kernel, make_rounding_kernel
 from cratepy.functions.decimals import DECIMAL_FUNCTIONS
 from cratepy.functions.signatures import Declaration, signatures
 from cratepy.functions.texts_of_numbers import float_text
@@ -35,11 +35,11 @@ _ROUNDED: Final = (
 )
 
 
-def _half_up(value: float) -> int:
+def _round_half_up(value: float) -> int:
     return math.floor(decimal.Decimal(value) + decimal.Decimal("0.5"))
 
 
-def _rounded(value: float, how: Callable[[float], int], kind: str) -> int:
+def _round_to_integer(value: float, how: Callable[[float], int], kind: str) -> int:
     """Round a float to an integer with ``how``.
 
     Raise RowOverflow if it is not finite or does not fit the type ``kind``.
@@ -62,7 +62,7 @@ def _rounding_row(
         if result.kind == "numeric":
             return lambda value: numeric_text(decimal_of(value).to_integral_value(mode, EXACT_CONTEXT))
         if arguments[0].kind in _FLOATS:
-            return lambda value: _rounded(value, how, result.kind)
+            return lambda value: _round_to_integer(value, how, result.kind)
         return lambda value: value
 
     return make
@@ -88,7 +88,7 @@ def _rounding_arrow(
 ) -> Callable[[tuple[DataType, ...], DataType], Callable[..., Any] | None]:
     def make(arguments: tuple[DataType, ...], result: DataType) -> Callable[..., Any] | None:
         is_float = len(arguments) == 1 and arguments[0].kind in _FLOATS and result.is_integer
-        return rounded_floats(how, result) if is_float else None
+        return make_rounding_kernel(how, result) if is_float else None
 
     return make
 
@@ -136,18 +136,18 @@ def _logarithm(value: float, base: float | None = None) -> float:
     if base is None:
         result = math.log10(value) if value > 0 else _bad_logarithm(value)
     else:
-        below = _natural(base)
+        below = _natural_log(base)
         if math.isinf(below) and base == 0:
             raise SQLParseError(f"{shown}: given arguments would result in: '-Infinity'")
         if below == 0:
             raise RowDivisionByZero(f"{shown}: given 'base' would result in a division by zero.")
-        result = _natural(value) / below
+        result = _natural_log(value) / below
     if (math.isnan(result) and not math.isnan(value)) or (math.isinf(result) and not math.isinf(value)):
-        raise SQLParseError(f"{shown}: given arguments would result in: '{_java(result)}'")
+        raise SQLParseError(f"{shown}: given arguments would result in: '{_format_non_finite(result)}'")
     return result
 
 
-def _logarithms(values: Any, bases: Any = None) -> Any:
+def _logarithm_kernel(values: Any, bases: Any = None) -> Any:
     if bases is None:
         return pc.log10(values)
     below = pc.ln(bases)
@@ -155,7 +155,7 @@ def _logarithms(values: Any, bases: Any = None) -> Any:
     return pc.divide(pc.ln(values), pc.if_else(pc.and_(pc.is_finite(below), pc.not_equal(below, 0)), below, math.nan))
 
 
-def _natural(value: float) -> float:
+def _natural_log(value: float) -> float:
     return math.log(value) if value > 0 else _bad_logarithm(value)
 
 
@@ -164,15 +164,15 @@ def _bad_logarithm(value: float) -> float:
     return -math.inf if value == 0 else math.nan
 
 
-def _java(value: float) -> str:
+def _format_non_finite(value: float) -> str:
     """Format NaN or an infinity as Java does."""
     return "NaN" if math.isnan(value) else "Infinity" if value > 0 else "-Infinity"
 
 
 def _ln(value: float) -> float:
-    result = _natural(value)
+    result = _natural_log(value)
     if (math.isnan(result) and not math.isnan(value)) or (math.isinf(result) and not math.isinf(value)):
-        raise SQLParseError(f"ln(x): given arguments would result in: '{_java(result)}'")
+        raise SQLParseError(f"ln(x): given arguments would result in: '{_format_non_finite(result)}'")
     return result
 
 
@@ -182,7 +182,7 @@ def _sqrt(value: float) -> float:
     return math.sqrt(value)
 
 
-def _quiet(function: Callable[..., float]) -> Callable[..., float]:
+def _without_exceptions(function: Callable[..., float]) -> Callable[..., float]:
     """Wrap a math function so that, as in Java, a domain error gives NaN and an overflow gives infinity."""
 
     def quiet(*values: float) -> float:
@@ -218,7 +218,7 @@ def _real_or_numeric(name: str, function: Callable[..., float]) -> Callable[...,
     """Return a row function factory that uses ``function`` for doubles and the decimal version of ``name`` for
     numerics.
     """
-    quiet = _quiet(function)
+    quiet = _without_exceptions(function)
 
     def make(_arguments: tuple[DataType, ...], result: DataType) -> Callable[..., Any]:
         if result.kind == "numeric":
@@ -229,7 +229,9 @@ def _real_or_numeric(name: str, function: Callable[..., float]) -> Callable[...,
     return make
 
 
-def _function(name: str, function: Callable[..., float], *, sql: str | None = None, doc: str = "") -> Declaration:
+def _declare_math_function(
+    name: str, function: Callable[..., float], *, sql: str | None = None, doc: str = ""
+) -> Declaration:
     """Declare a function of one double or numeric.
 
     Without an ``sql`` template, doubles use Arrow's function of that name.
@@ -243,7 +245,7 @@ def _function(name: str, function: Callable[..., float], *, sql: str | None = No
         signatures=signatures("double -> double", "numeric -> numeric"),
         row_of=_real_or_numeric(name, function),
         sql=template,
-        arrow=None if sql else of_floats(lambda values: getattr(pc, name)(values)),
+        arrow=None if sql else double_kernel(lambda values: getattr(pc, name)(values)),
         doc=doc,
     )
 
@@ -267,7 +269,7 @@ DECLARATIONS: Final[tuple[Declaration, ...]] = (
             if result.kind == "numeric"
             else _sign
         ),
-        arrow=of_floats(lambda x: pc.if_else(pc.equal(x, 0), x, pc.sign(x))),
+        arrow=double_kernel(lambda x: pc.if_else(pc.equal(x, 0), x, pc.sign(x))),
         doc="-1, 0 or 1",
     ),
     Declaration(
@@ -288,7 +290,7 @@ DECLARATIONS: Final[tuple[Declaration, ...]] = (
     Declaration(
         name="round",
         signatures=signatures(*_ROUNDED, "numeric -> numeric", "numeric,integer -> numeric"),
-        row_of=_rounding_row(_half_up, decimal.ROUND_HALF_UP),
+        row_of=_rounding_row(_round_half_up, decimal.ROUND_HALF_UP),
         sql=_rounding_sql("round"),
         arrow=_rounding_arrow("round"),
         doc="to the nearest integer, halves up",
@@ -305,7 +307,7 @@ DECLARATIONS: Final[tuple[Declaration, ...]] = (
     ),
     Declaration(
         name="sqrt",
-        arrow=of_floats(lambda x: pc.sqrt(x)),
+        arrow=double_kernel(lambda x: pc.sqrt(x)),
         signatures=signatures("double -> double", "numeric -> numeric"),
         row_of=lambda _arguments, result: (
             (lambda value: numeric_text(DECIMAL_FUNCTIONS["sqrt"](decimal_of(value))))
@@ -315,7 +317,7 @@ DECLARATIONS: Final[tuple[Declaration, ...]] = (
     ),
     Declaration(
         name="ln",
-        arrow=of_floats(lambda x: pc.ln(x)),
+        arrow=double_kernel(lambda x: pc.ln(x)),
         signatures=signatures("double -> double", "numeric -> numeric"),
         row_of=lambda _arguments, result: (
             (lambda value: numeric_text(DECIMAL_FUNCTIONS["ln"](decimal_of(value))))
@@ -325,7 +327,7 @@ DECLARATIONS: Final[tuple[Declaration, ...]] = (
     ),
     Declaration(
         name="log",
-        arrow=of_floats(_logarithms),
+        arrow=double_kernel(_logarithm_kernel),
         signatures=signatures("double,double -> double", "double -> double", "numeric -> numeric"),
         row_of=lambda _arguments, result: (
             (lambda value: numeric_text(DECIMAL_FUNCTIONS["log"](decimal_of(value))))
@@ -334,21 +336,21 @@ DECLARATIONS: Final[tuple[Declaration, ...]] = (
         ),
         doc="the logarithm to base 10 or to the base given second",
     ),
-    _function("exp", math.exp, sql="exp({0})"),
-    _function("sin", math.sin),
-    _function("cos", math.cos),
-    _function("tan", math.tan),
-    _function("cot", _cot, sql="cot({0})"),
-    _function("asin", _in_unit_range(math.asin)),
-    _function("acos", _in_unit_range(math.acos)),
-    _function("atan", math.atan),
-    _function("degrees", math.degrees, sql="degrees({0})"),
-    _function("radians", math.radians, sql="radians({0})"),
+    _declare_math_function("exp", math.exp, sql="exp({0})"),
+    _declare_math_function("sin", math.sin),
+    _declare_math_function("cos", math.cos),
+    _declare_math_function("tan", math.tan),
+    _declare_math_function("cot", _cot, sql="cot({0})"),
+    _declare_math_function("asin", _in_unit_range(math.asin)),
+    _declare_math_function("acos", _in_unit_range(math.acos)),
+    _declare_math_function("atan", math.atan),
+    _declare_math_function("degrees", math.degrees, sql="degrees({0})"),
+    _declare_math_function("radians", math.radians, sql="radians({0})"),
     Declaration(
         name="atan2",
         signatures=signatures("double,double -> double", "numeric,numeric -> numeric"),
         row_of=_real_or_numeric("atan2", math.atan2),
-        arrow=of_floats(lambda y, x: pc.atan2(y, x)),
+        arrow=double_kernel(lambda y, x: pc.atan2(y, x)),
     ),
     Declaration(
         name="_narrowed_sum",

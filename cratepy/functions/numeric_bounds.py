@@ -17,44 +17,44 @@ _SUM_DIGITS: Final = 10
 _Digits = tuple[int, int]
 
 
-def _of_sum(left: _Digits, right: _Digits) -> _Digits:
+def _sum_digits(left: _Digits, right: _Digits) -> _Digits:
     """Return the (precision, scale) of a sum or difference."""
     scale = max(left[1], right[1])
     return max(left[0] - left[1], right[0] - right[1]) + scale + 1, scale
 
 
-def _of_remainder(left: _Digits, right: _Digits) -> _Digits:
+def _remainder_digits(left: _Digits, right: _Digits) -> _Digits:
     """Return the (precision, scale) of a remainder."""
     scale = max(left[1], right[1])
     return max(left[0] - left[1], right[0] - right[1]) + scale, scale
 
 
-def _of_product(left: _Digits, right: _Digits) -> _Digits:
+def _product_digits(left: _Digits, right: _Digits) -> _Digits:
     """Return the (precision, scale) of a product."""
     return left[0] + right[0], left[1] + right[1]
 
 
-def _same(value: _Digits) -> _Digits:
+def _same_digits(value: _Digits) -> _Digits:
     return value
 
 
-def _whole(value: _Digits) -> _Digits:
+def _rounded_digits(value: _Digits) -> _Digits:
     """Return the (precision, scale) of a value that is rounded to an integer."""
     return value[0] - value[1] + 1, 0
 
 
 _BOUNDS: Final[dict[str, Callable[..., _Digits]]] = {
-    "op_+": _of_sum,
-    "op_-": _of_sum,
-    "op_*": _of_product,
-    "op_%": _of_remainder,
-    "mod": _of_remainder,
-    "op_negate": _same,
-    "abs": _same,
-    "ceil": _whole,
-    "floor": _whole,
-    "min": _same,
-    "max": _same,
+    "op_+": _sum_digits,
+    "op_-": _sum_digits,
+    "op_*": _product_digits,
+    "op_%": _remainder_digits,
+    "mod": _remainder_digits,
+    "op_negate": _same_digits,
+    "abs": _same_digits,
+    "ceil": _rounded_digits,
+    "floor": _rounded_digits,
+    "min": _same_digits,
+    "max": _same_digits,
     "sum": lambda value: (value[0] + _SUM_DIGITS, value[1]),
 }
 

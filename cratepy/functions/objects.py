@@ -12,7 +12,7 @@ from collections.abc import Callable
 from typing import Any, Final
 
 from cratepy.functions.arrays import element_at
-from cratepy.functions.casts import json_value_as, to_json_value
+from cratepy.functions.casts import cast_json_value, to_json_value
 from cratepy.functions.list_kernels import elements_at
 from cratepy.functions.operators import array_depth
 from cratepy.functions.signatures import Declaration, signatures
@@ -31,10 +31,10 @@ def _map_row(arguments: tuple[DataType, ...], _result: DataType) -> Callable[...
     return build
 
 
-def _part(value: Any, name: str) -> Any:
+def _get_field(value: Any, name: str) -> Any:
     """Return a field of an object, or of each object in a possibly nested array."""
     if isinstance(value, list):
-        return [None if item is None else _part(item, name) for item in value]
+        return [None if item is None else _get_field(item, name) for item in value]
     return value.get(name) if isinstance(value, dict) else None
 
 
@@ -49,9 +49,9 @@ def _subscript_row(arguments: tuple[DataType, ...], result: DataType) -> Callabl
     if arguments[0].kind == "record":
         places = {field.name: place for place, field in enumerate(arguments[0].fields)}
         return lambda row, name: (
-            row[places[name]] if result.kind in JSON_TEXT_KINDS else json_value_as(row[places[name]], result)
+            row[places[name]] if result.kind in JSON_TEXT_KINDS else cast_json_value(row[places[name]], result)
         )
-    return lambda value, name: json_value_as(_part(value, name), result)
+    return lambda value, name: cast_json_value(_get_field(value, name), result)
 
 
 def _subscript_arrow(arguments: tuple[DataType, ...], result: DataType) -> Callable[..., Any] | None:

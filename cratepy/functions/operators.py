@@ -17,8 +17,8 @@ import operator
 from collections.abc import Callable
 from typing import Any, Final
 
-from cratepy.functions.addresses import in_network, in_networks, ordered_addresses
-from cratepy.functions.list_kernels import COMPARISONS, quantified
+from cratepy.functions.addresses import in_network, in_network_kernel, make_address_comparison
+from cratepy.functions.list_kernels import COMPARISONS, quantified_kernel
 from cratepy.functions.signatures import Declaration, Signature, signatures
 from cratepy.functions.values import (
     order_key,
@@ -78,14 +78,14 @@ _COMPARE: Final[dict[str, Callable[[Any, Any], bool]]] = {
 }
 
 
-def compared(symbol: str, data_type: DataType) -> Callable[[Any, Any], bool]:
+def make_comparator(symbol: str, data_type: DataType) -> Callable[[Any, Any], bool]:
     """Return a function that applies the comparison ``symbol`` to two non-NULL values of the type."""
     compare = _COMPARE[symbol]
     return lambda left, right: compare(order_key(left, data_type), order_key(right, data_type))
 
 
 def _comparison_row(symbol: str) -> Callable[[tuple[DataType, ...], DataType], Callable[..., Any]]:
-    return lambda arguments, _result: compared(symbol, arguments[0])
+    return lambda arguments, _result: make_comparator(symbol, arguments[0])
 
 
 def _comparison_sql(symbol: str) -> Callable[[tuple[DataType, ...], DataType], str | None]:
@@ -100,7 +100,7 @@ def _comparison_sql(symbol: str) -> Callable[[tuple[DataType, ...], DataType], s
 
 
 def _is_distinct_row(arguments: tuple[DataType, ...], _result: DataType) -> Callable[[Any, Any], bool]:
-    differs = compared("<>", arguments[0])
+    differs = make_comparator("<>", arguments[0])
     return lambda left, right: (
         (left is None) != (right is None) if left is None or right is None else differs(left, right)
     )
@@ -156,7 +156,7 @@ def _concat_sql(_arguments: tuple[DataType, ...], result: DataType) -> str | Non
     return "({0} || {1})" if result.kind == "text" else None
 
 
-def leaf_values(array: list[Any], depth: int) -> list[Any]:
+def flatten_levels(array: list[Any], depth: int) -> list[Any]:
     """Flatten a nested array by ``depth`` levels, skipping NULL subarrays."""
     for _ in range(depth):
         array = [item for inner in array if inner is not None for item in inner]
@@ -194,10 +194,10 @@ def quantified_row(
 
     def make(arguments: tuple[DataType, ...], _result: DataType) -> Callable[[Any, Any], bool | None]:
         operand, array = arguments
-        compare = compared(symbol, operand)
+        compare = make_comparator(symbol, operand)
         depth = array_depth(array) - array_depth(operand) - 1
         return lambda value, items: (
-            None if items is None else quantifier(compare, value, leaf_values(items, depth) if depth > 0 else items)
+            None if items is None else quantifier(compare, value, flatten_levels(items, depth) if depth > 0 else items)
         )
 
     return make
@@ -212,13 +212,13 @@ def array_depth(data_type: DataType) -> int:
     return depth
 
 
-def _comparison(symbol: str, candidates: tuple[Signature, ...]) -> Declaration:
+def _declare_comparison(symbol: str, candidates: tuple[Signature, ...]) -> Declaration:
     return Declaration(
         name=f"op_{symbol}",
         signatures=candidates,
         row_of=_comparison_row(symbol),
         sql=_comparison_sql(symbol),
-        arrow=None if symbol in ("=", "<>") else ordered_addresses(COMPARISONS[symbol]),
+        arrow=None if symbol in ("=", "<>") else make_address_comparison(COMPARISONS[symbol]),
     )
 
 
@@ -234,12 +234,12 @@ _ORDER: Final = signatures(
 _QUANTIFIED: Final = signatures("E,E[] -> boolean", "E,E[][] -> boolean", "E,E[][][] -> boolean")
 
 DECLARATIONS: Final[tuple[Declaration, ...]] = (
-    _comparison("=", _EQUALITY),
-    _comparison("<>", _EQUALITY),
-    _comparison("<", _ORDER),
-    _comparison("<=", _ORDER),
-    _comparison(">", _ORDER),
-    _comparison(">=", _ORDER),
+    _declare_comparison("=", _EQUALITY),
+    _declare_comparison("<>", _EQUALITY),
+    _declare_comparison("<", _ORDER),
+    _declare_comparison("<=", _ORDER),
+    _declare_comparison(">", _ORDER),
+    _declare_comparison(">=", _ORDER),
     Declaration(
         name="op_is_distinct_from",
         signatures=_EQUALITY,
@@ -315,7 +315,7 @@ DECLARATIONS: Final[tuple[Declaration, ...]] = (
         name="op_<<",
         signatures=signatures("ip,text -> boolean"),
         row=in_network,
-        arrow=lambda _arguments, _result: in_networks,
+        arrow=lambda _arguments, _result: in_network_kernel,
         doc="whether an address is in a CIDR block",
     ),
     *(
@@ -324,7 +324,7 @@ DECLARATIONS: Final[tuple[Declaration, ...]] = (
             aliases=(f"any_{symbol}",),
             signatures=_QUANTIFIED,
             row_of=quantified_row(any_of, symbol),
-            arrow=quantified(symbol, is_all=False),
+            arrow=quantified_kernel(symbol, is_all=False),
             takes_null=True,
         )
         for symbol in _COMPARE
@@ -335,7 +335,7 @@ DECLARATIONS: Final[tuple[Declaration, ...]] = (
             aliases=(f"_all_{symbol}",),
             signatures=_QUANTIFIED,
             row_of=quantified_row(all_of, symbol),
-            arrow=quantified(symbol, is_all=True),
+            arrow=quantified_kernel(symbol, is_all=True),
             takes_null=True,
         )
         for symbol in _COMPARE

@@ -18,7 +18,7 @@ import msgspec
 from cratepy import limits
 from cratepy.functions import intervals
 from cratepy.functions.intervals import DAY_MS
-from cratepy.model.addresses import normal_address
+from cratepy.model.addresses import normalize_address
 
 
 class Unparsable(ValueError):
@@ -69,7 +69,7 @@ def parse_boolean(text: str) -> bool:
 def parse_ip(text: str) -> str:
     """Parse an IP address into its normal form. An IPv4-mapped IPv6 address becomes IPv4."""
     try:
-        return normal_address(text)
+        return normalize_address(text)
     except ValueError as error:
         raise Unparsable(text) from error
 
@@ -107,11 +107,11 @@ def parse_timestamp(text: str, *, keeps_zone: bool) -> int:
 
     A UTC offset in the text is ignored unless ``keeps_zone`` is true.
     """
-    plain = plain_timestamp(text, keeps_zone=keeps_zone)
-    return any_timestamp(text, keeps_zone=keeps_zone) if plain is None else plain
+    plain = parse_iso_timestamp(text, keeps_zone=keeps_zone)
+    return parse_general_timestamp(text, keeps_zone=keeps_zone) if plain is None else plain
 
 
-def plain_timestamp(text: str, *, keeps_zone: bool) -> int | None:
+def parse_iso_timestamp(text: str, *, keeps_zone: bool) -> int | None:
     """Parse a timestamp in the common ISO 8601 formats, or return None for any other text.
 
     This is the fast path of :func:`parse_timestamp`. It uses ``fromisoformat``, which takes 1 µs instead of 8.
@@ -132,10 +132,10 @@ def plain_timestamp(text: str, *, keeps_zone: bool) -> int | None:
     return since.days * DAY_MS + since.seconds * 1_000 + since.microseconds // 1_000
 
 
-def any_timestamp(text: str, *, keeps_zone: bool) -> int:
+def parse_general_timestamp(text: str, *, keeps_zone: bool) -> int:
     """Parse a timestamp in any supported format. This is the general path of :func:`parse_timestamp`."""
     if _INTEGER.fullmatch(text):
-        return _in_range(int(text), text)
+        return _check_int64(int(text), text)
     match = _TIMESTAMP.fullmatch(text)
     # A year above 9999 needs a sign, except in the form that the server itself prints, which has milliseconds.
     if match is None or (len(match["year"]) > 4 and match["year"][0] not in "+-" and not match["fraction"]):
@@ -151,10 +151,10 @@ def any_timestamp(text: str, *, keeps_zone: bool) -> int:
     result = intervals.days_from_civil(year, month, day) * DAY_MS + time
     if keeps_zone:
         result -= _zone_seconds(match["zone"], text) * 1000
-    return _in_range(result, text)
+    return _check_int64(result, text)
 
 
-def _in_range(value: int, text: str) -> int:
+def _check_int64(value: int, text: str) -> int:
     """Return the value, or raise Unparsable if it does not fit in a signed 64-bit integer."""
     if not -(2**63) <= value < 2**63:
         raise Unparsable(text)
@@ -239,7 +239,7 @@ def parse_interval(text: str) -> list[int]:
         return _iso_interval(period)
     if text != text.strip() or not text:
         raise Unparsable(text)
-    words = [part for word in text.removeprefix("@").split() for part in _unit_apart(word)]
+    words = [part for word in text.removeprefix("@").split() for part in _split_unit(word)]
     is_ago = words[-1:] == ["ago"]
     if is_ago:
         words = words[:-1]
@@ -248,20 +248,20 @@ def parse_interval(text: str) -> list[int]:
     total = [0, 0, 0]
     position = 0
     while position < len(words):
-        used, parts = _interval_part(words, position, text)
+        used, parts = _parse_interval_component(words, position, text)
         total = [a + b for a, b in zip(total, parts, strict=True)]
         position += used
-    value = intervals.normalized(*total)
+    value = intervals.make_interval(*total)
     return intervals.negate(value) if is_ago else value
 
 
-def _unit_apart(word: str) -> list[str]:
+def _split_unit(word: str) -> list[str]:
     """Split a word such as ``1h`` into its number and its unit. Other words, such as ``1e3``, stay whole."""
     match = None if _NUMBER.fullmatch(word) else _NUMBER_AND_UNIT.fullmatch(word)
     return [word] if match is None else [match[1], match[2]]
 
 
-def _interval_part(words: list[str], position: int, text: str) -> tuple[int, tuple[int, int, int]]:
+def _parse_interval_component(words: list[str], position: int, text: str) -> tuple[int, tuple[int, int, int]]:
     """Parse the interval component at ``position``. Return the words consumed and its (months, days, milliseconds)."""
     word = words[position]
     if (clock := _CLOCK.fullmatch(word)) is not None:
@@ -273,13 +273,13 @@ def _interval_part(words: list[str], position: int, text: str) -> tuple[int, tup
     if not _NUMBER.fullmatch(word):
         raise Unparsable(text)
     if position + 1 < len(words) and words[position + 1].lower() in _MICROSECONDS:
-        return 2, _scaled(decimal.Decimal(word) / 1000, (0, 0, 1), text)
+        return 2, _scale_unit(decimal.Decimal(word) / 1000, (0, 0, 1), text)
     if position + 1 < len(words) and words[position + 1].lower() in _UNITS:
-        return 2, _scaled(decimal.Decimal(word), _UNITS[words[position + 1].lower()], text)
+        return 2, _scale_unit(decimal.Decimal(word), _UNITS[words[position + 1].lower()], text)
     if position + 1 < len(words) and _CLOCK.fullmatch(words[position + 1]):
-        return 1, _scaled(decimal.Decimal(word), (0, 1, 0), text)
+        return 1, _scale_unit(decimal.Decimal(word), (0, 1, 0), text)
     if position + 1 == len(words) and (position == 0 or _NUMBER.fullmatch(word)):
-        return 1, _scaled(decimal.Decimal(word), (0, 0, 1000), text)
+        return 1, _scale_unit(decimal.Decimal(word), (0, 0, 1000), text)
     raise Unparsable(text)
 
 
@@ -288,7 +288,7 @@ def _clock_ms(clock: re.Match[str]) -> int:
     return int(clock["hours"]) * 3_600_000 + int(clock["minutes"]) * 60_000 + int(seconds * 1000)
 
 
-def _scaled(count: decimal.Decimal, unit: tuple[int, int, int], text: str) -> tuple[int, int, int]:
+def _scale_unit(count: decimal.Decimal, unit: tuple[int, int, int], text: str) -> tuple[int, int, int]:
     """Multiply a (months, days, milliseconds) unit by a count. Raise Unparsable for a fraction of months or days."""
     # Converting 1e999999999 to an integer would take minutes.
     if count.adjusted() > limits.NUMBER_CHARS_MAX or (count != int(count) and not unit[2]):
@@ -305,7 +305,7 @@ def _iso_interval(period: re.Match[str]) -> list[int]:
     days = number("weeks") * 7 + number("days")
     milliseconds = number("hours") * 3_600_000 + number("minutes") * 60_000
     milliseconds += int(decimal.Decimal(period["seconds"] or 0) * 1000)
-    value = intervals.normalized(months, days, milliseconds)
+    value = intervals.make_interval(months, days, milliseconds)
     return intervals.negate(value) if period["sign"] else value
 
 
@@ -319,15 +319,15 @@ def parse_point(text: str) -> list[float]:
     """Parse ``POINT (lon lat)``, ``[lon, lat]`` or PostgreSQL's ``(lon,lat)`` into ``[longitude, latitude]``."""
     match = _POINT.fullmatch(text.strip()) or _PAIR.fullmatch(text.strip())
     if match is not None:
-        return checked_point([parse_float(match[1]), parse_float(match[2])], text)
+        return validate_point([parse_float(match[1]), parse_float(match[2])], text)
     try:
         value = msgspec.json.decode(text)
     except (msgspec.DecodeError, RecursionError) as error:
         raise Unparsable(text) from error
-    return checked_point(value, text)
+    return validate_point(value, text)
 
 
-def checked_point(value: Any, shown: object) -> list[float]:
+def validate_point(value: Any, shown: object) -> list[float]:
     """Return a value as ``[longitude, latitude]``, or raise Unparsable with ``shown`` if it is not a valid point."""
     if not isinstance(value, list) or len(value) != 2:
         raise Unparsable(str(shown))
@@ -343,14 +343,14 @@ def checked_point(value: Any, shown: object) -> list[float]:
 _BOUNDS: Final = re.compile(r"\A(?:\[-?\d+:-?\d+\])+=")
 
 
-def without_array_bounds(text: str) -> str:
+def strip_array_bounds(text: str) -> str:
     """Remove a prefix such as ``[0:2]=`` from an array literal. Arrays always start at 1 here."""
     return _BOUNDS.sub("", text.strip())
 
 
 def parse_array(text: str) -> list[Any]:
     """Parse a PostgreSQL array literal such as ``{a,"b",NULL,{c}}`` into nested lists of strings and None."""
-    position, items = _array_items(text.strip(), 0, 1)
+    position, items = _parse_array_items(text.strip(), 0, 1)
     if position != len(text.strip()):
         raise Unparsable(text)
     return items
@@ -368,18 +368,18 @@ def unescape_array_item(text: str) -> str:
     return _ESCAPED.sub(r"\1", text) if "\\" in text else text
 
 
-def _array_items(text: str, position: int, depth: int) -> tuple[int, list[Any]]:
+def _parse_array_items(text: str, position: int, depth: int) -> tuple[int, list[Any]]:
     """Parse the braced list at ``position``. Return the position after it and its items."""
     if not text.startswith("{", position) or depth > limits.STATEMENT_NESTING_MAX:
         raise Unparsable(text)
     items: list[Any] = []
-    position = _skip_blanks(text, position + 1)
+    position = _skip_spaces(text, position + 1)
     if text.startswith("}", position):
         return position + 1, items
     while True:
         item: Any
         if text.startswith("{", position):
-            position, item = _array_items(text, position, depth + 1)
+            position, item = _parse_array_items(text, position, depth + 1)
         elif (quoted := _QUOTED_ITEM.match(text, position)) is not None:
             position, item = quoted.end(), unescape_array_item(quoted[1])
         elif (plain := _PLAIN_ITEM.match(text, position)) is not None:
@@ -387,15 +387,15 @@ def _array_items(text: str, position: int, depth: int) -> tuple[int, list[Any]]:
         else:
             raise Unparsable(text)
         items.append(item)
-        position = _skip_blanks(text, position)
+        position = _skip_spaces(text, position)
         if text.startswith("}", position):
             return position + 1, items
         if not text.startswith(",", position):
             raise Unparsable(text)
-        position = _skip_blanks(text, position + 1)
+        position = _skip_spaces(text, position + 1)
 
 
-def _skip_blanks(text: str, position: int) -> int:
+def _skip_spaces(text: str, position: int) -> int:
     while position < len(text) and text[position] in ARRAY_PADDING:
         position += 1
     return position

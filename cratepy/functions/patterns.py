@@ -27,7 +27,12 @@ from cratepy import limits
 from cratepy.errors import SQLParseError
 from cratepy.functions.growth import check_text_length
 from cratepy.functions.operators import all_of, any_of
-from cratepy.functions.pattern_kernels import counted_matches, matched_one, matching, replaced_matches
+from cratepy.functions.pattern_kernels import (
+    match_with_re2,
+    regex_match_kernel,
+    regexp_count_kernel,
+    regexp_replace_kernel,
+)
 from cratepy.functions.pattern_sizes import ITEM_BYTES, PatternCache, compile_bounded
 from cratepy.functions.result_sizes import check_result, require_worker_thread
 from cratepy.functions.signatures import Declaration, signatures
@@ -51,7 +56,7 @@ _like_patterns: Final[PatternCache[re.Pattern[str]]] = PatternCache()
 _expressions: Final[PatternCache[regex.Pattern[str]]] = PatternCache()
 
 
-def like_pattern(pattern: str, escape: str, *, ignores_case: bool) -> re.Pattern[str]:
+def compile_like(pattern: str, escape: str, *, ignores_case: bool) -> re.Pattern[str]:
     """Compile a LIKE pattern to a regular expression. Raise SQLParseError if it ends in its escape character."""
     key = (pattern, escape, ignores_case)
     if (known := _like_patterns.get(key)) is not None:
@@ -84,16 +89,18 @@ def like_pattern(pattern: str, escape: str, *, ignores_case: bool) -> re.Pattern
     return _like_patterns.add(key, expression, len(pattern))
 
 
-def _like(ignores_case: bool) -> Callable[..., bool]:
+def _make_like(ignores_case: bool) -> Callable[..., bool]:
     """Return the row function for LIKE or, with ``ignores_case``, ILIKE."""
 
     def like(text: str, pattern: str, escape: str = "\\") -> bool:
-        expression = like_pattern(pattern, escape, ignores_case=ignores_case)
+        expression = compile_like(pattern, escape, ignores_case=ignores_case)
         if len(text) * len(pattern) <= _LIKE_STEPS_MAX or "%" not in pattern[:-1]:
             return expression.fullmatch(text) is not None
         require_worker_thread()
         timed = _compile(expression.pattern, "si" if ignores_case else "s")
-        return _limited(lambda s, c: timed.fullmatch(text, timeout=s, concurrent=c) is not None, pattern, text)
+        return _match_with_limits(
+            lambda s, c: timed.fullmatch(text, timeout=s, concurrent=c) is not None, pattern, text
+        )
 
     return like
 
@@ -109,7 +116,7 @@ _JAVA_FLAGS: Final = {
 }
 
 
-def compiled(pattern: str, flags: str = "") -> regex.Pattern[str]:
+def compile_regex(pattern: str, flags: str = "") -> regex.Pattern[str]:
     """Compile a regular expression with flags given as letters. Raise SQLParseError if it is invalid or too long.
 
     The flag ``g`` (all matches) is ignored here, because the callers handle it.
@@ -142,7 +149,7 @@ def _check_length(what: str, pattern: str, limit: int) -> None:
 _T = TypeVar("_T")
 
 
-def _limited(match: Callable[[float, bool], _T], pattern: str, text: str) -> _T:
+def _match_with_limits(match: Callable[[float, bool], _T], pattern: str, text: str) -> _T:
     """Call ``match(seconds, is_concurrent)`` under the regex time limit and return its result.
 
     Raises SQLParseError if it runs out of time or memory.
@@ -160,15 +167,19 @@ def _limited(match: Callable[[float, bool], _T], pattern: str, text: str) -> _T:
         ) from error
 
 
-def _fits(pattern: str, flags: str, text: str) -> bool:
+def _full_match(pattern: str, flags: str, text: str) -> bool:
     """Return True if the regular expression matches the whole string."""
-    expression = compiled(pattern, flags)
-    return _limited(lambda s, c: expression.fullmatch(text, timeout=s, concurrent=c) is not None, pattern, text)
+    expression = compile_regex(pattern, flags)
+    return _match_with_limits(
+        lambda s, c: expression.fullmatch(text, timeout=s, concurrent=c) is not None, pattern, text
+    )
 
 
-def _found(pattern: str, flags: str, text: str, start: int = 0, *, count: int | None = None) -> list[regex.Match[str]]:
+def _find_matches(
+    pattern: str, flags: str, text: str, start: int = 0, *, count: int | None = None
+) -> list[regex.Match[str]]:
     """Return the first ``count`` matches from position ``start``, or all matches if ``count`` is None."""
-    expression = compiled(pattern, flags)
+    expression = compile_regex(pattern, flags)
 
     def find(seconds: float, is_concurrent: bool) -> list[regex.Match[str]]:
         matches = itertools.islice(expression.finditer(text, start, timeout=seconds, concurrent=is_concurrent), count)
@@ -179,7 +190,7 @@ def _found(pattern: str, flags: str, text: str, start: int = 0, *, count: int | 
             found += more
         return found
 
-    return _limited(find, pattern, text)
+    return _match_with_limits(find, pattern, text)
 
 
 #: Matches a repeated group that contains a repetition. Python's matcher may take exponential time on it; RE2 never
@@ -189,32 +200,32 @@ _NESTED_REPETITION: Final = re.compile(r"[*+}][^()]*\)[*+{]")
 
 def _matches(text: str, pattern: str) -> bool:
     if _NESTED_REPETITION.search(pattern):
-        found = matched_one(text, pattern, ignores_case=False)
+        found = match_with_re2(text, pattern, ignores_case=False)
         if found is not None:
             return found
-    return _fits(pattern, "s", text)
+    return _full_match(pattern, "s", text)
 
 
 def _matches_ignoring_case(text: str, pattern: str) -> bool:
     if _NESTED_REPETITION.search(pattern):
-        found = matched_one(text, pattern, ignores_case=True)
+        found = match_with_re2(text, pattern, ignores_case=True)
         if found is not None:
             return found
-    return _fits(pattern, "i", text)
+    return _full_match(pattern, "i", text)
 
 
 #: In a replacement string: an escaped character, a group reference by number or name, or an incomplete one of these.
 _REFERENCE: Final = re.compile(r"\\(.)|\$(\d+)|\$\{([A-Za-z][A-Za-z0-9]*)\}|[\\$]", re.DOTALL)
 
 
-def _replacement(expression: regex.Pattern[str], written: str) -> tuple[str | tuple[int | str], ...]:
+def _get_replacement(expression: regex.Pattern[str], written: str) -> tuple[str | tuple[int | str], ...]:
     """Return a replacement string parsed into literal strings and 1-tuples of group references, caching short ones."""
-    return (_short_replacement if len(written) <= _REPLACEMENT_CACHED_CHARS else _parsed_replacement)(
+    return (_short_replacement if len(written) <= _REPLACEMENT_CACHED_CHARS else _parse_replacement)(
         expression, written
     )
 
 
-def _parsed_replacement(expression: regex.Pattern[str], written: str) -> tuple[str | tuple[int | str], ...]:
+def _parse_replacement(expression: regex.Pattern[str], written: str) -> tuple[str | tuple[int | str], ...]:
     """Parse a replacement string into literal strings and 1-tuples that hold a group number or name.
 
     Raises SQLParseError, with Java's message, for an invalid reference.
@@ -244,7 +255,7 @@ def _parsed_replacement(expression: regex.Pattern[str], written: str) -> tuple[s
     return (*parts, written[end:])
 
 
-_short_replacement = functools.lru_cache(maxsize=_PATTERNS_CACHED)(_parsed_replacement)
+_short_replacement = functools.lru_cache(maxsize=_PATTERNS_CACHED)(_parse_replacement)
 
 
 def regexp_replace(text: str, pattern: str, written: str, flags: str = "") -> str:
@@ -252,14 +263,14 @@ def regexp_replace(text: str, pattern: str, written: str, flags: str = "") -> st
 
     Raise SQLParseError for an invalid argument.
     """
-    expression = compiled(pattern, flags)
+    expression = compile_regex(pattern, flags)
     parts: tuple[str | tuple[int | str], ...] | None = None
     taken = checked = replaced = 0
 
     def expanded(match: regex.Match[str]) -> str:
         nonlocal parts, taken, checked, replaced
         if parts is None:  # an invalid replacement is an error only if something matches
-            parts = _replacement(expression, written)
+            parts = _get_replacement(expression, written)
         taken += sum(
             len(part) if isinstance(part, str) else match.end(part[0]) - match.start(part[0]) for part in parts
         )
@@ -273,13 +284,15 @@ def regexp_replace(text: str, pattern: str, written: str, flags: str = "") -> st
         return "".join(part if isinstance(part, str) else match.group(part[0]) or "" for part in parts)
 
     count = 0 if "g" in flags else 1
-    return _limited(lambda s, c: expression.sub(expanded, text, count, timeout=s, concurrent=c), pattern, text)
+    return _match_with_limits(
+        lambda s, c: expression.sub(expanded, text, count, timeout=s, concurrent=c), pattern, text
+    )
 
 
 def _regexp_count(text: str, pattern: str, start: int = 1, flags: str = "") -> int:
     if start < 1:
         raise SQLParseError("`start` must be greater than or equal to 1")
-    return len(_found(pattern, flags, text, start - 1))
+    return len(_find_matches(pattern, flags, text, start - 1))
 
 
 def _regexp_instr(
@@ -288,10 +301,10 @@ def _regexp_instr(
     for name, number in (("start", start), ("N", nth)):
         if number < 1:
             raise SQLParseError(f"{name} must be >= 1")
-    expression = compiled(pattern, flags)
+    expression = compile_regex(pattern, flags)
     if group > expression.groups:
         return 0
-    found = _found(pattern, flags, text, start - 1, count=nth)
+    found = _find_matches(pattern, flags, text, start - 1, count=nth)
     if nth > len(found):
         return 0
     match = found[nth - 1]
@@ -302,7 +315,7 @@ def regexp_matches(text: str, pattern: str, flags: str = "") -> list[list[str | 
     """Return the rows of the ``regexp_matches`` table function: each match's groups, or the whole match
     if it has none.
     """
-    found = _found(pattern, flags, text, count=None if "g" in flags else 1)
+    found = _find_matches(pattern, flags, text, count=None if "g" in flags else 1)
     # Groups inside of look-arounds may overlap, so the rows can hold far more than the text.
     size = sum(end - start for match in found for start, end in match.regs[bool(match.re.groups) :])
     check_result("regexp_matches", size, largest_argument=len(text))
@@ -311,7 +324,7 @@ def regexp_matches(text: str, pattern: str, flags: str = "") -> list[list[str | 
 
 def _either_like(ignores_case: bool) -> Callable[..., bool]:
     """Return a LIKE function that is true if either argument matches the other as a pattern."""
-    like = _like(ignores_case)
+    like = _make_like(ignores_case)
     return lambda left, right: like(left, right) or like(right, left)
 
 
@@ -324,7 +337,7 @@ def _quantified_like(
     )
 
 
-def like_tests(call: Call) -> list[Call] | None:
+def expand_quantified_like(call: Call) -> list[Call] | None:
     """Expand a call such as ``column LIKE ANY (['a%', 'b%'])`` into one test per pattern.
 
     Return None for other calls.
@@ -359,7 +372,7 @@ def _quantified_declarations() -> tuple[Declaration, ...]:
             for name in ("like", "ilike"):
                 plain = f"{word}_{'not_' if negated else ''}{name}"
                 ignores_case = name == "ilike"
-                row = _quantified_like(quantifier, _like(ignores_case), negated=negated)
+                row = _quantified_like(quantifier, _make_like(ignores_case), negated=negated)
                 if word == "any":
                     either = _quantified_like(quantifier, _either_like(ignores_case), negated=negated)
                     found.append(
@@ -385,21 +398,21 @@ def _quantified_declarations() -> tuple[Declaration, ...]:
 _LIKE_SIGNATURES: Final = signatures("text,text -> boolean", "text,text,text -> boolean")
 
 DECLARATIONS: Final[tuple[Declaration, ...]] = (
-    Declaration(name="op_like", signatures=_LIKE_SIGNATURES, row=_like(False), sql=_like_sql("LIKE")),
-    Declaration(name="op_ilike", signatures=_LIKE_SIGNATURES, row=_like(True), sql=_like_sql("ILIKE")),
+    Declaration(name="op_like", signatures=_LIKE_SIGNATURES, row=_make_like(False), sql=_like_sql("LIKE")),
+    Declaration(name="op_ilike", signatures=_LIKE_SIGNATURES, row=_make_like(True), sql=_like_sql("ILIKE")),
     Declaration(
         name="op_~",
         is_costly=True,
         signatures=signatures("text,text -> boolean"),
         row=_matches,
-        arrow=lambda _arguments, _result: matching(ignores_case=False),
+        arrow=lambda _arguments, _result: regex_match_kernel(ignores_case=False),
     ),
     Declaration(
         name="op_~*",
         is_costly=True,
         signatures=signatures("text,text -> boolean"),
         row=_matches_ignoring_case,
-        arrow=lambda _arguments, _result: matching(ignores_case=True),
+        arrow=lambda _arguments, _result: regex_match_kernel(ignores_case=True),
     ),
     *_quantified_declarations(),
     Declaration(
@@ -407,7 +420,7 @@ DECLARATIONS: Final[tuple[Declaration, ...]] = (
         is_costly=True,
         signatures=signatures("text,text,text -> text", "text,text,text,text -> text"),
         row=regexp_replace,
-        arrow=lambda _arguments, _result: replaced_matches,
+        arrow=lambda _arguments, _result: regexp_replace_kernel,
         doc="the first match (all with flag g) replaced; $1 is a group",
     ),
     Declaration(
@@ -417,7 +430,7 @@ DECLARATIONS: Final[tuple[Declaration, ...]] = (
             "text,text -> integer", "text,text,integer -> integer", "text,text,integer,text -> integer"
         ),
         row=_regexp_count,
-        arrow=lambda arguments, _result: counted_matches if len(arguments) == 2 else None,
+        arrow=lambda arguments, _result: regexp_count_kernel if len(arguments) == 2 else None,
     ),
     Declaration(
         name="regexp_instr",

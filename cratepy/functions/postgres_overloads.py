@@ -13,7 +13,7 @@ from typing import Any, Final
 from cratepy.errors import BadRequest, NotUtf8
 from cratepy.functions.operators import array_depth
 from cratepy.functions.signatures import Declaration, signatures
-from cratepy.functions.tables import flattened
+from cratepy.functions.tables import flatten_array
 from cratepy.functions.texts import ENCODERS
 from cratepy.functions.values import order_key
 from cratepy.model.canonical_texts import DAY_MICROS, bytea_bytes, bytea_text, time_micros, time_text
@@ -26,7 +26,7 @@ _WRITE: Final[dict[DataType, Callable[[Any], str]]] = {
 }
 
 
-def _declared(name: str, types: str, compute: Callable[..., Any]) -> Declaration:
+def _declare(name: str, types: str, compute: Callable[..., Any]) -> Declaration:
     """Declare a function whose ``compute`` takes and returns ``bytea`` as bytes and ``time`` as microseconds."""
 
     def row_of(arguments: tuple[DataType, ...], result: DataType) -> Callable[..., Any]:
@@ -45,19 +45,19 @@ def _substring(data: bytes, start: int, count: int | None = None) -> bytes:
     return data[max(start - 1, 0) : None if count is None else max(start - 1 + count, 0)]
 
 
-def _byte(data: bytes, index: int) -> int:
+def _get_byte(data: bytes, index: int) -> int:
     if not 0 <= index < len(data):
         raise BadRequest(f"index {index} out of valid range, 0..{len(data) - 1}")
     return data[index]
 
 
-def _encoded(data: bytes, name: str) -> str:
+def _encode_bytes(data: bytes, name: str) -> str:
     if name.lower() not in ENCODERS:
         raise BadRequest(f"Encoding format '{name}' is not supported: hex, base64 and escape are")
     return ENCODERS[name.lower()](data)
 
 
-def _converted(value: str | bytes, encoding: str) -> str | bytes:
+def _convert_encoding(value: str | bytes, encoding: str) -> str | bytes:
     """Implement convert_to and convert_from: encode a string to bytes, or decode bytes to a string."""
     codec = encoding.lower().replace("-", "")
     if codec not in ("utf8", "latin1"):
@@ -89,8 +89,8 @@ def _contains_row(arguments: tuple[DataType, ...], _result: DataType) -> Callabl
         )
 
     def contains(whole: list[Any], part: list[Any]) -> bool:
-        known = {key(item) for item in flattened(whole, depth) if item is not None}
-        return all(item is not None and key(item) in known for item in flattened(part, depth))
+        known = {key(item) for item in flatten_array(whole, depth) if item is not None}
+        return all(item is not None and key(item) in known for item in flatten_array(part, depth))
 
     return contains
 
@@ -101,24 +101,24 @@ def _contained_row(arguments: tuple[DataType, ...], result: DataType) -> Callabl
 
 
 DECLARATIONS: Final[tuple[Declaration, ...]] = (
-    *(_declared(f"_bytea_{name}", "bytea -> integer", len) for name in ("length", "octet_length")),
+    *(_declare(f"_bytea_{name}", "bytea -> integer", len) for name in ("length", "octet_length")),
     *(
-        _declared(f"_bytea_{name}", "bytea,integer -> bytea; bytea,integer,integer -> bytea", _substring)
+        _declare(f"_bytea_{name}", "bytea,integer -> bytea; bytea,integer,integer -> bytea", _substring)
         for name in ("substr", "substring")
     ),
-    _declared("_bytea_op_||", "bytea,bytea -> bytea", bytes.__add__),
-    _declared("_bytea_encode", "bytea,text -> text", _encoded),
-    _declared("_bytea_md5", "bytea -> text", lambda data: hashlib.md5(data, usedforsecurity=False).hexdigest()),
-    _declared("sha256", "bytea -> bytea", lambda data: hashlib.sha256(data).digest()),
-    _declared("get_byte", "bytea,integer -> integer", _byte),
-    _declared("convert_from", "bytea,text -> text", _converted),
-    _declared("convert_to", "text,text -> bytea", _converted),
-    _declared("_time_op_+", "time,interval -> time; time,date -> timestamp", _time_plus),
-    _declared("_time_op_-", "time,interval -> time; time,time -> interval", _time_minus),
-    _declared("_time_extract_hour", "time -> integer", lambda micros: micros // 3_600_000_000),
-    _declared("_time_extract_minute", "time -> integer", lambda micros: micros // 60_000_000 % 60),
-    _declared("_time_extract_second", "time -> integer", lambda micros: micros // 1_000_000 % 60),
-    _declared("_time_extract_epoch", "time -> double", lambda micros: micros / 1_000_000),
+    _declare("_bytea_op_||", "bytea,bytea -> bytea", bytes.__add__),
+    _declare("_bytea_encode", "bytea,text -> text", _encode_bytes),
+    _declare("_bytea_md5", "bytea -> text", lambda data: hashlib.md5(data, usedforsecurity=False).hexdigest()),
+    _declare("sha256", "bytea -> bytea", lambda data: hashlib.sha256(data).digest()),
+    _declare("get_byte", "bytea,integer -> integer", _get_byte),
+    _declare("convert_from", "bytea,text -> text", _convert_encoding),
+    _declare("convert_to", "text,text -> bytea", _convert_encoding),
+    _declare("_time_op_+", "time,interval -> time; time,date -> timestamp", _time_plus),
+    _declare("_time_op_-", "time,interval -> time; time,time -> interval", _time_minus),
+    _declare("_time_extract_hour", "time -> integer", lambda micros: micros // 3_600_000_000),
+    _declare("_time_extract_minute", "time -> integer", lambda micros: micros // 60_000_000 % 60),
+    _declare("_time_extract_second", "time -> integer", lambda micros: micros // 1_000_000 % 60),
+    _declare("_time_extract_epoch", "time -> double", lambda micros: micros / 1_000_000),
     Declaration(name="_array_op_@>", signatures=signatures("E[],E[] -> boolean"), row_of=_contains_row),
     Declaration(name="_array_op_<@", signatures=signatures("E[],E[] -> boolean"), row_of=_contained_row),
 )

@@ -12,7 +12,7 @@ from collections.abc import Callable
 from typing import Any, Final
 
 from cratepy.errors import FunctionUnknown, RoleUnknown, SQLParseError
-from cratepy.functions.catalog import name_parts, relation_named, schema_named
+from cratepy.functions.catalog import find_relation_name, find_schema_name, split_qualified_name
 from cratepy.functions.signatures import Declaration, signatures
 from cratepy.model.names import CATALOG_NAME, SUPERUSER
 from cratepy.model.oids import DATABASE_OID, procedure_oid, role_oid
@@ -52,7 +52,7 @@ def _roles(context: StatementContext) -> dict[str, Role]:
     return {} if context.catalog is None else context.catalog.roles
 
 
-def _role(context: StatementContext, role: str | int) -> str:
+def _resolve_role(context: StatementContext, role: str | int) -> str:
     """Return the name of the role with this name or oid. Raise RoleUnknown if there is none."""
     names = [SUPERUSER, _PUBLIC, *_roles(context)]
     if isinstance(role, str):
@@ -65,7 +65,7 @@ def _role(context: StatementContext, role: str | int) -> str:
     raise RoleUnknown(f"Role with OID '{role}' does not exist")
 
 
-def _has_privilege(kind: str, object_parts: int = 1) -> Callable[..., bool]:
+def _make_has_privilege(kind: str, object_parts: int = 1) -> Callable[..., bool]:
     """Return the row function for ``has_<kind>_privilege([role,] object, privileges)``.
 
     ``object_parts`` is the number of arguments that identify the object, which is 2 for a table and a column.
@@ -74,11 +74,11 @@ def _has_privilege(kind: str, object_parts: int = 1) -> Callable[..., bool]:
 
     def has_privilege(context: StatementContext, *arguments: Any) -> bool:
         *who, named = arguments[:-object_parts]
-        user = _role(context, who[0]) if who else context.user
+        user = _resolve_role(context, who[0]) if who else context.user
         if kind == "database":
-            _refuse_unknown_database(named)
+            _check_database_exists(named)
         elif kind == "function":
-            _refuse_unknown_function(named)
+            _check_function_exists(named)
         permissions = []
         for privilege in arguments[-1].split(","):
             word = privilege.strip().lower()
@@ -91,12 +91,12 @@ def _has_privilege(kind: str, object_parts: int = 1) -> Callable[..., bool]:
             return True
         schema = relation = ""
         if kind in _OF_RELATIONS:
-            found = relation_named(context, named)
+            found = find_relation_name(context, named)
             if found is None:
                 return False
             schema, relation = found.schema, found.name
         elif kind == "schema":
-            schema = schema_named(context, named) or ""
+            schema = find_schema_name(context, named) or ""
             if not schema:
                 return False
         return any(permission is None or access.may(permission, schema, relation) for permission in permissions)
@@ -104,7 +104,7 @@ def _has_privilege(kind: str, object_parts: int = 1) -> Callable[..., bool]:
     return has_privilege
 
 
-def _refuse_unknown_database(database: str | int) -> None:
+def _check_database_exists(database: str | int) -> None:
     if isinstance(database, str):
         if database != CATALOG_NAME:
             raise SQLParseError(f'database "{database}" does not exist')
@@ -116,7 +116,7 @@ def _refuse_unknown_database(database: str | int) -> None:
 _FUNCTION_CALL: Final = re.compile(r"\s*(?:pg_catalog\.)?([^\s()]+)\s*\(.*\)\s*", re.DOTALL)
 
 
-def _refuse_unknown_function(function: str | int) -> None:
+def _check_function_exists(function: str | int) -> None:
     if isinstance(function, int):
         if not is_procedure(function):
             raise SQLParseError(f"Function with oid '{function}' does not exist")
@@ -131,14 +131,14 @@ def _refuse_unknown_function(function: str | int) -> None:
 def _has_role(context: StatementContext, *arguments: Any) -> bool:
     """Implement ``pg_has_role([user,] role, privilege)``: return True if the user is a member of the role."""
     *who, role, _ = arguments
-    user = _role(context, who[0]) if who else context.user
-    return user == SUPERUSER or _role(context, role) in Access(_roles(context), user).roles()
+    user = _resolve_role(context, who[0]) if who else context.user
+    return user == SUPERUSER or _resolve_role(context, role) in Access(_roles(context), user).roles()
 
 
 def _regrole(context: StatementContext, role: int | str) -> int | str:
     """Convert a role name to its oid, or a role oid to its name."""
     if isinstance(role, str):
-        return role_oid(_role(context, name_parts(role)[-1]))
+        return role_oid(_resolve_role(context, split_qualified_name(role)[-1]))
     return next((name for name in (SUPERUSER, *_roles(context)) if role_oid(name) == role), str(role))
 
 
@@ -149,17 +149,19 @@ def _user_by_id(context: StatementContext, oid: int) -> str:
     return next((name for name in names if role_oid(name) == oid), f"unknown (OID={oid})")
 
 
-_WHO: Final = ("", "text,", "integer,")
-_PRIVILEGE_TYPES: Final = tuple(f"{who}{what},text -> boolean" for who in _WHO for what in ("text", "integer"))
+_ROLE_PARAMETERS: Final = ("", "text,", "integer,")
+_PRIVILEGE_TYPES: Final = tuple(
+    f"{who}{what},text -> boolean" for who in _ROLE_PARAMETERS for what in ("text", "integer")
+)
 _COLUMN_TYPES: Final = tuple(
     f"{who}{table},{column},text -> boolean"
-    for who in _WHO
+    for who in _ROLE_PARAMETERS
     for table in ("text", "integer")
     for column in ("text", "smallint")
 )
 
 
-def _declaration(name: str, types: tuple[str, ...], row: Callable[..., Any]) -> Declaration:
+def _declare(name: str, types: tuple[str, ...], row: Callable[..., Any]) -> Declaration:
     return Declaration(
         name=name,
         signatures=signatures(*types),
@@ -172,12 +174,12 @@ def _declaration(name: str, types: tuple[str, ...], row: Callable[..., Any]) -> 
 
 DECLARATIONS: Final[tuple[Declaration, ...]] = (
     *(
-        _declaration(f"has_{kind}_privilege", _PRIVILEGE_TYPES, _has_privilege(kind))
+        _declare(f"has_{kind}_privilege", _PRIVILEGE_TYPES, _make_has_privilege(kind))
         for kind in _PRIVILEGES
         if kind != "column"
     ),
-    _declaration("has_column_privilege", _COLUMN_TYPES, _has_privilege("column", 2)),
-    _declaration("pg_has_role", _PRIVILEGE_TYPES, _has_role),
-    _declaration("pg_get_userbyid", ("integer -> text",), _user_by_id),
-    _declaration("_regrole", ("integer -> text", "text -> integer"), _regrole),
+    _declare("has_column_privilege", _COLUMN_TYPES, _make_has_privilege("column", 2)),
+    _declare("pg_has_role", _PRIVILEGE_TYPES, _has_role),
+    _declare("pg_get_userbyid", ("integer -> text",), _user_by_id),
+    _declare("_regrole", ("integer -> text", "text -> integer"), _regrole),
 )

@@ -21,7 +21,7 @@ from cratepy.model.types import DataType, type_oid
 _ANY_ELEMENT: Final = 2283
 _ANY_ARRAY: Final = 2277
 _RECORD: Final = 2249
-_SHOWN: Final = {_ANY_ELEMENT: "anyelement", _ANY_ARRAY: "anyarray", _RECORD: "record"}
+_PSEUDO_TYPE_NAMES: Final = {_ANY_ELEMENT: "anyelement", _ANY_ARRAY: "anyarray", _RECORD: "record"}
 
 
 def pseudo_type_oid(data_type: DataType) -> int:
@@ -33,22 +33,22 @@ def pseudo_type_oid(data_type: DataType) -> int:
 
 
 @functools.cache
-def _by_oid() -> dict[int, tuple[str, Signature]]:
+def _builtins_by_oid() -> dict[int, tuple[str, Signature]]:
     """Return the kind and the first signature of every built-in function by oid."""
     from cratepy.functions import registry  # a circular import: it lists this module's declarations
 
     return {procedure_oid(name): (kind, signature) for name, kind, signature in registry.procedures()}
 
 
-def _described(context: StatementContext, oid: int) -> tuple[str, Signature | None]:
+def _find_signature(context: StatementContext, oid: int) -> tuple[str, Signature | None]:
     """Return the kind and the signature of the function with this oid. The signature is None if it is unknown."""
-    own = _of_user(context, oid)
+    own = _find_user_function(context, oid)
     if own is not None:
         return "f", Signature(parameters=own.parameters, result=own.result)
-    return _by_oid().get(oid, ("", None))
+    return _builtins_by_oid().get(oid, ("", None))
 
 
-def _of_user(context: StatementContext, oid: int) -> UserFunction | None:
+def _find_user_function(context: StatementContext, oid: int) -> UserFunction | None:
     """Return the user-defined function with this oid, or None."""
     objects = () if context.catalog is None else context.catalog.objects
     return next((one for one in objects if isinstance(one, UserFunction) and procedure_oid(one.key) == oid), None)
@@ -60,18 +60,18 @@ def _type_text(data_type: DataType) -> str:
     if data_type.element is not None and data_type.element.kind == "text":
         return "text[]"
     oid = pseudo_type_oid(data_type)
-    return _SHOWN.get(oid) or str(format_type(oid, None))
+    return _PSEUDO_TYPE_NAMES.get(oid) or str(format_type(oid, None))
 
 
-def _result(context: StatementContext, oid: int) -> str | None:
-    kind, signature = _described(context, oid)
+def _get_function_result(context: StatementContext, oid: int) -> str | None:
+    kind, signature = _find_signature(context, oid)
     if signature is None:
         return None
     return f"SETOF {_type_text(signature.result)}" if kind == "s" else _type_text(signature.result)
 
 
-def _arguments(context: StatementContext, oid: int) -> str | None:
-    _, signature = _described(context, oid)
+def _get_function_arguments(context: StatementContext, oid: int) -> str | None:
+    _, signature = _find_signature(context, oid)
     if signature is None:
         return None
     plain = len(signature.parameters) - signature.variadic
@@ -80,13 +80,13 @@ def _arguments(context: StatementContext, oid: int) -> str | None:
 
 
 def _is_visible(context: StatementContext, oid: int) -> bool:
-    own = _of_user(context, oid)
-    return oid in _by_oid() if own is None else own.name.schema in context.search_path
+    own = _find_user_function(context, oid)
+    return oid in _builtins_by_oid() if own is None else own.name.schema in context.search_path
 
 
 DECLARATIONS: Final[tuple[Declaration, ...]] = (
-    catalog_function("pg_get_function_result", "integer -> text", _result),
-    catalog_function("pg_get_function_arguments", "integer -> text", _arguments),
-    catalog_function("pg_get_function_identity_arguments", "integer -> text", _arguments),
+    catalog_function("pg_get_function_result", "integer -> text", _get_function_result),
+    catalog_function("pg_get_function_arguments", "integer -> text", _get_function_arguments),
+    catalog_function("pg_get_function_identity_arguments", "integer -> text", _get_function_arguments),
     catalog_function("pg_function_is_visible", "integer -> boolean", _is_visible),
 )

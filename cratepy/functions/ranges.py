@@ -6,7 +6,7 @@ from collections.abc import Callable
 from typing import Any, Final, NamedTuple
 
 from cratepy.errors import BadRequest
-from cratepy.functions.constructed import Bounds, Cut, cuts, range_bounds, range_text
+from cratepy.functions.constructed import Boundary, Bounds, format_range, parse_range, range_boundaries
 from cratepy.functions.signatures import Declaration, signatures
 from cratepy.model.types import RANGES, DataType
 
@@ -15,11 +15,11 @@ class _Span(NamedTuple):
     """A non-empty range, or a single value, with its comparable start and end."""
 
     bounds: Bounds
-    start: Cut
-    end: Cut
+    start: Boundary
+    end: Boundary
 
 
-def _declared(name: str, types: str, compute: Callable[..., Any]) -> Declaration:
+def _declare(name: str, types: str, compute: Callable[..., Any]) -> Declaration:
     """Declare a function for every range type. In ``types``, ``R`` is the range type and ``E`` its element type.
 
     ``compute`` takes a :class:`_Span`, or None for an empty range, for each argument. It returns a range as Bounds.
@@ -29,40 +29,42 @@ def _declared(name: str, types: str, compute: Callable[..., Any]) -> Declaration
         of = next(kind for kind in arguments if kind.kind == "range")
 
         def span(value: Any, kind: DataType) -> _Span | None:
-            bounds = range_bounds(value, of) if kind == of else Bounds(value, value, True, True)
-            return bounds and _Span(bounds, *cuts(bounds, of))
+            bounds = parse_range(value, of) if kind == of else Bounds(value, value, True, True)
+            return bounds and _Span(bounds, *range_boundaries(bounds, of))
 
         def row(*values: Any) -> Any:
             answer = compute(*map(span, values, arguments))
-            return range_text(answer, of) if result == of else answer
+            return format_range(answer, of) if result == of else answer
 
         return row
 
     texts = (
-        text.replace("R", of.name).replace("E", _element(of)) for text in types.split("; ") for of in RANGES.values()
+        text.replace("R", of.name).replace("E", _element_kind(of))
+        for text in types.split("; ")
+        for of in RANGES.values()
     )
     return Declaration(name=name, signatures=signatures(*texts), row_of=row_of)
 
 
-def _element(of: DataType) -> str:
+def _element_kind(of: DataType) -> str:
     return of.attributes[0].type.kind
 
 
-def _constructor(of: DataType) -> Declaration:
+def _declare_constructor(of: DataType) -> Declaration:
     """Declare the constructor function of a range type, such as ``int4range(lower, upper[, bounds])``."""
 
     def row(lower: Any, upper: Any, ends: str | None = "[)") -> str:
         if ends not in ("[)", "[]", "(]", "()"):
             raise BadRequest(f"The bounds of a range are '[)', '[]', '(]' or '()', not {ends!r}")
-        return range_text(Bounds(lower, upper, ends[0] == "[", ends[1] == "]"), of)
+        return format_range(Bounds(lower, upper, ends[0] == "[", ends[1] == "]"), of)
 
-    texts = (f"{_element(of)},{_element(of)}{rest} -> {of.name}" for rest in ("", ",text"))
+    texts = (f"{_element_kind(of)},{_element_kind(of)}{rest} -> {of.name}" for rest in ("", ",text"))
     return Declaration(name=of.name, signatures=signatures(*texts), row=row, takes_null=True)
 
 
-def _relation(operator: str, holds: Callable[[_Span, _Span], bool]) -> Declaration:
+def _declare_predicate(operator: str, holds: Callable[[_Span, _Span], bool]) -> Declaration:
     """Declare a boolean operator on two ranges that is false if either is empty."""
-    return _declared(f"_range_op_{operator}", "R,R -> boolean", lambda a, b: bool(a and b and holds(a, b)))
+    return _declare(f"_range_op_{operator}", "R,R -> boolean", lambda a, b: bool(a and b and holds(a, b)))
 
 
 def _contains(whole: _Span | None, part: _Span | None) -> bool:
@@ -78,7 +80,7 @@ def _from_to(first: _Span, last: _Span) -> Bounds:
     return first.bounds._replace(upper=last.bounds.upper, includes_upper=last.bounds.includes_upper)
 
 
-def _merged(*given: _Span | None) -> Bounds | None:
+def _merge(*given: _Span | None) -> Bounds | None:
     """Return the smallest range that contains all the given ranges, or None if all are empty."""
     spans = [span for span in given if span]
     return _from_to(min(spans, key=lambda span: span.start), max(spans, key=lambda span: span.end)) if spans else None
@@ -87,7 +89,7 @@ def _merged(*given: _Span | None) -> Bounds | None:
 def _union(a: _Span | None, b: _Span | None) -> Bounds | None:
     if a and b and (a.end < b.start or b.end < a.start):
         raise BadRequest("result of range union would not be contiguous")
-    return _merged(a, b)
+    return _merge(a, b)
 
 
 def _intersection(a: _Span | None, b: _Span | None) -> Bounds | None:
@@ -107,24 +109,24 @@ def _difference(a: _Span | None, b: _Span | None) -> Bounds | None:
 
 
 DECLARATIONS: Final[tuple[Declaration, ...]] = (
-    *map(_constructor, RANGES.values()),
-    _declared("_range_op_@>", "R,R -> boolean; R,E -> boolean", _contains),
-    _declared("_range_op_<@", "R,R -> boolean; E,R -> boolean", lambda part, whole: _contains(whole, part)),
-    _relation("&&", _overlap),
-    _relation("<<", lambda a, b: a.end <= b.start),
-    _relation(">>", lambda a, b: b.end <= a.start),
-    _relation("&<", lambda a, b: a.end <= b.end),
-    _relation("&>", lambda a, b: a.start >= b.start),
-    _relation("-|-", lambda a, b: a.end == b.start or b.end == a.start),
-    _declared("_range_op_+", "R,R -> R", _union),
-    _declared("_range_op_*", "R,R -> R", _intersection),
-    _declared("_range_op_-", "R,R -> R", _difference),
-    _declared("range_merge", "R,R -> R", _merged),
-    _declared("_range_lower", "R -> E", lambda span: span and span.bounds.lower),
-    _declared("_range_upper", "R -> E", lambda span: span and span.bounds.upper),
-    _declared("isempty", "R -> boolean", lambda span: span is None),
-    _declared("lower_inc", "R -> boolean", lambda span: bool(span and span.bounds.includes_lower)),
-    _declared("upper_inc", "R -> boolean", lambda span: bool(span and span.bounds.includes_upper)),
-    _declared("lower_inf", "R -> boolean", lambda span: bool(span and span.bounds.lower is None)),
-    _declared("upper_inf", "R -> boolean", lambda span: bool(span and span.bounds.upper is None)),
+    *map(_declare_constructor, RANGES.values()),
+    _declare("_range_op_@>", "R,R -> boolean; R,E -> boolean", _contains),
+    _declare("_range_op_<@", "R,R -> boolean; E,R -> boolean", lambda part, whole: _contains(whole, part)),
+    _declare_predicate("&&", _overlap),
+    _declare_predicate("<<", lambda a, b: a.end <= b.start),
+    _declare_predicate(">>", lambda a, b: b.end <= a.start),
+    _declare_predicate("&<", lambda a, b: a.end <= b.end),
+    _declare_predicate("&>", lambda a, b: a.start >= b.start),
+    _declare_predicate("-|-", lambda a, b: a.end == b.start or b.end == a.start),
+    _declare("_range_op_+", "R,R -> R", _union),
+    _declare("_range_op_*", "R,R -> R", _intersection),
+    _declare("_range_op_-", "R,R -> R", _difference),
+    _declare("range_merge", "R,R -> R", _merge),
+    _declare("_range_lower", "R -> E", lambda span: span and span.bounds.lower),
+    _declare("_range_upper", "R -> E", lambda span: span and span.bounds.upper),
+    _declare("isempty", "R -> boolean", lambda span: span is None),
+    _declare("lower_inc", "R -> boolean", lambda span: bool(span and span.bounds.includes_lower)),
+    _declare("upper_inc", "R -> boolean", lambda span: bool(span and span.bounds.includes_upper)),
+    _declare("lower_inf", "R -> boolean", lambda span: bool(span and span.bounds.lower is None)),
+    _declare("upper_inf", "R -> boolean", lambda span: bool(span and span.bounds.upper is None)),
 )

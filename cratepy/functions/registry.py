@@ -99,7 +99,7 @@ class Resolution(msgspec.Struct, frozen=True):
     returns_set: bool = False
 
 
-def _by_name(declarations: Iterable[Declaration]) -> dict[str, Declaration]:
+def _index_by_name(declarations: Iterable[Declaration]) -> dict[str, Declaration]:
     found: dict[str, Declaration] = {}
     for declaration in declarations:
         for name in (declaration.name, *declaration.aliases):
@@ -108,9 +108,9 @@ def _by_name(declarations: Iterable[Declaration]) -> dict[str, Declaration]:
     return found
 
 
-_SCALARS: Final = _by_name(SCALARS)
-_AGGREGATES: Final = _by_name(aggregates.DECLARATIONS)
-_WINDOWS: Final = _by_name(windows.DECLARATIONS)
+_SCALARS: Final = _index_by_name(SCALARS)
+_AGGREGATES: Final = _index_by_name(aggregates.DECLARATIONS)
+_WINDOWS: Final = _index_by_name(windows.DECLARATIONS)
 _TABLES: Final = {
     name: t for t in (*tables.TABLE_FUNCTIONS, *json_functions.TABLE_FUNCTIONS) for name in (t.name, *t.aliases)
 }
@@ -154,7 +154,7 @@ def overload(name: str, argument_types: Sequence[DataType]) -> str:
     """
     for data_type in argument_types:
         prefix = _OVERLOADING.get(data_type.kind)
-        if prefix is not None and (own := prefix + _plain(name)) in _SCALARS:
+        if prefix is not None and (own := prefix + _strip_system_schema(name)) in _SCALARS:
             return own
     return name
 
@@ -164,20 +164,20 @@ def is_built_in(name: str) -> bool:
 
 
 def is_scalar(name: str) -> bool:
-    return _plain(name) in _SCALARS
+    return _strip_system_schema(name) in _SCALARS
 
 
 def is_aggregate(name: str) -> bool:
-    return _plain(name) in _AGGREGATES
+    return _strip_system_schema(name) in _AGGREGATES
 
 
 def is_window(name: str) -> bool:
     """Return True if the name is that of a pure window function. Aggregates, which also accept OVER, do not count."""
-    return _plain(name) in _WINDOWS
+    return _strip_system_schema(name) in _WINDOWS
 
 
 def is_table_function(name: str) -> bool:
-    return _plain(name) in _TABLES
+    return _strip_system_schema(name) in _TABLES
 
 
 def function_names() -> list[str]:
@@ -211,14 +211,14 @@ def resolve(name: str, argument_types: Sequence[DataType], *, shown: str | None 
     Raises FunctionUnknown. ``shown`` is the call as that error prints it, such as ``abs('x')``. Without it the error
     shows the argument types.
     """
-    plain = _plain(name)
+    plain = _strip_system_schema(name)
     declaration = _SCALARS.get(plain)
     if declaration is None:
         table = _TABLES.get(plain)
         if table is not None:
             return _resolve_set(table, argument_types, shown)
-        raise _unknown(name, argument_types, shown)
-    binding = _bound(declaration.name, declaration.signatures, tuple(argument_types), shown)
+        raise _unknown_function_error(name, argument_types, shown)
+    binding = _bind_or_raise(declaration.name, declaration.signatures, tuple(argument_types), shown)
     result = bounded_result(declaration.name, binding.parameters, binding.result)
     return Resolution(declaration.name, binding.parameters, result, declaration.is_deterministic)
 
@@ -227,20 +227,20 @@ def resolve_aggregate(
     name: str, argument_types: Sequence[DataType], *, is_distinct: bool = False, shown: str | None = None
 ) -> Resolution:
     """Choose the overload of an aggregate. Raise FunctionUnknown if none matches."""
-    declaration = _AGGREGATES.get(_plain(name))
+    declaration = _AGGREGATES.get(_strip_system_schema(name))
     if declaration is None:
-        raise _unknown(name, argument_types, shown)
-    binding = _bound(declaration.name, declaration.signatures, tuple(argument_types), shown)
+        raise _unknown_function_error(name, argument_types, shown)
+    binding = _bind_or_raise(declaration.name, declaration.signatures, tuple(argument_types), shown)
     result = bounded_result(declaration.name, binding.parameters, binding.result)
     return Resolution(declaration.name, binding.parameters, result)
 
 
 def resolve_window(name: str, argument_types: Sequence[DataType], *, shown: str | None = None) -> Resolution:
     """Choose the overload of a window function or of an aggregate with OVER. Raise FunctionUnknown if none matches."""
-    declaration = _WINDOWS.get(_plain(name))
+    declaration = _WINDOWS.get(_strip_system_schema(name))
     if declaration is None:
         return resolve_aggregate(name, argument_types, shown=shown)
-    binding = _bound(declaration.name, declaration.signatures, tuple(argument_types), shown)
+    binding = _bind_or_raise(declaration.name, declaration.signatures, tuple(argument_types), shown)
     return Resolution(declaration.name, binding.parameters, binding.result)
 
 
@@ -256,10 +256,10 @@ def resolve_table_function(
     name: str, argument_types: Sequence[DataType], *, shown: str | None = None
 ) -> TableResolution:
     """Choose the overload of a function in FROM. Raise FunctionUnknown if none matches."""
-    plain = _plain(name)
+    plain = _strip_system_schema(name)
     declaration = _TABLES.get(plain)
     if declaration is None:
-        raise _unknown(name, argument_types, shown)
+        raise _unknown_function_error(name, argument_types, shown)
     binding = _table_binding(declaration, argument_types, shown)
     columns = declaration.columns(binding.parameters, binding.result)
     return TableResolution(declaration.name, binding.parameters, columns)
@@ -279,20 +279,20 @@ def _table_binding(
     declaration: tables.TableFunctionDeclaration, argument_types: Sequence[DataType], shown: str | None
 ) -> Binding:
     if declaration.takes_arrays:
-        _refuse_non_arrays(declaration, argument_types, shown)
-        return Binding(tuple(_array(t) for t in argument_types), DataType("record"))
-    return _bound(declaration.name, declaration.signatures, tuple(argument_types), shown)
+        _require_arrays(declaration, argument_types, shown)
+        return Binding(tuple(_null_as_array(t) for t in argument_types), DataType("record"))
+    return _bind_or_raise(declaration.name, declaration.signatures, tuple(argument_types), shown)
 
 
-def _refuse_non_arrays(
+def _require_arrays(
     declaration: tables.TableFunctionDeclaration, argument_types: Sequence[DataType], shown: str | None
 ) -> None:
     for argument in argument_types:
         if argument.kind not in ("array", "undefined"):
-            raise _invalid(declaration.name, declaration.signatures, argument_types, shown)
+            raise _invalid_arguments_error(declaration.name, declaration.signatures, argument_types, shown)
 
 
-def _array(data_type: DataType) -> DataType:
+def _null_as_array(data_type: DataType) -> DataType:
     """Return ``array(undefined)`` for the type of a NULL literal, and any other type unchanged."""
     return array_of(data_type) if data_type.kind == "undefined" else data_type
 
@@ -302,17 +302,17 @@ def _cached_bind(candidates: tuple[Signature, ...], argument_types: tuple[DataTy
     return bind(candidates, argument_types)
 
 
-def _bound(
+def _bind_or_raise(
     name: str, candidates: tuple[Signature, ...], argument_types: tuple[DataType, ...], shown: str | None
 ) -> Binding:
     """Bind the best of the signatures to the argument types. Raise FunctionUnknown if none matches."""
     binding = _cached_bind(candidates, argument_types)
     if binding is None:
-        raise _invalid(name, candidates, argument_types, shown)
+        raise _invalid_arguments_error(name, candidates, argument_types, shown)
     return binding
 
 
-def _plain(name: str) -> str:
+def _strip_system_schema(name: str) -> str:
     """Strip a ``pg_catalog`` or ``information_schema`` prefix from a function name. Other prefixes stay."""
     prefix, _, plain = name.rpartition(".")
     return plain if prefix in ("", "pg_catalog", "information_schema") else name
@@ -322,11 +322,11 @@ def _call_text(name: str, argument_types: Sequence[DataType], shown: str | None)
     return shown if shown is not None else f"{name}({', '.join(t.name for t in argument_types)})"
 
 
-def _unknown(name: str, argument_types: Sequence[DataType], shown: str | None) -> FunctionUnknown:
+def _unknown_function_error(name: str, argument_types: Sequence[DataType], shown: str | None) -> FunctionUnknown:
     return FunctionUnknown(f"Unknown function: {_call_text(name, argument_types, shown)}")
 
 
-def _invalid(
+def _invalid_arguments_error(
     name: str, candidates: tuple[Signature, ...], argument_types: Sequence[DataType], shown: str | None
 ) -> FunctionUnknown:
     valid = ", ".join(

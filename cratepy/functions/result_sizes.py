@@ -82,12 +82,12 @@ def with_size_check(
     A function that :mod:`growth` does not list is taken to make about as much as its arguments hold together.
     """
     parses_json = growth.parses_json(name, arguments)
-    predict_work = growth.WORK.get(name)
-    if not (parses_json or predict_work) and (name in growth.SELECTING or not has_variable_size(result)):
+    predict_work = growth.WORK_PREDICTIONS.get(name)
+    if not (parses_json or predict_work) and (name in growth.NON_GROWING_FUNCTIONS or not has_variable_size(result)):
         return compute
     predict = growth.PREDICTIONS.get(name)
     large_bytes = limits.LARGE_VALUE_BYTES
-    is_shrinking = name in growth.SELECTING or not has_variable_size(result)
+    is_shrinking = name in growth.NON_GROWING_FUNCTIONS or not has_variable_size(result)
 
     def checked(*values: Any) -> Any:
         given = largest = 0

@@ -10,12 +10,12 @@ import numpy as np
 import pyarrow as pa
 
 from cratepy.functions import shape_relations
-from cratepy.functions.kernel_results import only_value
+from cratepy.functions.kernel_results import constant_value_of
 
 
 @functools.lru_cache(maxsize=16)
-def _planar(text: str) -> shape_relations.Planar:
-    return shape_relations.planar(msgspec.json.decode(text))
+def _parse_planar(text: str) -> shape_relations.Planar:
+    return shape_relations.to_planar(msgspec.json.decode(text))
 
 
 def points_within(points: Any, shapes: Any) -> Any | None:
@@ -23,10 +23,10 @@ def points_within(points: Any, shapes: Any) -> Any | None:
 
     Returns None, leaving the batch to the row function, unless the shape is constant and consists only of polygons.
     """
-    text = only_value(shapes)
+    text = constant_value_of(shapes)
     if text is None:
         return None
-    outer = _planar(text)
+    outer = _parse_planar(text)
     if not outer.polygons or outer.lines or outer.points:
         return None
     is_null = points.is_null().to_numpy(zero_copy_only=False)

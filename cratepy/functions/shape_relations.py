@@ -26,7 +26,7 @@ from cratepy.records import dataclass
 
 #: A point on the grid; and a rational point (x, y, w), which is at (x / w, y / w).
 Point = tuple[int, int]
-Place = tuple[int, int, int]
+RationalPoint = tuple[int, int, int]
 Ring = tuple[Point, ...]
 
 _GRID_BITS: Final = 60
@@ -77,20 +77,20 @@ class Edges:
         west, east = sorted((float(a[0]), float(b[0])))
         south, north = sorted((float(a[1]), float(b[1])))
         is_near = (self._west <= east) & (self._east >= west) & (self._south <= north) & (self._north >= south)
-        return self._chosen(is_near, budget)
+        return self._select(is_near, budget)
 
-    def beside(self, place: Place, budget: Budget) -> list[tuple[Point, Point]]:
+    def at_height(self, place: RationalPoint, budget: Budget) -> list[tuple[Point, Point]]:
         """Return the edges that a horizontal line through the point meets. The result may include others."""
         if len(self.pairs) <= _FEW_EDGES:
             return self._all(budget)
         y = place[1] / place[2]
-        return self._chosen((self._south <= y) & (self._north >= y), budget)
+        return self._select((self._south <= y) & (self._north >= y), budget)
 
     def _all(self, budget: Budget) -> list[tuple[Point, Point]]:
         budget.spend(1 + len(self.pairs))
         return self.pairs
 
-    def _chosen(self, mask: Any, budget: Budget) -> list[tuple[Point, Point]]:
+    def _select(self, mask: Any, budget: Budget) -> list[tuple[Point, Point]]:
         found = [self.pairs[index] for index in numpy.flatnonzero(mask)]
         budget.spend(1 + len(found) + len(self.pairs) // _BOXES_PER_CHECK)
         return found
@@ -118,29 +118,29 @@ class Planar:
     edges: Edges
 
 
-def planar(shape: dict[str, Any]) -> Planar:
+def to_planar(shape: dict[str, Any]) -> Planar:
     """Convert a GeoJSON shape to the integer grid."""
     points: list[Point] = []
     lines: list[Ring] = []
     polygons: list[Polygon] = []
-    for kind, coordinates in _parts(shape):
+    for kind, coordinates in _simple_shapes(shape):
         if kind == "point":
-            points.append(_point(coordinates))
+            points.append(_to_grid(coordinates))
         elif kind == "linestring":
-            lines.append(tuple(map(_point, coordinates)))
+            lines.append(tuple(map(_to_grid, coordinates)))
         else:
-            rings = tuple(tuple(map(_point, ring)) for ring in coordinates)
+            rings = tuple(tuple(map(_to_grid, ring)) for ring in coordinates)
             polygons.append(Polygon(rings, Edges(rings)))
     rings_of_all = [ring for polygon in polygons for ring in polygon.rings]
     return Planar(frozenset(points), tuple(lines), tuple(polygons), Edges(lines), Edges([*lines, *rings_of_all]))
 
 
-def _parts(shape: dict[str, Any]) -> Iterator[tuple[str, Any]]:
+def _simple_shapes(shape: dict[str, Any]) -> Iterator[tuple[str, Any]]:
     """Yield (kind, coordinates) for each point, linestring and polygon in a GeoJSON shape."""
     kind = shape["type"].lower()
     if kind == "geometrycollection":
         for part in shape["geometries"]:
-            yield from _parts(part)
+            yield from _simple_shapes(part)
     elif kind.startswith("multi"):
         for part in shape["coordinates"]:
             yield kind.removeprefix("multi"), part
@@ -148,7 +148,7 @@ def _parts(shape: dict[str, Any]) -> Iterator[tuple[str, Any]]:
         yield kind, shape["coordinates"]
 
 
-def _point(coordinates: list[float]) -> Point:
+def _to_grid(coordinates: list[float]) -> Point:
     return round(math.ldexp(coordinates[0], _GRID_BITS)), round(math.ldexp(coordinates[1], _GRID_BITS))
 
 
@@ -160,21 +160,21 @@ def intersects(left: Planar, right: Planar) -> bool:
     budget = Budget()
     if len(left.edges.pairs) > len(right.edges.pairs):
         left, right = right, left
-    if any(_touch(pair, other) for pair in left.edges.pairs for other in right.edges.near(*pair, budget)):
+    if any(_edges_touch(pair, other) for pair in left.edges.pairs for other in right.edges.near(*pair, budget)):
         return True
     # No edges meet, so each component is either entirely inside a polygon of the other shape or entirely outside.
-    return any(_covers(right, (*p, 1), budget) for p in _samples(left)) or any(
-        _covers(left, (*p, 1), budget) for p in _samples(right)
+    return any(_covers_point(right, (*p, 1), budget) for p in _samples(left)) or any(
+        _covers_point(left, (*p, 1), budget) for p in _samples(right)
     )
 
 
 def covers(outer: Planar, inner: Planar) -> bool:
     """Return True if every point of ``inner`` belongs to ``outer``."""
     budget = Budget()
-    if not all(_covers(outer, (*point, 1), budget) for point in inner.points):
+    if not all(_covers_point(outer, (*point, 1), budget) for point in inner.points):
         return False
     for edge in inner.edges.pairs:
-        if not all(_covers(outer, place, budget) for place in _pieces(edge, [outer.edges], budget)):
+        if not all(_covers_point(outer, place, budget) for place in _piece_midpoints(edge, [outer.edges], budget)):
             return False
     return all(_covers_inside(outer, polygon, budget) for polygon in inner.polygons)
 
@@ -196,11 +196,11 @@ def covered_points(outer: Planar, xs: Any, ys: Any) -> Any:
         step = max(_CELLS_MAX // len(ends), 1)
         for start in range(0, len(near), step):
             rows = near[start : start + step]
-            found[rows] = _covered(polygon, ends, xs[rows], ys[rows])
+            found[rows] = _covered_mask(polygon, ends, xs[rows], ys[rows])
     return found
 
 
-def _covered(polygon: Polygon, ends: Any, xs: Any, ys: Any) -> Any:
+def _covered_mask(polygon: Polygon, ends: Any, xs: Any, ys: Any) -> Any:
     """Return a mask of the grid points that are inside the polygon or on its border.
 
     This vectorizes :func:`_locate`.
@@ -231,14 +231,14 @@ def _covers_inside(outer: Planar, polygon: Polygon, budget: Budget) -> bool:
 
     No border of ``outer`` may run through that interior.
     """
-    place = _inner_place(polygon, budget)
+    place = _find_interior_point(polygon, budget)
     if place is not None and not _in_polygons(outer, place, budget):
         return False
     is_single = len(outer.polygons) == 1
     cutters = [polygon.edges] if is_single else [polygon.edges, *(other.edges for other in outer.polygons)]
     for other in outer.polygons:
         for edge in other.edges.pairs:
-            for middle in _pieces(edge, cutters, budget):
+            for middle in _piece_midpoints(edge, cutters, budget):
                 if _locate(polygon, middle, budget) != _INSIDE:
                     continue
                 if is_single or not _is_covered_on_both_sides(outer, edge, middle, budget):
@@ -246,7 +246,7 @@ def _covers_inside(outer: Planar, polygon: Polygon, budget: Budget) -> bool:
     return True
 
 
-def _is_covered_on_both_sides(outer: Planar, edge: tuple[Point, Point], middle: Place, budget: Budget) -> bool:
+def _is_covered_on_both_sides(outer: Planar, edge: tuple[Point, Point], middle: RationalPoint, budget: Budget) -> bool:
     """Return True if polygons of ``outer`` lie on both sides of the edge at ``middle``, so that it is not a real
     border.
     """
@@ -260,7 +260,7 @@ def _is_covered_on_both_sides(outer: Planar, edge: tuple[Point, Point], middle: 
     return len(sides) == 2
 
 
-def _sides(polygon: Polygon, edge: tuple[Point, Point], middle: Place) -> set[int]:
+def _sides(polygon: Polygon, edge: tuple[Point, Point], middle: RationalPoint) -> set[int]:
     """Return the sides of the edge (1 left, -1 right) on which the polygon lies, at a point where its border runs along
     it.
     """
@@ -269,24 +269,24 @@ def _sides(polygon: Polygon, edge: tuple[Point, Point], middle: Place) -> set[in
     for index, ring in enumerate(polygon.rings):
         inside_left = 1 if (_twice_area(ring) > 0) == (index == 0) else -1
         for p, q in itertools.pairwise(ring):
-            if _is_on(middle, p, q):
+            if _is_on_edge(middle, p, q):
                 along = (q[0] - p[0]) * (bx - ax) + (q[1] - p[1]) * (by - ay)
                 found.add(inside_left if along > 0 else -inside_left)
     return found
 
 
-def _inner_place(polygon: Polygon, budget: Budget) -> Place | None:
+def _find_interior_point(polygon: Polygon, budget: Budget) -> RationalPoint | None:
     """Return a point strictly inside the polygon, or None if it has no interior.
 
     The point is found on a horizontal line halfway between two vertices.
     """
     heights = sorted({y for ring in polygon.rings for _, y in ring})
     for low, high in itertools.pairwise(heights):
-        line: Place = (0, low + high, 2)
+        line: RationalPoint = (0, low + high, 2)
         y = Fraction(low + high, 2)
         crossings = sorted(
             a[0] + (y - a[1]) * (b[0] - a[0]) / (b[1] - a[1])
-            for a, b in polygon.edges.beside(line, budget)
+            for a, b in polygon.edges.at_height(line, budget)
             if min(a[1], b[1]) < y < max(a[1], b[1])
         )
         for west, east in zip(crossings[::2], crossings[1::2], strict=False):
@@ -299,7 +299,7 @@ def _inner_place(polygon: Polygon, budget: Budget) -> Place | None:
 # --- places, edges and polygons --------------------------------------------------------------------------------------
 
 
-def _covers(shape: Planar, place: Place, budget: Budget) -> bool:
+def _covers_point(shape: Planar, place: RationalPoint, budget: Budget) -> bool:
     """Return True if the point belongs to the shape."""
     x, y, w = place
     if w == 1 and (x, y) in shape.points:
@@ -308,53 +308,58 @@ def _covers(shape: Planar, place: Place, budget: Budget) -> bool:
         return True
     if not shape.line_edges.pairs:
         return False
-    return any(_is_on(place, a, b) for a, b in shape.line_edges.beside(place, budget))
+    return any(_is_on_edge(place, a, b) for a, b in shape.line_edges.at_height(place, budget))
 
 
-def _in_polygons(shape: Planar, place: Place, budget: Budget) -> bool:
+def _in_polygons(shape: Planar, place: RationalPoint, budget: Budget) -> bool:
     return any(_locate(polygon, place, budget) != _OUTSIDE for polygon in shape.polygons)
 
 
-def _locate(polygon: Polygon, place: Place, budget: Budget) -> int:
+def _locate(polygon: Polygon, place: RationalPoint, budget: Budget) -> int:
     """Return _INSIDE, _BORDER or _OUTSIDE for a point and a polygon, by counting the edges east of the point."""
     y, w = place[1], place[2]
     is_inside = False
-    for a, b in polygon.edges.beside(place, budget):
-        if _is_on(place, a, b):
+    for a, b in polygon.edges.at_height(place, budget):
+        if _is_on_edge(place, a, b):
             return _BORDER
-        if (a[1] * w > y) != (b[1] * w > y) and (_turn(a, b, place) > 0) == (b[1] > a[1]):
+        if (a[1] * w > y) != (b[1] * w > y) and (_orientation(a, b, place) > 0) == (b[1] > a[1]):
             is_inside = not is_inside
     return _INSIDE if is_inside else _OUTSIDE
 
 
-def _turn(a: Point, b: Point, place: Place) -> int:
+def _orientation(a: Point, b: Point, place: RationalPoint) -> int:
     """Return a positive number if the point is left of the line a→b, a negative one if right, and 0 if it is on it."""
     x, y, w = place
     return (b[0] - a[0]) * (y - a[1] * w) - (b[1] - a[1]) * (x - a[0] * w)
 
 
-def _is_on(place: Place, a: Point, b: Point) -> bool:
+def _is_on_edge(place: RationalPoint, a: Point, b: Point) -> bool:
     x, y, w = place
-    if _turn(a, b, place) != 0:
+    if _orientation(a, b, place) != 0:
         return False
     return min(a[0], b[0]) * w <= x <= max(a[0], b[0]) * w and min(a[1], b[1]) * w <= y <= max(a[1], b[1]) * w
 
 
-def _touch(left: tuple[Point, Point], right: tuple[Point, Point]) -> bool:
+def _edges_touch(left: tuple[Point, Point], right: tuple[Point, Point]) -> bool:
     """Return True if two edges share at least one point."""
     (a, b), (c, d) = left, right
-    sides = (_sign(_turn(a, b, (*c, 1))), _sign(_turn(a, b, (*d, 1))))
-    others = (_sign(_turn(c, d, (*a, 1))), _sign(_turn(c, d, (*b, 1))))
+    sides = (_sign(_orientation(a, b, (*c, 1))), _sign(_orientation(a, b, (*d, 1))))
+    others = (_sign(_orientation(c, d, (*a, 1))), _sign(_orientation(c, d, (*b, 1))))
     if sides[0] * sides[1] < 0 and others[0] * others[1] < 0:
         return True
-    return _is_on((*c, 1), a, b) or _is_on((*d, 1), a, b) or _is_on((*a, 1), c, d) or _is_on((*b, 1), c, d)
+    return (
+        _is_on_edge((*c, 1), a, b)
+        or _is_on_edge((*d, 1), a, b)
+        or _is_on_edge((*a, 1), c, d)
+        or _is_on_edge((*b, 1), c, d)
+    )
 
 
 def _sign(number: int) -> int:
     return (number > 0) - (number < 0)
 
 
-def _pieces(edge: tuple[Point, Point], cutters: Sequence[Edges], budget: Budget) -> Iterator[Place]:
+def _piece_midpoints(edge: tuple[Point, Point], cutters: Sequence[Edges], budget: Budget) -> Iterator[RationalPoint]:
     """Yield the midpoint of each piece into which the ``cutters`` split an edge, or the single point of a zero-length
     edge.
     """
@@ -365,13 +370,13 @@ def _pieces(edge: tuple[Point, Point], cutters: Sequence[Edges], budget: Budget)
     cuts = {Fraction(0), Fraction(1)}
     for edges in cutters:
         for other in edges.near(*edge, budget):
-            cuts.update(t for t in _cuts(edge, other) if 0 < t < 1)
+            cuts.update(t for t in _cut_positions(edge, other) if 0 < t < 1)
     for start, end in itertools.pairwise(sorted(cuts)):
         n, m = ((start + end) / 2).as_integer_ratio()
         yield px * m + n * (qx - px), py * m + n * (qy - py), m
 
 
-def _cuts(edge: tuple[Point, Point], other: tuple[Point, Point]) -> Iterator[Fraction]:
+def _cut_positions(edge: tuple[Point, Point], other: tuple[Point, Point]) -> Iterator[Fraction]:
     """Yield the positions along ``edge`` (0 at its start, 1 at its end) at which ``other`` meets its line.
 
     For a collinear edge these are both of its ends.
@@ -402,11 +407,13 @@ def area(shape: dict[str, Any]) -> float:
     """Return the area of a GeoJSON shape on the sphere in square degrees. Points and lines have area 0."""
     if shape["type"].lower() == "geometrycollection":
         return math.fsum(area(part) for part in shape["geometries"])
-    polygons = [coordinates for kind, coordinates in _parts(shape) if kind == "polygon"]
+    polygons = [coordinates for kind, coordinates in _simple_shapes(shape) if kind == "polygon"]
     rings = [ring for polygon in polygons for ring in polygon]
     if not rings:
         return 0.0
-    flat = math.fsum(_flat(ring) if index == 0 else -_flat(ring) for p in polygons for index, ring in enumerate(p))
+    flat = math.fsum(
+        _planar_area(ring) if index == 0 else -_planar_area(ring) for p in polygons for index, ring in enumerate(p)
+    )
     xs, ys = [x for ring in rings for x, _ in ring], [y for ring in rings for _, y in ring]
     width, height = max(xs) - min(xs), max(ys) - min(ys)
     if flat <= 0 or not width or not height:
@@ -415,7 +422,7 @@ def area(shape: dict[str, Any]) -> float:
     return box * (flat / (width * height))
 
 
-def _flat(ring: list[list[float]]) -> float:
+def _planar_area(ring: list[list[float]]) -> float:
     """Return the planar area of a ring.
 
     Offsets from its first vertex keep small shapes far from the origin accurate.

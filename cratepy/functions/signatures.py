@@ -47,7 +47,7 @@ class Signature:
     is_strict: bool = False
 
     def __str__(self) -> str:
-        return "(" + ", ".join(_shown(parameter) for parameter in self.parameters) + ")"
+        return "(" + ", ".join(_format_parameter(parameter) for parameter in self.parameters) + ")"
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)
@@ -87,11 +87,11 @@ class Binding:
 
 def signatures(*texts: str, is_strict: bool = False) -> tuple[Signature, ...]:
     """Parse signature strings such as ``"text,integer -> text"``, ``"E... -> E"`` and ``"E[],E -> E[]"``."""
-    return tuple(_signature(text, is_strict) for text in texts)
+    return tuple(_parse_signature(text, is_strict) for text in texts)
 
 
 @functools.cache
-def _signature(text: str, is_strict: bool) -> Signature:
+def _parse_signature(text: str, is_strict: bool) -> Signature:
     left, _, right = text.partition("->")
     parts = [part.strip() for part in left.split(",") if part.strip()]
     variadic = sum(part.endswith("...") for part in parts)
@@ -107,10 +107,10 @@ def _parse_type(text: str) -> DataType:
     return TYPE_NAMES[text] if text != "record" else DataType("record")
 
 
-def _shown(parameter: DataType) -> str:
+def _format_parameter(parameter: DataType) -> str:
     if parameter.kind == "array":
         assert parameter.element is not None
-        return f"array({_shown(parameter.element)})"
+        return f"array({_format_parameter(parameter.element)})"
     return parameter.name if parameter.named else parameter.kind.removeprefix("$")
 
 
@@ -154,7 +154,7 @@ def _precedence(data_type: DataType) -> int:
 _TIMES: Final = frozenset({"timestamp with time zone", "timestamp without time zone", "date"})
 
 
-def _is_refused(parameters: Sequence[DataType], arguments: Sequence[DataType], coercion: str) -> bool:
+def _needs_surprising_cast(parameters: Sequence[DataType], arguments: Sequence[DataType], coercion: str) -> bool:
     """Return True if the overload needs an implicit cast that would surprise the user.
 
     These are: a non-temporal value to a timestamp next to an interval, other types to ``character``, and a value that
@@ -170,7 +170,7 @@ def _is_refused(parameters: Sequence[DataType], arguments: Sequence[DataType], c
     return False
 
 
-def _expanded(signature: Signature, count: int) -> tuple[DataType, ...] | None:
+def _expand_variadic(signature: Signature, count: int) -> tuple[DataType, ...] | None:
     """Return a signature's parameter types for ``count`` arguments, or None if it does not accept that many."""
     parameters = signature.parameters
     if not signature.variadic:
@@ -185,8 +185,8 @@ def _expanded(signature: Signature, count: int) -> tuple[DataType, ...] | None:
 
 def _bind_one(signature: Signature, arguments: Sequence[DataType], coercion: str) -> Binding | None:
     """Bind one signature to the argument types at a coercion level. Return None if it does not match."""
-    parameters = _expanded(signature, len(arguments))
-    if parameters is None or _is_refused(parameters, arguments, coercion):
+    parameters = _expand_variadic(signature, len(arguments))
+    if parameters is None or _needs_surprising_cast(parameters, arguments, coercion):
         return None
     if signature.is_strict and any(
         p.kind != a.kind and a.kind != "undefined" for p, a in zip(parameters, arguments, strict=True)
@@ -194,7 +194,7 @@ def _bind_one(signature: Signature, arguments: Sequence[DataType], coercion: str
         return None
     variables: dict[str, DataType] = {}
     for parameter, argument in zip(parameters, arguments, strict=True):
-        if not _collect(parameter, argument, variables, coercion):
+        if not _unify(parameter, argument, variables, coercion):
             return None
     if CONSTRUCTED.kind in variables and variables[CONSTRUCTED.kind].named is None:
         return None
@@ -242,7 +242,7 @@ def _has_variable(data_type: DataType) -> bool:
     return data_type.kind.startswith("$")
 
 
-def _collect(parameter: DataType, argument: DataType, variables: dict[str, DataType], coercion: str) -> bool:
+def _unify(parameter: DataType, argument: DataType, variables: dict[str, DataType], coercion: str) -> bool:
     """Update ``variables`` with what the argument implies for the parameter's type variable.
 
     Return False on a conflict.
@@ -254,21 +254,21 @@ def _collect(parameter: DataType, argument: DataType, variables: dict[str, DataT
         if argument.kind != "array":
             return False
         assert argument.element is not None
-        return _collect(parameter.element, argument.element, variables, coercion)
+        return _unify(parameter.element, argument.element, variables, coercion)
     if not parameter.kind.startswith("$") or parameter == _EACH:
         return True
     known = variables.get(parameter.kind)
     if known is None:
         variables[parameter.kind] = argument
         return True
-    common = _common(known, argument, coercion)
+    common = _find_common_type(known, argument, coercion)
     if common is None:
         return False
     variables[parameter.kind] = common
     return True
 
 
-def _common(left: DataType, right: DataType, coercion: str) -> DataType | None:
+def _find_common_type(left: DataType, right: DataType, coercion: str) -> DataType | None:
     """Return a type that both types can be implicitly cast to at this coercion level, or None."""
     if left == right:
         return left

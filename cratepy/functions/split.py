@@ -26,11 +26,11 @@ from cratepy.records import dataclass
 #: A type that holds the sum of as many 64-bit integers as a cluster can store.
 EXACT_SUM: Final = numeric(38, 0)
 _IDEMPOTENT: Final = frozenset({"min", "max", "any_value", "bool_and", "bool_or", "bit_and", "bit_or"})
-_MEASURES: Final = frozenset({"variance", "var_samp", "stddev_pop", "stddev_samp"})
+_DISPERSION_FUNCTIONS: Final = frozenset({"variance", "var_samp", "stddev_pop", "stddev_samp"})
 
 
 @dataclass(frozen=True, slots=True)
-class Split:
+class SplitAggregate:
     """An aggregate in two steps.
 
     ``partial`` aggregates the rows, ``merge`` aggregates the partial results, and ``final`` computes the value from
@@ -42,31 +42,31 @@ class Split:
     final: Expression
 
 
-def split_aggregate(aggregate: Aggregate, new_id: Callable[[], int]) -> Split | None:
+def split_aggregate(aggregate: Aggregate, new_id: Callable[[], int]) -> SplitAggregate | None:
     """Split an aggregate into partial and final steps with new column ids, or return None if it needs all rows of a
     group.
     """
     function = aggregate.function
     if function in _IDEMPOTENT:
-        return _same(aggregate, function, aggregate.type, new_id)
+        return _split_simple(aggregate, function, aggregate.type, new_id)
     if aggregate.is_distinct or aggregate.order_by:
         return None
     match function:
         case "count":
-            return _count(aggregate, new_id)
+            return _split_count(aggregate, new_id)
         case "sum":
-            return _sum(aggregate, new_id)
+            return _split_sum(aggregate, new_id)
         case "avg":
-            return _average(aggregate, new_id)
+            return _split_average(aggregate, new_id)
         case "_sum_exact":
-            return _same(aggregate, function, aggregate.type, new_id)
+            return _split_simple(aggregate, function, aggregate.type, new_id)
         case "geometric_mean":
-            return _geometric_mean(aggregate, new_id)
+            return _split_geometric_mean(aggregate, new_id)
         case "min_by" | "max_by":
-            return _extreme_by(aggregate, new_id)
+            return _split_min_max_by(aggregate, new_id)
         case "collect_set":
-            return _same(aggregate, "_merge_sets", aggregate.type, new_id)
-    return _spread(aggregate, new_id) if function in _MEASURES else None
+            return _split_simple(aggregate, "_merge_sets", aggregate.type, new_id)
+    return _split_dispersion(aggregate, new_id) if function in _DISPERSION_FUNCTIONS else None
 
 
 def _partial(aggregate: Aggregate, function: str, arguments: tuple[Expression, ...], result: DataType) -> Aggregate:
@@ -82,45 +82,45 @@ def _column(item: Item) -> Column:
     return Column(item.id, item.name, item.expression.type)
 
 
-def _same(aggregate: Aggregate, merge: str, result: DataType, new_id: Callable[[], int]) -> Split:
+def _split_simple(aggregate: Aggregate, merge: str, result: DataType, new_id: Callable[[], int]) -> SplitAggregate:
     """Split an aggregate that is its own partial step and whose partial results are combined by the
     function ``merge``.
     """
     partial = _item(new_id, aggregate.function, _partial(aggregate, aggregate.function, aggregate.arguments, result))
     merged = _item(new_id, merge, Aggregate(merge, (_column(partial),), result))
-    return Split((partial,), (merged,), _column(merged))
+    return SplitAggregate((partial,), (merged,), _column(merged))
 
 
-def _count(aggregate: Aggregate, new_id: Callable[[], int]) -> Split:
+def _split_count(aggregate: Aggregate, new_id: Callable[[], int]) -> SplitAggregate:
     partial = _item(new_id, "count", _partial(aggregate, "count", aggregate.arguments, BIGINT))
     merged = _item(new_id, "sum", Aggregate("sum", (_column(partial),), BIGINT))
     final = Call("coalesce", (_column(merged), Literal(0, BIGINT)), BIGINT)
-    return Split((partial,), (merged,), final)
+    return SplitAggregate((partial,), (merged,), final)
 
 
-def _sum(aggregate: Aggregate, new_id: Callable[[], int]) -> Split | None:
+def _split_sum(aggregate: Aggregate, new_id: Callable[[], int]) -> SplitAggregate | None:
     (argument,) = aggregate.arguments
     kind = argument.type.kind
     if kind in ("byte", "smallint", "integer", "real", "double precision", "numeric"):
         if kind == "real":
-            return _real_sum(aggregate, new_id)
-        return _same(aggregate, "sum", aggregate.type, new_id)
+            return _split_real_sum(aggregate, new_id)
+        return _split_simple(aggregate, "sum", aggregate.type, new_id)
     if kind == "bigint":
         partial = _item(new_id, "sum", _partial(aggregate, "_sum_exact", (argument,), EXACT_SUM))
         merged = _item(new_id, "sum", Aggregate("_sum_exact", (_column(partial),), EXACT_SUM))
-        return Split((partial,), (merged,), Call("_narrowed_sum", (_column(merged),), BIGINT))
+        return SplitAggregate((partial,), (merged,), Call("_narrowed_sum", (_column(merged),), BIGINT))
     return None
 
 
-def _real_sum(aggregate: Aggregate, new_id: Callable[[], int]) -> Split:
+def _split_real_sum(aggregate: Aggregate, new_id: Callable[[], int]) -> SplitAggregate:
     """Split a sum of reals, which is computed in double precision and rounded once."""
     wide = Cast(aggregate.arguments[0], DOUBLE, is_implicit=True)
     partial = _item(new_id, "sum", _partial(aggregate, "sum", (wide,), DOUBLE))
     merged = _item(new_id, "sum", Aggregate("sum", (_column(partial),), DOUBLE))
-    return Split((partial,), (merged,), Cast(_column(merged), aggregate.type, is_implicit=True))
+    return SplitAggregate((partial,), (merged,), Cast(_column(merged), aggregate.type, is_implicit=True))
 
 
-def _average(aggregate: Aggregate, new_id: Callable[[], int]) -> Split | None:
+def _split_average(aggregate: Aggregate, new_id: Callable[[], int]) -> SplitAggregate | None:
     (argument,) = aggregate.arguments
     kind = argument.type.kind
     if kind == "interval":
@@ -136,20 +136,20 @@ def _average(aggregate: Aggregate, new_id: Callable[[], int]) -> Split | None:
     divisor_type = bounded_argument(NUMERIC, BIGINT) if kind == "numeric" else DOUBLE
     quotient = (_column(merged_total), Cast(divisor, divisor_type, is_implicit=True))
     final = Call("op_/", quotient, aggregate.type)
-    return Split((total, count), (merged_total, merged_count), final)
+    return SplitAggregate((total, count), (merged_total, merged_count), final)
 
 
-def _geometric_mean(aggregate: Aggregate, new_id: Callable[[], int]) -> Split:
+def _split_geometric_mean(aggregate: Aggregate, new_id: Callable[[], int]) -> SplitAggregate:
     total = _item(new_id, "sum", _partial(aggregate, "_sum_of_logarithms", aggregate.arguments, DOUBLE))
     count = _item(new_id, "count", _partial(aggregate, "count", aggregate.arguments, BIGINT))
     merged_total = _item(new_id, "sum", Aggregate("sum", (_column(total),), DOUBLE))
     merged_count = _item(new_id, "count", Aggregate("sum", (_column(count),), BIGINT))
     # Without rows the sum is NULL, and so is the result.
     mean = Call("op_/", (_column(merged_total), Cast(_column(merged_count), DOUBLE, is_implicit=True)), DOUBLE)
-    return Split((total, count), (merged_total, merged_count), Call("exp", (mean,), DOUBLE))
+    return SplitAggregate((total, count), (merged_total, merged_count), Call("exp", (mean,), DOUBLE))
 
 
-def _extreme_by(aggregate: Aggregate, new_id: Callable[[], int]) -> Split:
+def _split_min_max_by(aggregate: Aggregate, new_id: Callable[[], int]) -> SplitAggregate:
     """Split min_by or max_by. Each partial result carries its value and its key.
 
     The key is chosen by the same function applied to itself, so that both use the same ordering.
@@ -161,10 +161,10 @@ def _extreme_by(aggregate: Aggregate, new_id: Callable[[], int]) -> Split:
     best = _item(new_id, "key", _partial(aggregate, aggregate.function, (key, key), key.type))
     merged = Aggregate(aggregate.function, (_column(value), _column(best)), aggregate.type)
     item = _item(new_id, aggregate.function, merged)
-    return Split((value, best), (item,), _column(item))
+    return SplitAggregate((value, best), (item,), _column(item))
 
 
-def _spread(aggregate: Aggregate, new_id: Callable[[], int]) -> Split | None:
+def _split_dispersion(aggregate: Aggregate, new_id: Callable[[], int]) -> SplitAggregate | None:
     """Split a variance or standard deviation into partial counts, means and variances. Return None for a numeric.
 
     They are merged with Chan's formula, which loses no digits when the mean is large.
@@ -180,4 +180,4 @@ def _spread(aggregate: Aggregate, new_id: Callable[[], int]) -> Split | None:
     merged = _item(
         new_id, aggregate.function, Aggregate(f"_merge_{aggregate.function}", tuple(map(_column, parts)), DOUBLE)
     )
-    return Split(parts, (merged,), _column(merged))
+    return SplitAggregate(parts, (merged,), _column(merged))

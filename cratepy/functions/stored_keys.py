@@ -10,7 +10,7 @@ from collections.abc import Sequence
 from typing import Any, Final
 
 from cratepy.errors import CrateError
-from cratepy.functions.casts import json_value_as
+from cratepy.functions.casts import cast_json_value
 from cratepy.model.types import DataType
 
 #: The only Python type that decoded JSON has for a value of these kinds.
@@ -38,7 +38,7 @@ def read_stored_value(value: Any, data_type: DataType) -> Any:
         elements = [read_stored_value(item, data_type.element) for item in value]
         return elements if elements.count(None) == value.count(None) else None
     try:
-        return json_value_as(value, data_type)
+        return cast_json_value(value, data_type)
     except (CrateError, TypeError):
         return None
 

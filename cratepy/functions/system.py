@@ -27,7 +27,7 @@ _ENCODINGS: Final = {0: "SQL_ASCII", 6: "UTF8"}
 _ENCODING_NUMBERS: Final = {"SQL_ASCII": 0, "UTF8": 6}
 _SIZES: Final = ("bytes", "kB", "MB", "GB", "TB", "PB")
 #: The owner's privileges for each kind of object, keyed as in ``acldefault``.
-_OWNER_RIGHTS: Final = {"r": "arwdDxt", "s": "rwU", "n": "UC", "d": "CTc", "f": "X", "t": "C"}
+_OWNER_PRIVILEGES: Final = {"r": "arwdDxt", "s": "rwU", "n": "UC", "d": "CTc", "f": "X", "t": "C"}
 _SIZE_STEP: Final = 10 * 1024
 _CLOCK: Final = SystemClock()
 #: Drivers look for "PostgreSQL <number>" to decide which catalog queries to use.
@@ -42,9 +42,9 @@ def _version(context: Any) -> str:
     return f"PostgreSQL {POSTGRES_VERSION} on {_VERSION}" if context.backend_pid > 0 else _VERSION
 
 
-def _default_rights(kind: str, _owner: int) -> list[str]:
+def _acl_default(kind: str, _owner: int) -> list[str]:
     """Implement ``acldefault``: return the default ACL for a kind of object. The owner is always the superuser."""
-    return [f"{SUPERUSER}={_OWNER_RIGHTS.get(kind, 'U')}/{SUPERUSER}"]
+    return [f"{SUPERUSER}={_OWNER_PRIVILEGES.get(kind, 'U')}/{SUPERUSER}"]
 
 
 def _current_schemas(context: Any, with_implicit: bool) -> list[str]:
@@ -89,7 +89,7 @@ def _typeof_row(arguments: tuple[DataType, ...], _result: DataType) -> Callable[
     return lambda _value: name
 
 
-def _no_wait(seconds: float) -> None:
+def _check_sleep_argument(seconds: float) -> None:
     """Validate the argument of pg_sleep for one row, without sleeping.
 
     The statement sleeps once, before its query runs (``execution.distributed.pg_sleep``).
@@ -98,12 +98,12 @@ def _no_wait(seconds: float) -> None:
         raise SQLParseError("timeout value is negative")
 
 
-def _text_id() -> str:
+def _random_text_id() -> str:
     """Return a random id of 20 base64url characters, which encode 15 bytes."""
     return base64.urlsafe_b64encode(uuid.UUID(_CLOCK.new_id()).bytes[:15]).decode()
 
 
-def _info(
+def _declare_with_context(
     name: str, types: str, row: Callable[..., Any], *, aliases: tuple[str, ...] = (), doc: str = ""
 ) -> Declaration:
     """Declare a function whose first argument is the statement's context."""
@@ -118,7 +118,7 @@ def _info(
     )
 
 
-def _plain(name: str, types: str, row: Callable[..., Any], *, takes_null: bool = False, doc: str = "") -> Declaration:
+def _declare(name: str, types: str, row: Callable[..., Any], *, takes_null: bool = False, doc: str = "") -> Declaration:
     """Declare a deterministic function that needs no context."""
     return Declaration(name=name, signatures=signatures(*types.split("; ")), row=row, takes_null=takes_null, doc=doc)
 
@@ -128,31 +128,33 @@ def _null(*_arguments: Any) -> None:
 
 
 DECLARATIONS: Final[tuple[Declaration, ...]] = (
-    _info("version", "-> text", _version),
-    _info("current_user", "-> text", lambda context: context.user, aliases=("session_user", "user", "current_role")),
-    _info("current_schema", "-> text", _current_schema),
-    _info("current_schemas", "boolean -> text[]", _current_schemas),
-    _plain("current_database", "-> text", lambda: CATALOG_NAME),
-    _plain("current_catalog", "-> text", lambda: CATALOG_NAME),
-    _info("current_setting", "text -> text; text,boolean -> text", _current_setting),
-    _info("set_config", "text,text,boolean -> text", _set_config),
-    _info("pg_backend_pid", "-> integer", lambda context: context.backend_pid),
-    _info("pg_postmaster_start_time", "-> timestamptz", lambda context: context.now_ms),
-    _info("pg_is_in_recovery", "-> boolean", lambda _context: False),
-    _info("txid_current", "-> bigint", lambda context: context.now_ms),
-    _plain("acldefault", "text,integer -> text[]", _default_rights),
-    _plain("pg_current_wal_lsn", "-> text", _null, doc="each shard has a log of its own"),
-    _plain("getdatabaseencoding", "-> text", lambda: "UTF8"),
-    _plain("pg_client_encoding", "-> text", lambda: "UTF8"),
-    _plain("pg_encoding_to_char", "integer -> text", lambda number: _ENCODINGS.get(number)),
-    _plain("pg_get_expr", "text,integer -> text; text,integer,boolean -> text", lambda text, *_rest: text),
-    _plain("pg_get_partkeydef", "integer -> text", _null),
-    _plain("pg_get_statisticsobjdef_columns", "integer -> text", _null),
-    _plain("pg_get_triggerdef", "integer -> text; integer,boolean -> text", _null),
-    _plain("pg_get_ruledef", "integer -> text; integer,boolean -> text", _null),
-    _plain("shobj_description", "integer,text -> text", _null),
+    _declare_with_context("version", "-> text", _version),
+    _declare_with_context(
+        "current_user", "-> text", lambda context: context.user, aliases=("session_user", "user", "current_role")
+    ),
+    _declare_with_context("current_schema", "-> text", _current_schema),
+    _declare_with_context("current_schemas", "boolean -> text[]", _current_schemas),
+    _declare("current_database", "-> text", lambda: CATALOG_NAME),
+    _declare("current_catalog", "-> text", lambda: CATALOG_NAME),
+    _declare_with_context("current_setting", "text -> text; text,boolean -> text", _current_setting),
+    _declare_with_context("set_config", "text,text,boolean -> text", _set_config),
+    _declare_with_context("pg_backend_pid", "-> integer", lambda context: context.backend_pid),
+    _declare_with_context("pg_postmaster_start_time", "-> timestamptz", lambda context: context.now_ms),
+    _declare_with_context("pg_is_in_recovery", "-> boolean", lambda _context: False),
+    _declare_with_context("txid_current", "-> bigint", lambda context: context.now_ms),
+    _declare("acldefault", "text,integer -> text[]", _acl_default),
+    _declare("pg_current_wal_lsn", "-> text", _null, doc="each shard has a log of its own"),
+    _declare("getdatabaseencoding", "-> text", lambda: "UTF8"),
+    _declare("pg_client_encoding", "-> text", lambda: "UTF8"),
+    _declare("pg_encoding_to_char", "integer -> text", lambda number: _ENCODINGS.get(number)),
+    _declare("pg_get_expr", "text,integer -> text; text,integer,boolean -> text", lambda text, *_rest: text),
+    _declare("pg_get_partkeydef", "integer -> text", _null),
+    _declare("pg_get_statisticsobjdef_columns", "integer -> text", _null),
+    _declare("pg_get_triggerdef", "integer -> text; integer,boolean -> text", _null),
+    _declare("pg_get_ruledef", "integer -> text; integer,boolean -> text", _null),
+    _declare("shobj_description", "integer,text -> text", _null),
     *(
-        _plain(f"pg_{kind}_is_visible", "integer -> boolean", lambda _oid: True)
+        _declare(f"pg_{kind}_is_visible", "integer -> boolean", lambda _oid: True)
         for kind in (
             "operator",
             "opclass",
@@ -166,33 +168,35 @@ DECLARATIONS: Final[tuple[Declaration, ...]] = (
             "ts_template",
         )
     ),
-    _plain("pg_tablespace_location", "integer -> text", lambda _oid: ""),
-    _plain("pg_get_functiondef", "integer -> text", _null),
-    _plain("pg_get_function_sqlbody", "integer -> text", _null),
-    _plain("pg_get_partition_constraintdef", "integer -> text", _null),
-    _plain("pg_get_statisticsobjdef", "integer -> text", _null),
-    _plain("pg_advisory_unlock_all", "-> text", _null, doc="there are no advisory locks"),
-    _plain("pg_tablespace_size", "integer -> bigint; text -> bigint", lambda _name: 0),
-    _plain("pg_indexes_size", "integer -> bigint", lambda _oid: 0),
-    _info(
+    _declare("pg_tablespace_location", "integer -> text", lambda _oid: ""),
+    _declare("pg_get_functiondef", "integer -> text", _null),
+    _declare("pg_get_function_sqlbody", "integer -> text", _null),
+    _declare("pg_get_partition_constraintdef", "integer -> text", _null),
+    _declare("pg_get_statisticsobjdef", "integer -> text", _null),
+    _declare("pg_advisory_unlock_all", "-> text", _null, doc="there are no advisory locks"),
+    _declare("pg_tablespace_size", "integer -> bigint; text -> bigint", lambda _name: 0),
+    _declare("pg_indexes_size", "integer -> bigint", lambda _oid: 0),
+    _declare_with_context(
         "pg_my_temp_schema",
         "-> integer",
         lambda context: next(map(schema_oid, filter(is_temporary, context.search_path)), 0),
     ),
-    _plain(
+    _declare(
         "pg_char_to_encoding", "text -> integer", lambda name: _ENCODING_NUMBERS.get(name.upper().replace("-", ""), -1)
     ),
-    _plain("pg_relation_is_publishable", "integer -> boolean", lambda _oid: False),
-    _plain("pg_size_pretty", "bigint -> text", _pretty_size),
+    _declare("pg_relation_is_publishable", "integer -> boolean", lambda _oid: False),
+    _declare("pg_size_pretty", "bigint -> text", _pretty_size),
     Declaration(name="pg_typeof", signatures=signatures("V -> text"), row_of=_typeof_row, takes_null=True),
     Declaration(
         name="pg_sleep",
         signatures=signatures("double -> boolean"),
-        row=_no_wait,
+        row=_check_sleep_argument,
         is_deterministic=False,
         doc="waits; the executor does the waiting before the statement runs",
     ),
-    Declaration(name="gen_random_text_uuid", signatures=signatures("-> text"), row=_text_id, is_deterministic=False),
+    Declaration(
+        name="gen_random_text_uuid", signatures=signatures("-> text"), row=_random_text_id, is_deterministic=False
+    ),
     Declaration(
         name="gen_random_uuid",
         signatures=signatures("-> uuid"),

@@ -69,21 +69,21 @@ def _unnest_columns(arguments: tuple[DataType, ...], _result: DataType) -> Colum
     return tuple((f"col{index}", innermost(argument)) for index, argument in enumerate(arguments, 1))
 
 
-def flattened(array: list[Any] | None, depth: int) -> Iterator[Any]:
+def flatten_array(array: list[Any] | None, depth: int) -> Iterator[Any]:
     """Yield the innermost elements of an array with ``depth`` dimensions. NULL arrays yield nothing."""
     for item in array or ():
         if depth > 1:
-            yield from flattened(item, depth - 1)
+            yield from flatten_array(item, depth - 1)
         else:
             yield item
 
 
 def _unnest(values: Sequence[Any], types: tuple[DataType, ...]) -> Iterator[Row]:
-    columns = [flattened(value, array_depth(kind)) for value, kind in zip(values, types, strict=True)]
+    columns = [flatten_array(value, array_depth(kind)) for value, kind in zip(values, types, strict=True)]
     return itertools.zip_longest(*columns)
 
 
-def _series(values: Sequence[Any], types: tuple[DataType, ...]) -> Iterator[Row]:
+def _generate_series(values: Sequence[Any], types: tuple[DataType, ...]) -> Iterator[Row]:
     if any(value is None for value in values):
         return
     start, stop = values[0], values[1]
@@ -114,7 +114,7 @@ def _timestamp_series(start: int, stop: int, step: list[int]) -> Iterator[Row]:
         value = intervals.add_to_timestamp(value, step)
 
 
-def _subscripts(values: Sequence[Any], types: tuple[DataType, ...]) -> Iterator[Row]:
+def _generate_subscripts(values: Sequence[Any], types: tuple[DataType, ...]) -> Iterator[Row]:
     array, dimension = values[0], values[1]
     is_reverse = len(values) > 2 and values[2]
     for _ in range((dimension or 0) - 1):
@@ -127,18 +127,18 @@ def _subscripts(values: Sequence[Any], types: tuple[DataType, ...]) -> Iterator[
     yield from ((index,) for index in (reversed(indexes) if is_reverse else indexes))
 
 
-def _expanded(values: Sequence[Any], _types: tuple[DataType, ...]) -> Iterator[Row]:
+def _expand_array(values: Sequence[Any], _types: tuple[DataType, ...]) -> Iterator[Row]:
     """Yield each array element with its 1-based index, for ``_pg_expandarray``."""
     return ((item, index) for index, item in enumerate(values[0] or (), 1))
 
 
-def _matches(values: Sequence[Any], _types: tuple[DataType, ...]) -> Iterator[Row]:
+def _regexp_matches_rows(values: Sequence[Any], _types: tuple[DataType, ...]) -> Iterator[Row]:
     if any(value is None for value in values):
         return iter(())
     return ((groups,) for groups in regexp_matches(*values))
 
 
-def _one(name: str) -> Callable[[tuple[DataType, ...], DataType], Columns]:
+def _single_column(name: str) -> Callable[[tuple[DataType, ...], DataType], Columns]:
     """Return a ``columns`` function for a single column with this name and the signature's result type."""
     return lambda _arguments, result: ((name, result),)
 
@@ -164,29 +164,29 @@ TABLE_FUNCTIONS: Final[tuple[TableFunctionDeclaration, ...]] = (
             "timestamptz,timestamptz -> timestamptz",
             "timestamptz,timestamptz,interval -> timestamptz",
         ),
-        columns=_one("generate_series"),
-        rows=_series,
+        columns=_single_column("generate_series"),
+        rows=_generate_series,
         doc="numbers or timestamps from start to stop, both included",
     ),
     TableFunctionDeclaration(
         name="generate_subscripts",
         signatures=signatures("E[],integer -> integer", "E[],integer,boolean -> integer"),
-        columns=_one("generate_subscripts"),
-        rows=_subscripts,
+        columns=_single_column("generate_subscripts"),
+        rows=_generate_subscripts,
         doc="the indexes of an array's dimension",
     ),
     TableFunctionDeclaration(
         name="regexp_matches",
         signatures=signatures("text,text -> text[]", "text,text,text -> text[]"),
-        columns=_one("regexp_matches"),
-        rows=_matches,
+        columns=_single_column("regexp_matches"),
+        rows=_regexp_matches_rows,
         doc="the groups of each match",
     ),
     TableFunctionDeclaration(
         name="_pg_expandarray",
         signatures=signatures("E[] -> record"),
         columns=lambda arguments, _result: (("x", element_of(arguments[0])), ("n", INTEGER)),
-        rows=_expanded,
+        rows=_expand_array,
         doc="the elements of an array with their indexes",
     ),
     TableFunctionDeclaration(

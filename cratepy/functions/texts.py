@@ -16,12 +16,18 @@ from typing import Any, Final
 from cratepy import limits
 from cratepy.errors import SQLParseError
 from cratepy.functions import blake3
-from cratepy.functions.casts import text_of
+from cratepy.functions.casts import cast_to_text
 from cratepy.functions.java_format import java_format
-from cratepy.functions.pattern_kernels import first_groups
+from cratepy.functions.pattern_kernels import regex_substring_kernel
 from cratepy.functions.patterns import regexp_matches
 from cratepy.functions.signatures import Declaration, TemplateChooser, signatures
-from cratepy.functions.text_kernels import joined_elements, joined_texts, padding, replaced_parts, split_texts
+from cratepy.functions.text_kernels import (
+    array_to_string_kernel,
+    concat_ws_kernel,
+    make_pad_kernel,
+    replace_kernel,
+    string_to_array_kernel,
+)
 from cratepy.model.expressions import Call, Literal
 from cratepy.model.names import quote_identifier
 from cratepy.model.types import TEXT, DataType
@@ -112,7 +118,7 @@ def _split_part(text: str, delimiter: str, index: int) -> str:
     return parts[index - 1] if index <= len(parts) else ""
 
 
-def is_plain_split(call: Call) -> bool:
+def is_native_split_part(call: Call) -> bool:
     """Return True if the call is a split_part that the engine's built-in can compute: constant delimiter, positive
     index.
 
@@ -172,14 +178,14 @@ def _unhex(digits: str) -> bytes:
     return bytes.fromhex(digits)
 
 
-def _escaped(byte: int) -> str:
+def _escape_byte(byte: int) -> str:
     """Return one byte in PostgreSQL's ``escape`` format."""
     if byte == 0x5C:
         return "\\\\"
     return chr(byte) if 0 < byte < 128 else f"\\{byte:03o}"
 
 
-_ESCAPED_BYTES: Final[list[str]] = [_escaped(byte) for byte in range(256)]
+_ESCAPED_BYTES: Final[list[str]] = [_escape_byte(byte) for byte in range(256)]
 
 
 def _decode(text: str, form: str) -> str:
@@ -190,14 +196,14 @@ def _decode(text: str, form: str) -> str:
             try:
                 return "\\x" + base64.b64decode(text + "=" * (-len(text) % 4), validate=True).hex()
             except (binascii.Error, ValueError) as error:
-                raise SQLParseError(f"Illegal base64 character{_first_stranger(text)}") from error
+                raise SQLParseError(f"Illegal base64 character{_describe_invalid_base64(text)}") from error
         case "escape":
-            data = re.sub(rb"\\([0-7]{3})|\\\\", _unescaped, text.encode("utf-8"))
+            data = re.sub(rb"\\([0-7]{3})|\\\\", _unescape_byte, text.encode("utf-8"))
             return "\\x" + data.hex()
     raise SQLParseError(f"Encoding format '{form}' is not supported")
 
 
-def _first_stranger(text: str) -> str:
+def _describe_invalid_base64(text: str) -> str:
     """Return a space and the first byte that is not valid base64, in signed hexadecimal as Java prints it, or ""."""
     for byte in text.encode():
         if byte not in _BASE64:
@@ -205,7 +211,7 @@ def _first_stranger(text: str) -> str:
     return ""
 
 
-def _unescaped(match: re.Match[bytes]) -> bytes:
+def _unescape_byte(match: re.Match[bytes]) -> bytes:
     return bytes([int(match.group(1), 8) & 0xFF]) if match.group(1) else b"\\"
 
 
@@ -242,10 +248,10 @@ def _concat_ws(separator: str | None, *texts: str | None) -> str | None:
     return None if separator is None else separator.join(text for text in texts if text is not None)
 
 
-def _filled_up(given: Any, length: int) -> Any:
+def _pad_to_char_length(given: Any, length: int) -> Any:
     """Pad a string, or each string of an array, to ``character(length)``. Only trailing spaces are ever cut off."""
     if isinstance(given, list):
-        return [None if item is None else _filled_up(item, length) for item in given]
+        return [None if item is None else _pad_to_char_length(item, length) for item in given]
     return given.rstrip(" ").ljust(length)
 
 
@@ -261,7 +267,7 @@ def _array_to_string_row(arguments: tuple[DataType, ...], _result: DataType) -> 
     def array_to_string(array: list[Any] | None, separator: str | None, null: str | None = None) -> str | None:
         if array is None or separator is None:
             return None
-        texts = [null if item is None else text_of(item, element) for item in array]
+        texts = [null if item is None else cast_to_text(item, element) for item in array]
         return separator.join(text for text in texts if text is not None)
 
     return array_to_string
@@ -273,7 +279,7 @@ def _quote_literal(text: str) -> str:
     return f" E{quoted}" if "\\" in text else quoted
 
 
-def _text(
+def _declare(
     name: str,
     types: str | tuple[str, ...],
     row: Callable[..., Any],
@@ -325,96 +331,96 @@ def _concat_sql(arguments: tuple[DataType, ...], result: DataType) -> str | None
 
 
 DECLARATIONS: Final[tuple[Declaration, ...]] = (
-    _text("char_length", "text -> integer", len, sql="CAST(character_length({0}) AS INT)", aliases=("length",)),
-    _text(
+    _declare("char_length", "text -> integer", len, sql="CAST(character_length({0}) AS INT)", aliases=("length",)),
+    _declare(
         "octet_length", "text -> integer", lambda text: len(text.encode("utf-8")), sql="CAST(octet_length({0}) AS INT)"
     ),
-    _text(
+    _declare(
         "bit_length", "text -> integer", lambda text: 8 * len(text.encode("utf-8")), sql="CAST(bit_length({0}) AS INT)"
     ),
-    _text("lower", "text -> text", str.lower, sql=_as_view("lower({0})")),
-    _text("upper", "text -> text", str.upper, sql=_as_view("upper({0})")),
-    _text("initcap", "text -> text", _initcap),
-    _text("reverse", "text -> text", lambda text: text[::-1], sql=_as_view("reverse({0})")),
-    _text("ascii", "text -> integer", lambda text: ord(text[0]) if text else 0, sql="CAST(ascii({0}) AS INT)"),
-    _text("chr", "integer -> text", _chr),
+    _declare("lower", "text -> text", str.lower, sql=_as_view("lower({0})")),
+    _declare("upper", "text -> text", str.upper, sql=_as_view("upper({0})")),
+    _declare("initcap", "text -> text", _initcap),
+    _declare("reverse", "text -> text", lambda text: text[::-1], sql=_as_view("reverse({0})")),
+    _declare("ascii", "text -> integer", lambda text: ord(text[0]) if text else 0, sql="CAST(ascii({0}) AS INT)"),
+    _declare("chr", "integer -> text", _chr),
     Declaration(
         name="substring",
         aliases=("substr",),
         signatures=signatures("text,integer -> text", "text,integer,integer -> text", "text,text -> text"),
         row_of=_substring_row,
         sql=_substring_sql,
-        arrow=lambda _arguments, _result: first_groups,
+        arrow=lambda _arguments, _result: regex_substring_kernel,
         doc="characters from a position, or the part that matches a pattern",
     ),
-    _text("left", "text,integer -> text", _left, sql=_as_view("left({0}, {1})")),
-    _text("right", "text,integer -> text", _right, sql=_as_view("right({0}, {1})")),
-    _text(
+    _declare("left", "text,integer -> text", _left, sql=_as_view("left({0}, {1})")),
+    _declare("right", "text,integer -> text", _right, sql=_as_view("right({0}, {1})")),
+    _declare(
         "lpad",
         ("text,integer -> text", "text,integer,text -> text"),
         lambda t, n, fill=" ": _pad(t, n, fill, left=True),
-        arrow=padding("lpad", limits.PADDED_CHARS_MAX),
+        arrow=make_pad_kernel("lpad", limits.PADDED_CHARS_MAX),
     ),
-    _text(
+    _declare(
         "rpad",
         ("text,integer -> text", "text,integer,text -> text"),
         lambda t, n, fill=" ": _pad(t, n, fill, left=False),
-        arrow=padding("rpad", limits.PADDED_CHARS_MAX),
+        arrow=make_pad_kernel("rpad", limits.PADDED_CHARS_MAX),
     ),
-    _text("repeat", "text,integer -> text", _repeat),
+    _declare("repeat", "text,integer -> text", _repeat),
     Declaration(
         name="replace",
         signatures=signatures("text,text,text -> text"),
         row=_replace,
         # The engine's replace does not limit the size of its result.
-        arrow=lambda _arguments, _result: replaced_parts,
+        arrow=lambda _arguments, _result: replace_kernel,
     ),
-    _text("translate", "text,text,text -> text", _translate, sql=_as_view("translate({0}, {1}, {2})")),
-    _text(
+    _declare("translate", "text,text,text -> text", _translate, sql=_as_view("translate({0}, {1}, {2})")),
+    _declare(
         "trim",
         ("text -> text", "text,text -> text", "text,text,text -> text"),
         _trim,
         sql=lambda arguments, _result: _as_view("btrim({args})") if len(arguments) < 3 else None,
     ),
-    _text("btrim", ("text -> text", "text,text -> text"), _trim, sql=_as_view("btrim({args})")),
-    _text(
+    _declare("btrim", ("text -> text", "text,text -> text"), _trim, sql=_as_view("btrim({args})")),
+    _declare(
         "ltrim",
         ("text -> text", "text,text -> text"),
         lambda text, c=_TRIMMED: _trim(text, c, "LEADING"),
         sql=_as_view("ltrim({args})"),
     ),
-    _text(
+    _declare(
         "rtrim",
         ("text -> text", "text,text -> text"),
         lambda text, c=_TRIMMED: _trim(text, c, "TRAILING"),
         sql=_as_view("rtrim({args})"),
     ),
-    _text(
+    _declare(
         "strpos", "text,text -> integer", lambda text, part: text.find(part) + 1, sql="CAST(strpos({0}, {1}) AS INT)"
     ),
-    _text(
+    _declare(
         "position", "text,text -> integer", lambda part, text: text.find(part) + 1, sql="CAST(strpos({1}, {0}) AS INT)"
     ),
-    _text("starts_with", "text,text -> boolean", str.startswith, sql="starts_with({0}, {1})"),
-    _text("split_part", "text,text,integer -> text", _split_part),
+    _declare("starts_with", "text,text -> boolean", str.startswith, sql="starts_with({0}, {1})"),
+    _declare("split_part", "text,text,integer -> text", _split_part),
     Declaration(
         name="string_to_array",
         signatures=signatures("text,text -> text[]", "text,text,text -> text[]"),
         row=_string_to_array,
-        arrow=lambda arguments, _result: split_texts if len(arguments) == 2 else None,
+        arrow=lambda arguments, _result: string_to_array_kernel if len(arguments) == 2 else None,
         takes_null=True,
     ),
-    _text("quote_ident", "text -> text", quote_identifier),
-    _text("quote_literal", "text -> text", _quote_literal),
+    _declare("quote_ident", "text -> text", quote_identifier),
+    _declare("quote_literal", "text -> text", _quote_literal),
     Declaration(
         name="quote_nullable",
         signatures=signatures("text -> text"),
         row=lambda text: "NULL" if text is None else _quote_literal(text),
         takes_null=True,
     ),
-    _text("parse_ident", ("text -> text[]", "text,boolean -> text[]"), _parse_ident),
-    _text("md5", "text -> text", lambda text: hashlib.md5(text.encode()).hexdigest(), sql=_as_view("md5({0})")),
-    _text("sha1", "text -> text", lambda text: hashlib.sha1(text.encode()).hexdigest()),
+    _declare("parse_ident", ("text -> text[]", "text,boolean -> text[]"), _parse_ident),
+    _declare("md5", "text -> text", lambda text: hashlib.md5(text.encode()).hexdigest(), sql=_as_view("md5({0})")),
+    _declare("sha1", "text -> text", lambda text: hashlib.sha1(text.encode()).hexdigest()),
     Declaration(
         name="blake3",
         signatures=signatures("text -> text"),
@@ -422,8 +428,8 @@ DECLARATIONS: Final[tuple[Declaration, ...]] = (
         sql=_as_view("encode(digest({0}, 'blake3'), 'hex')"),
         is_costly=True,
     ),
-    _text("encode", "text,text -> text", _encode),
-    _text("decode", "text,text -> text", _decode),
+    _declare("encode", "text,text -> text", _encode),
+    _declare("decode", "text,text -> text", _decode),
     Declaration(
         name="concat",
         signatures=signatures("text,text -> text", "text... -> text", "E[],E[] -> E[]", "object,object -> object"),
@@ -435,14 +441,14 @@ DECLARATIONS: Final[tuple[Declaration, ...]] = (
     Declaration(
         name="_filled_up",
         signatures=signatures("text,integer -> char", "text[],integer -> char[]"),
-        row=_filled_up,
+        row=_pad_to_char_length,
     ),
     Declaration(name="_with_blanks", signatures=signatures("char -> text"), row=lambda text: text, sql="{0}"),
     Declaration(
         name="concat_ws",
         signatures=signatures("text... -> text"),
         row=_concat_ws,
-        arrow=lambda _arguments, _result: joined_texts,
+        arrow=lambda _arguments, _result: concat_ws_kernel,
         takes_null=True,
     ),
     Declaration(name="format", signatures=signatures("text,V... -> text"), row_of=_format_row, takes_null=True),
@@ -450,7 +456,7 @@ DECLARATIONS: Final[tuple[Declaration, ...]] = (
         name="array_to_string",
         signatures=signatures("E[],text -> text", "E[],text,text -> text"),
         row_of=_array_to_string_row,
-        arrow=lambda arguments, _result: joined_elements if arguments[0].element == TEXT else None,
+        arrow=lambda arguments, _result: array_to_string_kernel if arguments[0].element == TEXT else None,
         takes_null=True,
         doc="the elements' texts joined by a separator",
     ),

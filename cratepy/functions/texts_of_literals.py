@@ -41,18 +41,18 @@ def literal_text(value: Any, data_type: DataType) -> str:
     if kind == "bit":
         return f"B'{value}'"
     if isinstance(value, dict):
-        return "{" + ", ".join(f'"{name}"={_part_text(part)}' for name, part in value.items()) + "}"
+        return "{" + ", ".join(f'"{name}"={_format_nested_value(part)}' for name, part in value.items()) + "}"
     if isinstance(value, list):
-        return "[" + ", ".join(_part_text(part) for part in value) + "]"
+        return "[" + ", ".join(_format_nested_value(part) for part in value) + "]"
     return "'" + str(value).replace("'", "''") + "'"
 
 
-def _part_text(value: Any) -> str:
+def _format_nested_value(value: Any) -> str:
     """Format an untyped value inside an object or a list as a literal."""
     if isinstance(value, dict):
         return literal_text(value, DataType("object"))
     if isinstance(value, list):
-        return "[" + ", ".join(_part_text(part) for part in value) + "]"
+        return "[" + ", ".join(_format_nested_value(part) for part in value) + "]"
     if isinstance(value, str):
         return "'" + value.replace("'", "''") + "'"
     return literal_text(value, DataType("double precision" if isinstance(value, float) else "integer"))

@@ -19,14 +19,14 @@ def float_text(value: float, *, is_single: bool = False) -> str:
         return "Infinity" if value > 0 else "-Infinity"
     if value == 0:
         return "-0.0" if math.copysign(1.0, value) < 0 else "0.0"
-    digits, exponent, sign = _shortest(value, is_single=is_single)
+    digits, exponent, sign = _shortest_digits(value, is_single=is_single)
     if -3 <= exponent < 7:
-        return sign + _plain(digits, exponent)
+        return sign + _format_positional(digits, exponent)
     fraction = digits[1:] or "0"
     return f"{sign}{digits[0]}.{fraction}E{exponent}"
 
 
-def _shortest(value: float, *, is_single: bool) -> tuple[str, int, str]:
+def _shortest_digits(value: float, *, is_single: bool) -> tuple[str, int, str]:
     """Return a float's shortest round-trip digits without a point, the exponent of the first digit, and the sign."""
     text = np.format_float_scientific(np.float32(value), trim="-") if is_single else format_scientific(value)
     sign = "-" if text.startswith("-") else ""
@@ -39,7 +39,7 @@ def format_scientific(value: float) -> str:
     return text
 
 
-def _plain(digits: str, exponent: int) -> str:
+def _format_positional(digits: str, exponent: int) -> str:
     """Format digits in positional notation, given the exponent of the first digit."""
     if exponent < 0:
         return "0." + "0" * (-exponent - 1) + digits

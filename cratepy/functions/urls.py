@@ -21,7 +21,7 @@ _AUTHORITY: Final = re.compile(r"(?:([^@]*)@)?(\[[^\]]*\]|[^:]*)(?::(\d*))?")
 _FORBIDDEN: Final = re.compile(r'[\s<>"{}|\\^`]')
 
 
-def _parts(text: str, name: str) -> tuple[dict[str, Any], bool]:
+def _split_uri(text: str, name: str) -> tuple[dict[str, Any], bool]:
     """Split a URI into its components, and return them with whether it is hierarchical.
 
     It is hierarchical if it has no scheme, has an authority, or its path starts with a slash.
@@ -45,7 +45,7 @@ def _parts(text: str, name: str) -> tuple[dict[str, Any], bool]:
 
 
 def _parse_uri(text: str) -> dict[str, Any]:
-    parts, is_hierarchical = _parts(text, "uri")
+    parts, is_hierarchical = _split_uri(text, "uri")
     if not is_hierarchical:
         parts |= {"path": None, "query": None}
     if parts["hostname"] is not None and not parts["hostname"].isascii():
@@ -54,7 +54,7 @@ def _parse_uri(text: str) -> dict[str, Any]:
 
 
 def _parse_url(text: str) -> dict[str, Any]:
-    parts, _ = _parts(text, "url")
+    parts, _ = _split_uri(text, "url")
     if parts["scheme"] is None:
         raise SQLParseError("URI is not absolute")
     query = parts["query"]

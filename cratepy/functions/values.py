@@ -15,7 +15,7 @@ from collections.abc import Iterable
 from typing import Any, Final
 
 from cratepy.errors import RowOverflow
-from cratepy.model.addresses import address_order
+from cratepy.model.addresses import address_sort_key
 from cratepy.model.arrow import spell_non_finite
 from cratepy.model.canonical_texts import json_document
 from cratepy.model.ordered_numbers import FRACTION_DIGITS_MAX, WHOLE_DIGITS_MAX, out_of_range
@@ -45,7 +45,7 @@ EXACT_CONTEXT: Final = decimal.Context(
 _SMALLEST: Final = decimal.Decimal(1).scaleb(-FRACTION_DIGITS_MAX)
 
 
-def overflow_word(kind: str) -> str:
+def overflow_message(kind: str) -> str:
     """Return Java's overflow message for an integer type: ``integer overflow`` or ``long overflow``."""
     return "integer overflow" if kind in ("byte", "smallint", "integer") else "long overflow"
 
@@ -55,7 +55,7 @@ def checked_integer(value: int, kind: str) -> int:
     low, high = INTEGER_RANGES[kind]
     if low <= value <= high:
         return value
-    raise RowOverflow(overflow_word(kind))
+    raise RowOverflow(overflow_message(kind))
 
 
 def checked_date(midnight_ms: int) -> int:
@@ -69,7 +69,7 @@ def decimal_of(value: str | int | float) -> decimal.Decimal:
     return decimal.Decimal(value) if not isinstance(value, float) else decimal.Decimal(repr(value))
 
 
-def exact_total(numbers: Iterable[str | int | float]) -> decimal.Decimal:
+def exact_sum(numbers: Iterable[str | int | float]) -> decimal.Decimal:
     return functools.reduce(EXACT_CONTEXT.add, map(decimal_of, numbers), decimal.Decimal(0))
 
 
@@ -127,15 +127,17 @@ def order_key(value: Any, data_type: DataType) -> Any:
     if kind == "interval":
         return value[0] * MONTH_MS + value[1] * DAY_MS + value[2]
     if kind == "ip":
-        return address_order(value)
+        return address_sort_key(value)
     if kind == "array":
         assert data_type.element is not None
         element = data_type.element
         return [(1, 0) if item is None else (0, order_key(item, element)) for item in value]
     if data_type.named is not None:
-        from cratepy.functions.constructed import constructed_order  # a circular import: it orders its components here
+        from cratepy.functions.constructed import (
+            user_type_order_key,  # a circular import: it orders its components here
+        )
 
-        return constructed_order(value, data_type)
+        return user_type_order_key(value, data_type)
     if kind == "jsonb":
         return _json_key(json_document(value))
     if kind in ("object", "geo_shape", "record"):

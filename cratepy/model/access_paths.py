@@ -88,15 +88,15 @@ def is_open(path: AccessPath, settings: Mapping[str, SettingValue]) -> bool:
     return closed is None or path not in str(closed).split(", ")
 
 
-def off_event_loop(settings: Mapping[str, SettingValue]) -> dict[str, SettingValue]:
+def close_inline_paths(settings: Mapping[str, SettingValue]) -> dict[str, SettingValue]:
     """Return a copy of the settings that also closes the paths which evaluate expressions on the event loop or row by
     row.
     """
     paths = AccessPath.EVENT_LOOP, AccessPath.FEW_ROWS, AccessPath.SINGLE_WRITES, AccessPath.UNNESTED_ARRAYS
-    return {**settings, CLOSED_PATHS: checked_paths(",".join((*paths, str(settings.get(CLOSED_PATHS, "")))))}
+    return {**settings, CLOSED_PATHS: normalize_closed_paths(",".join((*paths, str(settings.get(CLOSED_PATHS, "")))))}
 
 
-def checked_paths(text: str) -> str:
+def normalize_closed_paths(text: str) -> str:
     """Validate a value of ``closed_access_paths`` and return its canonical form: each name once, with ``all`` expanded.
 
     Raises SQLParseError for an unknown name.

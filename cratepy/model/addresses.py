@@ -11,10 +11,10 @@ from ipaddress import IPv6Address, ip_address
 from typing import Final
 
 #: The hexadecimal prefix of an IPv4-mapped IPv6 address.
-_MAPPED: Final = "00000000000000000000ffff"
+_IPV4_MAPPED_PREFIX: Final = "00000000000000000000ffff"
 
 
-def normal_address(text: str) -> str:
+def normalize_address(text: str) -> str:
     """Return the canonical string of an IP address; an IPv4-mapped IPv6 address becomes IPv4. Raises ValueError."""
     address = ip_address(text)
     if isinstance(address, IPv6Address):
@@ -25,8 +25,8 @@ def normal_address(text: str) -> str:
     return str(address)
 
 
-def address_order(address: str) -> str:
+def address_sort_key(address: str) -> str:
     """Return a sort key for a canonical IP address: 32 hexadecimal digits that sort in address order."""
     if ":" in address:
         return socket.inet_pton(socket.AF_INET6, address).hex()
-    return _MAPPED + socket.inet_pton(socket.AF_INET, address).hex()
+    return _IPV4_MAPPED_PREFIX + socket.inet_pton(socket.AF_INET, address).hex()

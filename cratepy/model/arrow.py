@@ -18,7 +18,7 @@ import msgspec
 import pyarrow as pa
 
 from cratepy.errors import NumericOverflow
-from cratepy.model.ordered_numbers import ordered, plain
+from cratepy.model.ordered_numbers import decode_sortable, encode_sortable
 from cratepy.model.relations import OutputColumn
 from cratepy.model.types import CONSTRUCTED_KINDS, ORDERED_AS_TEXT, DataType, decimal_digits
 
@@ -26,9 +26,9 @@ MS_PER_DAY: Final = 86_400_000
 #: Wider decimals take 256 bits.
 DECIMAL128_DIGITS_MAX: Final = 38
 DECIMAL256_DIGITS_MAX: Final = 76
-_WIDE: Final = decimal.Context(prec=200)
+_WIDE_CONTEXT: Final = decimal.Context(prec=200)
 
-_SIMPLE: Final[dict[str, pa.DataType]] = {
+_ARROW_TYPE_BY_KIND: Final[dict[str, pa.DataType]] = {
     "undefined": pa.null(),
     "boolean": pa.bool_(),
     "byte": pa.int8(),
@@ -90,7 +90,7 @@ def _arrow_type(data_type: DataType, text: pa.DataType) -> pa.DataType:
     if kind == "array":
         assert data_type.element is not None
         return pa.list_(_arrow_type(data_type.element, text))
-    return _SIMPLE[kind]
+    return _ARROW_TYPE_BY_KIND[kind]
 
 
 def decimal_type(digits: int, scale: int) -> pa.DataType:
@@ -115,44 +115,44 @@ def arrow_schema(columns: tuple[OutputColumn, ...]) -> pa.Schema:
     return pa.schema([pa.field(f"c{column.id}", arrow_type(column.type)) for column in columns])
 
 
-def to_arrow(values: list[Any], data_type: DataType, *, at_rest: bool = False) -> pa.Array:
+def to_arrow(values: list[Any], data_type: DataType, *, for_storage: bool = False) -> pa.Array:
     """Convert SQL values, which must already have the given type, to an Arrow array.
 
     ``for_storage`` selects the storage representation. Decimals are rounded to the scale; one with too many digits
     raises NumericOverflow. Any other value that does not fit raises ArrowInvalid.
     """
-    target = stored_type(data_type) if at_rest else arrow_type(data_type)
+    target = stored_type(data_type) if for_storage else arrow_type(data_type)
     try:
-        return pa.array(_encoded(values, data_type), type=target)
+        return pa.array(_encode_values(values, data_type), type=target)
     except pa.ArrowInvalid:
         if not _holds_decimals(data_type):
             raise
-        return pa.array(_fitted(values, data_type), type=target)
+        return pa.array(_round_decimals(values, data_type), type=target)
 
 
 def _holds_decimals(data_type: DataType) -> bool:
     return data_type.kind == "numeric" or (data_type.element is not None and _holds_decimals(data_type.element))
 
 
-def _fitted(values: list[Any], data_type: DataType) -> list[Any]:
+def _round_decimals(values: list[Any], data_type: DataType) -> list[Any]:
     """Round numerics (or arrays of them) to the scale of the type.
 
     This is the slow path for values that Arrow rejected.
     """
     if data_type.element is not None:
         element = data_type.element
-        return [None if value is None else _fitted(value, element) for value in values]
+        return [None if value is None else _round_decimals(value, element) for value in values]
     digits = decimal_digits(data_type)
     assert digits is not None
     precision, scale = digits
-    return [None if value is None else _fitted_decimal(value, precision, scale) for value in values]
+    return [None if value is None else _round_decimal(value, precision, scale) for value in values]
 
 
-def _fitted_decimal(value: str, precision: int, scale: int) -> decimal.Decimal:
+def _round_decimal(value: str, precision: int, scale: int) -> decimal.Decimal:
     """Round a numeric to ``scale``. Raises NumericOverflow if it does not fit ``precision``."""
     number = decimal.Decimal(value)
     if number.is_finite() and number.adjusted() < precision - scale:
-        rounded = number.quantize(decimal.Decimal(1).scaleb(-scale), decimal.ROUND_HALF_UP, _WIDE)
+        rounded = number.quantize(decimal.Decimal(1).scaleb(-scale), decimal.ROUND_HALF_UP, _WIDE_CONTEXT)
         if rounded.adjusted() < precision - scale or not rounded:
             return rounded
     raise NumericOverflow(
@@ -160,13 +160,13 @@ def _fitted_decimal(value: str, precision: int, scale: int) -> decimal.Decimal:
     )
 
 
-def _encoded(values: list[Any], data_type: DataType) -> list[Any]:
+def _encode_values(values: list[Any], data_type: DataType) -> list[Any]:
     """Convert SQL values to the Python objects from which pyarrow builds an array of this type."""
     kind = data_type.kind
     if kind in JSON_KINDS:
         return [None if value is None else json_text(value) for value in values]
     if kind == "numeric":
-        encode: Callable[[str], Any] = ordered if decimal_digits(data_type) is None else decimal.Decimal
+        encode: Callable[[str], Any] = encode_sortable if decimal_digits(data_type) is None else decimal.Decimal
         return [None if value is None else encode(value) for value in values]
     if kind == "date":
         return [None if value is None else value // MS_PER_DAY for value in values]
@@ -176,7 +176,7 @@ def _encoded(values: list[Any], data_type: DataType) -> list[Any]:
         assert data_type.element is not None
         element = data_type.element
         if element.kind in JSON_KINDS or element.kind in ("numeric", "date", "interval", "array"):
-            return [None if value is None else _encoded(value, element) for value in values]
+            return [None if value is None else _encode_values(value, element) for value in values]
     return values
 
 
@@ -220,17 +220,17 @@ def from_arrow(array: pa.Array | pa.ChunkedArray, data_type: DataType) -> list[A
         elements = from_arrow(array.values.slice(first, offsets[-1] - first), data_type.element)
         valid = array.is_valid().to_pylist()
         return [elements[offsets[i] - first : offsets[i + 1] - first] if valid[i] else None for i in range(len(array))]
-    return _decoded(array.to_pylist(), data_type)
+    return _decode_values(array.to_pylist(), data_type)
 
 
-def _decoded(values: list[Any], data_type: DataType) -> list[Any]:
+def _decode_values(values: list[Any], data_type: DataType) -> list[Any]:
     """Convert the Python objects that pyarrow returns for an array of this type to SQL values."""
     kind = data_type.kind
     if kind in JSON_KINDS:
         decode = msgspec.json.decode
         return [None if value is None else decode(value) for value in values]
     if kind == "numeric" and decimal_digits(data_type) is None:
-        return [None if value is None else plain(value) for value in values]
+        return [None if value is None else decode_sortable(value) for value in values]
     if kind == "numeric":
         return [None if value is None else decimal_text(value, data_type) for value in values]
     if kind == "interval":

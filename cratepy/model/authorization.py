@@ -49,7 +49,7 @@ def authorize_plan(plan: plans.Plan, state: ClusterState, access: Access) -> Non
             pass  # These only read.
         case plans.InsertPlan() | plans.UpdatePlan() | plans.DeletePlan():
             _require(access, "DML", plan.table)
-        case plans.ChainPlan():
+        case plans.MultiStepPlan():
             for step in plan.steps:
                 authorize_plan(step, state, access)
         case plans.CopyFromPlan():
@@ -131,7 +131,7 @@ def authorize_command(command: commands.Command, state: ClusterState, access: Ac
             _authorize_drop_sequences(_find_sequences(state, command.keys), state, access, cascade=command.cascade)
         case commands.SetCounter():
             for sequence in _find_sequences(state, (command.key,)):
-                access.require("DDL", *sequence.guarded_as)
+                access.require("DDL", *sequence.privilege_target)
         case commands.PutObjects():
             _authorize_new_objects(command.objects, access)
         case commands.DropObjects():
@@ -219,7 +219,7 @@ def _authorize_new_table(table: TableDefinition, state: ClusterState, access: Ac
     # LIKE copies defaults, and each insert into the new table would advance their sequences.
     defaults = {column.default_sql for column in table.columns if column.default_sql}
     used = [sequence for sequence in state.all_sequences() if sequence.default_sql in defaults] if defaults else []
-    _require_on_all(access, "DML", (RelationName(*sequence.guarded_as) for sequence in used))
+    _require_on_all(access, "DML", (RelationName(*sequence.privilege_target) for sequence in used))
 
 
 def _authorize_swap(command: commands.SwapTables, access: Access) -> None:
@@ -257,7 +257,7 @@ def _authorize_drop_sequences(
     sequences: Collection[SequenceDefinition], state: ClusterState, access: Access, *, cascade: bool
 ) -> None:
     for sequence in sequences:
-        access.require("DDL", *sequence.guarded_as)
+        access.require("DDL", *sequence.privilege_target)
     tables = [table.name for table in find_tables_with_default(state, sequences)]
     if cascade:
         _require_on_all(access, "DDL", tables)  # Their columns lose the default.

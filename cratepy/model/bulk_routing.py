@@ -20,7 +20,7 @@ _ROWS_PER_CHARACTER: Final = 16
 _NON_ASCII: Final = 0x80
 
 
-def hashes_of_texts(texts: pa.StringArray) -> np.ndarray[Any, np.dtype[np.int64]]:
+def hash_routing_values(texts: pa.StringArray) -> np.ndarray[Any, np.dtype[np.int64]]:
     """Return the signed 32-bit murmur3 hash of each string, as an int64 array. The input must not contain NULLs."""
     assert texts.null_count == 0
     count = len(texts)
@@ -35,17 +35,17 @@ def hashes_of_texts(texts: pa.StringArray) -> np.ndarray[Any, np.dtype[np.int64]
     if longest * _ROWS_PER_CHARACTER > count or (len(used) and int(used.max()) >= _NON_ASCII):
         return np.fromiter((mmh3.hash(text.encode("utf-16-le"), 0) for text in texts.to_pylist()), np.int64, count)
     if longest == int(lengths.min()):
-        return _hashes(used.reshape(count, longest).T, lengths).view(np.int32).astype(np.int64)
+        return _murmur3_ascii(used.reshape(count, longest).T, lengths).view(np.int32).astype(np.int64)
     order = np.argsort(-lengths, kind="stable")
     starts, lengths = offsets[:-1][order].astype(np.int64), lengths[order]
     # Positions past the end of a string hold unrelated bytes, which no round uses.
-    places = starts + np.arange(longest)[:, None]
+    offsets_by_character = starts + np.arange(longest)[:, None]
     hashes: np.ndarray[Any, np.dtype[np.int64]] = np.empty(count, dtype=np.int64)
-    hashes[order] = _hashes(data.take(places, mode="clip"), lengths).view(np.int32)
+    hashes[order] = _murmur3_ascii(data.take(offsets_by_character, mode="clip"), lengths).view(np.int32)
     return hashes
 
 
-def _hashes(
+def _murmur3_ascii(
     characters: np.ndarray[Any, np.dtype[np.uint8]], lengths: np.ndarray[Any, np.dtype[np.int32]]
 ) -> np.ndarray[Any, np.dtype[np.uint32]]:
     """Compute murmur3 of many ASCII strings, each character taken as one UTF-16 code unit.
@@ -57,7 +57,7 @@ def _hashes(
     blocks: np.ndarray[Any, np.dtype[np.uint32]] = characters[1:even:2].astype(np.uint32)
     blocks <<= np.uint32(16)
     blocks |= characters[0:even:2]
-    blocks = _mixed(blocks)
+    blocks = _mix_block(blocks)
     state: np.ndarray[Any, np.dtype[np.uint32]] = np.zeros(len(lengths), dtype=np.uint32)
     #: Entry i is the number of strings that have more than i complete blocks.
     longer: list[int] = np.searchsorted(-(lengths >> 1), -np.arange(len(blocks)), side="left").tolist()  # type: ignore[assignment]
@@ -71,7 +71,7 @@ def _hashes(
         part += np.uint32(0xE6546B64)
     odd = np.flatnonzero(lengths & 1)
     if len(odd):
-        state[odd] ^= _mixed(characters[lengths[odd] - 1, odd].astype(np.uint32))
+        state[odd] ^= _mix_block(characters[lengths[odd] - 1, odd].astype(np.uint32))
     state ^= lengths.astype(np.uint32) * np.uint32(2)
     state ^= state >> np.uint32(16)
     state *= np.uint32(0x85EBCA6B)
@@ -81,7 +81,7 @@ def _hashes(
     return state
 
 
-def _mixed(block: np.ndarray[Any, np.dtype[np.uint32]]) -> np.ndarray[Any, np.dtype[np.uint32]]:
+def _mix_block(block: np.ndarray[Any, np.dtype[np.uint32]]) -> np.ndarray[Any, np.dtype[np.uint32]]:
     """Apply murmur3's block mixing step in place, and return the array."""
     block *= np.uint32(0xCC9E2D51)
     low = block >> np.uint32(17)

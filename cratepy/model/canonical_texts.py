@@ -82,18 +82,18 @@ def document_text(document: Any) -> str:
 
 def jsonb_text(document: Any, *, indent: int = 0) -> str:
     """Serialize a Python value as ``jsonb``: shorter keys first, and a space after each comma and colon."""
-    return msgspec.json.format(_ENCODER.encode(_sorted(document, 0)), indent=indent).decode()
+    return msgspec.json.format(_ENCODER.encode(_normalize_jsonb(document, 0)), indent=indent).decode()
 
 
-def _sorted(document: Any, depth: int) -> Any:
+def _normalize_jsonb(document: Any, depth: int) -> Any:
     """Return the document with its keys in ``jsonb`` order and its numbers, unless extreme, without exponents."""
     if depth > limits.JSONB_DEPTH_MAX:
         raise StatementTooComplex(f"A jsonb value is nested deeper than {limits.JSONB_DEPTH_MAX} levels")
     if isinstance(document, dict):
         keys = sorted(document, key=lambda key: (len(key.encode()), key))
-        return {key: _sorted(document[key], depth + 1) for key in keys}
+        return {key: _normalize_jsonb(document[key], depth + 1) for key in keys}
     if isinstance(document, list):
-        return [_sorted(item, depth + 1) for item in document]
+        return [_normalize_jsonb(item, depth + 1) for item in document]
     if isinstance(document, Decimal) and abs(document.adjusted()) <= limits.JSONB_PLAIN_EXPONENT_MAX:
         return msgspec.Raw(format(document, "f"))
     return document

@@ -14,7 +14,7 @@ from cratepy.model.names import RelationName, quoted_name
 from cratepy.model.types import DataType, Field, innermost
 
 
-class _Defined(msgspec.Struct, frozen=True, kw_only=True, omit_defaults=True, tag_field="$"):
+class _NamedObject(msgspec.Struct, frozen=True, kw_only=True, omit_defaults=True, tag_field="$"):
     """The base class of named catalog objects other than tables, views and sequences."""
 
     name: RelationName
@@ -35,7 +35,7 @@ class _Defined(msgspec.Struct, frozen=True, kw_only=True, omit_defaults=True, ta
         return ()
 
 
-class UserType(_Defined, frozen=True, kw_only=True, tag="type"):
+class UserType(_NamedObject, frozen=True, kw_only=True, tag="type"):
     """An enum or composite type. Every column of this type holds a copy of its definition."""
 
     type: DataType
@@ -45,7 +45,7 @@ class UserType(_Defined, frozen=True, kw_only=True, tag="type"):
         return (self.type,)
 
 
-class UserFunction(_Defined, frozen=True, kw_only=True, tag="function"):
+class UserFunction(_NamedObject, frozen=True, kw_only=True, tag="function"):
     """A user-defined function or aggregate.
 
     ``source`` defines a function of the same name in ``javascript`` or ``python``. An aggregate is called with all
@@ -72,7 +72,7 @@ class UserFunction(_Defined, frozen=True, kw_only=True, tag="function"):
         return (*self.parameters, self.result)
 
 
-class ForeignServer(_Defined, frozen=True, kw_only=True, tag="server"):
+class ForeignServer(_NamedObject, frozen=True, kw_only=True, tag="server"):
     """Another database that foreign tables read from. Its name has no schema."""
 
     wrapper: str
@@ -80,7 +80,7 @@ class ForeignServer(_Defined, frozen=True, kw_only=True, tag="server"):
     options: dict[str, str]
 
 
-class UserMapping(_Defined, frozen=True, kw_only=True, tag="user mapping"):
+class UserMapping(_NamedObject, frozen=True, kw_only=True, tag="user mapping"):
     """The credentials with which the user of this name, or ``public``, logs in to a foreign server."""
 
     server: str
@@ -91,7 +91,7 @@ class UserMapping(_Defined, frozen=True, kw_only=True, tag="user mapping"):
         return f"user mapping {quoted_name(self.server, self.name.name)}"
 
 
-class ForeignTable(_Defined, frozen=True, kw_only=True, tag="foreign table"):
+class ForeignTable(_NamedObject, frozen=True, kw_only=True, tag="foreign table"):
     server: str
     columns: tuple[Field, ...]
     options: dict[str, str]

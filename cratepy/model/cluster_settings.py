@@ -103,7 +103,7 @@ class ClusterSetting:
     is_dynamic: bool
 
 
-def _read(line: str) -> ClusterSetting:
+def _parse_declaration(line: str) -> ClusterSetting:
     """Parse one line of ``_TABLE`` into a setting's declaration."""
     kind, name, *rest = line.split()
     is_dynamic = "fixed" not in rest
@@ -119,5 +119,5 @@ def _read(line: str) -> ClusterSetting:
 
 
 CLUSTER_SETTINGS: Final[Mapping[str, ClusterSetting]] = {
-    setting.name: setting for setting in map(_read, _TABLE.strip().splitlines())
+    setting.name: setting for setting in map(_parse_declaration, _TABLE.strip().splitlines())
 }

@@ -135,7 +135,7 @@ class FrameBound(msgspec.Struct, frozen=True):
     offset: Expression | None = None
 
 
-class Frame(msgspec.Struct, frozen=True):
+class WindowFrame(msgspec.Struct, frozen=True):
     """The frame of a window function. ``unit`` is rows, range or groups."""
 
     unit: str
@@ -151,7 +151,7 @@ class Window(msgspec.Struct, frozen=True, tag_field="$", tag="win"):
     type: DataType
     partition_by: tuple[Expression, ...] = ()
     order_by: tuple[SortKey, ...] = ()
-    frame: Frame | None = None
+    frame: WindowFrame | None = None
     filter: Expression | None = None
     ignores_nulls: bool = False
 
@@ -171,7 +171,7 @@ BOUND_OPERAND: Final = "_operand"
 
 def bind_operands(operands: Sequence[Expression], build: Callable[[Sequence[Expression]], Expression]) -> Call:
     """Return an expression that computes each operand once. ``build`` makes its body from references to the operands."""
-    body = build([Call(BOUND_OPERAND, (Literal(place, INTEGER),), one.type) for place, one in enumerate(operands)])
+    body = build([Call(BOUND_OPERAND, (Literal(index, INTEGER),), one.type) for index, one in enumerate(operands)])
     return Call(BIND, (*operands, body), body.type)
 
 
@@ -181,11 +181,11 @@ def operands(expression: Expression, function: str) -> list[Expression]:
     This does not recurse, because clients can write arbitrarily long chains.
     """
     found: list[Expression] = []
-    waiting = [expression]
-    while waiting:
-        node = waiting.pop()
+    stack = [expression]
+    while stack:
+        node = stack.pop()
         if isinstance(node, Call) and node.function == function:
-            waiting.extend(reversed(node.arguments))
+            stack.extend(reversed(node.arguments))
         else:
             found.append(node)
     return found

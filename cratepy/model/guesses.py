@@ -12,7 +12,7 @@ from collections.abc import Iterator
 import msgspec
 
 from cratepy.model.schema import ColumnDefinition, Keys, TableDefinition
-from cratepy.model.types import DOUBLE, DataType, Field, array_of, innermost, is_open
+from cratepy.model.types import DOUBLE, DataType, Field, array_of, innermost, is_undetermined
 
 replace = msgspec.structs.replace
 
@@ -28,11 +28,15 @@ def takes_raw_values(column: ColumnDefinition | None) -> bool:
 
     An object column is cast to its :func:`declared_type` instead.
     """
-    return column is None or is_open(column.type) or (column.is_guessed and innermost(column.type).kind != "object")
+    return (
+        column is None
+        or is_undetermined(column.type)
+        or (column.is_guessed and innermost(column.type).kind != "object")
+    )
 
 
 def declared_type(column: ColumnDefinition, data_type: DataType, keys: Keys = ()) -> DataType:
-    """Return ``data_type``, the type at ``keys``, without its guessed keys. A cast to it leaves their values alone."""
+    """Return ``resolve_type_name``, the type at ``keys``, without its guessed keys. A cast to it leaves their values alone."""
     if not column.guessed_keys:
         return data_type
     if data_type.element is not None:
@@ -60,7 +64,7 @@ def types_by_keys(data_type: DataType, keys: Keys = ()) -> Iterator[tuple[Keys, 
         yield from types_by_keys(field.type, (*keys, field.name))
 
 
-def as_guessed(column: ColumnDefinition) -> ColumnDefinition:
+def mark_as_guessed(column: ColumnDefinition) -> ColumnDefinition:
     """Return the column with its type and the types of all its keys marked as guessed."""
     return replace(column, is_guessed=True, guessed_keys=tuple(keys for keys, _ in types_by_keys(column.type) if keys))
 
@@ -94,12 +98,12 @@ def find_widening_obstacle(definition: TableDefinition, column: ColumnDefinition
     expressions = [(f"constraint {check.name}", check.sql) for check in definition.checks]
     expressions += [(f"generated column {other.name}", other.generated_sql or "") for other in definition.columns]
     for owner, sql in expressions:
-        if may_name(sql, column.name) and all(key.replace("'", "''") in sql for key in keys):
+        if may_reference(sql, column.name) and all(key.replace("'", "''") in sql for key in keys):
             return f"{owner} computes with it"
     return None
 
 
-def may_name(sql: str, name: str) -> bool:
+def may_reference(sql: str, name: str) -> bool:
     """Return True if a column's name occurs as a word in a stored SQL expression. False positives are possible."""
     quoted = re.escape(name.replace('"', '""'))
     return re.search(rf"(?<!\w){quoted}(?!\w)", sql, re.IGNORECASE) is not None

@@ -70,7 +70,7 @@ class _Token(NamedTuple):
     end: int
 
 
-def masked(text: str) -> str:
+def mask_secrets(text: str) -> str:
     """Return a statement or URL with its secrets masked."""
     return split_secrets(text)[0]
 
@@ -86,22 +86,24 @@ def split_secrets(text: str, parameters: Sequence[object] = ()) -> tuple[str, tu
         value[start:end]
         for value in parameters
         if isinstance(value, str)
-        for start, end, _ in _in_address(value, 0, len(value))
+        for start, end, _ in _find_secrets_in_url(value, 0, len(value))
     ]
     if not any(hint in lowered for hint in _HINTS):
         return text, tuple(secrets)
     is_address = re.match(r"[\w:]{1,40}?://", text) is not None
     pieces: list[str] = []
-    place = 0
-    for start, end, mask in sorted(_in_address(text, 0, len(text)) if is_address else _in_statements(text)):
+    position = 0
+    for start, end, mask in sorted(
+        _find_secrets_in_url(text, 0, len(text)) if is_address else _find_secrets_in_script(text)
+    ):
         secrets.append(text[start:end])
-        if start >= place:
-            pieces += (text[place:start], mask)
-        place = max(place, end)
-    return "".join(pieces) + text[place:], tuple(secrets)
+        if start >= position:
+            pieces += (text[position:start], mask)
+        position = max(position, end)
+    return "".join(pieces) + text[position:], tuple(secrets)
 
 
-def masked_error(message: str, secrets: Sequence[str]) -> str:
+def mask_error(message: str, secrets: Sequence[str]) -> str:
     """Return an error message in which every word of the statement's secrets is masked.
 
     Single words are masked because errors may quote, truncate or unescape a secret.
@@ -121,38 +123,38 @@ def masked_error(message: str, secrets: Sequence[str]) -> str:
     return _WORD.sub(mask, message)
 
 
-def _in_statements(text: str) -> Iterator[_Span]:
+def _find_secrets_in_script(text: str) -> Iterator[_Span]:
     """Yield (start, end, mask) for each secret in SQL text that may hold several statements."""
     statement: list[_Token] = []
     for count, match in enumerate(_TOKEN.finditer(text)):
         kind, (start, end) = str(match.lastgroup), match.span()
         if count == limits.MASKED_TOKENS_MAX:
-            yield from _in_plain_text(text, start, len(text))
+            yield from _find_secrets_in_plain_text(text, start, len(text))
             statement.append(_Token("string", "", start, len(text)))
             break
         if kind == "unclosed":
             # A quote is missing somewhere earlier, so no token is reliable.
-            yield from _in_plain_text(text, 0, len(text))
+            yield from _find_secrets_in_plain_text(text, 0, len(text))
             statement.append(_Token("string", "", start, end))
         elif kind == "comment":
-            yield from _in_plain_text(text, start, end - 2 if match[0].startswith("/*") else end)
+            yield from _find_secrets_in_plain_text(text, start, end - 2 if match[0].startswith("/*") else end)
         elif match[0] == ";":
-            yield from _in_statement(text, statement)
+            yield from _find_secrets_in_statement(text, statement)
             statement = []
         else:
             content = match[0].strip("'\"`") if kind in ("string", "quoted") else match[0]
             statement.append(_Token(kind, content.lower(), start, end))
-    yield from _in_statement(text, statement)
+    yield from _find_secrets_in_statement(text, statement)
 
 
-def _in_plain_text(text: str, start: int, end: int) -> Iterator[_Span]:
+def _find_secrets_in_plain_text(text: str, start: int, end: int) -> Iterator[_Span]:
     """Yield (start, end, mask) for the secrets in a range of text that cannot be tokenized."""
     if (name := _NAME_IN_TEXT.search(text, start, end)) and name.end() < end:
         yield name.end(), end, MASK
-    yield from _in_address(text, start, end)
+    yield from _find_secrets_in_url(text, start, end)
 
 
-def _in_statement(text: str, tokens: list[_Token]) -> Iterator[_Span]:
+def _find_secrets_in_statement(text: str, tokens: list[_Token]) -> Iterator[_Span]:
     """Yield (start, end, mask) for each secret in the tokens of one statement."""
     words = [token.text for token in tokens if token.kind in ("word", "sign")]
     subject = next((word for word in words if word in _OBJECTS_WITH_SECRETS or word in _DATA_WORDS), "")
@@ -161,11 +163,11 @@ def _in_statement(text: str, tokens: list[_Token]) -> Iterator[_Span]:
     takes_options = is_definition or is_copy or any(word.startswith("read_") for word in words)
     literals = [token for token in tokens if token.kind in ("string", "quoted", "address")]
     for token in literals:
-        yield from _in_address(text, token.start, token.end - (text[token.end - 1] in "'\"`"))
+        yield from _find_secrets_in_url(text, token.start, token.end - (text[token.end - 1] in "'\"`"))
     if takes_options and not _BUILDERS.isdisjoint(words):
         strings = [token for token in literals if token.kind == "string"]
         joined = "".join(token.text for token in strings)
-        if any(_in_address(joined, 0, len(joined))):
+        if any(_find_secrets_in_url(joined, 0, len(joined))):
             yield from ((token.start, token.end, MASK) for token in strings)
     index = depth = 0
     while index + 1 < len(tokens):
@@ -208,7 +210,7 @@ def _value_end(tokens: list[_Token], first: int) -> int:
     return len(tokens)
 
 
-def _in_address(text: str, start: int, end: int) -> Iterator[_Span]:
+def _find_secrets_in_url(text: str, start: int, end: int) -> Iterator[_Span]:
     """Yield (start, end, mask) for the credentials and secret parameters of a URL in a range of the text.
 
     A password may contain any character, so it ends at the last ``@``.

@@ -86,5 +86,7 @@ def relation_oid(state: ClusterState, name: RelationName) -> int | None:
     table = state.table(name)
     if table is not None:
         return table.definition.oid
-    view = state.views.get(str(name)) or next((one for one in state.defined(ForeignTable) if one.name == name), None)
+    view = state.views.get(str(name)) or next(
+        (one for one in state.objects_of_kind(ForeignTable) if one.name == name), None
+    )
     return None if view is None else view.oid

@@ -25,10 +25,10 @@ _FIRST: Final = ord("0")
 #: The header value of zero. It is in the middle of the range, so that every power of ten fits on both sides.
 _ZERO: Final = WHOLE_DIGITS_MAX + FRACTION_DIGITS_MAX + 1
 _END: Final = "~"
-_TURNED: Final = str.maketrans("0123456789", "9876543210")
+_NINES_COMPLEMENT: Final = str.maketrans("0123456789", "9876543210")
 
 
-def ordered(text: str) -> str:
+def encode_sortable(text: str) -> str:
     """Encode a decimal string as a string that sorts in numeric order. Raises NumericOverflow."""
     is_negative = text[0] == "-"
     whole, _, fraction = text[is_negative:].partition(".")
@@ -39,24 +39,28 @@ def ordered(text: str) -> str:
         digits = fraction.lstrip("0")
         power, digits = len(digits) - len(fraction) - 1, digits.rstrip("0")
     if not digits:
-        return _head(0)
+        return _encode_header(0)
     if not digits.isdecimal():
-        return ordered(_without_exponent(text))
+        return encode_sortable(_without_exponent(text))
     if power >= WHOLE_DIGITS_MAX or len(digits) - power - 1 > FRACTION_DIGITS_MAX:
         raise out_of_range()
-    place = power + FRACTION_DIGITS_MAX + 1
-    return _head(-place) + digits.translate(_TURNED) + _END if is_negative else _head(place) + digits
+    exponent = power + FRACTION_DIGITS_MAX + 1
+    return (
+        _encode_header(-exponent) + digits.translate(_NINES_COMPLEMENT) + _END
+        if is_negative
+        else _encode_header(exponent) + digits
+    )
 
 
-def plain(text: str) -> str:
+def decode_sortable(text: str) -> str:
     """Decode the sortable encoding of a number to its canonical decimal string."""
-    place = _place(text[:3])
-    if place == 0:
+    exponent = _decode_header(text[:3])
+    if exponent == 0:
         return "0"
     sign, digits = "", text[3:]
-    if place < 0:
-        sign, place, digits = "-", -place, digits[:-1].translate(_TURNED)
-    whole = place - FRACTION_DIGITS_MAX
+    if exponent < 0:
+        sign, exponent, digits = "-", -exponent, digits[:-1].translate(_NINES_COMPLEMENT)
+    whole = exponent - FRACTION_DIGITS_MAX
     if whole <= 0:
         return f"{sign}0.{'0' * -whole}{digits}"
     if whole >= len(digits):
@@ -81,15 +85,15 @@ def out_of_range() -> NumericOverflow:
 
 
 @functools.lru_cache(maxsize=512)
-def _head(place: int) -> str:
+def _encode_header(exponent: int) -> str:
     """Encode a signed, biased exponent as the three-character header."""
-    high, low = divmod(_ZERO + place, _BASE)
+    high, low = divmod(_ZERO + exponent, _BASE)
     high, middle = divmod(high, _BASE)
     return chr(_FIRST + high) + chr(_FIRST + middle) + chr(_FIRST + low)
 
 
 @functools.lru_cache(maxsize=512)
-def _place(head: str) -> int:
+def _decode_header(head: str) -> int:
     """Decode a three-character header to its signed, biased exponent."""
     high, middle, low = (ord(character) - _FIRST for character in head)
     return (high * _BASE + middle) * _BASE + low - _ZERO

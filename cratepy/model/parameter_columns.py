@@ -55,21 +55,23 @@ def columns_of_rows(rows: Sequence[Sequence[Any]]) -> list[ParameterColumn]:
     return [[row[i] for row in rows] for i in range(min(map(len, rows)))]
 
 
-def joined_columns(parts: Sequence[ParameterColumn]) -> ParameterColumn:
+def concat_column_chunks(chunks: Sequence[ParameterColumn]) -> ParameterColumn:
     """Concatenate the chunks of one parameter column.
 
     The result is a NumPy array if some chunks are, all of one dtype, and the others have no NULL.
     """
-    if len(parts) == 1:
-        return parts[0]
-    dtypes = {part.dtype for part in parts if isinstance(part, np.ndarray)}
-    if len(dtypes) == 1 and not any(None in part for part in parts if not isinstance(part, np.ndarray)):
+    if len(chunks) == 1:
+        return chunks[0]
+    dtypes = {part.dtype for part in chunks if isinstance(part, np.ndarray)}
+    if len(dtypes) == 1 and not any(None in part for part in chunks if not isinstance(part, np.ndarray)):
         (dtype,) = dtypes
-        return np.concatenate([np.asarray(part, dtype=dtype) for part in parts])
-    if any(isinstance(part, pa.StringArray) for part in parts):
+        return np.concatenate([np.asarray(part, dtype=dtype) for part in chunks])
+    if any(isinstance(part, pa.StringArray) for part in chunks):
         # The other chunks hold only strings and NULLs too.
-        return pa.concat_arrays([part if isinstance(part, pa.Array) else pa.array(part, pa.string()) for part in parts])
-    return [value for part in parts for value in values_of_column(part)]
+        return pa.concat_arrays(
+            [part if isinstance(part, pa.Array) else pa.array(part, pa.string()) for part in chunks]
+        )
+    return [value for part in chunks for value in values_of_column(part)]
 
 
 def values_of_column(column: ParameterColumn) -> Sequence[Any]:

@@ -22,10 +22,10 @@ import msgspec
 from cratepy import limits
 from cratepy.errors import PartitionUnknown
 from cratepy.model.names import RelationName
-from cratepy.model.routing import shard_of, texts_of_id, vint
+from cratepy.model.routing import decode_document_id, shard_of, vint
 from cratepy.model.schema import TableDefinition
 from cratepy.model.state import ClusterState, TableState
-from cratepy.model.subcolumns import KeyPart, known_key_part
+from cratepy.model.subcolumns import KeyColumn, get_key_column
 from cratepy.model.types import DataType
 from cratepy.records import dataclass
 
@@ -53,9 +53,9 @@ NO_PARTITIONS: Final = Partitions({}, {})
 
 _Tables = Mapping[str, TableState]
 #: The table maps of the most recently seen states, each with the partitions of every partitioned table.
-_LAST: Final[list[tuple[_Tables, dict[str, Partitions]]]] = []
+_RECENT_STATES: Final[list[tuple[_Tables, dict[str, Partitions]]]] = []
 #: The number of cached states. Calls alternate between the accepted and the visible state, and readers may lag by one.
-_KEPT: Final = 3
+_RECENT_STATES_MAX: Final = 3
 
 
 def partitions_of(state: ClusterState, table_uuid: str) -> Partitions:
@@ -65,7 +65,7 @@ def partitions_of(state: ClusterState, table_uuid: str) -> Partitions:
 
 def _all_partitions(tables: _Tables) -> dict[str, Partitions]:
     """Return the partitions of every partitioned table by table uuid, reusing the results for recent states."""
-    last = tuple(_LAST)
+    last = tuple(_RECENT_STATES)
     for known, found in last:
         if known is tables:
             return found
@@ -77,19 +77,19 @@ def _all_partitions(tables: _Tables) -> dict[str, Partitions]:
     changed |= {part.table_uuid for uuid in new if (part := tables[uuid].definition.partition) is not None}
     if changed:
         found = {uuid: partitions for uuid, partitions in found.items() if uuid not in changed}
-        found.update(_gathered(tables, changed))
-    _LAST[:] = [(tables, found), *last[: _KEPT - 1]]
+        found.update(_index_partitions(tables, changed))
+    _RECENT_STATES[:] = [(tables, found), *last[: _RECENT_STATES_MAX - 1]]
     return found
 
 
-def _gathered(tables: _Tables, of: set[str]) -> dict[str, Partitions]:
+def _index_partitions(tables: _Tables, table_uuids: set[str]) -> dict[str, Partitions]:
     """Build the partition index of each table whose uuid is in ``table_uuids``."""
     by_values: dict[str, dict[PartitionValues, str]] = {}
     by_oid: dict[str, dict[int, str]] = {}
     for uuid, table in tables.items():
         definition = table.definition
         part = definition.partition
-        if part is not None and part.table_uuid in of:
+        if part is not None and part.table_uuid in table_uuids:
             by_values.setdefault(part.table_uuid, {})[part.values] = uuid
             by_oid.setdefault(part.table_uuid, {})[definition.oid] = uuid
     return {uuid: Partitions(by_values[uuid], by_oid[uuid]) for uuid in by_values}
@@ -106,7 +106,7 @@ def tables_with_shards(state: ClusterState, table_uuid: str) -> Iterable[str]:
 # --- definitions -----------------------------------------------------------------------------------------------------
 
 #: A cache by partition uuid: the table's definition, the partition's definition, and the result of merging them.
-_FULL: Final[OrderedDict[str, tuple[TableDefinition, TableDefinition, TableDefinition]]] = OrderedDict()
+_MERGED_DEFINITIONS: Final[OrderedDict[str, tuple[TableDefinition, TableDefinition, TableDefinition]]] = OrderedDict()
 
 
 def full_definition(state: ClusterState, table: TableState) -> TableDefinition:
@@ -118,18 +118,18 @@ def full_definition(state: ClusterState, table: TableState) -> TableDefinition:
     """
     own = table.definition
     if own.mirror_of is not None and own.is_hidden:
-        return put_together(full_definition(state, state.tables[own.mirror_of.uuid]), own)
+        return merge_definitions(full_definition(state, state.tables[own.mirror_of.uuid]), own)
     if own.partition is None:
         return own
-    return put_together(state.tables[own.partition.table_uuid].definition, own)
+    return merge_definitions(state.tables[own.partition.table_uuid].definition, own)
 
 
-def put_together(table: TableDefinition, own: TableDefinition) -> TableDefinition:
+def merge_definitions(table: TableDefinition, own: TableDefinition) -> TableDefinition:
     """Return a table's definition with the identity, shards and settings of its partition or mirror ``own``.
 
     It is cached.
     """
-    known = _FULL.get(own.uuid)
+    known = _MERGED_DEFINITIONS.get(own.uuid)
     if known is not None and known[0] is table and known[1] is own:
         return known[2]
     full = replace(
@@ -147,9 +147,9 @@ def put_together(table: TableDefinition, own: TableDefinition) -> TableDefinitio
         resize=own.resize,
         version=table.version + own.version,
     )
-    _FULL[own.uuid] = (table, own, full)
-    while len(_FULL) > limits.PARTITION_DEFINITIONS_KEPT:
-        _FULL.popitem(last=False)
+    _MERGED_DEFINITIONS[own.uuid] = (table, own, full)
+    while len(_MERGED_DEFINITIONS) > limits.PARTITION_DEFINITIONS_KEPT:
+        _MERGED_DEFINITIONS.popitem(last=False)
     return full
 
 
@@ -161,34 +161,36 @@ _SHARD_MASK: Final = (1 << _SHARD_BITS) - 1
 
 
 #: The shard key of a row whose partition does not exist. No partition has the oid 0.
-NOWHERE: Final = 0
+NO_SHARD: Final = 0
 
 
-def shard_place(oid: int, shard: int) -> int:
+def make_shard_key(oid: int, shard: int) -> int:
     """Return the shard key for a shard of the partition with this oid."""
     return oid << _SHARD_BITS | shard
 
 
-def locate(state: ClusterState, definition: TableDefinition, place: int) -> tuple[TableDefinition, int]:
+def resolve_shard_key(state: ClusterState, definition: TableDefinition, shard_key: int) -> tuple[TableDefinition, int]:
     """Resolve a shard key of a table to the definition of its table or partition, and the shard number.
 
     Raises PartitionUnknown if the partition was dropped. If it was resized, the returned definition has the old uuid,
     which is no longer in the state: see :func:`find_resize_successor`.
     """
     if not definition.partitioned_by:
-        return definition, place
-    uuid = partitions_of(state, definition.uuid).by_oid.get(place >> _SHARD_BITS)
+        return definition, shard_key
+    uuid = partitions_of(state, definition.uuid).by_oid.get(shard_key >> _SHARD_BITS)
     if uuid is not None:
-        return full_definition(state, state.tables[uuid]), place & _SHARD_MASK
-    if place != NOWHERE:
+        return full_definition(state, state.tables[uuid]), shard_key & _SHARD_MASK
+    if shard_key != NO_SHARD:
         for other in partitions_of(state, definition.uuid).by_oid.values():
             for former in state.tables[other].definition.formerly:
-                if former.oid == place >> _SHARD_BITS:
-                    return replace(full_definition(state, state.tables[other]), uuid=former.uuid), place & _SHARD_MASK
+                if former.oid == shard_key >> _SHARD_BITS:
+                    return replace(
+                        full_definition(state, state.tables[other]), uuid=former.uuid
+                    ), shard_key & _SHARD_MASK
     raise PartitionUnknown(f"A partition of table '{definition.name}' was dropped at the same time")
 
 
-def successor(state: ClusterState, uuid: str) -> TableDefinition | None:
+def find_resize_successor(state: ClusterState, uuid: str) -> TableDefinition | None:
     """Return the full definition of the table or partition that replaced this one in a resize.
 
     Returns None if the uuid is still current, or if the table was dropped.
@@ -197,47 +199,47 @@ def successor(state: ClusterState, uuid: str) -> TableDefinition | None:
     return None if table is None else full_definition(state, table)
 
 
-def place_of_id(state: ClusterState, definition: TableDefinition, row_id: str) -> int:
+def shard_key_of_id(state: ClusterState, definition: TableDefinition, row_id: str) -> int:
     """Return the shard key for a row id of a partitioned table, whose primary key includes the partition values.
 
     Returns :data:`NO_SHARD` if the id is malformed or the partition does not exist.
     """
     try:
-        texts = dict(zip(definition.primary_key, texts_of_id(row_id, definition), strict=True))
+        texts = dict(zip(definition.primary_key, decode_document_id(row_id, definition), strict=True))
     except ValueError:
-        return NOWHERE
+        return NO_SHARD
     values = tuple(texts[name] for name in definition.partitioned_by)
     routing = row_id if definition.clustered_by is None else texts[definition.clustered_by]
-    return place_of(state, definition, values, routing)
+    return shard_key_of_row(state, definition, values, routing)
 
 
-def place_of(state: ClusterState, definition: TableDefinition, values: PartitionValues, routing: str) -> int:
+def shard_key_of_row(state: ClusterState, definition: TableDefinition, values: PartitionValues, routing: str) -> int:
     """Return the shard key for these partition values and routing value, or :data:`NO_SHARD` if there is no such
     partition.
     """
     uuid = partitions_of(state, definition.uuid).by_values.get(values)
     if uuid is None:
-        return NOWHERE
+        return NO_SHARD
     own = state.tables[uuid].definition
-    return shard_place(own.oid, shard_of(routing, own))
+    return make_shard_key(own.oid, shard_of(routing, own))
 
 
-def all_places(state: ClusterState, definition: TableDefinition) -> list[int]:
+def all_shard_keys(state: ClusterState, definition: TableDefinition) -> list[int]:
     """Return the shard keys of all shards of a table, across all its partitions."""
     if not definition.partitioned_by:
         return list(range(definition.shards))
     partitions = partitions_of(state, definition.uuid).by_oid
     return [
-        shard_place(oid, s) for oid, uuid in partitions.items() for s in range(state.tables[uuid].definition.shards)
+        make_shard_key(oid, s) for oid, uuid in partitions.items() for s in range(state.tables[uuid].definition.shards)
     ]
 
 
 # --- names and values ------------------------------------------------------------------------------------------------
 
 
-def partition_columns(definition: TableDefinition) -> tuple[KeyPart, ...]:
+def partition_columns(definition: TableDefinition) -> tuple[KeyColumn, ...]:
     """Return the PARTITIONED BY columns, in order."""
-    return tuple(known_key_part(definition, name) for name in definition.partitioned_by)
+    return tuple(get_key_column(definition, name) for name in definition.partitioned_by)
 
 
 def partition_ident(values: Sequence[str | None]) -> str:
@@ -258,12 +260,12 @@ def ident_of(definition: TableDefinition) -> str | None:
     return None if definition.partition is None else partition_ident(definition.partition.values)
 
 
-def no_partition(table: RelationName, values: Sequence[str | None]) -> PartitionUnknown:
+def unknown_partition_error(table: RelationName, values: Sequence[str | None]) -> PartitionUnknown:
     """Return the error for a partition that does not exist."""
     return PartitionUnknown(f"No partition for table '{table}' with ident '{partition_ident(values)}' exists")
 
 
-def value_of_text(text: str | None, data_type: DataType) -> Any:
+def parse_key_string(text: str | None, data_type: DataType) -> Any:
     """Convert a key string back to the SQL value of the given type."""
     if text is None:
         return None
@@ -285,4 +287,4 @@ def typed_values(table: TableDefinition, own: TableDefinition) -> Iterator[tuple
     """Yield the name and SQL value of each partition column, for the partition ``own`` of ``table``."""
     assert own.partition is not None
     for column, text in zip(partition_columns(table), own.partition.values, strict=True):
-        yield column.name, value_of_text(text, column.type)
+        yield column.name, parse_key_string(text, column.type)

@@ -52,7 +52,7 @@ class Verifier:
         return f"{MECHANISM}${self.iterations}:{salt}${stored}:{server}"
 
 
-def read_verifier(text: str) -> Verifier:
+def parse_verifier(text: str) -> Verifier:
     """Parse the stored string form of a verifier."""
     _, costs, keys = text.split("$")
     iterations, salt = costs.split(":")
@@ -66,24 +66,24 @@ def make_verifier(password: str) -> Verifier:
         raise BadRequest("A password must not be empty")
     if len(password) > limits.PASSWORD_CHARS_MAX:
         raise BadRequest(f"A password has at most {limits.PASSWORD_CHARS_MAX} characters, this one has {len(password)}")
-    return _derived(password, secrets.token_bytes(_SALT_BYTES), limits.PASSWORD_ITERATIONS)
+    return _derive_verifier(password, secrets.token_bytes(_SALT_BYTES), limits.PASSWORD_ITERATIONS)
 
 
-def is_password(password: str, verifier: Verifier) -> bool:
+def verify_password(password: str, verifier: Verifier) -> bool:
     """Return True if the password matches the verifier. The comparison takes constant time."""
-    found = _derived(password[: limits.PASSWORD_CHARS_MAX], verifier.salt, verifier.iterations)
+    found = _derive_verifier(password[: limits.PASSWORD_CHARS_MAX], verifier.salt, verifier.iterations)
     is_right = hmac.compare_digest(found.stored_key, verifier.stored_key)
     return is_right and len(password) <= limits.PASSWORD_CHARS_MAX
 
 
-def _derived(password: str, salt: bytes, iterations: int) -> Verifier:
+def _derive_verifier(password: str, salt: bytes, iterations: int) -> Verifier:
     """Derive the SCRAM verifier of a password for the given salt and number of iterations."""
-    salted = hashlib.pbkdf2_hmac("sha256", _prepared(password), salt, iterations)
+    salted = hashlib.pbkdf2_hmac("sha256", _saslprep(password), salt, iterations)
     client_key = hmac.digest(salted, b"Client Key", "sha256")
     return Verifier(salt, hashlib.sha256(client_key).digest(), hmac.digest(salted, b"Server Key", "sha256"), iterations)
 
 
-def _prepared(password: str) -> bytes:
+def _saslprep(password: str) -> bytes:
     """Normalize a password with SASLprep and encode it as UTF-8, so that equivalent spellings match.
 
     A password that SASLprep prohibits is used unchanged, as in PostgreSQL.

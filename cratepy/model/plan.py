@@ -523,7 +523,7 @@ class NoOperationPlan(msgspec.Struct, frozen=True, tag_field="$", tag="noop", kw
     rowcount: int = 0
 
 
-class ChainPlan(msgspec.Struct, frozen=True, tag_field="$", tag="chain", kw_only=True):
+class MultiStepPlan(msgspec.Struct, frozen=True, tag_field="$", tag="chain", kw_only=True):
     """The plan of a multi-step write: a MERGE, or a WITH that modifies data. The steps run in order.
 
     Later steps see the rows of step ``i`` as parameter ``first_parameter + i``. ``merge`` is the index of the step that
@@ -612,7 +612,7 @@ Plan = (
     | FetchPlan
     | ClosePlan
     | ExplainPlan
-    | ChainPlan
+    | MultiStepPlan
     | ScriptPlan
     | ConstraintPlan
     | PreparePlan

@@ -9,7 +9,7 @@ from urllib.parse import unquote, urlsplit
 import msgspec
 
 from cratepy.errors import SubscriptionRefused
-from cratepy.model.masking import masked
+from cratepy.model.masking import mask_secrets
 from cratepy.model.names import BLOB_SCHEMA
 from cratepy.model.roles import Access, Permission, Role
 from cratepy.model.schema import TableDefinition
@@ -36,14 +36,14 @@ class Publication(msgspec.Struct, frozen=True, gc=False, kw_only=True):
     #: The oids of the tables. None means all tables, including future ones.
     tables: tuple[int, ...] | None
 
-    def names(self, table: TableDefinition) -> bool:
+    def includes(self, table: TableDefinition) -> bool:
         """Return True if the table is publishable and belongs to this publication."""
         return is_publishable(table) and (self.tables is None or table.oid in self.tables)
 
     def offers(self, table: TableDefinition, roles: Mapping[str, Role]) -> bool:
         """Return True if the publication includes the table and its owner has the privileges to publish it."""
         owner = Access(roles, self.owner)
-        return self.names(table) and all(
+        return self.includes(table) and all(
             owner.may(one, table.name.schema, table.name.name) for one in OWNER_PERMISSIONS
         )
 
@@ -101,18 +101,18 @@ def is_publishable(table: TableDefinition) -> bool:
 
     BLOB tables, temporary tables and resize targets are excluded.
     """
-    return table.is_lasting and table.name.schema != BLOB_SCHEMA
+    return table.is_permanent and table.name.schema != BLOB_SCHEMA
 
 
-def publisher_address(text: str) -> PublisherAddress:
+def parse_publisher_address(text: str) -> PublisherAddress:
     """Parse a connection string of the form ``crate://host[:port][,…]?user=…&password=…``.
 
     Raises SubscriptionRefused, whose message contains no secret.
     """
     if not text.startswith(_SCHEME):
-        shown = masked(text.partition("?")[0].partition("=")[0])
+        shown = mask_secrets(text.partition("?")[0].partition("=")[0])
         raise SubscriptionRefused(f'The connection string must start with "{_SCHEME}" but was: "{shown}"')
-    places, _, query = text.removeprefix(_SCHEME).partition("?")
+    hosts, _, query = text.removeprefix(_SCHEME).partition("?")
     given = {}
     for pair in filter(None, query.split("&")):
         name, _, value = pair.partition("=")
@@ -128,14 +128,14 @@ def publisher_address(text: str) -> PublisherAddress:
         raise SubscriptionRefused("Setting 'user' must be provided on CREATE SUBSCRIPTION")
     seeds = filter(None, given.get("seeds", "").split(","))
     return PublisherAddress(
-        hosts=tuple(map(_host_and_port, (*places.removesuffix("/").split(","), *seeds))),
+        hosts=tuple(map(_parse_host_and_port, (*hosts.removesuffix("/").split(","), *seeds))),
         user=given["user"],
         password=given.get("password", ""),
         sslmode=given.get("sslmode", "prefer"),
     )
 
 
-def _host_and_port(text: str) -> tuple[str, int]:
+def _parse_host_and_port(text: str) -> tuple[str, int]:
     refusal = SubscriptionRefused("A host of the connection string is not of the form host or host:port")
     try:
         parts = urlsplit(f"//{text}")

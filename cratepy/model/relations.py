@@ -75,7 +75,7 @@ class TextMatch(msgspec.Struct, frozen=True, kw_only=True):
     late_boosts: tuple[Expression | None, ...] = ()
 
 
-class BestRows(msgspec.Struct, frozen=True, kw_only=True):
+class TopKLimit(msgspec.Struct, frozen=True, kw_only=True):
     """A top-k limit on a scan: each shard only has to return its ``count`` rows with the highest score.
 
     With ``with_ties`` it also returns the rows that tie with the last one. ``count`` is an expression without column
@@ -112,7 +112,7 @@ class Scan(msgspec.Struct, frozen=True, tag_field="$", tag="scan", kw_only=True)
     matches: tuple[TextMatch, ...] = ()
     #: The sources of matches of which every row that passes the filter satisfies at least one. The filter implies this.
     any_of: tuple[str, ...] = ()
-    best: BestRows | None = None
+    best: TopKLimit | None = None
     #: (column source, index source) of text columns that have an index of whole values.
     exact_indexes: tuple[tuple[str, str], ...] = ()
     #: The table's partition columns, with which the filter selects the partitions to read.

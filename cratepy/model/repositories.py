@@ -12,7 +12,7 @@ from typing import Final, Literal
 
 import msgspec
 
-from cratepy.model.masking import masked
+from cratepy.model.masking import mask_secrets
 from cratepy.model.schema import SettingValue
 
 #: Shown instead of a secret, as in CrateDB.
@@ -123,7 +123,7 @@ class Repository(msgspec.Struct, frozen=True, kw_only=True):
         """The settings with their secrets masked, for display."""
         known = REPOSITORY_TYPES[self.type]
         shown = {name: MASKED if known[name].is_secret else value for name, value in self.settings.items()}
-        return shown | {name: masked(str(shown[name])) for name in ("endpoint", "url") if name in shown}
+        return shown | {name: mask_secrets(str(shown[name])) for name in ("endpoint", "url") if name in shown}
 
     @property
     def is_read_only(self) -> bool:

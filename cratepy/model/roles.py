@@ -97,7 +97,7 @@ class Access:
         self.is_superuser = user == SUPERUSER
         self._roles = roles
         #: A cache by role name: for each privilege key, True if it is granted and False if it is denied.
-        self._known: dict[str, dict[tuple[str, str, str], bool]] = {}
+        self._privileges_by_role: dict[str, dict[tuple[str, str, str], bool]] = {}
 
     def may(self, permission: Permission, schema: str = "", relation: str = "") -> bool:
         """Return True if the user has the permission on the relation, on the schema, or (without names)
@@ -107,11 +107,11 @@ class Access:
             return True
         if is_temporary(schema):
             return permission != "AL" and belongs_to(schema, self.user)
-        return self._answer(self.user, permission, schema, relation) is True
+        return self._resolve_permission(self.user, permission, schema, relation) is True
 
     def is_denied(self, permission: Permission, schema: str = "", relation: str = "") -> bool:
         """Return True if a DENY decides the permission on this object, as opposed to a GRANT or no privilege at all."""
-        return not is_temporary(schema) and self._answer(self.user, permission, schema, relation) is False
+        return not is_temporary(schema) and self._resolve_permission(self.user, permission, schema, relation) is False
 
     def sees(self, schema: str, relation: str = "") -> bool:
         """Return True if the user has any permission on the object or, for a schema, on anything in it.
@@ -140,13 +140,13 @@ class Access:
     def roles(self) -> list[str]:
         """Return the names of the user and of all roles granted to it, directly or indirectly."""
         found: dict[str, None] = {self.user: None}
-        waiting = [self.user]
-        while waiting:
-            role = self._roles.get(waiting.pop())
+        pending = [self.user]
+        while pending:
+            role = self._roles.get(pending.pop())
             for granted in () if role is None else role.granted:
                 if granted.name not in found:
                     found[granted.name] = None
-                    waiting.append(granted.name)
+                    pending.append(granted.name)
         return list(found)
 
     @property
@@ -160,7 +160,7 @@ class Access:
             if privilege.on.relation and not privilege.is_denied
         }
 
-    def _answer(self, name: str, permission: Permission, schema: str, relation: str) -> bool | None:
+    def _resolve_permission(self, name: str, permission: Permission, schema: str, relation: str) -> bool | None:
         """Return True if the named role is granted the permission, False if it is denied, and None if no privilege
         applies.
 
@@ -169,15 +169,15 @@ class Access:
         role = self._roles.get(name)
         if role is None:
             return None
-        known = self._known.get(name)
+        known = self._privileges_by_role.get(name)
         if known is None:
-            known = self._known[name] = {p.key: not p.is_denied for p in role.privileges}
+            known = self._privileges_by_role[name] = {p.key: not p.is_denied for p in role.privileges}
         for key in dict.fromkeys(((permission, schema, relation), (permission, schema, ""), (permission, "", ""))):
             if key in known:
                 return known[key]
         found: bool | None = None
         for granted in role.granted:
-            answer = self._answer(granted.name, permission, schema, relation)
+            answer = self._resolve_permission(granted.name, permission, schema, relation)
             if answer is False:
                 return False
             found = found or answer

@@ -24,9 +24,9 @@ import pyarrow as pa
 
 from cratepy.clock import Clock
 from cratepy.model.arrow import from_arrow
-from cratepy.model.bulk_routing import hashes_of_texts
+from cratepy.model.bulk_routing import hash_routing_values
 from cratepy.model.schema import TableDefinition
-from cratepy.model.subcolumns import KeyPart, known_key_part
+from cratepy.model.subcolumns import KeyColumn, get_key_column
 from cratepy.model.types import DataType
 
 #: Below this many rows a Python loop is faster than the array operations.
@@ -126,7 +126,7 @@ def document_id(values: Sequence[Any], definition: TableDefinition) -> str:
     key = definition.primary_key
     assert key
     assert len(values) == len(key)
-    types = [known_key_part(definition, name).type for name in key]
+    types = [get_key_column(definition, name).type for name in key]
     texts = [key_text(value, data_type) for value, data_type in zip(values, types, strict=True)]
     return texts[0] if len(texts) == 1 else composite_id(texts, clustered_position(definition))
 
@@ -136,7 +136,7 @@ def document_ids(columns: Sequence[pa.Array], definition: TableDefinition) -> li
     key = definition.primary_key
     assert key
     assert len(columns) == len(key)
-    types = [known_key_part(definition, name).type for name in key]
+    types = [get_key_column(definition, name).type for name in key]
     texts = [key_texts(array, data_type) for array, data_type in zip(columns, types, strict=True)]
     if len(texts) == 1:
         return texts[0]
@@ -144,7 +144,7 @@ def document_ids(columns: Sequence[pa.Array], definition: TableDefinition) -> li
     return [composite_id(row, position) for row in zip(*texts, strict=True)]
 
 
-class IdMaker:
+class IdGenerator:
     """Generates ids for rows without a primary key: 72 random bits per process plus a counter, as 20 base64url
     characters.
     """
@@ -209,14 +209,14 @@ def shards_of(
     return routing_hashes(routings) % definition.routing_shards // factor
 
 
-def routing_column(definition: TableDefinition) -> KeyPart | None:
+def routing_column(definition: TableDefinition) -> KeyColumn | None:
     """Return the CLUSTERED BY column, or None if rows are routed by ``_id``, as they are when it is the whole primary
     key.
     """
     name = definition.clustered_by
     if name is None or name == "_id" or definition.primary_key == (name,):
         return None
-    return known_key_part(definition, name)
+    return get_key_column(definition, name)
 
 
 def possible_shards(ids: Sequence[str], definition: TableDefinition) -> tuple[list[int], list[int]]:
@@ -233,11 +233,11 @@ def possible_shards(ids: Sequence[str], definition: TableDefinition) -> tuple[li
 def routing_hashes(routings: Sequence[str] | pa.StringArray) -> np.ndarray[Any, np.dtype[np.int64]]:
     """Return :func:`routing_hash` of each routing value."""
     if isinstance(routings, pa.Array) or len(routings) >= _VECTOR_ROWS_MIN:
-        return hashes_of_texts(routings if isinstance(routings, pa.Array) else pa.array(routings, pa.string()))
+        return hash_routing_values(routings if isinstance(routings, pa.Array) else pa.array(routings, pa.string()))
     return np.fromiter((mmh3.hash(text.encode("utf-16-le"), 0) for text in routings), np.int64, len(routings))
 
 
-def texts_of_id(row_id: str, definition: TableDefinition) -> list[str]:
+def decode_document_id(row_id: str, definition: TableDefinition) -> list[str]:
     """Decode an ``_id`` to the strings of its primary key values, in key order.
 
     Raises ValueError if it is malformed.
@@ -246,13 +246,13 @@ def texts_of_id(row_id: str, definition: TableDefinition) -> list[str]:
     if len(key) == 1:
         return [row_id]
     data = base64.b64decode(row_id, validate=True)
-    count, place = _read_vint(data, 0)
+    count, offset = _read_vint(data, 0)
     texts = []
     for _ in range(count):
-        length, place = _read_vint(data, place)
-        texts.append(data[place : place + length].decode())
-        place += length
-    if count != len(key) or place != len(data):
+        length, offset = _read_vint(data, offset)
+        texts.append(data[offset : offset + length].decode())
+        offset += length
+    if count != len(key) or offset != len(data):
         raise ValueError(f"[{row_id}] is not made of {len(key)} values")
     position = clustered_position(definition)
     if position:
@@ -260,14 +260,14 @@ def texts_of_id(row_id: str, definition: TableDefinition) -> list[str]:
     return texts
 
 
-def _read_vint(data: bytes, place: int) -> tuple[int, int]:
+def _read_vint(data: bytes, offset: int) -> tuple[int, int]:
     """Decode the variable-length integer at ``offset``, and return it with the offset that follows it."""
     number = shift = 0
-    while place < len(data):
-        byte = data[place]
-        place += 1
+    while offset < len(data):
+        byte = data[offset]
+        offset += 1
         number |= (byte & 0x7F) << shift
         shift += 7
         if byte < 0x80:
-            return number, place
+            return number, offset
     raise ValueError("the id ends in the middle of a variable-length integer")

@@ -14,7 +14,7 @@ from cratepy.errors import SQLParseError
 from cratepy.limits import TABLE_COLUMNS_MAX
 from cratepy.model.mirrors import FormerIdentity, MirrorSource, Resize
 from cratepy.model.names import RelationName
-from cratepy.model.search import AnalyzerDefinition, IndexDefinition, part_path
+from cratepy.model.search import AnalyzerDefinition, IndexDefinition, subcolumn_path
 from cratepy.model.snapshots import RestoreSource
 from cratepy.model.temporary import is_temporary
 from cratepy.model.types import BIGINT, OBJECT, REAL, TEXT, DataType
@@ -77,7 +77,7 @@ class CheckConstraint(msgspec.Struct, frozen=True, gc=False):
     sql: str
 
 
-class PartDefault(msgspec.Struct, frozen=True, gc=False):
+class SubcolumnDefault(msgspec.Struct, frozen=True, gc=False):
     """The DEFAULT of a sub-column. It applies when the enclosing object is present and lacks the key."""
 
     path: str
@@ -117,7 +117,7 @@ class TableDefinition(msgspec.Struct, frozen=True, gc=False, kw_only=True, omit_
     checks: tuple[CheckConstraint, ...] = ()
     #: The paths of the NOT NULL sub-columns, and the sub-columns that have a default.
     required_parts: tuple[str, ...] = ()
-    part_defaults: tuple[PartDefault, ...] = ()
+    part_defaults: tuple[SubcolumnDefault, ...] = ()
     #: Named indexes; a column's own index is in its definition.
     indexes: tuple[IndexDefinition, ...] = ()
     #: The custom analyzers of its indexes, as they were when the table was created. Redefining one affects no table.
@@ -160,7 +160,7 @@ class TableDefinition(msgspec.Struct, frozen=True, gc=False, kw_only=True, omit_
         return self.partition is None and not self.is_hidden
 
     @property
-    def is_lasting(self) -> bool:
+    def is_permanent(self) -> bool:
         """True for a visible, non-temporary table, which snapshots and publications of all tables include."""
         return self.is_relation and not is_temporary(self.name.schema)
 
@@ -183,7 +183,7 @@ class TableDefinition(msgspec.Struct, frozen=True, gc=False, kw_only=True, omit_
         """The current uuid, followed by those from before resizes."""
         return (self.uuid, *(former.uuid for former in self.formerly))
 
-    def detached(self) -> TableDefinition:
+    def make_standalone(self) -> TableDefinition:
         """Return a copy of the definition without mirror, resize, publication and restore state or the full-disk block.
 
         A copy of the table starts with this definition.
@@ -209,7 +209,7 @@ def column_paths(columns: tuple[ColumnDefinition, ...]) -> list[str]:
         while data_type.element is not None:
             data_type = data_type.element
         for part in data_type.fields:
-            note(part_path(path, part.name), part.type)
+            note(subcolumn_path(path, part.name), part.type)
 
     for column in columns:
         note(column.name, column.type)
@@ -218,13 +218,13 @@ def column_paths(columns: tuple[ColumnDefinition, ...]) -> list[str]:
 
 def total_columns(columns: tuple[ColumnDefinition, ...]) -> int:
     """Count the columns and sub-columns, which is what ``mapping.total_fields.limit`` restricts."""
-    return sum(1 + _parts(column.type) for column in columns)
+    return sum(1 + _count_subcolumns(column.type) for column in columns)
 
 
-def _parts(data_type: DataType) -> int:
+def _count_subcolumns(data_type: DataType) -> int:
     while data_type.element is not None:
         data_type = data_type.element
-    return sum(1 + _parts(part.type) for part in data_type.fields)
+    return sum(1 + _count_subcolumns(part.type) for part in data_type.fields)
 
 
 def check_total_columns(definition: TableDefinition) -> None:

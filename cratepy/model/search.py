@@ -79,6 +79,6 @@ class AnalyzerDefinition(msgspec.Struct, frozen=True, gc=False, kw_only=True, om
     settings: tuple[tuple[str, str], ...] = ()
 
 
-def part_path(base: str, *parts: str) -> str:
+def subcolumn_path(base: str, *keys: str) -> str:
     """Return the path of a sub-column, such as ``o['a']['b']``. Quotes in keys are doubled."""
-    return base + "".join("['{}']".format(part.replace("'", "''")) for part in parts)
+    return base + "".join("['{}']".format(part.replace("'", "''")) for part in keys)

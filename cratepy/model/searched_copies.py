@@ -17,7 +17,7 @@ from cratepy.errors import ShardUnavailable
 from cratepy.model.state import ShardRouting, TableState
 
 
-def searched_copies(
+def choose_copies_to_read(
     table: TableState,
     nodes: Collection[str],
     *,
@@ -44,10 +44,10 @@ def searched_copies(
             return (is_busy, shards, (order[node_id] + turn) % len(order))
         return (is_busy, shards, is_far) if is_large else (is_far, is_busy, -shards)
 
-    order = {node_id: place for place, node_id in enumerate(sorted(nodes))} if is_large and turn else {}
+    order = {node_id: index for index, node_id in enumerate(sorted(nodes))} if is_large and turn else {}
     choices = []
     for routing in table.routing:
-        holders = [node_id for node_id in _holders(routing, primaries_only=primaries_only) if node_id in nodes]
+        holders = [node_id for node_id in _nodes_with_copy(routing, primaries_only=primaries_only) if node_id in nodes]
         if not holders:
             raise ShardUnavailable(
                 f"Shard {routing.shard} of table [{table.definition.name}] is not available: "
@@ -60,7 +60,7 @@ def searched_copies(
     return {node_id: sorted(chosen[node_id]) for node_id in sorted(chosen)}
 
 
-def _holders(routing: ShardRouting, *, primaries_only: bool) -> list[str]:
+def _nodes_with_copy(routing: ShardRouting, *, primaries_only: bool) -> list[str]:
     """Return the nodes that have a started copy of the shard, primary first, or else the node that is opening the
     primary.
     """

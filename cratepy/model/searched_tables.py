@@ -8,12 +8,12 @@ from __future__ import annotations
 from collections.abc import Iterator
 
 from cratepy.model.plan import (
-    ChainPlan,
     CopyToPlan,
     CreateTableAsPlan,
     DeclarePlan,
     DeletePlan,
     InsertPlan,
+    MultiStepPlan,
     Plan,
     QueryPlan,
     SessionCallsPlan,
@@ -24,25 +24,25 @@ from cratepy.model.plan import (
 from cratepy.model.relations import RowCount
 
 
-def searched_tables(plan: Plan) -> Iterator[tuple[str, str]]:
+def find_scanned_tables(plan: Plan) -> Iterator[tuple[str, str]]:
     """Yield (table uuid, uuid of the table or partition with the shards) for each scan in the plan.
 
     Pairs may repeat.
     """
     match plan:
         case QueryPlan():
-            yield from _of_query(plan)
+            yield from _find_query_scans(plan)
         case InsertPlan(query=QueryPlan() as query):
-            yield from _of_query(query)
-        case ChainPlan():
+            yield from _find_query_scans(query)
+        case MultiStepPlan():
             for step in plan.steps:
-                yield from searched_tables(step)
+                yield from find_scanned_tables(step)
         case CreateTableAsPlan():
-            yield from searched_tables(plan.insert)
+            yield from find_scanned_tables(plan.insert)
         case UpdatePlan() | DeletePlan():
-            yield from _of_query(plan.find)
+            yield from _find_query_scans(plan.find)
         case DeclarePlan() | CopyToPlan() | SessionCallsPlan():
-            yield from _of_query(plan.query)
+            yield from _find_query_scans(plan.query)
         case _:
             return
 
@@ -58,7 +58,7 @@ def is_by_key(plan: Plan) -> bool:
     return type(query) is QueryPlan and not query.subplans and key_read(query) is not None
 
 
-def _of_query(plan: QueryPlan) -> Iterator[tuple[str, str]]:
+def _find_query_scans(plan: QueryPlan) -> Iterator[tuple[str, str]]:
     """Yield the pairs of :func:`find_scanned_tables` for a query and its subplans."""
     for phase in plan.phases:
         for source in phase.shards:
@@ -67,4 +67,4 @@ def _of_query(plan: QueryPlan) -> Iterator[tuple[str, str]]:
     if isinstance(leaf, RowCount):
         yield leaf.table_uuid, leaf.table_uuid
     for subplan in plan.subplans:
-        yield from _of_query(subplan.plan)
+        yield from _find_query_scans(subplan.plan)

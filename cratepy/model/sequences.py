@@ -30,7 +30,7 @@ class SequenceDefinition(msgspec.Struct, frozen=True, gc=False, kw_only=True, om
         return str(self.oid) if self.owner is None else f"{self.owner[0]}.{self.owner[1]}"
 
     @property
-    def guarded_as(self) -> tuple[str, str]:
+    def privilege_target(self) -> tuple[str, str]:
         """The schema and relation whose privileges apply to the sequence: its table's if it belongs to a column."""
         return self.name.schema, self.table or self.name.name
 

@@ -134,7 +134,7 @@ _OPTIMIZER_RULES: Final = (
 )
 
 
-def _rule(name: str) -> SettingDefinition:
+def _declare_rule_setting(name: str) -> SettingDefinition:
     """Return the declaration of the setting that enables one of CrateDB's optimizer rules."""
     words = "".join(word.capitalize() for word in name.split("_"))
     default = "false" if name == "equi_join_to_lookup_join" else "true"
@@ -159,7 +159,9 @@ SQL_DIALECTS: Final = (
 )  # fmt: skip
 #: In the order of SHOW ALL.
 SETTINGS: Final[tuple[SettingDefinition, ...]] = tuple(
-    sorted((*_NAMED, *(_rule(name) for name in _OPTIMIZER_RULES)), key=lambda definition: definition.name)
+    sorted(
+        (*_NAMED, *(_declare_rule_setting(name) for name in _OPTIMIZER_RULES)), key=lambda definition: definition.name
+    )
 )
 #: The defaults of settings that can be read by name but are not listed: PostgreSQL's, and our own.
 SILENT_SETTINGS: Final[dict[str, str]] = {

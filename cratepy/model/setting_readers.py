@@ -105,7 +105,7 @@ TABLE_DEFAULTS: Final[Mapping[str, SettingValue]] = {
 }
 
 
-def without_effect(given: Mapping[str, SettingValue], *, of_cluster: bool) -> tuple[str, ...]:
+def find_no_effect_warnings(given: Mapping[str, SettingValue], *, of_cluster: bool) -> tuple[str, ...]:
     """Return a warning for each given setting that has no effect and is set to a value other than its default."""
     readers = CLUSTER_READERS if of_cluster else TABLE_READERS
     prefixes = tuple(CLUSTER_READER_PREFIXES if of_cluster else TABLE_READER_PREFIXES)

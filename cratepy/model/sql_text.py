@@ -5,7 +5,7 @@ from __future__ import annotations
 import re
 from typing import Final
 
-from cratepy.model.masking import masked
+from cratepy.model.masking import mask_secrets
 
 _QUOTED_OR_COMMENT: Final = re.compile(
     r"""(?P<comment>--[^\r\n]*)|/\*.*?\*/|[eE]'(?:[^'\\]|\\.|'')*+'|'[^']*+'|"[^"]*+"|"""
@@ -28,4 +28,4 @@ def strip_line_comments(sql: str) -> str:
 
 def show_view_query(sql: str) -> str:
     """Return a view's query for display in the catalog, without line comments and with file credentials masked."""
-    return strip_line_comments(masked(sql) if "read_" in sql.lower() else sql)
+    return strip_line_comments(mask_secrets(sql) if "read_" in sql.lower() else sql)

@@ -120,7 +120,7 @@ class Coordination(msgspec.Struct, frozen=True, kw_only=True):
     retired: tuple[str, ...] = ()
 
 
-class DoneChange(msgspec.Struct, frozen=True, gc=False, array_like=True):
+class AppliedChange(msgspec.Struct, frozen=True, gc=False, array_like=True):
     """The request id of an applied change, and the version of the first state that contains it."""
 
     id: str
@@ -149,7 +149,7 @@ class ClusterState(msgspec.Struct, frozen=True, kw_only=True):
     #: The uuids of recently dropped tables, newest last. A node that rejoins may delete their data.
     dropped: tuple[str, ...] = ()
     #: The most recent changes, newest last. They make a request idempotent when it is retried after a lost reply.
-    done: tuple[DoneChange, ...] = ()
+    done: tuple[AppliedChange, ...] = ()
     #: The watermark (``low``, ``high`` or ``flood_stage``) that each full node's disk exceeds, as the node reported it.
     full_disks: dict[str, str] = {}
     #: Users and roles by name, except the superuser.
@@ -184,13 +184,13 @@ class ClusterState(msgspec.Struct, frozen=True, kw_only=True):
                 return table
         return None
 
-    def defined(self, kind: type[_Object]) -> list[_Object]:
+    def objects_of_kind(self, kind: type[_Object]) -> list[_Object]:
         """Return all catalog objects of the given class, such as UserType or ForeignTable."""
         return [known for known in self.objects.values() if isinstance(known, kind)]
 
     def server(self, name: str) -> ForeignServer:
         """Return the foreign server with this name. Raises ResourceUnknown."""
-        found = next((known for known in self.defined(ForeignServer) if known.name.name == name), None)
+        found = next((known for known in self.objects_of_kind(ForeignServer) if known.name.name == name), None)
         if found is None:
             raise ResourceUnknown(f"Server `{name}` not found")
         return found
@@ -199,7 +199,7 @@ class ClusterState(msgspec.Struct, frozen=True, kw_only=True):
         """Return all user-defined types: those of CREATE TYPE, and those that came with restored or
         subscribed tables.
         """
-        found = {type_oid(known.type): known.type for known in self.defined(UserType)}
+        found = {type_oid(known.type): known.type for known in self.objects_of_kind(UserType)}
         for table in self.tables.values():
             for column in table.definition.columns if table.definition.is_relation else ():
                 for kind in user_types_in(column.type):

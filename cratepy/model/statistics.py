@@ -11,7 +11,7 @@ from cratepy.records import dataclass
 class ColumnStatistics:
     #: The minimum and maximum, for numbers and times only.
     bounds: tuple[float, float] | None
-    null_share: float
+    null_fraction: float
     #: The number of distinct values. Infinite if values rarely repeat, which means as many as there are rows.
     distinct: float
     stored_bytes: float

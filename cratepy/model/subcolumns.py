@@ -17,7 +17,7 @@ from typing import Final
 import msgspec
 
 from cratepy.model.schema import ColumnDefinition, TableDefinition
-from cratepy.model.search import part_path
+from cratepy.model.search import subcolumn_path
 from cratepy.model.types import DataType, array_of
 
 #: The scalar kinds that are worth storing as separate columns.
@@ -44,7 +44,7 @@ class Subcolumn(msgspec.Struct, frozen=True):
 
     @property
     def source(self) -> str:
-        return part_path(self.base, *self.path)
+        return subcolumn_path(self.base, *self.path)
 
 
 def subcolumns_of(column: ColumnDefinition) -> Iterator[Subcolumn]:
@@ -52,27 +52,29 @@ def subcolumns_of(column: ColumnDefinition) -> Iterator[Subcolumn]:
     base = f"c{column.oid}"
     data_type = column.type
     if data_type.kind == "object":
-        yield from _leaves(base, (), data_type, None)
+        yield from _walk_subcolumns(base, (), data_type, None)
     elif data_type.element is not None and data_type.element.kind == "object":
-        yield from _leaves(base, (), data_type.element, 0)
+        yield from _walk_subcolumns(base, (), data_type.element, 0)
 
 
-def _leaves(base: str, path: tuple[str, ...], data_type: DataType, array_at: int | None) -> Iterator[Subcolumn]:
+def _walk_subcolumns(
+    base: str, path: tuple[str, ...], data_type: DataType, array_at: int | None
+) -> Iterator[Subcolumn]:
     """Yield the sub-columns below the object type at ``path``, recursively."""
     if data_type.policy == "ignored":
         return
     for part in data_type.fields:
         inner = (*path, part.name)
         if part.type.kind == "object":
-            yield from _leaves(base, inner, part.type, array_at)
+            yield from _walk_subcolumns(base, inner, part.type, array_at)
         elif part.type.element is not None and part.type.element.kind == "object":
             if array_at is None:
-                yield from _leaves(base, inner, part.type.element, len(inner))
-        elif _is_plain(part.type):
+                yield from _walk_subcolumns(base, inner, part.type.element, len(inner))
+        elif _is_subcolumn_type(part.type):
             yield Subcolumn(base, inner, part.type if array_at is None else array_of(part.type), array_at)
 
 
-def _is_plain(data_type: DataType) -> bool:
+def _is_subcolumn_type(data_type: DataType) -> bool:
     """Return True if a field of this type, a supported scalar or an array of one, is stored as a sub-column."""
     if data_type.element is not None:
         data_type = data_type.element
@@ -91,47 +93,47 @@ def subcolumn_at(base: str, data_type: DataType, path: tuple[str, ...]) -> Subco
         if part is None:
             return None
         data_type = part
-    if not path or not _is_plain(data_type):
+    if not path or not _is_subcolumn_type(data_type):
         return None
     return Subcolumn(base, path, data_type if array_at is None else array_of(data_type), array_at)
 
 
-class KeyPart(msgspec.Struct, frozen=True):
+class KeyColumn(msgspec.Struct, frozen=True, rename={"subcolumn": "leaf"}):
     """A column or sub-column that is part of the primary key or that routes rows."""
 
     name: str
     #: The oid of the column, or of the object column that contains the sub-column.
     oid: int
     type: DataType
-    leaf: Subcolumn | None = None
+    subcolumn: Subcolumn | None = None
 
     @property
     def source(self) -> str:
-        return f"c{self.oid}" if self.leaf is None else self.leaf.source
+        return f"c{self.oid}" if self.subcolumn is None else self.subcolumn.source
 
 
-_PART: Final = re.compile(r"\['((?:[^']|'')*)'\]")
+_SUBSCRIPT: Final = re.compile(r"\['((?:[^']|'')*)'\]")
 
 
-def key_part(definition: TableDefinition, name: str) -> KeyPart | None:
+def find_key_column(definition: TableDefinition, name: str) -> KeyColumn | None:
     """Resolve a name such as ``id`` or ``o['id']`` in a key.
 
     Return None if it is neither a column nor a scalar sub-column.
     """
     column = definition.column(name)
     if column is not None:
-        return KeyPart(name, column.oid, column.type)
+        return KeyColumn(name, column.oid, column.type)
     base, path = split_path(name)
     column = definition.column(base)
     subcolumn = None if column is None else subcolumn_at(f"c{column.oid}", column.type, path)
     if column is None or subcolumn is None or subcolumn.array_at is not None:
         return None
-    return KeyPart(name, column.oid, subcolumn.type, subcolumn)
+    return KeyColumn(name, column.oid, subcolumn.type, subcolumn)
 
 
-def known_key_part(definition: TableDefinition, name: str) -> KeyPart:
+def get_key_column(definition: TableDefinition, name: str) -> KeyColumn:
     """Resolve a name that is known to be in the table's key, like :func:`find_key_column`."""
-    found = key_part(definition, name)
+    found = find_key_column(definition, name)
     assert found is not None, f"no column {name}"
     return found
 
@@ -141,10 +143,10 @@ def split_path(name: str) -> tuple[str, tuple[str, ...]]:
 
     This is the inverse of ``subcolumn_path``.
     """
-    found = _PART.search(name)
+    found = _SUBSCRIPT.search(name)
     if found is None:
         return name, ()
-    return name[: found.start()], tuple(key.replace("''", "'") for key in _PART.findall(name[found.start() :]))
+    return name[: found.start()], tuple(key.replace("''", "'") for key in _SUBSCRIPT.findall(name[found.start() :]))
 
 
 def is_subcolumn_source(source: str) -> bool:

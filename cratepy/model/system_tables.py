@@ -53,7 +53,10 @@ _NOT_NULL: Final = " not null"
 @cache
 def system_tables() -> dict[RelationName, SystemColumns]:
     """Return the columns (name, type) of every system table, in order."""
-    return {name: _columns([line.removesuffix(_NOT_NULL) for line in lines]) for name, lines in _entries().items()}
+    return {
+        name: _parse_columns([line.removesuffix(_NOT_NULL) for line in lines])
+        for name, lines in _load_declarations().items()
+    }
 
 
 def with_postgres_types(columns: SystemColumns) -> SystemColumns:
@@ -72,12 +75,12 @@ def required_system_columns() -> dict[RelationName, frozenset[str]]:
     """Return the names of the NOT NULL columns of each system table."""
     return {
         name: frozenset(line.split(" ", 1)[0] for line in lines if line.endswith(_NOT_NULL))
-        for name, lines in _entries().items()
+        for name, lines in _load_declarations().items()
     }
 
 
 @cache
-def _entries() -> dict[RelationName, list[str]]:
+def _load_declarations() -> dict[RelationName, list[str]]:
     """Read ``system_tables.txt`` and return the column declarations of each table."""
     text = resources.files("cratepy.model").joinpath("system_tables.txt").read_text(encoding="utf-8")
     entries: dict[RelationName, list[str]] = {}
@@ -88,7 +91,7 @@ def _entries() -> dict[RelationName, list[str]]:
     return entries
 
 
-def _columns(lines: list[str]) -> SystemColumns:
+def _parse_columns(lines: list[str]) -> SystemColumns:
     """Parse ``name type`` declarations into columns.
 
     ``name['key'] type`` declares a field of the object column ``name``.
@@ -102,7 +105,7 @@ def _columns(lines: list[str]) -> SystemColumns:
         parts[path] = ()
         if len(path) > 1:
             parts[path[:-1]] = (*parts[path[:-1]], path[-1])
-    return tuple((path[0], _type(path, types, parts)) for path in types if len(path) == 1)
+    return tuple((path[0], _build_type(path, types, parts)) for path in types if len(path) == 1)
 
 
 def _split_line(line: str) -> tuple[str, str, str]:
@@ -111,7 +114,7 @@ def _split_line(line: str) -> tuple[str, str, str]:
     return line[:cut], " ", line[cut + 1 :]
 
 
-def _type(
+def _build_type(
     path: tuple[str, ...], types: dict[tuple[str, ...], str], parts: dict[tuple[str, ...], tuple[str, ...]]
 ) -> DataType:
     """Build the data type of the column or field at ``path`` from the parsed type names and child keys."""
@@ -119,7 +122,7 @@ def _type(
     while name.endswith("[]"):
         name, depth = name[:-2], depth + 1
     if name == "object":
-        fields = tuple(Field(part, _type((*path, part), types, parts)) for part in parts[path])
+        fields = tuple(Field(part, _build_type((*path, part), types, parts)) for part in parts[path])
         # An object without declared fields has whatever keys a row has, such as a node's attributes or a partition's
         # values.
         data_type = object_of(fields) if fields else object_of((), "ignored")

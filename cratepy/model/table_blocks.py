@@ -30,7 +30,7 @@ _ALLOWED: Final = {
 }
 
 
-def spoken(operation: str) -> str:
+def operation_display_name(operation: str) -> str:
     """Return the operation's name for error messages.
 
     CrateDB has no name for changes of allocation, so they are ALTER.
@@ -52,7 +52,7 @@ def check_blocks(definition: TableDefinition, operation: str) -> None:
         return
     for name, allowed in _ALLOWED.items():
         if settings.get(name) is True and operation not in allowed:
-            operation = spoken(operation)
+            operation = operation_display_name(operation)
             if definition.partition is not None:
                 raise PartitionBlocked(
                     f'A partition of the relation "{definition.name}" doesn\'t allow {operation} operations: [{name}] is set'

@@ -32,7 +32,7 @@ def table_health(state: ClusterState, table_uuid: str) -> TableHealth:
     wanted = wanted_replicas(table.definition, sum(1 for node in state.nodes.values() if node.is_data))
     return TableHealth(
         missing_primaries=sum(1 for shard in table.routing if shard.primary is None),
-        missing_replicas=sum(max(wanted - _started_replicas(shard), 0) for shard in table.routing),
+        missing_replicas=sum(max(wanted - _count_started_replicas(shard), 0) for shard in table.routing),
     )
 
 
@@ -57,5 +57,5 @@ def has_active_copies(routing: ShardRouting, wanted: object) -> bool:
     return sum(1 for copy in copies if copy.state == "started") >= needed
 
 
-def _started_replicas(shard: ShardRouting) -> int:
+def _count_started_replicas(shard: ShardRouting) -> int:
     return sum(1 for copy in shard.copies if not copy.is_primary and copy.state == "started")

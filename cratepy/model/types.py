@@ -287,7 +287,7 @@ def innermost(data_type: DataType) -> DataType:
     return data_type
 
 
-def is_open(data_type: DataType) -> bool:
+def is_undetermined(data_type: DataType) -> bool:
     """Return True if the type, or its element type, is still undefined, as for a column that has only
     ever held ``[]``.
     """
@@ -356,7 +356,7 @@ def object_of(fields: tuple[Field, ...], policy: str = "dynamic") -> DataType:
     return DataType("object", fields=fields, policy=policy)
 
 
-def facts(data_type: DataType) -> TypeFacts:
+def type_facts(data_type: DataType) -> TypeFacts:
     """Return the HTTP id, the PostgreSQL OIDs and the precedence of a type."""
     if data_type.policy == "inet":
         return _INET_FACTS
@@ -372,7 +372,7 @@ def http_type_id(data_type: DataType) -> int | list[object]:
     if data_type.kind == "array":
         assert data_type.element is not None
         return [100, http_type_id(data_type.element)]
-    return facts(data_type).http_id
+    return type_facts(data_type).http_id
 
 
 _CATALOG_OIDS: Final = {"character": (18, 1002), "text": (19, 1003), "array": (22, 1006)}
@@ -384,7 +384,7 @@ _TEXT_ARRAY_OID: Final = 1009
 def type_oid(data_type: DataType) -> int:
     """Return the type's PostgreSQL OID. Nested arrays and arrays of objects are json, as in CrateDB.
 
-    An array of text is ``_text`` (CrateDB uses ``_varchar``): every client has a codec for it, and asyncpg has no
+    An array of text is ``_text`` (CrateDB uses ``_fit_varchar``): every client has a codec for it, and asyncpg has no
     other.
     """
     if data_type.policy == "catalog":
@@ -400,10 +400,10 @@ def type_oid(data_type: DataType) -> int:
             return _CATALOG_OIDS[element.kind][1]
         if element == TEXT:
             return _TEXT_ARRAY_OID
-        return facts(element).array_oid
+        return type_facts(element).array_oid
     if data_type == OID:
         return _OID_OID
-    return facts(data_type).oid
+    return type_facts(data_type).oid
 
 
 def common_type(left: DataType, right: DataType) -> DataType:

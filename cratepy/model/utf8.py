@@ -34,7 +34,7 @@ def is_utf8(array: pa.Array) -> bool:
     try:
         array.validate(full=True)
     except pa.ArrowInvalid:
-        return not _bad_rows(array)
+        return not _find_invalid_rows(array)
     return True
 
 
@@ -49,30 +49,30 @@ def _is_ascii(array: pa.Array) -> bool:
     return first == end or bool(np.frombuffer(characters, np.uint8, end - first, first).max() < 0x80)
 
 
-def bad_texts(array: pa.Array) -> dict[int, str]:
+def find_invalid_utf8(array: pa.Array) -> dict[int, str]:
     """Return an error description by row index, for each row whose string (or list of strings) is invalid UTF-8.
 
     This is slow only if there is such a row.
     """
     if is_utf8(array):
         return {}
-    return _bad_rows(array)
+    return _find_invalid_rows(array)
 
 
-def _bad_rows(array: pa.Array) -> dict[int, str]:
+def _find_invalid_rows(array: pa.Array) -> dict[int, str]:
     """Decode every string of the array, and return an error description by row index for the invalid ones."""
     values = array.cast(_as_binary(array.type)).to_pylist()
-    return {row: why for row, value in enumerate(values) if (why := _why_bad(value)) is not None}
+    return {row: why for row, value in enumerate(values) if (why := _describe_invalid_byte(value)) is not None}
 
 
 def _as_binary(arrow_type: pa.DataType) -> pa.DataType:
     return pa.list_(_as_binary(arrow_type.value_type)) if pa.types.is_list(arrow_type) else pa.large_binary()
 
 
-def _why_bad(value: Any) -> str | None:
+def _describe_invalid_byte(value: Any) -> str | None:
     """Describe the first invalid UTF-8 byte in a bytes value or nested list of them, or return None if it is valid."""
     if isinstance(value, list):
-        return next((why for item in value if (why := _why_bad(item)) is not None), None)
+        return next((why for item in value if (why := _describe_invalid_byte(item)) is not None), None)
     try:
         if value is not None:
             str(value, "utf-8")
@@ -81,15 +81,17 @@ def _why_bad(value: Any) -> str | None:
     return None
 
 
-def mended(array: pa.Array) -> pa.Array:
+def escape_invalid_utf8(array: pa.Array) -> pa.Array:
     r"""Return the array with each invalid UTF-8 byte written as an escape such as ``\xe9``, so that no information is
     lost.
     """
-    return pa.array([_mended(value) for value in array.cast(_as_binary(array.type)).to_pylist()], array.type)
+    return pa.array(
+        [_decode_with_escapes(value) for value in array.cast(_as_binary(array.type)).to_pylist()], array.type
+    )
 
 
-def _mended(value: Any) -> Any:
+def _decode_with_escapes(value: Any) -> Any:
     """Decode a bytes value, or a nested list of them, escaping each invalid UTF-8 byte."""
     if isinstance(value, list):
-        return [_mended(item) for item in value]
+        return [_decode_with_escapes(item) for item in value]
     return None if value is None else str(value, "utf-8", "backslashreplace")

@@ -32,7 +32,9 @@ def filter_visible(state: ClusterState, access: Access) -> ClusterState:
         tables=tables,
         views={key: view for key, view in state.views.items() if access.sees(view.name.schema, view.name.name)},
         schemas=tuple(filter(access.sees, state.schemas)),
-        sequences={key: sequence for key, sequence in state.sequences.items() if access.sees(*sequence.guarded_as)},
+        sequences={
+            key: sequence for key, sequence in state.sequences.items() if access.sees(*sequence.privilege_target)
+        },
         objects=_filter_objects(state, access),
     )
 

@@ -29,10 +29,10 @@ def levels_reached(state: ClusterState, *, total: int, free: int) -> Iterator[st
     """Yield the names of the watermarks that a disk exceeds, lowest first."""
     if state.setting("cluster.routing.allocation.disk.threshold_enabled") is False:
         return
-    for level, (name, percent, room) in LEVELS.items():
+    for level, (name, percent, free_bytes_min) in LEVELS.items():
         setting = state.setting(name)
         is_reached = (
-            is_above(f"{percent}%", total=total, free=free) and free < room
+            is_above(f"{percent}%", total=total, free=free) and free < free_bytes_min
             if setting is None
             else is_above(str(setting), total=total, free=free)
         )

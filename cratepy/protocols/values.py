@@ -29,7 +29,7 @@ def double_text(value: float) -> str:
         return repr(value)
     if magnitude == float("inf"):
         return "Infinity" if value > 0 else "-Infinity"
-    return _scientific(repr(value))
+    return _to_scientific(repr(value))
 
 
 def real_text(value: float) -> str:
@@ -42,10 +42,10 @@ def real_text(value: float) -> str:
     text = str(np.float32(value))
     if (1e-3 <= magnitude < 1e7 or magnitude == 0) and "e" not in text:
         return text
-    return _scientific(text)
+    return _to_scientific(text)
 
 
-def _scientific(text: str) -> str:
+def _to_scientific(text: str) -> str:
     """Rewrite a number in Java's scientific notation: ``1e+20`` becomes ``1.0E20``, and ``0.0001``
     becomes ``1.0E-4``.
     """

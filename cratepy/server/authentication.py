@@ -23,9 +23,9 @@ import trio
 from cratepy import limits
 from cratepy.clock import Clock
 from cratepy.errors import Unauthorized
-from cratepy.execution.outside import Outside
+from cratepy.execution.outside import ExternalAccessPolicy
 from cratepy.model.names import SUPERUSER
-from cratepy.model.passwords import Verifier, is_password, read_verifier
+from cratepy.model.passwords import Verifier, parse_verifier, verify_password
 from cratepy.model.roles import Role
 from cratepy.protocols.postgres.scram import ScramServer
 from cratepy.records import dataclass
@@ -55,7 +55,7 @@ class Authenticator:
         cluster_uuid: Callable[[], str] = str,
         http_default_user: str = SUPERUSER,
         own_hosts: Sequence[str] = (),
-        outside: Outside | None = None,
+        outside: ExternalAccessPolicy | None = None,
     ) -> None:
         self._roles = roles
         self._clock = clock
@@ -66,17 +66,19 @@ class Authenticator:
         #: The host names of this node under which a browser is trusted.
         self._own_hosts = ("localhost", "*.localhost", *(host.lower().removesuffix(".") for host in own_hosts))
         self.refused_logins = RefusedLogins(clock)
-        self._tokens = TokenChecker(roles=roles, clock=clock, cluster_uuid=cluster_uuid, outside=outside or Outside())
+        self._tokens = TokenChecker(
+            roles=roles, clock=clock, cluster_uuid=cluster_uuid, outside=outside or ExternalAccessPolicy()
+        )
         self._failures: OrderedDict[tuple[str, str], _Failures] = OrderedDict()
         #: Keyed digests of verified passwords, with their verifiers, so that a client that reconnects for each request
         #: pays for the hashing once.
-        self._proven: OrderedDict[bytes, str] = OrderedDict()
+        self._verified_passwords: OrderedDict[bytes, str] = OrderedDict()
         self._key = secrets.token_bytes(32)
         #: Logins have their own thread limits, so that they cannot delay statements.
         self._checks = trio.CapacityLimiter(limits.PASSWORD_CHECKS_MAX)
         self._lookups = trio.CapacityLimiter(limits.RESOLVER_LOOKUPS_MAX)
 
-    async def method(self, client: Client) -> str:
+    async def select_method(self, client: Client) -> str:
         """Return the authentication method of the first rule that matches the client.
 
         Raises Unauthorized if no rule matches.
@@ -84,7 +86,7 @@ class Authenticator:
         if self._rules is None:
             return "trust"
         for rule in self._rules:
-            if rule.asks_resolver:
+            if rule.needs_dns_lookup:
                 with trio.move_on_after(limits.RESOLVER_WAIT_S) as scope:
                     found = await trio.to_thread.run_sync(
                         rule.matches, client, abandon_on_cancel=True, limiter=self._lookups
@@ -119,7 +121,7 @@ class Authenticator:
             return client.user
         role = self._roles().get(client.user)
         if role is None or not role.is_user:
-            raise await self._refused(client)
+            raise await self._record_failure(client)
         return client.user
 
     async def check_certificate(self, client: Client, name: str | None) -> str:
@@ -128,7 +130,7 @@ class Authenticator:
         Raises Unauthorized otherwise.
         """
         if name is None or name != client.user:
-            raise await self._refused(client)
+            raise await self._record_failure(client)
         return await self.trust(client)
 
     async def check_token(
@@ -138,9 +140,9 @@ class Authenticator:
 
         Return its user and the number of seconds for which it remains valid. Raises Unauthorized.
         """
-        role = self._tokens.claimed_user(token)
+        role = self._tokens.find_claimed_user(token)
         client = Client(user=role.name, address=address, protocol="http", is_encrypted=is_encrypted)
-        match await self.method(client):
+        match await self.select_method(client):
             case "trust" if self.trusts_browser_at(browser_host):
                 return await self.trust(client), float("inf")
             case "trust" | "jwt":
@@ -150,33 +152,33 @@ class Authenticator:
 
     async def check_password(self, client: Client, password: str | None) -> str:
         """Return the client's user name if the password is correct. Raises Unauthorized otherwise."""
-        text, verifier = self._verifier(client.user)
+        text, verifier = self._get_verifier(client.user)
         proof = hmac.digest(self._key, f"{client.user}\0{password}".encode("utf-8", "surrogatepass"), "sha256")
-        if text is not None and self._proven.get(proof) == text:
+        if text is not None and self._verified_passwords.get(proof) == text:
             return client.user
         is_right = password is not None and await trio.to_thread.run_sync(
-            is_password, password, verifier, limiter=self._checks
+            verify_password, password, verifier, limiter=self._checks
         )
         if text is None or not is_right:
-            raise await self._refused(client)
-        self._proven[proof] = text
-        if len(self._proven) > limits.PROVEN_PASSWORDS_MAX:
-            self._proven.popitem(last=False)
+            raise await self._record_failure(client)
+        self._verified_passwords[proof] = text
+        if len(self._verified_passwords) > limits.PROVEN_PASSWORDS_MAX:
+            self._verified_passwords.popitem(last=False)
         self._failures.pop((client.user, client.address), None)
         return client.user
 
-    def exchange(self, client: Client, binding: bytes | None) -> ScramServer:
+    def start_scram(self, client: Client, binding: bytes | None) -> ScramServer:
         """Start a SCRAM exchange for the client. It always fails for a user who does not exist or has no password."""
-        return ScramServer(self._verifier(client.user)[1], secrets.token_urlsafe(_NONCE_BYTES), binding)
+        return ScramServer(self._get_verifier(client.user)[1], secrets.token_urlsafe(_NONCE_BYTES), binding)
 
-    async def end_exchange(self, client: Client, *, is_proven: bool) -> str:
+    async def finish_scram(self, client: Client, *, is_proven: bool) -> str:
         """Finish a SCRAM exchange: return the client's user name if ``is_proven``, and raise Unauthorized otherwise."""
         if not is_proven:
-            raise await self._refused(client)
+            raise await self._record_failure(client)
         self._failures.pop((client.user, client.address), None)
         return client.user
 
-    def _verifier(self, user: str) -> tuple[str | None, Verifier]:
+    def _get_verifier(self, user: str) -> tuple[str | None, Verifier]:
         """Return the user's password verifier, as stored text and parsed. For a user without one, return None and a
         dummy that no password matches.
 
@@ -185,11 +187,11 @@ class Authenticator:
         """
         role = self._roles().get(user)
         if role is not None and role.is_user and role.password is not None:
-            return role.password, read_verifier(role.password)
+            return role.password, parse_verifier(role.password)
         salt = hashlib.sha256(f"{self._cluster_uuid()} {user}".encode("utf-8", "surrogatepass")).digest()
         return None, Verifier(salt, secrets.token_bytes(32), secrets.token_bytes(32), limits.PASSWORD_ITERATIONS)
 
-    async def _refused(self, client: Client) -> Unauthorized:
+    async def _record_failure(self, client: Client) -> Unauthorized:
         """Record a failed login and return the error to raise, after a delay that grows with the number of recent
         failures.
         """

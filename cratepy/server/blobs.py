@@ -17,7 +17,7 @@ import trio
 
 from cratepy import limits
 from cratepy.errors import CrateError, ResourceUnknown
-from cratepy.execution.chains import all_rows
+from cratepy.execution.chains import collect_rows
 from cratepy.execution.results import Result
 from cratepy.model.names import BLOB_SCHEMA, quoted_name
 from cratepy.model.schema import TableDefinition
@@ -35,7 +35,7 @@ _HEADERS: Final = (
 )
 
 
-async def answer_blob(services: SessionServices, user: str, request: Request, extra: str) -> bytes:
+async def handle_blob_request(services: SessionServices, user: str, request: Request, extra: str) -> bytes:
     """Handle a blob request as ``user`` and return the complete HTTP response.
 
     ``extra`` holds additional header lines.
@@ -52,7 +52,7 @@ async def answer_blob(services: SessionServices, user: str, request: Request, ex
             return await blob.get(request, extra)
         if request.method in ("PUT", "DELETE"):
             status = await (blob.put(request.body) if request.method == "PUT" else blob.delete())
-            await services.execution.show_writes([found.uuid])
+            await services.execution.refresh_best_effort([found.uuid])
     except CrateError as error:
         status, body = error.http_status, error.message.encode()
     finally:
@@ -72,7 +72,7 @@ class _Blob:
         """Store the blob and return the HTTP status: 201, 409 if it exists, or 400 if the digest does not match."""
         if (await trio.to_thread.run_sync(hashlib.sha1, data)).hexdigest() != self._digest:
             return 400
-        if await self._row(""):
+        if await self._read_row(""):
             return 409
         upload = self._session.services.clock.new_id()
         insert = f"INSERT INTO {self._table} VALUES ($1, now(), $2, $3, $4) ON CONFLICT DO NOTHING"
@@ -81,11 +81,11 @@ class _Blob:
             await self._run(insert, f"{upload}/{start}", len(data), content)
         if (await self._run(insert, "", len(data), upload)).rowcount:
             return 201
-        await self._delete_parts(len(data), upload)
+        await self._delete_chunks(len(data), upload)
         return 409
 
     async def get(self, request: Request, extra: str) -> bytes:
-        head = await self._row("")
+        head = await self._read_row("")
         if head is None:
             raise ResourceUnknown("")
         size, upload = head
@@ -100,27 +100,27 @@ class _Blob:
         for offset in range(
             start - start % limits.BLOB_PART_BYTES, end if request.method == "GET" else 0, limits.BLOB_PART_BYTES
         ):
-            part = await self._row(f"{upload}/{offset}")
+            part = await self._read_row(f"{upload}/{offset}")
             if part is None:
                 raise ResourceUnknown("The blob was deleted while it was read")
             pieces.append(base64.b64decode(part[1])[max(start - offset, 0) : end - offset])
         return await trio.to_thread.run_sync(b"".join, pieces)
 
     async def delete(self) -> int:
-        heads = await all_rows(
+        heads = await collect_rows(
             await self._run(f"DELETE FROM {self._table} WHERE digest = $1 AND part = '' RETURNING size, content")
         )
         for head in heads:
-            await self._delete_parts(*head)
+            await self._delete_chunks(*head)
         return 204 if heads else 404
 
-    async def _delete_parts(self, size: int, upload: str) -> None:
+    async def _delete_chunks(self, size: int, upload: str) -> None:
         for start in range(0, size, limits.BLOB_PART_BYTES):
             await self._run(f"DELETE FROM {self._table} WHERE digest = $1 AND part = $2", f"{upload}/{start}")
 
-    async def _row(self, part: str) -> tuple[Any, ...] | None:
+    async def _read_row(self, part: str) -> tuple[Any, ...] | None:
         """Return (size, content) of one of the blob's rows, or None. The empty ``part`` is the head row."""
-        rows = await all_rows(
+        rows = await collect_rows(
             await self._run(f"SELECT size, content FROM {self._table} WHERE digest = $1 AND part = $2", part)
         )
         return rows[0] if rows else None

@@ -22,7 +22,7 @@ from cratepy import CRATEDB_VERSION, __version__, limits, machine
 from cratepy.clock import SystemClock
 from cratepy.config import load_config
 from cratepy.errors import CrateError
-from cratepy.server.logs import configure_logging, printable
+from cratepy.server.logs import configure_logging, escape_unprintable
 from cratepy.server.names import random_node_name
 from cratepy.server.node_tools import add_parser, run_tool
 
@@ -36,7 +36,7 @@ _FIRST_STEPS = """first steps:
 
 def main(arguments: Sequence[str] | None = None) -> int:
     """Run the ``cratepy`` command and return its exit status."""
-    parser = _parser()
+    parser = _build_parser()
     parsed = parser.parse_args(arguments)
     if parsed.command == "start":
         return _start(parsed)
@@ -45,12 +45,12 @@ def main(arguments: Sequence[str] | None = None) -> int:
     if parsed.command == "config":
         return _list_settings(parsed.word)
     if parsed.command in ("shell", "wait"):
-        return _as_client(parsed)
+        return _run_client_command(parsed)
     parser.print_help()
     return 2
 
 
-def _parser() -> argparse.ArgumentParser:
+def _build_parser() -> argparse.ArgumentParser:
     parser = argparse.ArgumentParser(
         prog="cratepy",
         description="A shared-nothing distributed SQL database.",
@@ -98,7 +98,7 @@ def _list_settings(word: str) -> int:
     return 0 if found else 1
 
 
-def _as_client(parsed: argparse.Namespace) -> int:
+def _run_client_command(parsed: argparse.Namespace) -> int:
     """Run the ``shell`` or ``wait`` command against a running node, and return the exit status."""
     from cratepy.server.commands.client import NodeClient, RequestFailed
     from cratepy.server.commands.shell import run_shell
@@ -111,7 +111,7 @@ def _as_client(parsed: argparse.Namespace) -> int:
         else:
             wait_until_ready(NodeClient(*login, limits.JOB_MESSAGE_TIMEOUT_S), parsed.level, parsed.timeout)
     except (RequestFailed, CrateError, BrokenPipeError) as error:
-        print(f"cratepy: {printable(str(error))}", file=sys.stderr)
+        print(f"cratepy: {escape_unprintable(str(error))}", file=sys.stderr)
         return 1
     except KeyboardInterrupt:
         return 130

@@ -38,7 +38,7 @@ class ClientPort:
         return int(self.listeners[0].getsockname()[1])
 
     @property
-    def is_for_this_machine(self) -> bool:
+    def is_loopback_only(self) -> bool:
         return all(is_loopback(listener.getsockname()[0]) for listener in self.listeners)
 
 
@@ -50,8 +50,8 @@ class ClientPorts:
     psql: ClientPort | None
 
     @property
-    def are_for_this_machine(self) -> bool:
-        return self.http.is_for_this_machine and (self.psql is None or self.psql.is_for_this_machine)
+    def are_loopback_only(self) -> bool:
+        return self.http.is_loopback_only and (self.psql is None or self.psql.is_loopback_only)
 
 
 @contextlib.contextmanager

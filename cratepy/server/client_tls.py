@@ -48,7 +48,7 @@ def read_certificate(config: NodeConfig) -> Certificate:
     """Read and validate the certificate files that the settings name. Raises TlsError."""
     try:
         if config.ssl_keystore is not None:
-            chain = _pkcs12(config.ssl_keystore, config.ssl_keystore_password)
+            chain = _read_pkcs12(config.ssl_keystore, config.ssl_keystore_password)
         elif config.ssl_certificate is not None and config.ssl_key is not None:
             chain = config.ssl_certificate.read_bytes() + b"\n" + config.ssl_key.read_bytes()
         else:
@@ -57,14 +57,14 @@ def read_certificate(config: NodeConfig) -> Certificate:
                 "[ssl.keystore_filepath] (PKCS12)"
             )
         authority = "" if config.ssl_authority is None else config.ssl_authority.read_text()
-        certificate = Certificate(chain, authority, _binding(chain))
-        _context(certificate, "http")
+        certificate = Certificate(chain, authority, _compute_channel_binding(chain))
+        _make_context(certificate, "http")
     except (OSError, ssl.SSLError, ValueError) as error:
         raise TlsError(f"cannot use the certificate for clients: {error}") from error
     return certificate
 
 
-def _pkcs12(path: Path, password: str) -> bytes:
+def _read_pkcs12(path: Path, password: str) -> bytes:
     """Return the certificates and the private key of a PKCS12 keystore as PEM."""
     from cryptography.hazmat.primitives import serialization
     from cryptography.hazmat.primitives.serialization.pkcs12 import load_pkcs12
@@ -83,7 +83,7 @@ def _pkcs12(path: Path, password: str) -> bytes:
     return chain + found.key.private_bytes(serialization.Encoding.PEM, serialization.PrivateFormat.PKCS8, plain)
 
 
-def _binding(chain: bytes) -> bytes:
+def _compute_channel_binding(chain: bytes) -> bytes:
     """Return the certificate's channel binding hash (RFC 5929 §4.1).
 
     It uses the signature's hash algorithm, or SHA-256 if that is weak or unknown.
@@ -97,7 +97,7 @@ def _binding(chain: bytes) -> bytes:
     return certificate.fingerprint(hashes.SHA256() if weak or used is None else used)
 
 
-def _context(certificate: Certificate, protocol: str) -> ssl.SSLContext:
+def _make_context(certificate: Certificate, protocol: str) -> ssl.SSLContext:
     context = ssl.SSLContext(ssl.PROTOCOL_TLS_SERVER)
     context.minimum_version = ssl.TLSVersion.TLSv1_2
     context.set_alpn_protocols([_PROTOCOLS[protocol]])
@@ -128,32 +128,34 @@ class ClientCertificates:
             for file in (config.ssl_keystore, config.ssl_certificate, config.ssl_key, config.ssl_authority)
             if file is not None
         ]
-        self._seen = self._changes()
-        self._made = self._contexts()
+        self._mtimes = self._read_mtimes()
+        self._tls_by_protocol = self._load_contexts()
 
     def for_protocol(self, protocol: str) -> ClientTls:
         """Return the current TLS configuration for the protocol ``http`` or ``psql``."""
-        return self._made[protocol]
+        return self._tls_by_protocol[protocol]
 
     async def watch(self) -> None:
         """Poll the certificate files and reload them when they change, until cancelled."""
         while True:
             await trio.sleep(self._config.ssl_resource_poll_interval_s)
-            seen = await trio.to_thread.run_sync(self._changes)
-            if seen == self._seen:
+            seen = await trio.to_thread.run_sync(self._read_mtimes)
+            if seen == self._mtimes:
                 continue
-            self._seen = seen
+            self._mtimes = seen
             try:
-                self._made = await trio.to_thread.run_sync(self._contexts)
+                self._tls_by_protocol = await trio.to_thread.run_sync(self._load_contexts)
             except TlsError as error:
                 log.error("%s; the previous certificate stays in use", error.message)
             else:
                 log.info("reloaded the certificate for clients")
 
-    def _contexts(self) -> dict[str, ClientTls]:
+    def _load_contexts(self) -> dict[str, ClientTls]:
         certificate = read_certificate(self._config)
-        return {protocol: ClientTls(_context(certificate, protocol), certificate.binding) for protocol in _PROTOCOLS}
+        return {
+            protocol: ClientTls(_make_context(certificate, protocol), certificate.binding) for protocol in _PROTOCOLS
+        }
 
-    def _changes(self) -> list[int]:
+    def _read_mtimes(self) -> list[int]:
         """Return the modification time of each certificate file, or 0 for a missing file."""
         return [file.stat().st_mtime_ns if file.exists() else 0 for file in self._files]

@@ -24,10 +24,10 @@ from cratepy.model.expressions import Expression
 from cratepy.model.plan import CompiledStatement
 from cratepy.model.state import ClusterState
 from cratepy.model.types import DataType
-from cratepy.server.keys_in_texts import KeysInTexts
+from cratepy.server.keys_in_texts import KeyLookupCache
 from cratepy.sql.session_view import SessionView
 
-_PLACE: Final = re.compile(r"line (\d+):(\d+)")
+_ERROR_POSITION: Final = re.compile(r"line (\d+):(\d+)")
 _T = TypeVar("_T")
 
 
@@ -111,7 +111,7 @@ class Compiler:
         self._entries_max = entries_max
         self._cache: OrderedDict[tuple[Any, ...], CompiledStatement] = OrderedDict()
         self._threads = trio.CapacityLimiter(limits.COMPILE_THREADS_MAX)
-        self._reads = KeysInTexts(entries_max)
+        self._key_lookups = KeyLookupCache(entries_max)
         #: The cluster state version, master id and row counts version for which the cache is valid.
         self._cache_version: tuple[int, str | None, int] = (-1, None, -1)
 
@@ -142,28 +142,28 @@ class Compiler:
         version = (state.version, state.master_id, 0 if self._row_counts is None else self._row_counts.version)
         if version != self._cache_version:
             self._cache.clear()
-            self._reads.clear()
+            self._key_lookups.clear()
             self._cache_version = version
-        is_kept = len(text) <= limits.PLAN_CACHE_TEXT_CHARS_MAX
+        may_cache = len(text) <= limits.PLAN_CACHE_TEXT_CHARS_MAX
         key = (text, parameter_types, view_key)
-        if is_kept:
+        if may_cache:
             found = self._cache.get(key)
             if found is not None:
                 self._cache.move_to_end(key)
                 return found
-            found = None if parameter_types else self._reads.find(text, view_key)
+            found = None if parameter_types else self._key_lookups.find(text, view_key)
             if found is not None:
                 return found
         try:
-            compiled = await self._run(text, parameter_types, view, state, off_loop)
+            compiled = await self._compile_uncached(text, parameter_types, view, state, off_loop)
         except CrateError as error:
             if origin is not None and origin[1]:
-                _shift(error, *origin)
+                _shift_error_position(error, *origin)
             raise
-        if is_kept and compiled.is_cacheable and version == self._cache_version:
+        if may_cache and compiled.is_cacheable and version == self._cache_version:
             self._cache[key] = compiled
             if not parameter_types and is_open(AccessPath.KEY_TEXTS, view.settings):
-                self._reads.learn(text, compiled, view_key, state)
+                self._key_lookups.add(text, compiled, view_key, state)
             while len(self._cache) > self._entries_max:
                 self._cache.popitem(last=False)
         return compiled
@@ -195,7 +195,7 @@ class Compiler:
         finally:
             budget.cancel()
 
-    async def _run(
+    async def _compile_uncached(
         self,
         text: str,
         parameter_types: tuple[DataType | None, ...],
@@ -225,11 +225,11 @@ class Compiler:
         return compiled[0]
 
 
-def _shift(error: CrateError, whole: str, offset: int) -> None:
+def _shift_error_position(error: CrateError, whole: str, offset: int) -> None:
     """Adjust an error's position from a single statement to the script ``whole``, in which the statement starts at
     ``offset``.
     """
-    match = _PLACE.match(error.message)
+    match = _ERROR_POSITION.match(error.message)
     if match is not None:
         line, column = int(match.group(1)), int(match.group(2))
         before = whole[:offset]

@@ -13,7 +13,7 @@ from typing import Protocol
 import trio
 
 
-class Conversation(Protocol):
+class OpenConnection(Protocol):
     """A client connection that has completed its handshake."""
 
     @property
@@ -21,35 +21,35 @@ class Conversation(Protocol):
         """True while the client is waiting for a response."""
 
 
-class Conversations:
+class OpenConnections:
     """The registry of a listener's open connections. Use only on the event loop."""
 
     def __init__(self) -> None:
         #: True once the node is stopping. A connection then closes after its current response.
         self.is_stopping = False
-        self._scopes: dict[int, tuple[Conversation, trio.CancelScope]] = {}
+        self._scopes: dict[int, tuple[OpenConnection, trio.CancelScope]] = {}
         self._one_ended = trio.Event()
 
     @contextmanager
-    def open(self, conversation: Conversation) -> Iterator[trio.CancelScope]:
+    def track(self, connection: OpenConnection) -> Iterator[trio.CancelScope]:
         """Register a connection for the duration of the ``with`` block.
 
         Yields the scope that is cancelled if the connection is idle at shutdown.
         """
         scope = trio.CancelScope()
-        self._scopes[id(conversation)] = conversation, scope
+        self._scopes[id(connection)] = connection, scope
         try:
             yield scope
         finally:
-            del self._scopes[id(conversation)]
+            del self._scopes[id(connection)]
             self._one_ended.set()
             self._one_ended = trio.Event()
 
-    async def end(self) -> None:
+    async def close_all(self) -> None:
         """Cancel the idle connections, and wait until all connections have closed."""
         self.is_stopping = True
-        for conversation, scope in list(self._scopes.values()):
-            if not conversation.is_running:
+        for connection, scope in list(self._scopes.values()):
+            if not connection.is_running:
                 scope.cancel()
         while self._scopes:
             await self._one_ended.wait()

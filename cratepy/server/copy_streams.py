@@ -22,7 +22,7 @@ from cratepy.protocols.postgres import encoder
 from cratepy.protocols.postgres.copy_input import Row, copy_input
 from cratepy.protocols.postgres.copy_output import BinaryOutput, LineOutput, copy_output
 from cratepy.protocols.postgres.messages import CopyMessage, Flush, FrontendMessage, Sync
-from cratepy.server.portals import PreparedStatement, decoded
+from cratepy.server.portals import PreparedStatement, decode_parameters
 from cratepy.server.session import Session
 from cratepy.server.sockets import ClientSocket
 
@@ -75,7 +75,7 @@ async def copy_from_client(
     formats = (int(plan.format.name == "binary"),) * len(plan.columns)
     client.write(encoder.copy_response(b"G", formats))
     await client.flush()
-    writer = _Writer(plan, session, insert)
+    writer = _CopyWriter(plan, session, insert)
     pieces: list[bytes] = []
     size = 0
     while True:
@@ -96,7 +96,7 @@ async def copy_from_client(
             pieces, size = [], 0
 
 
-class _Writer:
+class _CopyWriter:
     """Parses COPY data and writes its rows with the plan's INSERT."""
 
     def __init__(self, plan: CopyStreamPlan, session: Session, insert: PreparedStatement) -> None:
@@ -106,7 +106,7 @@ class _Writer:
         self._reader = copy_input(plan.format, plan.columns)
         #: The number of rows received, and of rows written.
         self._count = self._written = 0
-        self._first_refusal = ""
+        self._first_error = ""
 
     async def add(self, data: bytes) -> None:
         """Parse more data and write the rows that it completes."""
@@ -119,10 +119,10 @@ class _Writer:
         left_out = self._count - self._written
         if not left_out:
             return Result(rowcount=self._written)
-        warning = f"{left_out} of {self._count} rows were left out; the first: {self._first_refusal}"
+        warning = f"{left_out} of {self._count} rows were left out; the first: {self._first_error}"
         return Result(rowcount=self._written, warnings=(warning,))
 
-    def _place(self, row: int) -> str:
+    def _describe_position(self, row: int) -> str:
         """Describe the position of a row (counted from 1) in the input, for error messages."""
         header = int(self._plan.format.has_header)
         return f"COPY {self._plan.table}, {'row' if self._plan.format.name == 'binary' else 'line'} {row + header}"
@@ -131,12 +131,12 @@ class _Writer:
         try:
             rows = await trio.to_thread.run_sync(read)
         except BadCopyData as error:
-            raise BadCopyData(f"{error.message} (after {self._place(self._count)})") from error
+            raise BadCopyData(f"{error.message} (after {self._describe_position(self._count)})") from error
         width = len(self._plan.columns)
-        other = next((place for place, row in enumerate(rows) if len(row) != width), len(rows))
+        other = next((index for index, row in enumerate(rows) if len(row) != width), len(rows))
         for start in range(0, other, limits.COPY_STREAM_ROWS):
             part = rows[start : min(start + limits.COPY_STREAM_ROWS, other)]
-            await self._write_some(part, self._count)
+            await self._write_batch(part, self._count)
             self._count += len(part)
         if other < len(rows):
             found = len(rows[other])
@@ -145,32 +145,32 @@ class _Writer:
                 if found < width
                 else "extra data after the last column"
             )
-            raise BadCopyData(f"{what} ({self._place(self._count + 1)})")
+            raise BadCopyData(f"{what} ({self._describe_position(self._count + 1)})")
 
-    async def _write_some(self, rows: list[Row], before: int) -> None:
+    async def _write_batch(self, rows: list[Row], before: int) -> None:
         """Decode and insert one batch of rows. ``before`` is the number of earlier rows, for error messages."""
         compiled = await self._insert.prepare(self._session)
         values, refused = await trio.to_thread.run_sync(self._decode, rows)
-        places = [place for place in range(len(rows)) if place not in refused]
+        indexes = [index for index in range(len(rows)) if index not in refused]
         stops = not self._plan.format.skips_errors
         if stops and refused:
-            places = places[: min(refused)]
+            indexes = indexes[: min(refused)]
             values = values[: min(refused)]
         items: list[BulkItem] = []
-        if places:
+        if indexes:
             items = await self._session.execute_bulk(compiled, values, stops_at_error=stops)
-        for place, item in zip(places, items, strict=False):
+        for index, item in zip(indexes, items, strict=False):
             if item.error is None:
                 self._written += item.rowcount
             else:
-                refused[place] = item.error
+                refused[index] = item.error
         if not refused:
             return
         first = min(refused)
-        message = f"{refused[first].message} ({self._place(before + first + 1)})"
+        message = f"{refused[first].message} ({self._describe_position(before + first + 1)})"
         if stops:
             raise type(refused[first])(message)
-        self._first_refusal = self._first_refusal or message
+        self._first_error = self._first_error or message
 
     def _decode(self, rows: list[Row]) -> tuple[Sequence[Sequence[Any]], dict[int, CrateError]]:
         """Decode rows into parameter values.
@@ -179,26 +179,26 @@ class _Writer:
         """
         formats = (int(self._plan.format.name == "binary"),)
         try:
-            decoders = self._insert.column_decoders(formats)
+            decoders = self._insert.make_column_decoders(formats)
             columns = [decode(column) for decode, column in zip(decoders, zip(*rows, strict=True), strict=True)]
             return ParameterColumns(columns, len(rows)), {}
         except CrateError:
             pass  # the loop below finds the invalid rows
-        one_by_one = self._insert.decoders(formats)
+        one_by_one = self._insert.get_decoders(formats)
         values, refused = [], dict[int, CrateError]()
-        for place, row in enumerate(rows):
+        for index, row in enumerate(rows):
             try:
-                values.append(decoded(one_by_one, row))
+                values.append(decode_parameters(one_by_one, row))
             except CrateError as error:
-                refused[place] = type(error)(f"{error.message}{self._column_of(row)}")
+                refused[index] = type(error)(f"{error.message}{self._describe_invalid_column(row)}")
         return values, refused
 
-    def _column_of(self, row: Row) -> str:
+    def _describe_invalid_column(self, row: Row) -> str:
         """Return the error message suffix that names the row's first undecodable column, or an empty string."""
-        decoders = self._insert.decoders((int(self._plan.format.name == "binary"),))
+        decoders = self._insert.get_decoders((int(self._plan.format.name == "binary"),))
         for name, decode, value in zip(self._plan.columns, decoders, row, strict=True):
             try:
-                decoded([decode], [value])
+                decode_parameters([decode], [value])
             except CrateError:
                 return f", column {name}"
         return ""

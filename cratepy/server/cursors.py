@@ -74,7 +74,7 @@ class Cursor:
                 await self._read(None)
                 return await self._goto(self._end - 1)
             case "absolute":
-                return await self._goto(await self._absolute(count or 0))
+                return await self._goto(await self._resolve_absolute(count or 0))
             case "relative":
                 return await self._goto(max(0, self._position + (count or 0)))
             case _:
@@ -94,7 +94,7 @@ class Cursor:
         """The position after the last row that has been read from the result."""
         return self._first + len(self._rows)
 
-    async def _absolute(self, count: int) -> int:
+    async def _resolve_absolute(self, count: int) -> int:
         """Return the position for FETCH ABSOLUTE. A negative count is relative to the end."""
         if count >= 0:
             return count
@@ -112,7 +112,7 @@ class Cursor:
             stop = self._end if count is None else min(start + count, self._end)
             rows = self._rows[start - self._first : stop - self._first]
             self._position = stop - 1 if count is not None and stop == start + count else self._end
-            self._forget()
+            self._drop_passed_rows()
             return rows
         if count == 0:
             return await self._goto(self._position)
@@ -133,14 +133,14 @@ class Cursor:
         self._position = min(position, self._end)
         number = self._position
         rows = [self._rows[number - self._first]] if self._first <= number < self._end else []
-        self._forget()
+        self._drop_passed_rows()
         return rows
 
     def _refuse_unless_scrollable(self) -> None:
         if not self.is_scrollable:
             raise CursorIsForwardOnly("Cannot move backward if cursor was created with NO SCROLL")
 
-    def _forget(self) -> None:
+    def _drop_passed_rows(self) -> None:
         """Drop the rows that a forward-only cursor has passed."""
         if not self.is_scrollable:
             passed = min(self._position + 1, self._end) - self._first
@@ -156,9 +156,9 @@ class Cursor:
                 self._is_drained = True
                 return
             reserve_for_rows("the rows of a cursor", batch)
-            self._keep(batch_rows(batch, self.columns))
+            self._buffer_rows(batch_rows(batch, self.columns))
 
-    def _keep(self, rows: Iterable[Row]) -> None:
+    def _buffer_rows(self, rows: Iterable[Row]) -> None:
         self._rows.extend(rows)
         if len(self._rows) > limits.CURSOR_ROWS_MAX:
             raise CircuitBreaking(f"A cursor holds at most {limits.CURSOR_ROWS_MAX} rows")

@@ -32,7 +32,7 @@ _ENDS: Final = {
 }
 
 
-def next_execution(decoder: FrontendDecoder) -> bytes | None:
+def peek_execution_frames(decoder: FrontendDecoder) -> bytes | None:
     """Return the ``[Describe] Execute Sync`` frames for the unnamed portal if they are next in the buffer, otherwise
     None. Does not consume them.
     """
@@ -54,13 +54,13 @@ class ExtendedQuery:
         columns = compiled.columns
         check_result_formats(bind.result_formats, columns)
         self.compiled = compiled
-        self.decoders = statement.decoders(bind.parameter_formats)
+        self.decoders = statement.get_decoders(bind.parameter_formats)
         self._parameter_formats = bind.parameter_formats
         self._result_formats = bind.result_formats
         self._rows: RowEncoder | None = None
         description = encoder.NO_DATA
         if columns is not None:
-            self._rows = statement.encoder(columns, bind.result_formats)
+            self._rows = statement.get_encoder(columns, bind.result_formats)
             description = encoder.row_description(columns, bind.result_formats)
         self._head = encoder.BIND_COMPLETE
         self._described = encoder.BIND_COMPLETE + description
@@ -74,11 +74,11 @@ class ExtendedQuery:
             and len(self.decoders) == len(bind.parameters)
         )
 
-    def head(self, frames: bytes) -> bytes:
+    def get_reply_prefix(self, frames: bytes) -> bytes:
         """Return the reply to Bind, and to Describe if ``frames`` (from :func:`peek_execution_frames`) include one."""
         return self._described if frames is _DESCRIBE_EXECUTE_SYNC else self._head
 
-    def end(self, answer: Answer, status: str) -> bytes:
+    def encode_result(self, answer: Answer, status: str) -> bytes:
         """Return the reply to Execute and Sync, for a result of rows or a row count. Raises CrateError."""
         if isinstance(answer, int):
             rows, count = b"", answer
@@ -91,14 +91,14 @@ class ExtendedQuery:
             end = encoder.command_complete(tag) + encoder.READY_FOR_QUERY[status]
         return rows + end
 
-    def end_later(self, answer: Answer | CrateError, session: Session) -> bytes:
+    def complete_pending(self, answer: Answer | CrateError, session: Session) -> bytes:
         """Return the reply to Execute and Sync for a pending statement's result or error, and finish or fail the
         statement in the session.
         """
         try:
             if isinstance(answer, CrateError):
                 raise answer
-            reply = self.end(answer, session.transaction_status)
+            reply = self.encode_result(answer, session.transaction_status)
         except CrateError as error:
             session.fail()
             return encoder.error_response(error) + encoder.READY_FOR_QUERY[session.transaction_status]
@@ -106,7 +106,7 @@ class ExtendedQuery:
         return reply
 
 
-def query_of(statement: PreparedStatement, compiled: CompiledStatement, bind: Bind) -> ExtendedQuery:
+def get_extended_query(statement: PreparedStatement, compiled: CompiledStatement, bind: Bind) -> ExtendedQuery:
     """Return the statement's cached :class:`ExtendedQuery`, or a new one if the plan or formats changed.
 
     Raises the same CrateErrors as Bind.

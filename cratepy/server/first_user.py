@@ -29,7 +29,7 @@ log = logging.getLogger("cratepy.node")
 _DEFAULT_NAME: Final = "admin"
 
 
-def first_user(environment: Mapping[str, str]) -> Role | None:
+def read_first_user(environment: Mapping[str, str]) -> Role | None:
     """Return the user that the environment specifies, or None if it sets no password.
 
     Raises BadRequest or OSError if the name or the password cannot be read or used.
@@ -47,7 +47,7 @@ def first_user(environment: Mapping[str, str]) -> Role | None:
     return Role(name=name, is_user=True, password=str(make_verifier(password)), privileges=privileges)
 
 
-async def make_first_user(user: Role, cluster: ClusterService) -> None:
+async def create_first_user(user: Role, cluster: ClusterService) -> None:
     """Ask the master to create the user, and retry until the user exists."""
     while user.name not in cluster.state.roles:
         await cluster.wait_for(lambda state: state.master_id is not None, timeout_s=float("inf"))

@@ -22,7 +22,7 @@ _IDLE_ROUNDS: Final = 3
 _PURGE_DELAY_S: Final = 0.15
 
 
-async def give_back_memory(engine: Engine) -> None:
+async def release_memory_periodically(engine: Engine) -> None:
     """Release unused memory whenever the node's memory usage has changed, and once more when the node becomes idle.
 
     Runs until cancelled.

@@ -25,7 +25,7 @@ _PROTOCOLS: Final = ("http", "pg", "transport")
 _LOCAL: Final = "_local_"
 _FIELDS: Final = ("user", "address", "method", "protocol", "ssl")
 #: An address reserved for documentation (RFC 5737), which stands for an arbitrary remote client.
-_ELSEWHERE: Final = "203.0.113.1"
+_REMOTE_ADDRESS: Final = "203.0.113.1"
 _RULE: Final = re.compile(r"auth\.host_based\.config\.([^.]+)\.([^.]+)")
 
 
@@ -60,12 +60,12 @@ class Rule:
             self.user in ("", client.user)
             and self.protocol in ("", client.protocol)
             and self.ssl in ("optional", "on" if client.is_encrypted else "off")
-            and (not self.address or _is_address(self.address, client.address))
+            and (not self.address or _matches_address(self.address, client.address))
         )
 
     @property
-    def asks_resolver(self) -> bool:
-        return bool(self.address) and self.address != _LOCAL and _network(self.address) is None
+    def needs_dns_lookup(self) -> bool:
+        return bool(self.address) and self.address != _LOCAL and _parse_network(self.address) is None
 
 
 #: The rules that apply when none are configured.
@@ -93,10 +93,10 @@ def read_rules(given: Mapping[str, Any]) -> tuple[Rule, ...] | None:
             entries.setdefault(match[1], {})[match[2]] = str(text)
     if not entries:
         return () if enabled == "true" else DEFAULT_RULES
-    return tuple(_rule(key, entries[key]) for key in sorted(entries, key=_order))
+    return tuple(_parse_rule(key, entries[key]) for key in sorted(entries, key=_rule_sort_key))
 
 
-def warning(rules: Sequence[Rule] | None, *, has_passwords: bool) -> str:
+def get_exposure_warning(rules: Sequence[Rule] | None, *, has_passwords: bool) -> str:
     """Return a warning for a node that listens on a network address, if the rules admit every remote client or none.
 
     Otherwise return an empty string.
@@ -105,7 +105,7 @@ def warning(rules: Sequence[Rule] | None, *, has_passwords: bool) -> str:
         return (
             "no client can log in: auth.host_based.enabled is true, and there is no rule below auth.host_based.config"
         )
-    methods = {user: _methods_elsewhere(rules, user) for user in (SUPERUSER, "")}
+    methods = {user: _find_remote_methods(rules, user) for user in (SUPERUSER, "")}
     if "trust" in methods[SUPERUSER]:
         return f"any client that reaches this node's ports can act as the superuser: auth.host_based trusts {SUPERUSER} from everywhere"
     if not has_passwords and methods[""] <= {"password"}:
@@ -113,22 +113,22 @@ def warning(rules: Sequence[Rule] | None, *, has_passwords: bool) -> str:
     return ""
 
 
-def _methods_elsewhere(rules: Sequence[Rule] | None, user: str) -> set[str]:
+def _find_remote_methods(rules: Sequence[Rule] | None, user: str) -> set[str]:
     """Return the authentication methods that apply to the user at a remote address that no rule names."""
     if rules is None:
         return {"trust"}
     found = set()
     for protocol, is_encrypted in itertools.product(("http", "pg"), (True, False)):
-        client = Client(user=user, address=_ELSEWHERE, protocol=protocol, is_encrypted=is_encrypted)
-        found.update([rule.method for rule in rules if not rule.asks_resolver and rule.matches(client)][:1])
+        client = Client(user=user, address=_REMOTE_ADDRESS, protocol=protocol, is_encrypted=is_encrypted)
+        found.update([rule.method for rule in rules if not rule.needs_dns_lookup and rule.matches(client)][:1])
     return found
 
 
-def _order(key: str) -> tuple[int, int, str]:
+def _rule_sort_key(key: str) -> tuple[int, int, str]:
     return (0, int(key), "") if key.isdecimal() else (1, 0, key)
 
 
-def _rule(key: str, fields: Mapping[str, str]) -> Rule:
+def _parse_rule(key: str, fields: Mapping[str, str]) -> Rule:
     for field, allowed in (
         ("method", _METHODS),
         ("protocol", _PROTOCOLS),
@@ -139,34 +139,36 @@ def _rule(key: str, fields: Mapping[str, str]) -> Rule:
                 f"setting [auth.host_based.config.{key}.{field}] must be one of {', '.join(allowed)}, got [{fields[field]}]"
             )
     address = fields.get("address", "")
-    if ("/" in address or ":" in address) and _network(address) is None:  # these characters cannot occur in a host name
+    if ("/" in address or ":" in address) and _parse_network(
+        address
+    ) is None:  # these characters cannot occur in a host name
         raise ConfigError(
             f"setting [auth.host_based.config.{key}.address] is not a valid address or network: [{address}]"
         )
     return Rule(**fields)
 
 
-def _network(address: str) -> ipaddress.IPv4Network | ipaddress.IPv6Network | None:
+def _parse_network(address: str) -> ipaddress.IPv4Network | ipaddress.IPv6Network | None:
     try:
         return ipaddress.ip_network(address, strict=False)
     except ValueError:
         return None
 
 
-def _is_address(wanted: str, address: str) -> bool:
+def _matches_address(wanted: str, address: str) -> bool:
     """Return True if a client's address matches ``wanted``: ``_local_``, an address, a network or a host name."""
     if wanted == _LOCAL:
         return not address or is_local(address)
-    found = _plain(address)
-    network = _network(wanted)
+    found = _parse_address(address)
+    network = _parse_network(wanted)
     if found is None:
         return False
     if network is not None:
         return found.version == network.version and found in network
-    return _has_name(wanted, str(found))
+    return _matches_host_name(wanted, str(found))
 
 
-def _has_name(wanted: str, address: str) -> bool:
+def _matches_host_name(wanted: str, address: str) -> bool:
     """Return True if the host name ``wanted`` resolves to the address.
 
     For a suffix such as ``.example.com``, the address's reverse lookup must end in it and resolve back to the address.
@@ -180,7 +182,7 @@ def _has_name(wanted: str, address: str) -> bool:
         return False
 
 
-def _plain(address: str) -> ipaddress.IPv4Address | ipaddress.IPv6Address | None:
+def _parse_address(address: str) -> ipaddress.IPv4Address | ipaddress.IPv6Address | None:
     """Parse an IP address, and convert an IPv4-mapped IPv6 address to IPv4. Return None if it is invalid."""
     try:
         found = ipaddress.ip_address(address.partition("%")[0])
@@ -192,5 +194,5 @@ def _plain(address: str) -> ipaddress.IPv4Address | ipaddress.IPv6Address | None
 
 def is_local(address: str) -> bool:
     """Return True if the address is a loopback address."""
-    found = _plain(address)
+    found = _parse_address(address)
     return found is not None and found.is_loopback

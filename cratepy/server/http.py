@@ -23,7 +23,7 @@ from cratepy.server.sockets import ClientSocket
 
 #: The first byte of a TLS handshake.
 _TLS_HANDSHAKE: Final = b"\x16"
-_LAST: Final = "connection: close\r\n"
+_CONNECTION_CLOSE: Final = "connection: close\r\n"
 
 
 class HttpServer(ClientListener):
@@ -58,24 +58,24 @@ class HttpServer(ClientListener):
 
     async def _serve_client(self, client: ClientSocket) -> None:
         with trio.CancelScope() as scope:
-            forget = self._strangers.add(scope, at_most=limits.STRANGERS_MAX)
+            forget = self._unauthenticated.add(scope, at_most=limits.STRANGERS_MAX)
             try:
-                await self._talk(client, on_login=forget)
+                await self._admit_and_serve(client, on_login=forget)
             finally:
                 forget()
 
-    async def _talk(self, client: ClientSocket, *, on_login: Callable[[], None]) -> None:
+    async def _admit_and_serve(self, client: ClientSocket, *, on_login: Callable[[], None]) -> None:
         """Negotiate TLS if it is enabled, enforce the connection limit, and then serve the client's requests."""
         tls = self._tls()
-        if tls is not None and not await self._has_encrypted(client, tls):
+        if tls is not None and not await self._negotiate_tls(client, tls):
             return
         if self._is_full_for(client):
-            client.write(replies.reply(503, b"too many connections", content_type=None, extra=_LAST))
+            client.write(replies.reply(503, b"too many connections", content_type=None, extra=_CONNECTION_CLOSE))
             await client.flush()
         else:
-            await self._converse(client, on_login)
+            await self._serve_requests(client, on_login)
 
-    async def _has_encrypted(self, client: ClientSocket, tls: ClientTls) -> bool:
+    async def _negotiate_tls(self, client: ClientSocket, tls: ClientTls) -> bool:
         """Perform the TLS handshake and return True.
 
         Return False on timeout, or after rejecting a plaintext request with status 400.
@@ -85,20 +85,22 @@ class HttpServer(ClientListener):
             if first.startswith(_TLS_HANDSHAKE):
                 await client.start_tls(tls.context, first)
                 return True
-            client.write(replies.reply(400, b"This port speaks HTTPS only\n", content_type="text/plain", extra=_LAST))
+            client.write(
+                replies.reply(400, b"This port speaks HTTPS only\n", content_type="text/plain", extra=_CONNECTION_CLOSE)
+            )
             await client.flush()
             await client.linger()
         return False
 
-    async def _converse(self, client: ClientSocket, on_login: Callable[[], None]) -> None:
+    async def _serve_requests(self, client: ClientSocket, on_login: Callable[[], None]) -> None:
         """Serve the client's requests until the connection ends, and cancel a running statement if the client
         disconnects.
         """
         connection = HttpConnection(
-            client, self._services, self._settings, self._authenticator, self._conversations, on_login
+            client, self._services, self._settings, self._authenticator, self._open_connections, on_login
         )
         try:
-            with self._conversations.open(connection) as scope, scope:
+            with self._open_connections.track(connection) as scope, scope:
 
                 def hang_up() -> None:
                     if connection.is_running:

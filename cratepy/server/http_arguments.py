@@ -14,7 +14,7 @@ from typing import Any, Final
 import numpy as np
 
 from cratepy.errors import ConversionError, SQLParseError
-from cratepy.functions.casts import plain_text
+from cratepy.functions.casts import format_for_message
 from cratepy.model.canonical_texts import document_text
 from cratepy.model.parameter_columns import ParameterColumn, ParameterColumns, values_of_column
 from cratepy.model.plan import CompiledStatement
@@ -34,7 +34,7 @@ def argument_types(arguments: Sequence[Any]) -> tuple[DataType | None, ...]:
     return tuple(map(value_type, arguments))
 
 
-def wanted_types(compiled: CompiledStatement, suggested: Sequence[DataType | None]) -> tuple[DataType, ...]:
+def get_target_types(compiled: CompiledStatement, suggested: Sequence[DataType | None]) -> tuple[DataType, ...]:
     """Return the types to convert the arguments to.
 
     A parameter whose raw value goes to a column with a guessed type gets UNDEFINED, and stays unconverted.
@@ -47,7 +47,7 @@ def wanted_types(compiled: CompiledStatement, suggested: Sequence[DataType | Non
     return tuple(UNDEFINED if i in raw else kind for i, kind in enumerate(compiled.parameter_types))
 
 
-def fitted(
+def convert_arguments(
     arguments: Sequence[Any], suggested: Sequence[DataType | None], inferred: Sequence[DataType]
 ) -> tuple[Any, ...]:
     """Convert the arguments to the statement's parameter types, and return one value per parameter.
@@ -56,12 +56,12 @@ def fitted(
     """
     check_parameter_count(len(arguments), len(inferred))
     return tuple(
-        coerce(value, data_type) if _needs_fitting(value, suggestion) or data_type.kind in JSON_TEXT_KINDS else value
+        coerce(value, data_type) if _needs_conversion(value, suggestion) or data_type.kind in JSON_TEXT_KINDS else value
         for value, suggestion, data_type in zip(arguments, suggested, inferred, strict=False)
     )
 
 
-def _needs_fitting(value: Any, suggestion: DataType | None) -> bool:
+def _needs_conversion(value: Any, suggestion: DataType | None) -> bool:
     return suggestion is None or suggestion.kind == "numeric" or isinstance(value, list)
 
 
@@ -76,7 +76,7 @@ class BulkArguments:
         if any(len(row) != width for row in rows):
             raise SQLParseError("mixed number of arguments inside bulk arguments")
         self._count = len(rows)
-        read = [_column(values) for values in zip(*rows, strict=True)]
+        read = [_build_column(values) for values in zip(*rows, strict=True)]
         self._columns = [values for values, _ in read]
         self.types: tuple[DataType | None, ...] = tuple(data_type for _, data_type in read)
 
@@ -84,23 +84,23 @@ class BulkArguments:
     def value_count(self) -> int:
         return self._count * len(self._columns)
 
-    def are_right(self, inferred: Sequence[DataType]) -> bool:
+    def matches_types(self, inferred: Sequence[DataType]) -> bool:
         """Return True if the values already have the inferred types, so that :meth:`convert` has nothing to do."""
-        return all(map(_is_right, self.types, inferred))
+        return all(map(_matches_type, self.types, inferred))
 
-    def values(self, inferred: Sequence[DataType]) -> ParameterColumns:
+    def convert(self, inferred: Sequence[DataType]) -> ParameterColumns:
         """Return the columns with every value converted to the type of its parameter."""
         check_parameter_count(len(self.types), len(inferred))
         columns: list[ParameterColumn] = []
         for column, suggested, data_type in zip(self._columns, self.types, inferred, strict=False):
-            if _is_right(suggested, data_type):
+            if _matches_type(suggested, data_type):
                 columns.append(column)
             else:
                 columns.append([coerce(value, data_type) for value in values_of_column(column)])
         return ParameterColumns(columns, self._count)
 
 
-def _column(values: Sequence[Any]) -> tuple[ParameterColumn, DataType | None]:
+def _build_column(values: Sequence[Any]) -> tuple[ParameterColumn, DataType | None]:
     """Return one bulk column and the SQL type that its values suggest.
 
     Uniform numbers and booleans become a NumPy array. Raises SQLParseError.
@@ -116,21 +116,21 @@ def _column(values: Sequence[Any]) -> tuple[ParameterColumn, DataType | None]:
             try:
                 numbers = np.fromiter(values, np.int64, len(values))
             except OverflowError:
-                return _other_column(values)
+                return _build_generic_column(values)
             is_short = numbers.min() >= -(2**31) and numbers.max() < 2**31
             return numbers, INTEGER if is_short else BIGINT
-    return _other_column(values)
+    return _build_generic_column(values)
 
 
-def _other_column(values: Sequence[Any]) -> tuple[ParameterColumn, DataType | None]:
+def _build_generic_column(values: Sequence[Any]) -> tuple[ParameterColumn, DataType | None]:
     suggested = column_type(values)
     if suggested is not None and suggested.kind == "numeric":
         return [coerce(value, suggested) for value in values], suggested
     return values, suggested
 
 
-def _is_right(suggested: DataType | None, data_type: DataType) -> bool:
-    """Return True if values of the suggested type can be used as ``data_type`` without conversion."""
+def _matches_type(suggested: DataType | None, data_type: DataType) -> bool:
+    """Return True if values of the suggested type can be used as ``resolve_type_name`` without conversion."""
     if data_type is UNDEFINED:
         return True
     return suggested is not None and (suggested == data_type or suggested.kind == data_type.kind == "object")
@@ -149,13 +149,15 @@ def coerce(value: Any, data_type: DataType) -> Any:
         return parameter_decoder(data_type, 0, is_binary=False)(value.encode())
     if kind == "array" and isinstance(value, list):
         assert data_type.element is not None
-        return value if _are_all(value, data_type.element) else [coerce(item, data_type.element) for item in value]
+        return (
+            value if _all_match_type(value, data_type.element) else [coerce(item, data_type.element) for item in value]
+        )
     if (
         kind == "array"
         or (isinstance(value, list) and kind not in _KINDS_OF_LISTS)
         or (isinstance(value, dict) and kind not in _KINDS_OF_OBJECTS)
     ):
-        raise ConversionError(f"Cannot cast value `{plain_text(value)}` to type `{data_type.name}`")
+        raise ConversionError(f"Cannot cast value `{format_for_message(value)}` to type `{data_type.name}`")
     if kind in ("real", "double precision") and isinstance(value, int):
         return float(value)
     if isinstance(value, bool):
@@ -172,7 +174,7 @@ def coerce(value: Any, data_type: DataType) -> Any:
     return value
 
 
-def _are_all(values: list[Any], data_type: DataType) -> bool:
+def _all_match_type(values: list[Any], data_type: DataType) -> bool:
     """Return True if all values already have the type.
 
     This is a shortcut for long lists, since converting takes 3 µs per value.

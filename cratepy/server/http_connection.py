@@ -20,13 +20,13 @@ import trio
 
 from cratepy import limits
 from cratepy.errors import CrateError, InternalError, NotJoined, ParsingError, Unauthorized, UnsupportedFeature
-from cratepy.execution.results import BulkItem, Result, runs_of
+from cratepy.execution.results import BulkItem, Result, run_length_encode
 from cratepy.functions.result_sizes import nested_too_deeply
 from cratepy.model.roles import Access
 from cratepy.protocols.http import replies
 from cratepy.protocols.http.requests import (
     BodyRefused,
-    ContinueWanted,
+    ContinueExpected,
     Refusal,
     Request,
     RequestParser,
@@ -34,14 +34,14 @@ from cratepy.protocols.http.requests import (
     is_forged,
 )
 from cratepy.protocols.http.service_info import root_body
-from cratepy.protocols.http.statements import SqlRequest, flag, parse_body
+from cratepy.protocols.http.statements import SqlRequest, has_query_flag, parse_body
 from cratepy.records import dataclass
 from cratepy.server.authentication import Authenticator
-from cratepy.server.blobs import BLOB_PATH, answer_blob
+from cratepy.server.blobs import BLOB_PATH, handle_blob_request
 from cratepy.server.console.serving import console_reply, is_for_console
-from cratepy.server.conversations import Conversations
+from cratepy.server.conversations import OpenConnections
 from cratepy.server.host_based import is_local
-from cratepy.server.http_arguments import BulkArguments, argument_types, fitted, wanted_types
+from cratepy.server.http_arguments import BulkArguments, argument_types, convert_arguments, get_target_types
 from cratepy.server.http_login import HttpLogin
 from cratepy.server.readiness import LEVELS, unready_reason
 from cratepy.server.session import BULK_PLANS, Session, SessionServices
@@ -62,7 +62,7 @@ class HttpSettings:
     metrics: Callable[[], bytes]
 
 
-class _BrokenOff(Exception):
+class _ResponseAborted(Exception):
     """A streamed response failed midway, so the connection has to be closed."""
 
 
@@ -78,7 +78,7 @@ class HttpConnection:
         services: SessionServices,
         settings: HttpSettings,
         authenticator: Authenticator,
-        conversations: Conversations,
+        open_connections: OpenConnections,
         on_login: Callable[[], None],
     ) -> None:
         self.is_running = False
@@ -87,7 +87,7 @@ class HttpConnection:
         self._settings = settings
         self._authenticator = authenticator
         self._login = HttpLogin(client, services, authenticator, on_login)
-        self._conversations = conversations
+        self._open_connections = open_connections
         self._session: Session | None = None
 
     async def run(self) -> None:
@@ -102,25 +102,25 @@ class HttpConnection:
                 self.is_running = True
                 for event in events:
                     match event:
-                        case ContinueWanted():
+                        case ContinueExpected():
                             self._client.write(b"HTTP/1.1 100 Continue\r\n\r\n")
                         case Request():
                             turns += 1
                             if turns % limits.CONNECTION_TURN_MAX == 0:
                                 await trio.lowlevel.checkpoint()
-                            if not await self._answer(event) or self._conversations.is_stopping:
+                            if not await self._handle_request(event) or self._open_connections.is_stopping:
                                 await self._client.flush()
                                 self.is_running = False
                                 await self._client.linger()
                                 return
                         case _:
                             assert_never(event)
-                if not await self._may_go_on(parser):
+                if not await self._check_partial_request(parser):
                     await self._client.flush()
                     self.is_running = False
                     await self._client.linger()
                     return
-        except _BrokenOff:
+        except _ResponseAborted:
             return
 
     async def aclose(self) -> None:
@@ -140,7 +140,7 @@ class HttpConnection:
         body = error.message.encode() + b"\n"
         self._client.write(replies.reply(401, body, content_type=None, extra=extra, is_head=is_head))
 
-    async def _may_go_on(self, parser: RequestParser) -> bool:
+    async def _check_partial_request(self, parser: RequestParser) -> bool:
         """Return True if the rest of a partly received request should be read.
 
         If the request is malformed, or has a large body and fails authentication, write an error response and return
@@ -151,7 +151,7 @@ class HttpConnection:
             return False
         if parser.large_body_headers is not None:
             try:
-                await self._login.user(parser.large_body_headers)
+                await self._login.authenticate(parser.large_body_headers)
             except NotJoined as error:
                 self._refuse(Refusal(error.http_status, error.message))
                 return False
@@ -160,21 +160,21 @@ class HttpConnection:
                 return False
         return True
 
-    async def _answer(self, request: Request) -> bool:
+    async def _handle_request(self, request: Request) -> bool:
         """Route one request and write its response. Return False if the connection has to close afterwards."""
         extra = ""
         if request.is_http_1_0 and request.is_kept_alive:
             extra = "connection: Keep-Alive\r\n"
-        elif not request.is_kept_alive or self._conversations.is_stopping:
+        elif not request.is_kept_alive or self._open_connections.is_stopping:
             extra = "connection: close\r\n"
         if request.path.startswith("/health/"):
-            self._answer_page(request, extra)
+            self._handle_page(request, extra)
             return request.is_kept_alive
         if is_for_console(request):
             self._client.write(await trio.to_thread.run_sync(console_reply, request, extra))
             return request.is_kept_alive
         try:
-            user = await self._login.user(request.headers)
+            user = await self._login.authenticate(request.headers)
         except NotJoined as error:
             self._client.write(replies.reply(error.http_status, replies.error_body(error, None), extra=extra))
             return request.is_kept_alive
@@ -182,22 +182,22 @@ class HttpConnection:
             self._refuse_login(error, request.headers, is_head=request.method == "HEAD")
             return False
         if BLOB_PATH.fullmatch(request.path):
-            self._client.write(await answer_blob(self._services, user, request, extra))
+            self._client.write(await handle_blob_request(self._services, user, request, extra))
             return request.is_kept_alive
         if request.path.startswith(("/_sql", UPLOAD_PATH)):
             if request.method == "POST" and is_forged(request.headers):
                 self._refuse(Refusal(403, "Pages of other sites may not send statements"))
                 return False
-            return await self._answer_sql(request, user, extra)
+            return await self._handle_sql(request, user, extra)
         if request.path == "/metrics" and request.method in ("GET", "HEAD"):
-            await self._answer_metrics(user, extra, is_head=request.method == "HEAD")
+            await self._handle_metrics(user, extra, is_head=request.method == "HEAD")
         else:
-            self._answer_page(request, extra)
+            self._handle_page(request, extra)
         return request.is_kept_alive
 
     # --- pages -------------------------------------------------------------------------------------------------------
 
-    async def _answer_metrics(self, user: str, extra: str, *, is_head: bool) -> None:
+    async def _handle_metrics(self, user: str, extra: str, *, is_head: bool) -> None:
         status, body = 403, b"/metrics needs DQL on sys.nodes\n"
         if Access(self._services.cluster.state.roles, user).may("DQL", "sys", "nodes"):
             status, body = 200, await trio.to_thread.run_sync(self._settings.metrics)
@@ -207,15 +207,15 @@ class HttpConnection:
             )
         )
 
-    def _answer_page(self, request: Request, extra: str) -> None:
+    def _handle_page(self, request: Request, extra: str) -> None:
         is_head = request.method == "HEAD"
-        status, content_type, body = self._page(request)
+        status, content_type, body = self._render_page(request)
         if status == 405:
             extra += "allow: GET, HEAD\r\n"
         extra += state_header(self._services)
         self._client.write(replies.reply(status, body, content_type=content_type, extra=extra, is_head=is_head))
 
-    def _page(self, request: Request) -> tuple[int, str | None, bytes]:
+    def _render_page(self, request: Request) -> tuple[int, str | None, bytes]:
         """Return the status, content type and body for the root page, a health check or an unknown path."""
         settings = self._settings
         path = request.path
@@ -229,10 +229,10 @@ class HttpConnection:
         if path == "/health/live":
             return 200, "application/json", b'{"status":"live"}'
         if path == "/health/ready":
-            return self._readiness(request.query)
+            return self._render_readiness(request.query)
         return 404, None, f"Requested file [{path.lstrip('/')}] was not found".encode()
 
-    def _readiness(self, query: str) -> tuple[int, str | None, bytes]:
+    def _render_readiness(self, query: str) -> tuple[int, str | None, bytes]:
         level = dict(parse_qsl(query)).get("level", LEVELS[0])
         if level not in LEVELS:
             return 400, None, f"level must be one of {', '.join(LEVELS)}".encode()
@@ -249,7 +249,7 @@ class HttpConnection:
 
     # --- /_sql -------------------------------------------------------------------------------------------------------
 
-    def _session_of(self, request: Request, user: str) -> Session:
+    def _get_session(self, request: Request, user: str) -> Session:
         """Return the connection's session, or a new one if there is none yet or the user has changed."""
         if self._session is None or self._session.login_user != user:
             if self._session is not None:
@@ -269,59 +269,61 @@ class HttpConnection:
                 self._session.settings.set("search_path", [f'"{name}"'])
         return self._session
 
-    async def _answer_sql(self, request: Request, user: str, extra: str) -> bool:
+    async def _handle_sql(self, request: Request, user: str, extra: str) -> bool:
         """Handle a ``/_sql`` or upload request, including its errors.
 
         Return False if the connection has to close afterwards.
         """
         started = self._services.clock.monotonic()
-        session = self._session_of(request, user)
+        session = self._get_session(request, user)
         session.traceparent = request.headers.get("traceparent", "")[: limits.TRACEPARENT_CHARS_MAX]
         reply = _SqlReply(
             client=self._client,
             session=session,
             extra=extra,
-            with_types=flag(request.query, "types"),
-            with_early_warnings=flag(request.query, "early_warnings"),
-            is_refreshed=flag(request.query, "refresh"),
+            with_types=has_query_flag(request.query, "types"),
+            with_early_warnings=has_query_flag(request.query, "early_warnings"),
+            is_refreshed=has_query_flag(request.query, "refresh"),
             is_head=request.method == "HEAD",
             is_chunked=not request.is_http_1_0,
             started=started,
         )
         try:
             if request.path.startswith(UPLOAD_PATH):
-                await reply.give(await upload(session, request))
+                await reply.write_result(await upload(session, request))
                 session.finish()
                 return request.is_kept_alive
-            body = await _plain_body(request, self._settings.body_bytes_max)
+            body = await _decompress_body(request, self._settings.body_bytes_max)
             if len(body) <= limits.HTTP_INLINE_BODY_BYTES:
-                read = _read(body)
+                read = _parse_request(body)
             else:
-                read = await trio.to_thread.run_sync(_read, body)
-            return await reply.answer(*read) and request.is_kept_alive
+                read = await trio.to_thread.run_sync(_parse_request, body)
+            return await reply.execute(*read) and request.is_kept_alive
         except BodyRefused as refused:
             self._refuse(refused.refusal, is_head=reply.is_head)
             return False
-        except (ClientGone, _BrokenOff):
+        except (ClientGone, _ResponseAborted):
             raise
         except CrateError as error:
             session.fail()
-            self._fail(error, request, reply)
+            self._write_error(error, request, reply)
         except RecursionError:
             session.fail()
-            self._fail(nested_too_deeply("the statement"), request, reply)
+            self._write_error(nested_too_deeply("the statement"), request, reply)
         except Exception as error:  # a bug must end only its statement, not the server
             job = session.running_job_id or "none"
             _log.exception("statement failed unexpectedly, job %s", job)
             session.fail()
-            self._fail(InternalError(f"internal error, job {job}").with_traceback(error.__traceback__), request, reply)
+            self._write_error(
+                InternalError(f"internal error, job {job}").with_traceback(error.__traceback__), request, reply
+            )
         return request.is_kept_alive
 
-    def _fail(self, error: CrateError, request: Request, reply: _SqlReply) -> None:
+    def _write_error(self, error: CrateError, request: Request, reply: _SqlReply) -> None:
         """Write an error response, or abort the connection if streaming has already begun."""
         if reply.is_streaming:
-            raise _BrokenOff from error
-        trace = "".join(traceback.format_exception(error)) if flag(request.query, "error_trace") else None
+            raise _ResponseAborted from error
+        trace = "".join(traceback.format_exception(error)) if has_query_flag(request.query, "error_trace") else None
         body = replies.error_body(error, trace)
         extra = reply.extra + state_header(self._services)
         self._client.write(replies.reply(error.http_status, body, extra=extra, is_head=reply.is_head))
@@ -335,13 +337,13 @@ def state_header(services: SessionServices) -> str:
     return f"X-Cratepy-State-Version: {services.cluster.state.version}\r\n"
 
 
-def _read(body: bytes) -> tuple[SqlRequest, BulkArguments | None]:
+def _parse_request(body: bytes) -> tuple[SqlRequest, BulkArguments | None]:
     """Parse a request body. Return the request and, for a bulk request, its arguments as columns. Raises CrateError."""
     request = parse_body(body)
     return request, BulkArguments(request.bulk_rows) if request.bulk_rows else None
 
 
-async def _plain_body(request: Request, bytes_max: int) -> bytes:
+async def _decompress_body(request: Request, bytes_max: int) -> bytes:
     encoding = request.headers.get("content-encoding", "").strip().lower()
     if not encoding or encoding == "identity":
         return request.body
@@ -365,7 +367,7 @@ class _SqlReply:
     started: float
     is_streaming: bool = False
 
-    async def answer(self, request: SqlRequest, bulk: BulkArguments | None) -> bool:
+    async def execute(self, request: SqlRequest, bulk: BulkArguments | None) -> bool:
         """Execute the request and write the response. ``bulk`` holds its bulk arguments, if any.
 
         Return False if the end of the response has to be signalled by closing the connection.
@@ -376,26 +378,28 @@ class _SqlReply:
             self._reply(replies.count_body(0, self._duration_ms(), with_types=self.with_types, is_blank=True))
             return True
         if len(pieces) > 1:
-            line, column = _place(request.text, pieces[1][0])
+            line, column = _find_line_and_column(request.text, pieces[1][0])
             word = pieces[1][1].split(None, 1)[0]
             raise ParsingError(f"line {line}:{column}: mismatched input '{word}' expecting <EOF>")
         if request.bulk_rows is not None:
-            await self._answer_bulk(pieces[0][1], bulk)
+            await self._execute_bulk(pieces[0][1], bulk)
             return True
         types = argument_types(request.arguments)
         compiled = await session.compile(pieces[0][1], types)
         result = await session.execute(
-            compiled, fitted(request.arguments, types, wanted_types(compiled, types)), is_refreshed=self.is_refreshed
+            compiled,
+            convert_arguments(request.arguments, types, get_target_types(compiled, types)),
+            is_refreshed=self.is_refreshed,
         )
         try:
-            is_kept = await self.give(result)
+            is_kept = await self.write_result(result)
         finally:
             if result.rows is None:
                 await result.aclose()
         session.finish()
         return is_kept
 
-    async def _answer_bulk(self, text: str, arguments: BulkArguments | None) -> None:
+    async def _execute_bulk(self, text: str, arguments: BulkArguments | None) -> None:
         if arguments is None:
             self._reply(replies.bulk_body((), self._duration_ms()))
             return
@@ -405,13 +409,13 @@ class _SqlReply:
             raise UnsupportedFeature("Bulk operations for statements that return result sets is not supported")
         if not isinstance(compiled.plan, BULK_PLANS):
             raise UnsupportedFeature(f"Bulk operation not supported for {type(compiled.plan).__name__}")
-        inferred = wanted_types(compiled, arguments.types)
-        if arguments.value_count <= limits.BULK_INLINE_VALUES or arguments.are_right(inferred):
-            values = arguments.values(inferred)
+        inferred = get_target_types(compiled, arguments.types)
+        if arguments.value_count <= limits.BULK_INLINE_VALUES or arguments.matches_types(inferred):
+            values = arguments.convert(inferred)
         else:
-            values = await trio.to_thread.run_sync(arguments.values, inferred)
+            values = await trio.to_thread.run_sync(arguments.convert, inferred)
         items: list[BulkItem] = await session.execute_bulk(compiled, values)
-        runs = ((item.rowcount, item.error, times) for item, times in runs_of(items))
+        runs = ((item.rowcount, item.error, times) for item, times in run_length_encode(items))
         self._reply(replies.bulk_body(runs, self._duration_ms(), compiled.notices))
 
     def _duration_ms(self) -> float:
@@ -421,22 +425,22 @@ class _SqlReply:
         extra = self.extra + state_header(self.session.services)
         self.client.write(replies.reply(200, body, extra=extra, is_head=self.is_head))
 
-    async def give(self, result: Result) -> bool:
+    async def write_result(self, result: Result) -> bool:
         """Write a result as JSON, streamed if it is large.
 
         Return False if the connection has to close to end the response.
         """
         columns = result.columns
         if columns is None:
-            count, warnings = result.rowcount, _warnings(result)
+            count, warnings = result.rowcount, _collect_warnings(result)
             self._reply(replies.count_body(count, self._duration_ms(), with_types=self.with_types, warnings=warnings))
             return True
         encoder = replies.JsonRows(columns)
-        early_warnings = _warnings(result) if self.with_early_warnings else ()
+        early_warnings = _collect_warnings(result) if self.with_early_warnings else ()
         parts = [replies.rows_head(columns, with_types=self.with_types, early_warnings=early_warnings)]
         if result.rows is not None:
             parts.append(encoder.encode(result.rows))
-            parts.append(replies.rows_tail(len(result.rows), self._duration_ms(), _warnings(result)))
+            parts.append(replies.rows_tail(len(result.rows), self._duration_ms(), _collect_warnings(result)))
             self._reply(b"".join(parts))
             return True
         count = size = 0
@@ -450,7 +454,7 @@ class _SqlReply:
                     await self._stream(b"".join(parts))
                     parts.clear()
             count += batch.num_rows
-        parts.append(replies.rows_tail(count, self._duration_ms(), _warnings(result)))
+        parts.append(replies.rows_tail(count, self._duration_ms(), _collect_warnings(result)))
         if not self.is_streaming:
             self._reply(b"".join(parts))
             return True
@@ -469,7 +473,7 @@ class _SqlReply:
         await self.client.flush()
 
 
-def _warnings(result: Result) -> tuple[str, ...]:
+def _collect_warnings(result: Result) -> tuple[str, ...]:
     """Return the notices and warnings that a result has so far. HTTP has one list for both."""
     return result.notices + result.warnings
 
@@ -480,7 +484,7 @@ async def _encode(encoder: replies.JsonRows, batch: pa.RecordBatch) -> bytes:
     return await trio.to_thread.run_sync(encoder.encode_batch, batch)
 
 
-def _place(text: str, offset: int) -> tuple[int, int]:
+def _find_line_and_column(text: str, offset: int) -> tuple[int, int]:
     """Return the line and column, counted from 1, of an offset in the text."""
     before = text[:offset]
     return before.count("\n") + 1, offset - (before.rfind("\n") + 1) + 1

@@ -36,7 +36,7 @@ class HttpLogin:
         #: time.
         self._admitted: tuple[tuple[str | None, str], Mapping[str, Role], str, float] | None = None
 
-    async def user(self, headers: Mapping[str, str]) -> str:
+    async def authenticate(self, headers: Mapping[str, str]) -> str:
         """Authenticate a request and return its user name.
 
         Raises Unauthorized, or NotJoined while the node does not know the users yet.
@@ -63,18 +63,18 @@ class HttpLogin:
             return await self._authenticator.check_token(
                 token.strip(), client.peer_address, is_encrypted=client.is_encrypted, browser_host=host
             )
-        name, password = self._credentials(header)
+        name, password = self._parse_credentials(header)
         if header is None and client.certified_name is not None:
             name = client.certified_name
         claim = Client(user=name, address=client.peer_address, protocol="http", is_encrypted=client.is_encrypted)
-        return await self._proven(claim, password, host=host), float("inf")
+        return await self._verify_claim(claim, password, host=host), float("inf")
 
-    async def _proven(self, claim: Client, password: str | None, *, host: str) -> str:
+    async def _verify_claim(self, claim: Client, password: str | None, *, host: str) -> str:
         """Authenticate the claimed user with the method that the rules select, and return the user name.
 
         Raises Unauthorized.
         """
-        match await self._authenticator.method(claim):
+        match await self._authenticator.select_method(claim):
             case "trust" if self._authenticator.trusts_browser_at(host):
                 return await self._authenticator.trust(claim)
             case "trust" if not password:
@@ -90,7 +90,7 @@ class HttpLogin:
             case method:
                 raise Unauthorized(f'User "{claim.user}" has to log in by {method}, with a Bearer token')
 
-    def _credentials(self, header: str | None) -> tuple[str, str | None]:
+    def _parse_credentials(self, header: str | None) -> tuple[str, str | None]:
         """Return the user and password of a Basic Authorization header, or the default user if there is no header.
 
         Raises Unauthorized for any other header.

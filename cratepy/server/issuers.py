@@ -6,13 +6,13 @@ from typing import Final
 
 from cratepy import limits
 from cratepy.errors import CrateError
-from cratepy.execution.outside import Outside
+from cratepy.execution.outside import ExternalAccessPolicy
 from cratepy.execution.web import send_get
 
 _MAX_AGE: Final = re.compile(r"max-age=(\d{1,9})")
 
 
-def fetch_keys(issuer: str, outside: Outside) -> tuple[bytes, float]:
+def fetch_keys(issuer: str, outside: ExternalAccessPolicy) -> tuple[bytes, float]:
     """Download the issuer's key set. Return the response body and the number of seconds for which it may be cached.
 
     Blocks, and raises OSError or ValueError. The issuer may be on the node's own network, since only an administrator

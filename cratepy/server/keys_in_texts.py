@@ -25,7 +25,7 @@ from cratepy.model.types import DataType
 
 _NAME: Final = r'(?:\w+|"\w+")'
 #: The quantifiers are possessive, so no text takes more than a few passes.
-_READ: Final = re.compile(
+_KEY_LOOKUP: Final = re.compile(
     rf"""
     (\s*+ select \s++ [\w,.*"][\w\s,.*"]* \s from \s++ (?:{_NAME}\.)?({_NAME}) \s++ where \s++ {_NAME}(?:\.{_NAME})?+ \s*+ = \s*+)
     ([0-9]{{1,18}} | '[ -&(-\[\]-~]*+')
@@ -35,17 +35,17 @@ _READ: Final = re.compile(
 )
 _INTEGERS: Final = frozenset({"byte", "smallint", "integer", "bigint"})
 #: The characters that are stripped from both ends of a statement.
-_AROUND: Final = " \t\n\r\f\v;"
+_STATEMENT_PADDING: Final = " \t\n\r\f\v;"
 
 #: A cache key: the text before the literal, the text after it, and the session's view.
-_Form = tuple[str, str, tuple[Any, ...]]
+_Template = tuple[str, str, tuple[Any, ...]]
 
 
-class KeysInTexts:
+class KeyLookupCache:
     """A cache of key lookup plans by statement template. Its compiler clears it whenever plans become invalid."""
 
     def __init__(self, entries_max: int = limits.PLAN_CACHE_ENTRIES_MAX) -> None:
-        self._known: OrderedDict[_Form, CompiledStatement] = OrderedDict()
+        self._known: OrderedDict[_Template, CompiledStatement] = OrderedDict()
         self._entries_max = entries_max
 
     def clear(self) -> None:
@@ -56,11 +56,11 @@ class KeysInTexts:
 
         Return None if there is none or the key has another type.
         """
-        found = _READ.fullmatch(text) if self._known and len(text) <= limits.COMPILE_INLINE_CHARS_MAX else None
+        found = _KEY_LOOKUP.fullmatch(text) if self._known and len(text) <= limits.COMPILE_INLINE_CHARS_MAX else None
         if found is None:
             return None
-        before, _, written, behind = found.groups()
-        known = self._known.get((before, behind, view_key))
+        before, _, literal, after = found.groups()
+        known = self._known.get((before, after, view_key))
         if known is None:
             return None
         plan = known.plan
@@ -69,22 +69,22 @@ class KeysInTexts:
         assert read is not None
         ((key,),) = read.keys
         assert isinstance(key, Literal)
-        value = _value(written, key.type)
+        value = _parse_key(literal, key.type)
         if value is None:
             return None
         read = msgspec.structs.replace(read, keys=((Literal(value, key.type),),))
         plan = msgspec.structs.replace(plan, phases=(msgspec.structs.replace(plan.phases[0], relation=read),))
-        return msgspec.structs.replace(known, text=text.strip(_AROUND), plan=plan)
+        return msgspec.structs.replace(known, text=text.strip(_STATEMENT_PADDING), plan=plan)
 
-    def learn(self, text: str, compiled: CompiledStatement, view_key: tuple[Any, ...], state: ClusterState) -> None:
+    def add(self, text: str, compiled: CompiledStatement, view_key: tuple[Any, ...], state: ClusterState) -> None:
         """Cache a compiled statement as a template if it is a simple lookup of one literal key."""
         read = key_read(compiled.plan)
-        if read is None or read.filter is not None or read.key_list is not None or not _is_bare(compiled.plan):
+        if read is None or read.filter is not None or read.key_list is not None or not _is_bare_key_read(compiled.plan):
             return
-        found = _READ.fullmatch(text) if len(text) <= limits.COMPILE_INLINE_CHARS_MAX else None
+        found = _KEY_LOOKUP.fullmatch(text) if len(text) <= limits.COMPILE_INLINE_CHARS_MAX else None
         if found is None or len(read.keys) != 1 or len(read.keys[0]) != 1 or not compiled.is_cacheable:
             return
-        before, table, written, behind = found.groups()
+        before, table, literal, after = found.groups()
         # A view may apply further conditions to the key.
         names = {table.strip('"'), table.strip('"').lower()}
         if read.table.name not in names or any(view.name.name in names for view in state.views.values()):
@@ -93,14 +93,14 @@ class KeysInTexts:
         # A literal that does not fit the column has another type, which the next literal may not share.
         if not isinstance(key, Literal) or key.type != _key_type(state, read):
             return
-        if _value(written, key.type) != key.value:
+        if _parse_key(literal, key.type) != key.value:
             return
-        self._known[before, behind, view_key] = compiled
+        self._known[before, after, view_key] = compiled
         if len(self._known) > self._entries_max:
             self._known.popitem(last=False)
 
 
-def _is_bare(plan: Plan) -> bool:
+def _is_bare_key_read(plan: Plan) -> bool:
     """Return True if the plan is only a key read, with no operator on top."""
     return isinstance(plan, QueryPlan) and isinstance(plan.phases[0].relation, KeyRead)
 
@@ -113,9 +113,9 @@ def _key_type(state: ClusterState, read: KeyRead) -> DataType | None:
     return None if column is None else column.type
 
 
-def _value(written: str, data_type: DataType) -> int | str | None:
+def _parse_key(literal: str, data_type: DataType) -> int | str | None:
     """Parse a literal as a key of the given type. Return None if it needs the full compiler."""
-    if written[0] == "'":
-        return written[1:-1] if data_type.kind == "text" and data_type.length is None else None
-    value = int(written)
+    if literal[0] == "'":
+        return literal[1:-1] if data_type.kind == "text" and data_type.length is None else None
+    value = int(literal)
     return value if data_type.kind in _INTEGERS and value <= INTEGER_RANGES[data_type.kind][1] else None

@@ -16,9 +16,9 @@ import trio
 
 from cratepy import limits
 from cratepy.cluster.accepting import Acceptor
-from cratepy.cluster.strangers import Strangers
+from cratepy.cluster.strangers import UnauthenticatedConnections
 from cratepy.records import dataclass
-from cratepy.server.conversations import Conversations
+from cratepy.server.conversations import OpenConnections
 from cratepy.server.host_based import is_local
 from cratepy.server.sockets import ClientGone, ClientPoll, ClientSocket, open_client
 
@@ -39,10 +39,10 @@ class ClientListener(ABC):
 
     def __init__(self, *, connections_max: int) -> None:
         self._connections_max = connections_max
-        self._strangers = Strangers()
+        self._unauthenticated = UnauthenticatedConnections()
         self.counts = ConnectionCounts()
         self._poll = ClientPoll()
-        self._conversations = Conversations()
+        self._open_connections = OpenConnections()
         self._accepting = trio.CancelScope()
 
     def _is_full_for(self, client: ClientSocket) -> bool:
@@ -51,7 +51,7 @@ class ClientListener(ABC):
         Local clients get a few extra slots, so that an operator can still investigate.
         """
         kept = limits.CONNECTIONS_KEPT if is_local(client.peer_address) else 0
-        return self.counts.open > self._connections_max + kept or client.is_one_too_many
+        return self.counts.open > self._connections_max + kept or client.uses_reserved_descriptor
 
     @abstractmethod
     async def _serve_client(self, client: ClientSocket) -> None:
@@ -73,7 +73,7 @@ class ClientListener(ABC):
     async def stop(self) -> None:
         """Stop accepting clients, and wait until the running requests are answered and all connections are closed."""
         self._accepting.cancel()
-        await self._conversations.end()
+        await self._open_connections.close_all()
 
     async def _accept_all(self, listeners: Sequence[socket.socket], nursery: trio.Nursery) -> None:
         """Accept clients until :meth:`stop`.

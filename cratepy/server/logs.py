@@ -28,7 +28,7 @@ PRINTED_NAMES: Final = {
 _LEVELS: Final = {"WARNING": "WARN", "CRITICAL": "FATAL"}
 
 
-def printable(text: str) -> str:
+def escape_unprintable(text: str) -> str:
     """Escape the unprintable characters of a string, so that text from a client cannot forge log lines or control a
     terminal.
     """
@@ -46,7 +46,7 @@ class NodeLogFormatter(logging.Formatter):
         stamp = time.strftime("%Y-%m-%dT%H:%M:%S", time.gmtime(record.created))
         level = _LEVELS.get(record.levelname, record.levelname)
         name = PRINTED_NAMES.get(record.name, record.name)
-        message = printable(record.getMessage())
+        message = escape_unprintable(record.getMessage())
         line = f"[{stamp},{int(record.msecs):03d}][{level:<5}][{name:<25}] [{self._node_name}] {message}"
         if record.exc_info:
             line += "\n" + self.formatException(record.exc_info)

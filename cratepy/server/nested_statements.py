@@ -20,17 +20,17 @@ from cratepy.errors import (
     TooManyRequests,
     TypeMismatch,
 )
-from cratepy.execution.chains import all_rows
+from cratepy.execution.chains import collect_rows
 from cratepy.execution.results import Result
 from cratepy.functions.casts import convert
 from cratepy.functions.conversions import can_cast
-from cratepy.functions.evaluate import NO_COLUMNS, value_of
+from cratepy.functions.evaluate import NO_COLUMNS, evaluate_expression
 from cratepy.functions.exact_values import raw_value
 from cratepy.model.expressions import Literal
 from cratepy.model.names import quoted_name
 from cratepy.model.plan import CommandPlan, CompiledStatement, ConstraintPlan, ExecutePlan, PreparePlan, ScriptPlan
 from cratepy.model.types import TEXT
-from cratepy.sql.analyze.typing import exact_number
+from cratepy.sql.analyze.typing import to_exact_numeric
 
 if TYPE_CHECKING:
     from cratepy.server.session import Session
@@ -53,7 +53,7 @@ async def prepare(session: Session, compiled: CompiledStatement, _parameters: Se
     return Result()
 
 
-async def _prepared(session: Session, plan: ExecutePlan) -> CompiledStatement:
+async def _compile_prepared(session: Session, plan: ExecutePlan) -> CompiledStatement:
     """Compile the prepared statement that an EXECUTE names, after checking that it exists and the argument count
     matches.
     """
@@ -67,12 +67,12 @@ async def _prepared(session: Session, plan: ExecutePlan) -> CompiledStatement:
     return await session.compile(known.text, known.types)
 
 
-async def described_execute(session: Session, compiled: CompiledStatement) -> CompiledStatement:
+async def describe_execute(session: Session, compiled: CompiledStatement) -> CompiledStatement:
     """Return the compiled EXECUTE with the columns and command tag of its prepared statement, which only the session
     knows.
     """
     assert isinstance(compiled.plan, ExecutePlan)
-    inner = await _prepared(session, compiled.plan)
+    inner = await _compile_prepared(session, compiled.plan)
     return replace(compiled, columns=inner.columns, tag=inner.tag, is_cacheable=False)
 
 
@@ -80,16 +80,16 @@ async def execute(session: Session, compiled: CompiledStatement, parameters: Seq
     """Run SQL EXECUTE: evaluate and cast the arguments, and run the prepared statement with them."""
     plan = compiled.plan
     assert isinstance(plan, ExecutePlan)
-    inner, context = await _prepared(session, plan), session.context(compiled, parameters)
+    inner, context = await _compile_prepared(session, plan), session.make_context(compiled, parameters)
     values = []
     for number, (given, wanted) in enumerate(zip(plan.arguments, inner.parameter_types, strict=True), 1):
         if number - 1 in inner.raw_parameters and number > session.prepared[plan.name].declared_count:
-            values.append(raw_value(value_of(given, NO_COLUMNS, context), given.type))
+            values.append(raw_value(evaluate_expression(given, NO_COLUMNS, context), given.type))
             continue
         if not can_cast(given.type, wanted, explicit=given.type == TEXT):
             raise TypeMismatch(f"parameter ${number} of type {given.type.name} cannot be cast to {wanted.name}")
-        exact = exact_number(given) if isinstance(given, Literal) and wanted.kind == "numeric" else given
-        values.append(convert(value_of(exact, NO_COLUMNS, context), exact.type, wanted, is_implicit=True))
+        exact = to_exact_numeric(given) if isinstance(given, Literal) and wanted.kind == "numeric" else given
+        values.append(convert(evaluate_expression(exact, NO_COLUMNS, context), exact.type, wanted, is_implicit=True))
     return await session.execute(inner, values)
 
 
@@ -129,7 +129,7 @@ async def add_constraint(session: Session, compiled: CompiledStatement, _paramet
     async def is_violated() -> bool:
         await run_text(session, f"REFRESH TABLE {table}")
         return bool(
-            await all_rows(await run_text(session, f"SELECT 1 FROM {table} WHERE NOT ({plan.condition}\n) LIMIT 1"))
+            await collect_rows(await run_text(session, f"SELECT 1 FROM {table} WHERE NOT ({plan.condition}\n) LIMIT 1"))
         )
 
     if not await is_violated():

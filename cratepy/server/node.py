@@ -38,16 +38,16 @@ from cratepy.cluster.service import ClusterService
 from cratepy.cluster.state_log import StateDamaged
 from cratepy.config import NodeConfig
 from cratepy.errors import CrateError
-from cratepy.execution.outside import Outside
-from cratepy.execution.snapshots.places import RepositoryPlaces
+from cratepy.execution.outside import ExternalAccessPolicy
+from cratepy.execution.snapshots.places import RepositoryLocations
 from cratepy.model import compute
 from cratepy.model.roles import Role
 from cratepy.server.authentication import Authenticator
 from cratepy.server.client_ports import ClientPort, ClientPorts, StartError, open_client_ports
 from cratepy.server.client_tls import ClientCertificates, ClientTls
-from cratepy.server.first_user import first_user, make_first_user
-from cratepy.server.free_memory import give_back_memory
-from cratepy.server.host_based import Rule, read_rules, warning
+from cratepy.server.first_user import create_first_user, read_first_user
+from cratepy.server.free_memory import release_memory_periodically
+from cratepy.server.host_based import Rule, get_exposure_warning, read_rules
 from cratepy.server.http import HttpServer
 from cratepy.server.monitoring.metrics import Metrics
 from cratepy.server.monitoring.slow_statements import log_if_slow
@@ -75,7 +75,7 @@ def run_node(config: NodeConfig, *, node_name: str, clock: Clock) -> None:
         descriptors,
     )
     try:
-        rules, user = read_rules(config.auth), first_user(os.environ)
+        rules, user = read_rules(config.auth), read_first_user(os.environ)
         certificates = ClientCertificates(config) if config.ssl_http_enabled or config.ssl_psql_enabled else None
     except (CrateError, OSError) as error:
         raise StartError(
@@ -101,15 +101,15 @@ def run_node(config: NodeConfig, *, node_name: str, clock: Clock) -> None:
             first_user=user,
             certificates=certificates,
         )
-        node.report_statements(stack, clock)
+        node.install_statement_hooks(stack, clock)
         try:
             trio.run(node.run)
         except BaseExceptionGroup as group:
-            raise _refusal(group) or group from None
+            raise _find_security_error(group) or group from None
     log.info("closed")
 
 
-def _refusal(group: BaseExceptionGroup[BaseException]) -> BaseException | None:
+def _find_security_error(group: BaseExceptionGroup[BaseException]) -> BaseException | None:
     """Return the SecurityError in an exception group, if any, so that it can be reported without a traceback."""
     found: BaseException | None = group.subgroup(SecurityError)
     while isinstance(found, BaseExceptionGroup):
@@ -134,20 +134,20 @@ def _bind_host(config: NodeConfig) -> str:
     return config.network_bind_host or config.network_host
 
 
-def _nodes_host(config: NodeConfig) -> str:
+def _configured_transport_host(config: NodeConfig) -> str:
     return config.transport_bind_host or _bind_host(config)
 
 
 def _cluster_options(config: NodeConfig, node_name: str, ports: ClientPorts) -> ClusterOptions:
-    publish_host = config.network_publish_host or _nodes_host(config)
+    publish_host = config.network_publish_host or _configured_transport_host(config)
     if publish_host in ("0.0.0.0", "::"):
-        publish_host = machine.outer_address()
+        publish_host = machine.find_external_address()
     security = _transport_security(config)
     return ClusterOptions(
         data_path=config.path_data,
         cluster_name=config.cluster_name,
         node_name=node_name,
-        bind_host=_transport_host(config, security),
+        bind_host=_choose_transport_host(config, security),
         publish_host=publish_host,
         transport_ports=range(config.transport_port.first, config.transport_port.last + 1),
         publish_port=config.transport_publish_port,
@@ -177,7 +177,7 @@ def _cluster_options(config: NodeConfig, node_name: str, ports: ClientPorts) -> 
     )
 
 
-def _is_alone(config: NodeConfig) -> bool:
+def _is_standalone(config: NodeConfig) -> bool:
     """Return True if the configuration names no other node, so that nothing needs to reach the transport port."""
     names_others = (
         config.discovery_seed_hosts
@@ -188,16 +188,16 @@ def _is_alone(config: NodeConfig) -> bool:
     return config.discovery_type == "single-node" or not names_others
 
 
-def _transport_host(config: NodeConfig, security: TransportSecurity | None) -> str:
+def _choose_transport_host(config: NodeConfig, security: TransportSecurity | None) -> str:
     """Return the address on which to listen for other nodes.
 
     It is loopback if the port is unprotected and the settings do not explicitly allow that.
     """
     asked = config.transport_insecure or bool(config.ssl_transport_mode)
-    if security is None and not asked and not is_loopback(_nodes_host(config)):
+    if security is None and not asked and not is_loopback(_configured_transport_host(config)):
         log.info("the transport port listens on loopback only: it is unprotected, and no other node is configured")
         return "127.0.0.1"
-    return _nodes_host(config)
+    return _configured_transport_host(config)
 
 
 def _transport_security(config: NodeConfig) -> TransportSecurity | None:
@@ -219,12 +219,12 @@ def _transport_security(config: NodeConfig) -> TransportSecurity | None:
         if security.weakness:
             log.warning("[cluster.secret] can be guessed: %s; give all nodes a better one", security.weakness)
         return security
-    if config.transport_insecure or config.ssl_transport_mode or is_loopback(_nodes_host(config)):
+    if config.transport_insecure or config.ssl_transport_mode or is_loopback(_configured_transport_host(config)):
         return None
-    if _is_alone(config):
+    if _is_standalone(config):
         return None
     raise StartError(
-        f"nodes on {_nodes_host(config)} would trust any peer that reaches the transport port: set the same [cluster.secret] on every node, or [ssl.transport.mode] to on with certificates; [transport.insecure] = true leaves it open"
+        f"nodes on {_configured_transport_host(config)} would trust any peer that reaches the transport port: set the same [cluster.secret] on every node, or [ssl.transport.mode] to on with certificates; [transport.insecure] = true leaves it open"
     )
 
 
@@ -254,7 +254,7 @@ class _Node:
         spill = own / "tmp"
         shutil.rmtree(spill, ignore_errors=True)  # left behind by a crash; spill files never outlive their job
         spill.mkdir(parents=True)
-        self._outside = Outside(
+        self._outside = ExternalAccessPolicy(
             allowed_networks=config.files_allowed_networks,
             allows_local_databases=config.fdw_allow_local,
             scratch_path=spill,
@@ -266,14 +266,14 @@ class _Node:
             clock=clock,
             memory_bytes=machine.memory_bytes(limit=config.memory_limit),
             statement_chars_max=config.statement_max_length,
-            places=RepositoryPlaces(config.path_repo, config.repositories_allowed_urls),
+            places=RepositoryLocations(config.path_repo, config.repositories_allowed_urls),
             outside=self._outside,
         )
         self._execution = self._statements.execution
         self._listeners: list[HttpServer | PostgresServer] = []
         self._metrics = Metrics(cluster, self._statements, memory_bytes=machine.memory_bytes(limit=config.memory_limit))
 
-    def report_statements(self, stack: contextlib.ExitStack, clock: Clock) -> None:
+    def install_statement_hooks(self, stack: contextlib.ExitStack, clock: Clock) -> None:
         """Install the slow statement log and the trace exporter, if the settings enable them."""
         config, jobs = self._config, self._execution.jobs
         if config.log_slow_statement_threshold_s:
@@ -290,8 +290,8 @@ class _Node:
                 clock=clock,
             )
             stack.callback(traces.close)
-            jobs.on_statement.append(traces.statement)
-            jobs.on_phase.append(traces.phase)
+            jobs.on_statement.append(traces.export_statement)
+            jobs.on_phase.append(traces.export_phase)
 
     async def run(self) -> None:
         """Run the node until a signal or a decommission stops it, and then close the shard store."""
@@ -299,7 +299,9 @@ class _Node:
             try:
                 async with trio.open_nursery() as nursery:
                     nursery.start_soon(self._stop_on_signal, signals, nursery)
-                    self._execution.steering.stop_node = lambda: nursery.start_soon(self._stop_soon, nursery)
+                    self._execution.alter_cluster.stop_node = lambda: nursery.start_soon(
+                        self._stop_after_decommission, nursery
+                    )
                     await self._serve(nursery)
             finally:
                 with trio.CancelScope(shield=True):
@@ -324,10 +326,10 @@ class _Node:
         http = HttpServer(
             services,
             node_name=self._node_name,
-            metrics=self._metrics.text,
+            metrics=self._metrics.render,
             body_bytes_max=self._config.http_max_content_length,
             authenticator=authenticator,
-            tls=self._tls_of("http", is_wanted=self._config.ssl_http_enabled),
+            tls=self._make_tls_getter("http", is_wanted=self._config.ssl_http_enabled),
         )
         self._listeners.append(http)
         await nursery.start(http.serve, self._ports.http.listeners)
@@ -336,7 +338,7 @@ class _Node:
             postgres = PostgresServer(
                 services,
                 authenticator=authenticator,
-                tls=self._tls_of("psql", is_wanted=self._config.ssl_psql_enabled),
+                tls=self._make_tls_getter("psql", is_wanted=self._config.ssl_psql_enabled),
             )
             self._listeners.append(postgres)
             await nursery.start(postgres.serve, self._ports.psql.listeners)
@@ -344,8 +346,8 @@ class _Node:
         await nursery.start(self._execution.run)
         nursery.start_soon(self._statements.row_counts.run)
         nursery.start_soon(self._metrics.watch_event_loop)
-        nursery.start_soon(give_back_memory, self._statements.engine)
-        nursery.start_soon(self._load_what_data_needs)
+        nursery.start_soon(release_memory_periodically, self._statements.engine)
+        nursery.start_soon(self._preload_engine)
         nursery.start_soon(RetentionSchedule(self._cluster, services).run)
         nursery.start_soon(sweep_temporary_tables, self._cluster, services.sessions)
         await nursery.start(self._cluster.run)
@@ -355,23 +357,23 @@ class _Node:
         if self._certificates is not None:
             nursery.start_soon(self._certificates.watch)
         if self._first_user is not None:
-            nursery.start_soon(make_first_user, self._first_user, self._cluster)
+            nursery.start_soon(create_first_user, self._first_user, self._cluster)
         self._log_ready()
-        self._log_who_is_let_in()
+        self._log_exposure_warning()
 
-    def _tls_of(self, protocol: str, *, is_wanted: bool) -> Callable[[], ClientTls | None]:
+    def _make_tls_getter(self, protocol: str, *, is_wanted: bool) -> Callable[[], ClientTls | None]:
         certificates = self._certificates
         if certificates is None or not is_wanted:
             return lambda: None
         return lambda: certificates.for_protocol(protocol)
 
-    def _log_who_is_let_in(self) -> None:
+    def _log_exposure_warning(self) -> None:
         """Log a warning if the node listens on a network address but its rules admit every remote client or none."""
-        if self._ports.are_for_this_machine:
+        if self._ports.are_loopback_only:
             return
         roles = self._cluster.state.roles.values()
         has_passwords = self._first_user is not None or any(role.password for role in roles)
-        text = warning(self._rules, has_passwords=has_passwords)
+        text = get_exposure_warning(self._rules, has_passwords=has_passwords)
         if text:
             log.warning(text)
 
@@ -385,7 +387,7 @@ class _Node:
             is_first = False
             nursery.start_soon(self._stop, nursery.cancel_scope)
 
-    async def _stop_soon(self, nursery: trio.Nursery) -> None:
+    async def _stop_after_decommission(self, nursery: trio.Nursery) -> None:
         """Stop the node after a short delay, so that the node that requested the decommission receives the reply."""
         log.info("stopping ... (decommissioned)")
         await trio.sleep(limits.DECOMMISSION_ANSWER_S)
@@ -397,10 +399,10 @@ class _Node:
             async with trio.open_nursery() as nursery:
                 for listener in self._listeners:
                     nursery.start_soon(listener.stop)
-            await self._execution.finish_runs()
+            await self._execution.wait_for_running_queries()
         scope.cancel()
 
-    async def _load_what_data_needs(self) -> None:
+    async def _preload_engine(self) -> None:
         """Load Arrow's compute functions and the engine once the cluster has a table, so that the first query does not
         pay for it.
 
@@ -410,7 +412,7 @@ class _Node:
         await self._cluster.wait_for(lambda state: bool(state.tables), timeout_s=float("inf"))
         latest = trio.current_time() + limits.LOAD_AFTER_TABLE_MAX_S
         before = None
-        while (seen := (self._cluster.state.version, self._execution.statements_begun)) != before:
+        while (seen := (self._cluster.state.version, self._execution.statement_activity_count)) != before:
             if trio.current_time() >= latest:
                 break
             before = seen

@@ -21,14 +21,14 @@ from cratepy.cluster.tools import ToolError
 from cratepy.config import NodeConfig, load_config
 from cratepy.errors import CrateError
 
-_Tool = Callable[["_Run"], None]
+_Tool = Callable[["_ToolContext"], None]
 
 
-class _Refused(Exception):
+class _Declined(Exception):
     """The operator declined the confirmation prompt."""
 
 
-class _Run:
+class _ToolContext:
     """The context of one tool invocation: its arguments, the configuration and the locked node directory."""
 
     def __init__(self, parsed: argparse.Namespace, config: NodeConfig, directory: NodeDirectory, clock: Clock) -> None:
@@ -37,7 +37,7 @@ class _Run:
         self.directory = directory
         self.clock = clock
 
-    def log(self) -> StateLog:
+    def open_state_log(self) -> StateLog:
         return self.directory.open_log(cluster_name=None)
 
     def confirm(self, *consequences: str) -> None:
@@ -57,7 +57,7 @@ class _Run:
         if not answer:
             print()
         if answer.strip().lower() not in ("y", "yes"):
-            raise _Refused
+            raise _Declined
 
 
 def add_parser(commands: argparse._SubParsersAction[argparse.ArgumentParser]) -> None:
@@ -89,31 +89,31 @@ def run_tool(parsed: argparse.Namespace, clock: Clock) -> int:
             raise ToolError(f"there is no node in {config.path_data}")
         directory = NodeDirectory(path, new_node_id="")
     except (CrateError, StateDamaged, OSError) as error:
-        return _failed(error)
+        return _report_failure(error)
     except DirectoryInUse as error:
-        return _failed(f"{error}: stop the node first")
+        return _report_failure(f"{error}: stop the node first")
     try:
-        _TOOLS[parsed.tool][1](_Run(parsed, config, directory, clock))
-    except _Refused:
+        _TOOLS[parsed.tool][1](_ToolContext(parsed, config, directory, clock))
+    except _Declined:
         print("nothing was changed")
         return 1
     except (CrateError, StateDamaged, OSError) as error:
-        return _failed(error)
+        return _report_failure(error)
     finally:
         directory.close()
     return 0
 
 
-def _failed(error: Exception | str) -> int:
+def _report_failure(error: Exception | str) -> int:
     message = error.message if isinstance(error, CrateError) else str(error)
     print(f"cratepy: {message}", file=sys.stderr)
     return 1
 
 
-def _unsafe_bootstrap(run: _Run) -> None:
+def _unsafe_bootstrap(run: _ToolContext) -> None:
     if not run.config.node_master:
         raise ToolError("this node is not master-eligible (node.master: false): it cannot lead a cluster")
-    log = run.log()
+    log = run.open_state_log()
     run.confirm(
         f"This node has cluster state term {log.state.coordination.term}, version {log.state.version}.",
         "It becomes the only voter of a new cluster. Changes of tables that only the lost nodes knew are LOST, and so are",
@@ -124,8 +124,8 @@ def _unsafe_bootstrap(run: _Run) -> None:
     print("Master node was successfully bootstrapped. Start it, then detach the other nodes and start them.")
 
 
-def _detach_cluster(run: _Run) -> None:
-    log = run.log()
+def _detach_cluster(run: _ToolContext) -> None:
+    log = run.open_state_log()
     run.confirm(
         f"This node leaves cluster {log.state.coordination.cluster_uuid} and joins whatever cluster it finds next.",
         "The cluster it joins decides which tables there are; rows here that it does not know of are LOST.",
@@ -135,7 +135,7 @@ def _detach_cluster(run: _Run) -> None:
     print("Node was successfully detached from the cluster.")
 
 
-def _repurpose(run: _Run) -> None:
+def _repurpose(run: _ToolContext) -> None:
     path, config = run.directory.path, run.config
     if config.node_data:
         raise ToolError("nothing to repurpose: this node holds data (set -C node.data=false to take that from it)")
@@ -154,8 +154,8 @@ def _repurpose(run: _Run) -> None:
     print(f"Node successfully repurposed: {len(shards)} shard copies deleted.")
 
 
-def _remove_settings(run: _Run) -> None:
-    log = run.log()
+def _remove_settings(run: _ToolContext) -> None:
+    log = run.open_state_log()
     names = tools.matching_settings(log, run.parsed.patterns)
     run.confirm(
         f"These persistent cluster settings are removed from this node's state: {', '.join(names)}.",
@@ -165,7 +165,7 @@ def _remove_settings(run: _Run) -> None:
         print(f"removed {name}")
 
 
-def _override_version(run: _Run) -> None:
+def _override_version(run: _ToolContext) -> None:
     version = run.directory.version
     if version == __version__:
         print(f"the data was written by version {version}, which is this one: nothing to override")
@@ -178,8 +178,8 @@ def _override_version(run: _Run) -> None:
     print(f"Successfully overwrote the node's version: {__version__}.")
 
 
-def _show_state(run: _Run) -> None:
-    print(tools.as_json(tools.shown_state(run.directory, run.log())))
+def _show_state(run: _ToolContext) -> None:
+    print(tools.as_json(tools.describe_state(run.directory, run.open_state_log())))
 
 
 _TOOLS: dict[str, tuple[str, _Tool]] = {

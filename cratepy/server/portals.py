@@ -40,7 +40,7 @@ from cratepy.protocols.postgres.parameters import (
     ColumnDecoder,
     Decoder,
     column_decoder,
-    is_read_at_once,
+    is_vectorized_column,
     parameter_decoder,
 )
 from cratepy.protocols.postgres.repeats import RepeatedColumn
@@ -53,7 +53,7 @@ _READ_AS_USED: Final = (OBJECT, BYTEA, array_of(BYTEA))
 _READ_RAW: Final = NUMERIC_KINDS | TIMESTAMP_KINDS | {"date", "boolean"}
 
 
-def decoded(decoders: Sequence[Decoder], values: Sequence[bytes | None]) -> list[object]:
+def decode_parameters(decoders: Sequence[Decoder], values: Sequence[bytes | None]) -> list[object]:
     """Decode the raw parameters of a Bind message, one decoder per value.
 
     NULLs stay None, and decoder errors propagate.
@@ -62,7 +62,7 @@ def decoded(decoders: Sequence[Decoder], values: Sequence[bytes | None]) -> list
 
 
 def _decode_raw(decode_text: Decoder, data_type: DataType, data: bytes) -> Any:
-    """Decode a text parameter to ``data_type`` if that loses nothing.
+    """Decode a text parameter to ``resolve_type_name`` if that loses nothing.
 
     Otherwise return the raw value, and leave the decision to the writer.
     """
@@ -91,7 +91,7 @@ class PreparedStatement:
         #: The result columns that may have been described to the client.
         self._columns: tuple[OutputColumn, ...] | None = None
         #: The parameter types that may have been described to the client.
-        self._first_types: tuple[DataType, ...] = ()
+        self._described_types: tuple[DataType, ...] = ()
         self._state_version = -1
         self._view_key: tuple[Any, ...] = ()
         self._is_used = False
@@ -103,7 +103,7 @@ class PreparedStatement:
         #: The decoded values of the last Bind that the fast path declined, kept until the general path takes them.
         self._declined: tuple[Bind, CompiledStatement, list[object]] | None = None
 
-    def current(self, session: Session) -> CompiledStatement | None:
+    def get_valid_plan(self, session: Session) -> CompiledStatement | None:
         """Return the cached plan if it is valid for the current cluster state and session view and may still be used,
         otherwise None.
         """
@@ -122,7 +122,7 @@ class PreparedStatement:
 
         Raises UnsupportedFeature with PostgreSQL's message, which drivers match on, if the result columns have changed.
         """
-        current = self.current(session)
+        current = self.get_valid_plan(session)
         if current is not None:
             return current
         compiled = self.compiled
@@ -132,13 +132,13 @@ class PreparedStatement:
         self._styles = session.settings.styles
         fresh = await session.compile(self.text, self.declared_types)
         if compiled is not None:
-            if _shape(fresh.columns) != _shape(self._columns):
+            if _get_client_visible_shape(fresh.columns) != _get_client_visible_shape(self._columns):
                 self.compiled = None
                 raise UnsupportedFeature("cached plan must not change result type")
             if (fresh.parameter_types, fresh.raw_parameters) != (compiled.parameter_types, compiled.raw_parameters):
                 self._decoders.clear()
         else:
-            self._columns, self._first_types = fresh.columns, fresh.parameter_types
+            self._columns, self._described_types = fresh.columns, fresh.parameter_types
         if fresh.columns is not None:
             fresh = msgspec.structs.replace(fresh, is_described=True)
         self.compiled = fresh
@@ -160,7 +160,7 @@ class PreparedStatement:
             for i, data_type in enumerate(self.compiled.parameter_types)
         ]
 
-    def decoders(self, formats: tuple[int, ...]) -> list[Decoder]:
+    def get_decoders(self, formats: tuple[int, ...]) -> list[Decoder]:
         """Return one decoder per parameter, for the format codes of a Bind message. The result is cached."""
         found = self._decoders.get(formats)
         if found is None:
@@ -183,7 +183,7 @@ class PreparedStatement:
     def has_declined(self, bind: Bind) -> bool:
         return self._declined is not None and self._declined[0] is bind
 
-    def values(self, bind: Bind) -> list[object]:
+    def decode_bind(self, bind: Bind) -> list[object]:
         """Return the decoded parameters of a Bind message, reusing those that the fast path saved.
 
         Decoder errors propagate.
@@ -191,9 +191,9 @@ class PreparedStatement:
         declined, self._declined = self._declined, None
         if declined is not None and declined[0] is bind and declined[1] is self.compiled:
             return declined[2]
-        return decoded(self.decoders(bind.parameter_formats), bind.parameters)
+        return decode_parameters(self.get_decoders(bind.parameter_formats), bind.parameters)
 
-    def column_decoders(self, formats: tuple[int, ...]) -> list[ColumnDecoder]:
+    def make_column_decoders(self, formats: tuple[int, ...]) -> list[ColumnDecoder]:
         """Return one decoder per parameter that converts that parameter's values from many Bind
         messages in one call.
         """
@@ -204,10 +204,10 @@ class PreparedStatement:
             for i, (data_type, is_binary) in enumerate(self._wire_forms(formats))
         ]
 
-    def are_read_at_once(self, formats: tuple[int, ...], columns: Sequence[RepeatedColumn]) -> bool:
+    def has_vectorized_decoders(self, formats: tuple[int, ...], columns: Sequence[RepeatedColumn]) -> bool:
         """Return True if all of these parameter columns have a fast, vectorized decoder."""
         return all(
-            is_read_at_once(data_type, self._declared_oid(i), column, is_binary=is_binary)
+            is_vectorized_column(data_type, self._declared_oid(i), column, is_binary=is_binary)
             for i, ((data_type, is_binary), column) in enumerate(zip(self._wire_forms(formats), columns, strict=True))
         )
 
@@ -219,8 +219,8 @@ class PreparedStatement:
         types = self._wire_types()
         codes = column_formats(formats, len(types))
         return [
-            (told if code and is_widening(told, data_type) else data_type, bool(code))
-            for data_type, told, code in zip(types, self._first_types, codes, strict=True)
+            (described if code and is_widening(described, data_type) else data_type, bool(code))
+            for data_type, described, code in zip(types, self._described_types, codes, strict=True)
         ]
 
     def _raw_decoder(self, position: int, data_type: DataType, *, is_binary: bool) -> Decoder | None:
@@ -248,7 +248,7 @@ class PreparedStatement:
     def _declared_oid(self, position: int) -> int:
         return self.type_oids[position] if position < len(self.type_oids) else 0
 
-    def encoder(self, columns: tuple[OutputColumn, ...], formats: tuple[int, ...]) -> RowEncoder:
+    def get_encoder(self, columns: tuple[OutputColumn, ...], formats: tuple[int, ...]) -> RowEncoder:
         """Return the row encoder for these result columns and format codes. The result is cached."""
         found = self._encoders.get(formats)
         if found is None or found.columns != columns or found.styles != self._styles:
@@ -276,7 +276,7 @@ def check_result_formats(formats: tuple[int, ...], columns: tuple[OutputColumn, 
         raise ProtocolViolation(f"bind message has {len(formats)} result formats but query has {count} columns")
 
 
-def _shape(columns: tuple[OutputColumn, ...] | None) -> list[tuple[str, DataType | int]] | None:
+def _get_client_visible_shape(columns: tuple[OutputColumn, ...] | None) -> list[tuple[str, DataType | int]] | None:
     """Return the names and types of the columns as a client sees them.
 
     An enum is identified by its OID, so new labels do not count as a change.

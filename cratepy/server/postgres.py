@@ -23,7 +23,14 @@ from cratepy.server.authentication import Authenticator
 from cratepy.server.client_tls import ClientTls
 from cratepy.server.listening import ClientListener
 from cratepy.server.postgres_connection import PostgresConnection
-from cratepy.server.postgres_startup import BackendKey, authenticate, greet, open_session, read_startup, refuse
+from cratepy.server.postgres_startup import (
+    BackendKey,
+    authenticate,
+    open_session,
+    read_startup,
+    send_fatal_error,
+    write_greeting,
+)
 from cratepy.server.session import SessionServices, default_authenticator
 from cratepy.server.sockets import ClientSocket
 
@@ -56,17 +63,17 @@ class PostgresServer(ClientListener):
         decoder = FrontendDecoder(message_bytes_max=limits.LOGIN_MESSAGE_BYTES_MAX)
         started: tuple[PostgresConnection, BackendKey] | None = None
         with trio.move_on_after(limits.PG_STARTUP_TIMEOUT_S) as scope:
-            forget = self._strangers.add(scope, at_most=limits.STRANGERS_MAX)
+            forget = self._unauthenticated.add(scope, at_most=limits.STRANGERS_MAX)
             try:
                 started = await self._start(client, decoder)
             except CrateError as error:
                 if isinstance(error, Unauthorized):
                     self._authenticator.refused_logins.add(client.peer_address, error.message)
-                await refuse(client, error)
+                await send_fatal_error(client, error)
             finally:
                 forget()
         if started is not None:
-            await self._converse(client, *started)
+            await self._serve_connection(client, *started)
 
     async def _start(
         self, client: ClientSocket, decoder: FrontendDecoder
@@ -87,17 +94,17 @@ class PostgresServer(ClientListener):
         session = open_session(message, self._services, user, client)
         key = self._new_key()
         session.backend_pid = key.process_id
-        greet(client, message, session, key)
+        write_greeting(client, message, session, key)
         await client.flush()
-        return PostgresConnection(client, decoder, session, self._conversations), key
+        return PostgresConnection(client, decoder, session, self._open_connections), key
 
-    async def _converse(self, client: ClientSocket, connection: PostgresConnection, key: BackendKey) -> None:
+    async def _serve_connection(self, client: ClientSocket, connection: PostgresConnection, key: BackendKey) -> None:
         """Run a connection's message loop until it ends, cancel its statement if the client disconnects, and close its
         session.
         """
         self._registry.connections[key] = connection
         try:
-            with self._conversations.open(connection) as scope:
+            with self._open_connections.track(connection) as scope:
 
                 def hang_up() -> None:
                     connection.is_gone = True
@@ -111,9 +118,9 @@ class PostgresServer(ClientListener):
                         await connection.run()
                     finally:
                         client.when_hung_up(None)
-                if (self._conversations.is_stopping or scope.cancel_called) and not connection.is_gone:
+                if (self._open_connections.is_stopping or scope.cancel_called) and not connection.is_gone:
                     with trio.move_on_after(limits.GOODBYE_S):
-                        await connection.say_goodbye()
+                        await connection.send_shutdown_error()
         finally:
             del self._registry.connections[key]
             with trio.CancelScope(shield=True, deadline=trio.current_time() + limits.CONNECTION_CLOSE_TIMEOUT_S):

@@ -17,13 +17,13 @@ from cratepy.errors import CrateError
 from cratepy.execution.pending_jobs import Answer, Unanswered
 from cratepy.protocols.postgres.decoder import FrontendDecoder
 from cratepy.protocols.postgres.messages import Bind, FrontendMessage
-from cratepy.server.extended_queries import next_execution, query_of
-from cratepy.server.portals import Portal, PreparedStatement, decoded
+from cratepy.server.extended_queries import get_extended_query, peek_execution_frames
+from cratepy.server.portals import Portal, PreparedStatement, decode_parameters
 from cratepy.server.session import Session
 from cratepy.server.sockets import ClientGone, ClientSocket
 
 
-class AtOnce:
+class ExtendedFastPath:
     """The fast path of one connection.
 
     ``statements`` and ``portals`` belong to the connection. ``is_free`` returns True if the connection is not in a
@@ -49,32 +49,32 @@ class AtOnce:
         self._portals = portals
         self._is_free = is_free
         #: A decoded message that is left for the task, and the error, if any, from decoding or handling it.
-        self._taken: FrontendMessage | None = None
-        self._raised: Exception | None = None
+        self._pending_message: FrontendMessage | None = None
+        self._pending_error: Exception | None = None
         self._was_answered: trio.Event | None = None
-        client.take = self.take
+        client.on_readable = self.on_readable
 
     def next_message(self) -> FrontendMessage | None:
         """Return the next message for the connection's task, or None if more bytes are needed.
 
         Raises ProtocolViolation.
         """
-        if self._taken is None:
-            if self._raised is not None:
-                raise self._raised
+        if self._pending_message is None:
+            if self._pending_error is not None:
+                raise self._pending_error
             return self._decoder.next_message()
-        message, self._taken = self._taken, None
+        message, self._pending_message = self._pending_message, None
         return message
 
     def raise_failure(self) -> None:
         """Re-raise the error, if any, that the fast path got while handling the message that :meth:`next_message`
         returned.
         """
-        raised, self._raised = self._raised, None
+        raised, self._pending_error = self._pending_error, None
         if raised is not None:
             raise raised
 
-    def take(self) -> bool:
+    def on_readable(self) -> bool:
         """Read from the socket and answer what the fast path can, while the task is waiting.
 
         Return False if the task must be woken for the rest.
@@ -84,28 +84,28 @@ class AtOnce:
         client, decoder = self._client, self._decoder
         is_done = False
         try:
-            data = client.receive_now()
+            data = client.receive_nowait()
             if data is None:
                 return True
             decoder.feed(data)
             for _ in range(limits.CONNECTION_TURN_MAX):
-                self._taken = message = decoder.next_message()
+                self._pending_message = message = decoder.next_message()
                 if message is None:
                     is_done = not client.may_have_more
                     break
-                if type(message) is not Bind or self.awaits_answer or not self.answer(message):
+                if type(message) is not Bind or self.awaits_answer or not self.try_execute(message):
                     break
-                self._taken = None
+                self._pending_message = None
             if client.pending_bytes and not self.awaits_answer:
-                is_done = client.send_now() and is_done
+                is_done = client.send_nowait() and is_done
         except ClientGone:
             return False  # the task will notice the disconnect too
         except Exception as raised:  # re-raised when the task handles the message
-            self._raised = raised
+            self._pending_error = raised
             return False
         return is_done
 
-    def answer(self, bind: Bind) -> bool:
+    def try_execute(self, bind: Bind) -> bool:
         """Try to execute the Bind/Execute/Sync sequence that starts with this Bind, without waiting. Return False if
         nothing was done.
 
@@ -116,26 +116,26 @@ class AtOnce:
         if statement is None or bind.portal or self._portals or statement.has_declined(bind):
             return False
         session, decoder = self._session, self._decoder
-        compiled = statement.current(session)
-        frames = None if compiled is None else next_execution(decoder)
+        compiled = statement.get_valid_plan(session)
+        frames = None if compiled is None else peek_execution_frames(decoder)
         if compiled is None or frames is None or session.transaction_status == "E":
             return False
         try:
-            query = query_of(statement, compiled, bind)
-            parameters = decoded(query.decoders, bind.parameters)
+            query = get_extended_query(statement, compiled, bind)
+            parameters = decode_parameters(query.decoders, bind.parameters)
         except CrateError:
             return False  # the general path reports the error at the right message
-        head = query.head(frames)
+        head = query.get_reply_prefix(frames)
 
         def reply_later(answer: Answer | CrateError) -> None:
-            self._reply_later(head + query.end_later(answer, session))
+            self._send_pending_reply(head + query.complete_pending(answer, session))
 
         self.awaits_answer = True
         outcome: Answer | Unanswered = Unanswered.NEEDS_TASK
         try:
             outcome = session.start(compiled, parameters, reply_later)
             if not isinstance(outcome, Unanswered):
-                self._client.write(head + query.end(outcome, session.transaction_status))
+                self._client.write(head + query.encode_result(outcome, session.transaction_status))
         except CrateError:
             self._client.write(head)
             raise
@@ -157,7 +157,7 @@ class AtOnce:
             self._was_answered = trio.Event()
             await self._was_answered.wait()
 
-    def _reply_later(self, reply: bytes) -> None:
+    def _send_pending_reply(self, reply: bytes) -> None:
         """Send the reply of a pending statement from its completion callback, and wake the task if it
         has to continue.
         """
@@ -167,7 +167,7 @@ class AtOnce:
             self._was_answered.set()
             self._was_answered = None
         try:
-            if not self._client.send_now():
+            if not self._client.send_nowait():
                 self._client.wake()
         except ClientGone:
             pass  # the disconnect will end the connection

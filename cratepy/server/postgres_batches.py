@@ -19,14 +19,14 @@ import trio
 
 from cratepy import limits
 from cratepy.errors import CrateError, DocumentMissing
-from cratepy.execution.results import BulkItem, Result, runs_of
-from cratepy.model.parameter_columns import ParameterColumn, ParameterColumns, joined_columns
+from cratepy.execution.results import BulkItem, Result, run_length_encode
+from cratepy.model.parameter_columns import ParameterColumn, ParameterColumns, concat_column_chunks
 from cratepy.model.plan import CompiledStatement
 from cratepy.protocols.postgres import encoder
 from cratepy.protocols.postgres.decoder import FrontendDecoder
 from cratepy.protocols.postgres.messages import Bind
-from cratepy.protocols.postgres.repeats import RepeatedColumn, Repeats
-from cratepy.server.portals import PreparedStatement, decoded
+from cratepy.protocols.postgres.repeats import RepeatedBinds, RepeatedColumn
+from cratepy.server.portals import PreparedStatement, decode_parameters
 from cratepy.server.postgres_results import write_notices
 from cratepy.server.session import BULK_PLANS, Session, command_tag
 from cratepy.server.sockets import ClientSocket
@@ -45,10 +45,10 @@ class ExecuteBatch:
         self.compiled = compiled
         self.bind = bind
         #: The items in order, in groups that either arrived as decoded messages or were taken from the buffer in bulk.
-        self._parts: list[list[list[bytes | None]] | Repeats] = [[bind.parameters]]
+        self._groups: list[list[list[bytes | None]] | RepeatedBinds] = [[bind.parameters]]
         #: The decoded columns of the leading groups, which were decoded while later items were still arriving.
-        self._pieces: list[list[ParameterColumn]] = []
-        self._is_readable = True
+        self._decoded_groups: list[list[ParameterColumn]] = []
+        self._decodes_eagerly = True
         self.count = 1
         self._bytes = len(bind.head)
         #: True if the last Bind has no Execute yet.
@@ -64,23 +64,23 @@ class ExecuteBatch:
         return not self.is_open and bind.head == self.bind.head and bind.tail == self.bind.tail
 
     def add(self, bind: Bind) -> None:
-        last = self._parts[-1]
-        if isinstance(last, Repeats) or len(self._pieces) == len(self._parts):
-            self._parts.append([bind.parameters])
+        last = self._groups[-1]
+        if isinstance(last, RepeatedBinds) or len(self._decoded_groups) == len(self._groups):
+            self._groups.append([bind.parameters])
         else:
             last.append(bind.parameters)
         self.count += 1
         self.is_open = True
         self.is_item_described = False
 
-    def describe(self) -> None:
+    def record_describe(self) -> None:
         """Record that the client asked to describe the portal of the open item."""
         self.is_item_described = True
         if self.count == 1:
             self.is_described = True
 
     @property
-    def is_item_alike(self) -> bool:
+    def is_item_consistent(self) -> bool:
         """True if the open item and the first item were both described, or neither was."""
         return self.is_item_described == self.is_described
 
@@ -88,7 +88,7 @@ class ExecuteBatch:
     def is_full(self) -> bool:
         return self.count >= limits.PG_BATCH_EXECUTES_MAX or self._bytes >= limits.PG_BATCH_BYTES_MAX
 
-    def execute(self, decoder: FrontendDecoder) -> None:
+    def record_execute(self, decoder: FrontendDecoder) -> None:
         """Record the Execute of the open item, and consume all similar items that follow it in the decoder's buffer.
 
         Nothing is run yet.
@@ -107,12 +107,12 @@ class ExecuteBatch:
             rows_max=limits.PG_BATCH_EXECUTES_MAX - self.count,
         )
         if taken is not None:
-            self._parts.append(taken)
+            self._groups.append(taken)
             self.count += taken.count
-            self._read_while_more_come(taken)
+            self._decode_eagerly(taken)
         self._bytes += before - decoder.buffered_bytes
 
-    def close_item(self) -> Bind | None:
+    def pop_open_item(self) -> Bind | None:
         """Remove and return the last Bind if it has no Execute, because a different message follows.
 
         Return None otherwise.
@@ -120,8 +120,8 @@ class ExecuteBatch:
         if not self.is_open:
             return None
         self.is_open = False
-        last = self._parts[-1]
-        assert not isinstance(last, Repeats), "an open item came as a message"
+        last = self._groups[-1]
+        assert not isinstance(last, RepeatedBinds), "an open item came as a message"
         self.count -= 1
         return Bind(
             self.bind.portal,
@@ -144,7 +144,7 @@ class ExecuteBatch:
         failure: CrateError | None = None
         values: Sequence[Sequence[Any]]
         try:
-            if self._unread_values <= limits.BULK_INLINE_VALUES:
+            if self._undecoded_value_count <= limits.BULK_INLINE_VALUES:
                 values = self._decode()
             else:
                 values = await trio.to_thread.run_sync(self._decode)
@@ -154,7 +154,7 @@ class ExecuteBatch:
             try:
                 result = await session.execute(self.compiled, values[0])
             except CrateError:
-                client.write(self._before)
+                client.write(self._reply_prefix)
                 raise
             session.finish()
             if result.notices or result.warnings:
@@ -175,12 +175,12 @@ class ExecuteBatch:
         if not self.bind.parameters:
             return ParameterColumns((), self.count)
         if self.count == 1:
-            return [self.statement.values(self.bind)]
-        pieces = [*self._pieces, *self._columns_of(self._parts[len(self._pieces) :])]
+            return [self.statement.decode_bind(self.bind)]
+        pieces = [*self._decoded_groups, *self._decode_groups(self._groups[len(self._decoded_groups) :])]
         pieces = [piece for piece in pieces if piece]
-        return ParameterColumns([joined_columns(parts) for parts in zip(*pieces, strict=True)], self.count)
+        return ParameterColumns([concat_column_chunks(parts) for parts in zip(*pieces, strict=True)], self.count)
 
-    def _read_while_more_come(self, taken: Repeats) -> None:
+    def _decode_eagerly(self, taken: RepeatedBinds) -> None:
         """Decode the collected items now if that is cheap, while the client is still sending more. Otherwise a worker
         thread decodes them later.
 
@@ -189,58 +189,58 @@ class ExecuteBatch:
         count = taken.count * len(self.bind.parameters)
         if count > limits.BULK_INLINE_VALUES and (
             count > limits.PG_EAGER_VALUES
-            or not self.statement.are_read_at_once(self.bind.parameter_formats, taken.columns)
+            or not self.statement.has_vectorized_decoders(self.bind.parameter_formats, taken.columns)
         ):
-            self._is_readable = False
-        if self._is_readable:
+            self._decodes_eagerly = False
+        if self._decodes_eagerly:
             try:
-                self._pieces += self._columns_of(self._parts[len(self._pieces) :])
+                self._decoded_groups += self._decode_groups(self._groups[len(self._decoded_groups) :])
             except CrateError:
-                self._is_readable = False
+                self._decodes_eagerly = False
 
-    def _columns_of(self, parts: Sequence[list[list[bytes | None]] | Repeats]) -> list[list[ParameterColumn]]:
+    def _decode_groups(self, parts: Sequence[list[list[bytes | None]] | RepeatedBinds]) -> list[list[ParameterColumn]]:
         """Decode each group of items into parameter columns. A group without items yields an empty list."""
-        decoders = self.statement.column_decoders(self.bind.parameter_formats)
+        decoders = self.statement.make_column_decoders(self.bind.parameter_formats)
         pieces: list[list[ParameterColumn]] = []
         for part in parts:
             columns: Sequence[Sequence[bytes | None] | RepeatedColumn]
-            columns = part.columns if isinstance(part, Repeats) else tuple(zip(*part, strict=True))
+            columns = part.columns if isinstance(part, RepeatedBinds) else tuple(zip(*part, strict=True))
             read = [decode(column) for decode, column in zip(decoders, columns, strict=True)] if columns else []
             pieces.append(read)
         return pieces
 
     @property
-    def _unread_values(self) -> int:
+    def _undecoded_value_count(self) -> int:
         """The number of parameter values that have not been decoded yet."""
-        unread = self._parts[len(self._pieces) :]
-        return sum(part.count if isinstance(part, Repeats) else len(part) for part in unread) * len(
+        unread = self._groups[len(self._decoded_groups) :]
+        return sum(part.count if isinstance(part, RepeatedBinds) else len(part) for part in unread) * len(
             self.bind.parameters
         )
 
     def _rows(self) -> Iterator[list[bytes | None]]:
-        for part in self._parts:
-            yield from part.rows() if isinstance(part, Repeats) else part
+        for part in self._groups:
+            yield from part.rows() if isinstance(part, RepeatedBinds) else part
 
     def _decode_until_error(self) -> tuple[list[Any], CrateError]:
         """Decode the items one by one, and return those before the first invalid one together with its error."""
-        decoders = self.statement.decoders(self.bind.parameter_formats)
+        decoders = self.statement.get_decoders(self.bind.parameter_formats)
         values: list[Any] = []
         for row in self._rows():
             try:
-                values.append(decoded(decoders, row))
+                values.append(decode_parameters(decoders, row))
             except CrateError as error:
                 return values, error
         raise AssertionError("decoding failed as a whole and worked row by row")
 
     @property
-    def _before(self) -> bytes:
+    def _reply_prefix(self) -> bytes:
         """The messages that precede each item's result: BindComplete, and NoData if the portal was described."""
         return encoder.BIND_COMPLETE + (encoder.NO_DATA if self.is_described else b"")
 
     def _reply(self, items: list[BulkItem], session: Session, client: ClientSocket) -> None:
-        before = self._before
+        before = self._reply_prefix
         replies: dict[int, bytes] = {}
-        for item, count in runs_of(items):
+        for item, count in run_length_encode(items):
             if item.error is not None and not isinstance(item.error, DocumentMissing):
                 client.write(before)
                 raise item.error

@@ -64,12 +64,12 @@ from cratepy.protocols.postgres.messages import (
     Terminate,
 )
 from cratepy.protocols.postgres.rows import RowEncoder
-from cratepy.server.conversations import Conversations
+from cratepy.server.conversations import OpenConnections
 from cratepy.server.copy_streams import copy_from_client, copy_to_client
 from cratepy.server.portals import Portal, PreparedStatement, check_result_formats
-from cratepy.server.postgres_at_once import AtOnce
+from cratepy.server.postgres_at_once import ExtendedFastPath
 from cratepy.server.postgres_batches import ExecuteBatch, is_batchable
-from cratepy.server.postgres_results import copy_with_notices, send_all, send_some, write_notices
+from cratepy.server.postgres_results import copy_with_notices, send_all, send_portal_rows, write_notices
 from cratepy.server.session import Session, check_parameter_count, command_tag
 from cratepy.server.sockets import ClientGone, ClientSocket
 
@@ -85,14 +85,14 @@ class PostgresConnection:
     """
 
     def __init__(
-        self, client: ClientSocket, decoder: FrontendDecoder, session: Session, conversations: Conversations
+        self, client: ClientSocket, decoder: FrontendDecoder, session: Session, open_connections: OpenConnections
     ) -> None:
         self.session = session
         self.is_gone = False
         self._is_handling = False
         self._client = client
         self._decoder = decoder
-        self._conversations = conversations
+        self._open_connections = open_connections
         self._statements: dict[str, PreparedStatement] = {}
         self._portals: dict[str, Portal] = {}
         self._batch: ExecuteBatch | None = None
@@ -100,7 +100,7 @@ class PostgresConnection:
         self._is_ended = False
         #: True during COPY FROM STDIN, when the client's messages carry rows instead of statements.
         self._is_copying = False
-        self._at_once = AtOnce(
+        self._fast_path = ExtendedFastPath(
             client,
             decoder,
             session,
@@ -113,26 +113,26 @@ class PostgresConnection:
     @property
     def is_running(self) -> bool:
         """True if a statement may be running, so that a disconnect of the client should cancel it."""
-        return self._is_handling or self._at_once.awaits_answer
+        return self._is_handling or self._fast_path.awaits_answer
 
     async def run(self) -> None:
         """Handle messages until the client disconnects or violates the protocol, or the node stops."""
         turns = 0
         try:
             while not self._is_ended:
-                message = self._at_once.next_message()
+                message = self._fast_path.next_message()
                 if message is None:
                     self._is_handling = False
-                    if self._client.is_behind:
+                    if self._client.has_unsent_data:
                         await self._client.flush()
-                    if self._conversations.is_stopping:
-                        await self._at_once.wait_for_answer()
+                    if self._open_connections.is_stopping:
+                        await self._fast_path.wait_for_answer()
                         return
                     data = await self._client.receive()
                     self._decoder.feed(data)
                     continue
                 self._is_handling = True
-                await self._at_once.wait_for_answer()
+                await self._fast_path.wait_for_answer()
                 if self.is_gone:
                     return
                 turns += 1
@@ -147,7 +147,7 @@ class PostgresConnection:
             self._is_handling = False
             await self._client.linger()
 
-    async def say_goodbye(self) -> None:
+    async def send_shutdown_error(self) -> None:
         """Send a FATAL error that says the node is stopping, so that the client reconnects to another node."""
         error = NodeStopping("terminating connection due to administrator command")
         self._client.write(encoder.error_response(error, severity="FATAL"))
@@ -164,7 +164,7 @@ class PostgresConnection:
         if self._skips_until_sync and not isinstance(message, Sync | Terminate):
             return
         try:
-            self._at_once.raise_failure()
+            self._fast_path.raise_failure()
             # Check Bind and Execute first, because nearly all messages are one of them.
             kind = type(message)
             if kind is Bind:
@@ -195,13 +195,13 @@ class PostgresConnection:
             # The batch that this Sync ended failed.
             await self._sync()
         elif isinstance(message, Query | FunctionCall) and not self._skips_until_sync:
-            await self._ready()
+            await self._send_ready_for_query()
         else:
             self._skips_until_sync = True
             await self._client.flush()
 
     async def _dispatch(self, message: FrontendMessage) -> None:
-        if isinstance(message, Describe) and self._describes_batch(message):
+        if isinstance(message, Describe) and self._try_describe_batch_item(message):
             return
         if self._batch is not None:
             await self._run_batch()
@@ -217,7 +217,7 @@ class PostgresConnection:
             case Describe():
                 await self._describe(message)
             case Query():
-                await self._query(message)
+                await self._run_simple_query(message)
             case Close():
                 await self._close(message)
             case Flush():
@@ -235,7 +235,7 @@ class PostgresConnection:
 
     # --- simple query ------------------------------------------------------------------------------------------------
 
-    async def _query(self, message: Query) -> None:
+    async def _run_simple_query(self, message: Query) -> None:
         session = self.session
         self._statements.pop("", None)
         pieces = await session.split(message.text)
@@ -245,7 +245,7 @@ class PostgresConnection:
             compiled = await session.compile(text, origin=(message.text, offset))
             check_parameter_count(0, len(compiled.parameter_types))
             await self._run_simple(compiled)
-        await self._ready()
+        await self._send_ready_for_query()
 
     async def _run_simple(self, compiled: CompiledStatement) -> None:
         session = self.session
@@ -259,7 +259,7 @@ class PostgresConnection:
         finally:
             if result.rows is None:
                 await result.aclose()
-        self._complete(compiled, count, status, result)
+        self._write_command_complete(compiled, count, status, result)
         if self._portals and _ends_transaction(compiled):
             await self._close_portals()
 
@@ -297,16 +297,18 @@ class PostgresConnection:
             raise CursorIsForwardOnly("The portal of a query can only be moved forward")
         if portal.is_complete:
             return Result(rowcount=0)
-        await self._begin(portal, portal.compiled)
-        return Result(rowcount=(await send_some(self._client, portal, None, count))[0])
+        await self._start_portal(portal, portal.compiled)
+        return Result(rowcount=(await send_portal_rows(self._client, portal, None, count))[0])
 
     async def _next_message(self) -> FrontendMessage:
         """Wait for the client's next message and return it. Raises ClientGone."""
-        while (message := self._at_once.next_message()) is None:
+        while (message := self._fast_path.next_message()) is None:
             self._decoder.feed(await self._client.receive())
         return message
 
-    def _complete(self, compiled: CompiledStatement, count: int, status: str, result: Result | None) -> None:
+    def _write_command_complete(
+        self, compiled: CompiledStatement, count: int, status: str, result: Result | None
+    ) -> None:
         """Finish the statement, and write its notices, any changed parameters and CommandComplete."""
         self.session.finish()
         if result is not None and (result.notices or result.warnings):
@@ -315,14 +317,14 @@ class PostgresConnection:
         if plan_type is SetPlan or plan_type is ResetPlan:
             name = self.session.settings.show("application_name") or ""
             self._client.write(encoder.parameter_status("application_name", name))
-        for name, value in self.session.settings.unreported_styles():
+        for name, value in self.session.settings.take_unreported_styles():
             self._client.write(encoder.parameter_status(name, value))
         if plan_type is QueryPlan and count == 1:
             self._client.write(_SELECT_1)
         else:
             self._client.write(encoder.command_complete(command_tag(compiled, count, status)))
 
-    async def _ready(self) -> None:
+    async def _send_ready_for_query(self) -> None:
         """Send ReadyForQuery, after closing the portals unless a transaction block is in progress."""
         if self._portals and self.session.transaction_status != "T":
             await self._close_portals()
@@ -346,7 +348,7 @@ class PostgresConnection:
         self._statements[message.name] = statement
         self._client.write(encoder.PARSE_COMPLETE)
 
-    def _statement(self, name: str) -> PreparedStatement:
+    def _get_statement(self, name: str) -> PreparedStatement:
         found = self._statements.get(name)
         if found is None:
             raise InvalidStatementName(f"No statement found with name: {name}")
@@ -359,11 +361,11 @@ class PostgresConnection:
                 batch.add(message)
                 return
             await self._run_batch()
-        if self._at_once.answer(message):
-            if not self._at_once.awaits_answer:
+        if self._fast_path.try_execute(message):
+            if not self._fast_path.awaits_answer:
                 await self._client.flush()
             return
-        statement = self._statement(message.statement)
+        statement = self._get_statement(message.statement)
         compiled: CompiledStatement | None = None
         if statement.text:
             compiled = await statement.prepare(self.session)
@@ -371,7 +373,7 @@ class PostgresConnection:
             if not message.portal and is_batchable(compiled) and not message.result_formats[1:]:
                 self._batch = ExecuteBatch(statement, compiled, message)
                 return
-            check_result_formats(message.result_formats, self.session.columns_of(compiled))
+            check_result_formats(message.result_formats, self.session.get_result_columns(compiled))
         await self._make_portal(message, statement, compiled)
 
     async def _make_portal(
@@ -379,7 +381,7 @@ class PostgresConnection:
     ) -> None:
         parameters: list[object] = []
         if message.parameters and compiled is not None:
-            parameters = statement.values(message)
+            parameters = statement.decode_bind(message)
         replaced = self._portals.get(message.portal)
         if message.portal and (replaced is not None or message.portal in self.session.cursors):
             raise CursorExists(f'cursor "{message.portal}" already exists')
@@ -390,13 +392,13 @@ class PostgresConnection:
         self._portals[message.portal] = Portal(statement, compiled, parameters, message.result_formats)
         self._client.write(encoder.BIND_COMPLETE)
 
-    def _portal(self, name: str) -> Portal:
+    def _get_portal(self, name: str) -> Portal:
         found = self._portals.get(name)
         if found is None:
             raise InvalidCursorName(f"Cannot find portal: {name}")
         return found
 
-    def _describes_batch(self, message: Describe) -> bool:
+    def _try_describe_batch_item(self, message: Describe) -> bool:
         """Return True, and record the Describe in the batch, if it targets the batch's open item.
 
         Its NoData reply is sent with the batch's replies.
@@ -404,12 +406,12 @@ class PostgresConnection:
         batch = self._batch
         if batch is None or message.kind != "P" or not batch.is_open or message.name != batch.bind.portal:
             return False
-        batch.describe()
+        batch.record_describe()
         return True
 
     async def _describe(self, message: Describe) -> None:
         if message.kind == "S":
-            statement = self._statement(message.name)
+            statement = self._get_statement(message.name)
             compiled = await statement.prepare(self.session) if statement.text else None
             self._client.write(encoder.parameter_description(statement.parameter_oids() if compiled else ()))
             formats: tuple[int, ...] = ()
@@ -418,9 +420,9 @@ class PostgresConnection:
             self._client.write(encoder.row_description(self.session.cursors[message.name].columns))
             return
         else:
-            portal = self._portal(message.name)
+            portal = self._get_portal(message.name)
             compiled, formats = portal.compiled, portal.result_formats
-        columns = self.session.columns_of(compiled) if compiled is not None else None
+        columns = self.session.get_result_columns(compiled) if compiled is not None else None
         if columns is None:
             self._client.write(encoder.NO_DATA)
         else:
@@ -429,13 +431,18 @@ class PostgresConnection:
     async def _execute(self, message: Execute) -> None:
         batch = self._batch
         if batch is not None:
-            if batch.is_open and batch.is_item_alike and batch.bind.portal == message.portal and not message.row_limit:
-                batch.execute(self._decoder)
+            if (
+                batch.is_open
+                and batch.is_item_consistent
+                and batch.bind.portal == message.portal
+                and not message.row_limit
+            ):
+                batch.record_execute(self._decoder)
                 if batch.is_full:
                     await self._run_batch()
                 return
             await self._run_batch()
-        portal = self._portal(message.portal)
+        portal = self._get_portal(message.portal)
         compiled = portal.compiled
         if compiled is None:
             self._client.write(encoder.EMPTY_QUERY_RESPONSE)
@@ -443,12 +450,12 @@ class PostgresConnection:
         if portal.is_complete:
             if portal.result is None or portal.result.columns is None:
                 raise UnsupportedFeature(f'portal "{message.portal}" cannot be run')
-            self._complete(compiled, 0, portal.status_before, None)
+            self._write_command_complete(compiled, 0, portal.status_before, None)
             return
-        await self._begin(portal, compiled)
+        await self._start_portal(portal, compiled)
         await self._send_portal(portal, compiled, message.row_limit)
 
-    async def _begin(self, portal: Portal, compiled: CompiledStatement) -> None:
+    async def _start_portal(self, portal: Portal, compiled: CompiledStatement) -> None:
         """Execute the portal's statement if it has not been started yet."""
         if portal.result is None:
             portal.status_before = self.session.transaction_status
@@ -460,10 +467,10 @@ class PostgresConnection:
         assert result is not None
         count = result.rowcount
         if result.columns is not None:
-            rows = portal.statement.encoder(result.columns, portal.result_formats)
+            rows = portal.statement.get_encoder(result.columns, portal.result_formats)
             if row_limit or portal.rows or portal.batch is not None:
                 limit = row_limit or 2**62
-                count, is_suspended = await send_some(self._client, portal, rows, limit)
+                count, is_suspended = await send_portal_rows(self._client, portal, rows, limit)
                 if is_suspended:
                     # The client may never ask for the remaining rows, so it gets the notices now, and only once.
                     write_notices(self._client, Result(notices=result.notices), self.session.settings)
@@ -473,7 +480,7 @@ class PostgresConnection:
             else:
                 count = await send_all(self._client, result, rows)
         portal.is_complete = True
-        self._complete(compiled, count, portal.status_before, result)
+        self._write_command_complete(compiled, count, portal.status_before, result)
         if _ends_transaction(compiled):
             await self._close_portals()
 
@@ -481,7 +488,7 @@ class PostgresConnection:
         batch = self._batch
         assert batch is not None
         self._batch = None
-        unfinished = batch.close_item()
+        unfinished = batch.pop_open_item()
         try:
             await batch.run(self.session, self._client)
         except Exception:
@@ -506,7 +513,7 @@ class PostgresConnection:
 
     async def _sync(self) -> None:
         self._skips_until_sync = False
-        await self._ready()
+        await self._send_ready_for_query()
 
     async def _close_portals(self) -> None:
         portals = list(self._portals.values())

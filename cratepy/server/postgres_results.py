@@ -32,7 +32,7 @@ _ROWS_PER_CHUNK = 512
 #: against 1.4 ms).
 _FEW_ROWS: Final = 64
 #: The kinds whose values a batch already holds as the text that is sent.
-_MADE_TEXTS: Final = JSON_KINDS | {"array"}
+_PREFORMATTED_KINDS: Final = JSON_KINDS | {"array"}
 
 
 async def send_all(client: ClientSocket, result: Result, encoder: RowEncoder) -> int:
@@ -44,7 +44,7 @@ async def send_all(client: ClientSocket, result: Result, encoder: RowEncoder) ->
             return len(rows)
         for start in range(0, len(rows), _ROWS_PER_CHUNK):
             client.write(encoder.encode(rows[start : start + _ROWS_PER_CHUNK]))
-            await _relieve(client)
+            await _flush_if_full(client)
             await trio.lowlevel.checkpoint()
         return len(rows)
     count = 0
@@ -56,28 +56,32 @@ async def send_all(client: ClientSocket, result: Result, encoder: RowEncoder) ->
 
 async def _send_batch(client: ClientSocket, batch: pa.RecordBatch, encoder: RowEncoder) -> None:
     is_small = batch.nbytes <= limits.RESULT_CHUNK_BYTES
-    if is_small and batch.num_rows <= _FEW_ROWS and not any(c.type.kind in _MADE_TEXTS for c in encoder.columns):
+    if (
+        is_small
+        and batch.num_rows <= _FEW_ROWS
+        and not any(c.type.kind in _PREFORMATTED_KINDS for c in encoder.columns)
+    ):
         values = [from_arrow(batch.column(i), column.type) for i, column in enumerate(encoder.columns)]
         client.write(encoder.encode(zip(*values, strict=True) if values else [()] * batch.num_rows))
-        await _relieve(client)
+        await _flush_if_full(client)
         return
     if is_small and batch.num_rows <= limits.ENCODE_INLINE_ROWS:
         client.write(encode_batch(encoder, batch))
-        await _relieve(client)
+        await _flush_if_full(client)
         return
     # One slice's text stays far below the 2 GiB an Arrow binary array can hold.
     step = rows_per_slice(batch, limits.TRANSPORT_FRAME_BYTES_MAX // 4)
     for start in range(0, batch.num_rows, step):
         client.write(await trio.to_thread.run_sync(encode_batch, encoder, batch.slice(start, step)))
-        await _relieve(client)
+        await _flush_if_full(client)
 
 
-async def _relieve(client: ClientSocket) -> None:
+async def _flush_if_full(client: ClientSocket) -> None:
     if client.pending_bytes >= limits.RESULT_CHUNK_BYTES:
         await client.flush()
 
 
-async def send_some(
+async def send_portal_rows(
     client: ClientSocket, portal: Portal, encoder: RowEncoder | None, row_limit: int
 ) -> tuple[int, bool]:
     """Send at most ``row_limit`` rows of a portal, or skip them if ``encoder`` is None. Return the row count and
@@ -113,7 +117,7 @@ async def send_some(
             portal.batch = await result.receive()
             if portal.batch is None:
                 return count, False
-        await _relieve(client)
+        await _flush_if_full(client)
     return count, True
 
 

@@ -54,7 +54,7 @@ async def read_startup(
     first = await client.receive()
     if tls is not None and first.startswith(_TLS_HELLO):
         await client.start_tls(tls.context, first)  # direct TLS, as in libpq 17
-        if client.agreed_protocol != "postgresql":
+        if client.alpn_protocol != "postgresql":
             raise ProtocolViolation("a client that begins with TLS must say that it speaks postgresql (ALPN)")
     else:
         decoder.feed(first)
@@ -100,22 +100,22 @@ async def authenticate(
     if not services.cluster.is_joined:
         raise NotJoined("node has not joined the cluster yet")
     claim = Client(user=name, address=client.peer_address, protocol="pg", is_encrypted=client.is_encrypted)
-    match await authenticator.method(claim):
+    match await authenticator.select_method(claim):
         case "trust":
             return await authenticator.trust(claim)
         case "cert":
             return await authenticator.check_certificate(claim, client.certified_name)
         case "password":
             binding = tls.binding if tls is not None and client.is_encrypted else None
-            exchange = authenticator.exchange(claim, binding)
+            exchange = authenticator.start_scram(claim, binding)
             mechanisms = (MECHANISM,) if binding is None else (f"{MECHANISM}-PLUS", MECHANISM)
             client.write(encoder.authentication_sasl(mechanisms))
             mechanism, _, response = (await _read_password(client, decoder)).partition(b"\0")
             if mechanism.decode("latin-1") not in mechanisms or len(response) < 4:
                 raise Unauthorized(f"client selected another SASL mechanism than {' or '.join(mechanisms)}")
-            client.write(encoder.authentication_sasl_continue(exchange.first(_text(response[4:]))))
-            last = exchange.final(_text(await _read_password(client, decoder)))
-            user = await authenticator.end_exchange(claim, is_proven=last is not None)
+            client.write(encoder.authentication_sasl_continue(exchange.first(_decode_scram_message(response[4:]))))
+            last = exchange.final(_decode_scram_message(await _read_password(client, decoder)))
+            user = await authenticator.finish_scram(claim, is_proven=last is not None)
             assert last is not None
             client.write(encoder.authentication_sasl_final(last))
             return user
@@ -133,7 +133,7 @@ async def _read_password(client: ClientSocket, decoder: FrontendDecoder) -> byte
     return message.data
 
 
-def _text(data: bytes) -> str:
+def _decode_scram_message(data: bytes) -> str:
     try:
         return data.decode()
     except UnicodeDecodeError as error:
@@ -178,7 +178,7 @@ def _apply_options(options: str, settings: SessionSettings) -> None:
         position = match.end()
 
 
-def greet(client: ClientSocket, message: StartupMessage, session: Session, key: BackendKey) -> None:
+def write_greeting(client: ClientSocket, message: StartupMessage, session: Session, key: BackendKey) -> None:
     """Write the messages that follow a successful login, from AuthenticationOk to ReadyForQuery."""
     if message.minor > 0 or message.unrecognized:
         client.write(encoder.negotiate_protocol_version(message.unrecognized))
@@ -201,14 +201,14 @@ def greet(client: ClientSocket, message: StartupMessage, session: Session, key: 
         ("session_authorization", session.user),
         ("default_transaction_read_only", "off"),
         ("in_hot_standby", "off"),
-        *session.settings.unreported_styles(),
+        *session.settings.take_unreported_styles(),
     ):
         client.write(encoder.parameter_status(name, value))
     client.write(encoder.backend_key_data(key.process_id, key.secret))
     client.write(encoder.READY_FOR_QUERY["I"])
 
 
-async def refuse(client: ClientSocket, error: CrateError) -> None:
+async def send_fatal_error(client: ClientSocket, error: CrateError) -> None:
     """Send a FATAL error to the client. The caller closes the connection."""
     client.write(encoder.error_response(error, severity="FATAL"))
     await client.flush()

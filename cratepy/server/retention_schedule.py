@@ -52,23 +52,27 @@ class RetentionSchedule:
                 for uuid in [
                     uuid for uuid, table in self._cluster.state.tables.items() if table.definition.is_relation
                 ]:
-                    await self._apply(uuid)
+                    await self._apply_policy(uuid)
                 last = self._clock.monotonic()
 
-    async def _apply(self, uuid: str) -> None:
+    async def _apply_policy(self, uuid: str) -> None:
         entry = self._cluster.state.tables.get(uuid)
         policy = None if entry is None else retention_policy(entry.definition)
-        if entry is None or policy is None or _is_held(entry.definition):
+        if entry is None or policy is None or _is_exempt(entry.definition):
             return
         try:
             if policy.period_ms is not None:
-                await self._remove(entry.definition, policy, self._clock.wall_ms() - policy.period_ms)
+                await self._remove_old_rows(entry.definition, policy, self._clock.wall_ms() - policy.period_ms)
             if policy.read_only_after_ms is not None:
-                await self._block(entry.definition, policy, self._clock.wall_ms() - policy.read_only_after_ms)
+                await self._block_old_partitions(
+                    entry.definition, policy, self._clock.wall_ms() - policy.read_only_after_ms
+                )
         except CrateError as error:
             logger.warning("retention of %s failed, will retry: %s", entry.definition.name, error.message)
 
-    def _older(self, table: TableDefinition, policy: RetentionPolicy, bound_ms: int) -> list[TableDefinition] | None:
+    def _find_old_partitions(
+        self, table: TableDefinition, policy: RetentionPolicy, bound_ms: int
+    ) -> list[TableDefinition] | None:
         """Return the partitions, except exempt ones, whose rows are all older than ``bound_ms``.
 
         Return None if the partitioning does not determine the time.
@@ -78,11 +82,11 @@ class RetentionSchedule:
         uuids = partitions_before(state, table.uuid, columns, policy.column, bound_ms)
         if uuids is None:
             return None
-        return [partition for uuid in uuids if not _is_held(partition := state.tables[uuid].definition)]
+        return [partition for uuid in uuids if not _is_exempt(partition := state.tables[uuid].definition)]
 
-    async def _remove(self, table: TableDefinition, policy: RetentionPolicy, bound_ms: int) -> None:
+    async def _remove_old_rows(self, table: TableDefinition, policy: RetentionPolicy, bound_ms: int) -> None:
         """Remove the rows older than ``bound_ms``, by dropping partitions if possible and with a DELETE otherwise."""
-        partitions = self._older(table, policy, bound_ms)
+        partitions = self._find_old_partitions(table, policy, bound_ms)
         if partitions is None:
             await self._delete_rows(table, policy, bound_ms)
         elif partitions:
@@ -106,9 +110,9 @@ class RetentionSchedule:
         finally:
             await session.aclose()
 
-    async def _block(self, table: TableDefinition, policy: RetentionPolicy, bound_ms: int) -> None:
+    async def _block_old_partitions(self, table: TableDefinition, policy: RetentionPolicy, bound_ms: int) -> None:
         """Set ``blocks.write`` on the partitions older than ``bound_ms``, unless they already have that setting."""
-        partitions = self._older(table, policy, bound_ms)
+        partitions = self._find_old_partitions(table, policy, bound_ms)
         if partitions is None:
             logger.warning(
                 "cannot make old partitions of %s read-only: its partition values do not determine the time in column %s",
@@ -123,7 +127,7 @@ class RetentionSchedule:
                 logger.info("partition %s of %s is read-only now", dict(typed_values(table, partition)), table.name)
 
 
-def _is_held(definition: TableDefinition) -> bool:
+def _is_exempt(definition: TableDefinition) -> bool:
     """Return True if retention must skip the table or partition because it is read-only, closed or being restored."""
     is_read_only = definition.settings.get("blocks.read_only") is True
     return is_read_only or definition.is_closed or definition.restored_from is not None

@@ -22,7 +22,7 @@ from msgspec.structs import replace
 from cratepy import limits
 from cratepy.clock import Clock
 from cratepy.errors import (
-    CLIENT_HUNG_UP,
+    CLIENT_DISCONNECTED,
     CrateError,
     InFailedTransaction,
     JobKilled,
@@ -37,14 +37,13 @@ from cratepy.execution.local_view import JobProgress
 from cratepy.execution.pending_jobs import Answer, OnAnswer, Unanswered
 from cratepy.execution.results import BulkItem, Result
 from cratepy.execution.sequences import Sequences
-from cratepy.functions.catalog import facts_for
-from cratepy.model.access_paths import CLOSED_PATHS, off_event_loop
+from cratepy.functions.catalog import visible_catalog
+from cratepy.model.access_paths import CLOSED_PATHS, close_inline_paths
 from cratepy.model.expressions import Expression
 from cratepy.model.external import FileCall, FilesWanted, FileTable
 from cratepy.model.masking import split_secrets
 from cratepy.model.names import SUPERUSER
 from cratepy.model.plan import (
-    ChainPlan,
     CommandPlan,
     CompiledStatement,
     CopyFromPlan,
@@ -56,6 +55,7 @@ from cratepy.model.plan import (
     FetchPlan,
     ImportSchemaPlan,
     InsertPlan,
+    MultiStepPlan,
     NoOperationPlan,
     Plan,
     PreparePlan,
@@ -71,7 +71,7 @@ from cratepy.model.plan import (
 )
 from cratepy.model.relations import OutputColumn
 from cratepy.model.schema import SettingValue
-from cratepy.model.searched_tables import is_by_key, searched_tables
+from cratepy.model.searched_tables import find_scanned_tables, is_by_key
 from cratepy.model.session_settings import CATALOG_TYPES, READ_OWN_WRITES, SQL_DIALECT, UNENFORCED
 from cratepy.model.temporary import temporary_schema
 from cratepy.model.types import DataType
@@ -79,14 +79,14 @@ from cratepy.records import dataclass
 from cratepy.server.authentication import Authenticator
 from cratepy.server.compiling import ClusterView, Compiler
 from cratepy.server.cursors import Cursor
-from cratepy.server.nested_statements import described_execute
+from cratepy.server.nested_statements import describe_execute
 from cratepy.server.session_plans import SESSION_PLANS, show_columns
 from cratepy.server.session_settings import SessionSettings
 from cratepy.server.sessions import SessionRegistry
 from cratepy.server.splitting import split_statements
 from cratepy.server.temporary_relations import TemporaryRelations
 from cratepy.server.transactions import TransactionBlock
-from cratepy.server.unseen_writes import UnseenWrites
+from cratepy.server.unseen_writes import UnrefreshedWrites
 from cratepy.sql.session_view import SessionView
 
 _T = TypeVar("_T")
@@ -99,7 +99,7 @@ _WRITE_PLANS: Final = (
     DeletePlan,
     CopyFromPlan,
     CommandPlan,
-    ChainPlan,
+    MultiStepPlan,
     CreateTableAsPlan,
     RolePlan,
     ResizePlan,
@@ -152,14 +152,14 @@ class Execution(Protocol):
 
     def progress(self, job_id: str) -> JobProgress | None: ...
 
-    async def show_writes(self, tables: Collection[str]) -> None: ...
+    async def refresh_best_effort(self, tables: Collection[str]) -> None: ...
 
     def cancel(self, job_id: str, reason: CrateError | None = None) -> bool: ...
 
-    def note_refused(self, context: StatementContext, error: CrateError) -> None: ...
+    def log_compile_failure(self, context: StatementContext, error: CrateError) -> None: ...
 
 
-#: Evaluates expressions that have no columns (``execution.engine.constants.constant_values``).
+#: Evaluates expressions that have no columns (``execution.engine.constants.compute_constants``).
 ConstantValues = Callable[[Sequence[Expression], StatementContext], list[Any]]
 
 
@@ -176,7 +176,7 @@ class SessionServices:
     #: The bodies of the HTTP uploads in progress, shared with :class:`ExternalAccessPolicy`.
     uploads: dict[str, bytes] = field(default_factory=dict)
     #: The tables that this node's sessions have written in committed transaction blocks.
-    committed: UnseenWrites = field(default_factory=UnseenWrites)
+    committed: UnrefreshedWrites = field(default_factory=UnrefreshedWrites)
     sessions: SessionRegistry = field(default_factory=SessionRegistry)
 
 
@@ -220,11 +220,11 @@ class Session:
         #: The job id of the running statement, for cancel requests.
         self.running_job_id: str | None = None
         self._aborts_transactions = aborts_transactions
-        self.block = TransactionBlock()
+        self.transaction_block = TransactionBlock()
         #: The statements created by SQL PREPARE, by name.
         self.prepared: dict[str, PreparePlan] = {}
         #: The sequence values that this session allocated last, as passed to :class:`StatementContext`.
-        self.drawn: dict[str, int] = {}
+        self.sequence_values: dict[str, int] = {}
         self.backend_pid = -1
         self.traceparent = ""
         #: Closes the connection. The PostgreSQL listener sets it.
@@ -233,8 +233,8 @@ class Session:
         self.deallocate: Callable[[str | None], bool] = lambda name: False
         #: None until the session creates its first temporary table or view.
         self.temporary_relations: TemporaryRelations | None = None
-        self._written = UnseenWrites()
-        self._derived_version = -1
+        self._written = UnrefreshedWrites()
+        self._view_version = -1
         self._view = SessionView(user=user)
         self._view_key: tuple[Any, ...] = ()
         self._context_settings: dict[str, SettingValue] = {}
@@ -247,7 +247,7 @@ class Session:
         """Register the callback that removes a protocol-level prepared statement by name, or all of them for None."""
         self.deallocate = deallocate
 
-    def become(self, user: str | None) -> None:
+    def set_authorization(self, user: str | None) -> None:
         """Run SET SESSION AUTHORIZATION.
 
         None switches back to the user who logged in. Raises Unauthorized or RoleUnknown.
@@ -259,13 +259,13 @@ class Session:
         if user != SUPERUSER and (role is None or not role.is_user):
             raise RoleUnknown(f"User '{user}' does not exist")
         self.user = user
-        self._derived_version = -1
+        self._view_version = -1
 
     # --- compiling ---------------------------------------------------------------------------------------------------
 
-    def _derive(self) -> None:
+    def _update_view(self) -> None:
         """Recompute the compiler's view of the session and the plan cache key if the settings have changed."""
-        if self._derived_version != self.settings.version:
+        if self._view_version != self.settings.version:
             changed = self.settings.changed_values
             planning: dict[str, SettingValue] = {
                 name: value
@@ -286,12 +286,12 @@ class Session:
                 self.settings.styles,
             )
             self._context_settings = changed
-            self._derived_version = self.settings.version
+            self._view_version = self.settings.version
 
     @property
     def view_key(self) -> tuple[Any, ...]:
         """The session's part of the plan cache key: the user, search path and settings that a plan depends on."""
-        self._derive()
+        self._update_view()
         return self._view_key
 
     async def compile(
@@ -308,7 +308,7 @@ class Session:
         far.
         """
         self.check_temporary_relations()
-        self._derive()
+        self._update_view()
         view = replace(self._view, files=files) if files else self._view
         try:
             compiled = await self.services.compiler.compile(
@@ -324,7 +324,7 @@ class Session:
                 raise StatementTooComplex(
                     f"A statement has at most {limits.FILE_CALLS_MAX} calls that read files"
                 ) from None
-            context, timeout_s = self._unplanned(text), self.settings.statement_timeout_s
+            context, timeout_s = self._make_unplanned_context(text), self.settings.statement_timeout_s
             self.running_job_id = context.job_id
             table = await self.services.execution.describe_files(wanted.call, context, timeout_s=timeout_s)
             self.finish()
@@ -332,18 +332,18 @@ class Session:
         except CrateError as error:
             if isinstance(error, NoTemporarySchema) and self._begin_temporary_schema():
                 return await self.compile(text, parameter_types, origin=origin)
-            self._note_refused(text, error)
+            self._log_compile_error(text, error)
             raise
-        return await described_execute(self, compiled) if type(compiled.plan) is ExecutePlan else compiled
+        return await describe_execute(self, compiled) if type(compiled.plan) is ExecutePlan else compiled
 
     async def _compile_as_job(self, text: str, work: Callable[[], _T]) -> _T:
         """Run a slow compilation on a worker thread, as a job that is listed in sys.jobs and can be stopped."""
         compiler = self.services.compiler
         if len(text) > limits.COMPILE_INLINE_CHARS_MAX:
             # Masking secrets in a long text is slow too.
-            context = await trio.to_thread.run_sync(self._unplanned, text)
+            context = await trio.to_thread.run_sync(self._make_unplanned_context, text)
         else:
-            context = self._unplanned(text)
+            context = self._make_unplanned_context(text)
         outer_job_id, self.running_job_id = self.running_job_id, context.job_id
         try:
             with self.services.execution.compile_job(context, timeout_s=self.settings.statement_timeout_s):
@@ -377,7 +377,7 @@ class Session:
             if len(text) > limits.STATEMENT_CHARS_MAX:
                 # Do not fall back to our own dialect, in which its strings could end in different places.
                 raise StatementTooComplex(f"A text in {dialect} has at most {limits.STATEMENT_CHARS_MAX} characters")
-            translated = await self._compile_as_job(text, lambda: _translated(text, str(dialect)))
+            translated = await self._compile_as_job(text, lambda: _translate(text, str(dialect)))
             if translated is not None:
                 return translated
         pieces = split_statements(text)
@@ -385,16 +385,16 @@ class Session:
             try:
                 await self.services.compiler.check_syntax(text, self._compile_as_job)
             except CrateError as error:
-                self._note_refused(text, error)
+                self._log_compile_error(text, error)
                 raise
         return pieces
 
-    def _note_refused(self, text: str, error: CrateError) -> None:
+    def _log_compile_error(self, text: str, error: CrateError) -> None:
         """Record a statement that failed to compile in ``sys.jobs_log``."""
         if not isinstance(error, JobKilled):  # A cancelled compilation is logged under its own job id.
-            self.services.execution.note_refused(self._unplanned(text), error)
+            self.services.execution.log_compile_failure(self._make_unplanned_context(text), error)
 
-    def _unplanned(self, text: str) -> StatementContext:
+    def _make_unplanned_context(self, text: str) -> StatementContext:
         """Return a new job context, with secrets masked, for a statement that has no plan yet."""
         services = self.services
         shown, secrets = split_secrets(text[: limits.STATEMENT_CHARS_MAX])
@@ -424,23 +424,23 @@ class Session:
             raise InFailedTransaction("current transaction is aborted, commands ignored until end of transaction block")
         self._check_writable(compiled)
         if is_refreshed:
-            await self.services.execution.show_writes({uuid for _, uuid in searched_tables(compiled.plan)})
-        elif unseen := self._unseen(compiled.plan):
-            await self.services.execution.show_writes({uuid for _, uuid in unseen})
+            await self.services.execution.refresh_best_effort({uuid for _, uuid in find_scanned_tables(compiled.plan)})
+        elif unseen := self._find_tables_to_refresh(compiled.plan):
+            await self.services.execution.refresh_best_effort({uuid for _, uuid in unseen})
             for refreshed, uuid in unseen:
                 refreshed.add(uuid)
         handler = SESSION_PLANS.get(plan_type)
         if handler is not None:
             result = await handler(self, compiled, parameters)
         else:
-            context, timeout_s = self.context(compiled, parameters), self.settings.statement_timeout_s
+            context, timeout_s = self.make_context(compiled, parameters), self.settings.statement_timeout_s
             try:
                 result = await self.services.execution.execute(compiled, context, timeout_s=timeout_s)
             except CrateError:
-                if isinstance(compiled.plan, (*BULK_PLANS, CopyFromPlan, ChainPlan)):
-                    self._note_write(compiled.plan)  # Some of its rows may have been written.
+                if isinstance(compiled.plan, (*BULK_PLANS, CopyFromPlan, MultiStepPlan)):
+                    self._record_write(compiled.plan)  # Some of its rows may have been written.
                 raise
-            self._take_over(context, compiled.plan)
+            self._apply_effects(context, compiled.plan)
         if compiled.notices:
             result.notices = tuple(dict.fromkeys((*compiled.notices, *result.notices)))
         return result
@@ -458,11 +458,11 @@ class Session:
         """
         assert self.transaction_status != "E"
         self.check_temporary_relations()
-        if type(compiled.plan) in SESSION_PLANS or compiled.notices or self._unseen(compiled.plan):
+        if type(compiled.plan) in SESSION_PLANS or compiled.notices or self._find_tables_to_refresh(compiled.plan):
             return Unanswered.NEEDS_TASK
         if self.settings.is_read_only:
             self._check_writable(compiled)
-        context = self.context(compiled, parameters)
+        context = self.make_context(compiled, parameters)
         outcome: Answer | Unanswered = Unanswered.NEEDS_TASK
         try:
             has_timeout = self.settings.statement_timeout_s is not None
@@ -471,10 +471,10 @@ class Session:
             if outcome is not Unanswered.PENDING:
                 self.running_job_id = None
         if outcome is not Unanswered.NEEDS_TASK:
-            self._take_over(context, compiled.plan)
+            self._apply_effects(context, compiled.plan)
         return outcome
 
-    def _unseen(self, plan: Plan) -> list[tuple[set[str], str]]:
+    def _find_tables_to_refresh(self, plan: Plan) -> list[tuple[set[str], str]]:
         """Return the tables that must be refreshed so that the statement sees this session's writes and committed
         transaction blocks.
 
@@ -485,9 +485,9 @@ class Session:
             return []
         if self.settings.show(READ_OWN_WRITES) not in ("on", "true"):
             return []
-        return [*own.searched_by(plan), *committed.searched_by(plan)]
+        return [*own.find_needed_refreshes(plan), *committed.find_needed_refreshes(plan)]
 
-    def _take_over(self, context: StatementContext, plan: Plan) -> None:
+    def _apply_effects(self, context: StatementContext, plan: Plan) -> None:
         """Apply an executed statement's effects to the session: changed settings, written tables and temporary
         relations.
         """
@@ -497,14 +497,14 @@ class Session:
             elif self.transaction_status != "I":
                 self.settings.set_local(name, value)
         if type(plan) in _WRITE_PLANS:
-            self._note_write(plan)
+            self._record_write(plan)
             if self.temporary_relations is not None and isinstance(plan, CommandPlan | CreateTableAsPlan):
                 self.temporary_relations.record(plan.command, self.services.cluster.state)
 
-    def _note_write(self, plan: Plan) -> None:
+    def _record_write(self, plan: Plan) -> None:
         """Record the tables that a plan writes, for read-your-writes and for the transaction block."""
         if self.transaction_status != "I":
-            self.block.writes += 1
+            self.transaction_block.writes += 1
         if self.protocol == "http":
             # Otherwise an HTTP client that writes a lot would pay for a refresh on each query. There, a request asks
             # for one.
@@ -512,12 +512,12 @@ class Session:
         if isinstance(plan, InsertPlan | UpdatePlan | DeletePlan | CopyFromPlan):
             self._written.add(plan.table_uuid)
             if self.transaction_status != "I":
-                self.block.written.add(plan.table_uuid)
+                self.transaction_block.written.add(plan.table_uuid)
         elif isinstance(plan, CreateTableAsPlan):
-            self._note_write(plan.insert)
-        elif isinstance(plan, ChainPlan):
+            self._record_write(plan.insert)
+        elif isinstance(plan, MultiStepPlan):
             for step in plan.steps:
-                self._note_write(step)
+                self._record_write(step)
 
     async def execute_bulk(
         self, compiled: CompiledStatement, parameter_rows: Sequence[Sequence[Any]], *, stops_at_error: bool = False
@@ -531,7 +531,7 @@ class Session:
         if self.transaction_status == "E":
             raise InFailedTransaction("current transaction is aborted, commands ignored until end of transaction block")
         self._check_writable(compiled)
-        context = self.context(compiled, ())
+        context = self.make_context(compiled, ())
         try:
             items = await self.services.execution.execute_bulk(
                 compiled,
@@ -542,12 +542,12 @@ class Session:
             )
         finally:
             self.finish()
-        self._note_write(compiled.plan)
+        self._record_write(compiled.plan)
         return items
 
-    def context(self, compiled: CompiledStatement, parameters: Sequence[Any]) -> StatementContext:
+    def make_context(self, compiled: CompiledStatement, parameters: Sequence[Any]) -> StatementContext:
         """Create the context of a new job for the statement, and make that job the target of cancel requests."""
-        self._derive()
+        self._update_view()
         services = self.services
         job_id = services.clock.new_id()
         self.running_job_id = self.last_job_id = job_id
@@ -566,14 +566,14 @@ class Session:
             parameters=tuple(parameters),
             parameter_types=compiled.parameter_types,
             search_path=self.settings.search_path,
-            settings=off_event_loop(self._context_settings)
+            settings=close_inline_paths(self._context_settings)
             if compiled.calls_user_functions
             else self._context_settings,
             calls_user_functions=compiled.calls_user_functions,
             backend_pid=self.backend_pid,
-            drawn=self.drawn,
+            drawn=self.sequence_values,
             traceparent=self.traceparent,
-            catalog=facts_for(services.cluster.state, self.user) if compiled.reads_catalog else None,
+            catalog=visible_catalog(services.cluster.state, self.user) if compiled.reads_catalog else None,
         )
 
     def finish(self) -> None:
@@ -598,12 +598,12 @@ class Session:
     async def aclose(self) -> None:
         """Close the session: cancel its running statement, unregister it and close its cursors."""
         if self.running_job_id is not None:
-            self.services.execution.cancel(self.running_job_id, JobKilled(CLIENT_HUNG_UP))
+            self.services.execution.cancel(self.running_job_id, JobKilled(CLIENT_DISCONNECTED))
             self.running_job_id = None
         self.services.sessions.remove(self.id)
         await self.close_cursors()
 
-    def columns_of(self, compiled: CompiledStatement) -> tuple[OutputColumn, ...] | None:
+    def get_result_columns(self, compiled: CompiledStatement) -> tuple[OutputColumn, ...] | None:
         """Return a statement's result columns for Describe, or None if it returns no rows.
 
         A FETCH has the columns of its cursor.
@@ -647,7 +647,7 @@ def command_tag(compiled: CompiledStatement, result_rowcount: int, transaction_s
     return f"{tag} {result_rowcount}"
 
 
-def _translated(text: str, dialect: str) -> list[tuple[int, str]] | None:
-    from cratepy.sql.dialects.translation import translated  # It loads all of sqlglot.
+def _translate(text: str, dialect: str) -> list[tuple[int, str]] | None:
+    from cratepy.sql.dialects.translation import translate_statements  # It loads all of sqlglot.
 
-    return translated(text, dialect)
+    return translate_statements(text, dialect)

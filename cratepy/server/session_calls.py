@@ -13,9 +13,9 @@ import msgspec
 import trio
 
 from cratepy.errors import MissingPrivilege, ReadOnlyTransaction
-from cratepy.execution.chains import all_rows
+from cratepy.execution.chains import collect_rows
 from cratepy.execution.results import Result
-from cratepy.functions.catalog import sequence_of
+from cratepy.functions.catalog import resolve_sequence
 from cratepy.model.names import SUPERUSER
 from cratepy.model.plan import CompiledStatement, SessionCallsPlan, StatementContext
 from cratepy.model.roles import Access
@@ -28,14 +28,14 @@ async def run_session_calls(session: Session, compiled: CompiledStatement, param
     """Run the plan's query, and replace the encoded arguments in each row with the results of the function calls."""
     plan = compiled.plan
     assert isinstance(plan, SessionCallsPlan)
-    context = session.context(compiled, parameters)
+    context = session.make_context(compiled, parameters)
     query = msgspec.structs.replace(compiled, plan=plan.query, columns=plan.query.columns)
     rows = []
-    for given in await all_rows(await session.execute(query, parameters)):
+    for given in await collect_rows(await session.execute(query, parameters)):
         row = list(given)
-        for place, name in plan.calls:
-            arguments = msgspec.json.decode(row[place])
-            row[place] = None if None in arguments else await _call(session, context, name, arguments)
+        for index, name in plan.calls:
+            arguments = msgspec.json.decode(row[index])
+            row[index] = None if None in arguments else await _call(session, context, name, arguments)
         rows.append(tuple(row))
         await trio.lowlevel.checkpoint()
     return Result(columns=compiled.columns, rows=rows)
@@ -46,12 +46,12 @@ async def _call(session: Session, context: StatementContext, name: str, argument
         return _signal(session, arguments[0], terminates=name == "pg_terminate_backend")
     if session.settings.is_read_only:
         raise ReadOnlyTransaction(f"cannot execute {name}() in a read-only transaction")
-    sequence, sequences = sequence_of(context, arguments[0]), session.services.sequences
+    sequence, sequences = resolve_sequence(context, arguments[0]), session.services.sequences
     assert sequences is not None
-    Access(session.services.cluster.state.roles, session.user).require("DML", *sequence.guarded_as)
+    Access(session.services.cluster.state.roles, session.user).require("DML", *sequence.privilege_target)
     if name == "nextval":
-        return (await sequences.draw(sequence, 1, session.drawn))[0]
-    await sequences.set(sequence, arguments[1], session.drawn, is_taken=all(arguments[2:]))
+        return (await sequences.allocate(sequence, 1, session.sequence_values))[0]
+    await sequences.set(sequence, arguments[1], session.sequence_values, is_taken=all(arguments[2:]))
     return arguments[1]
 
 

@@ -62,9 +62,9 @@ async def _set(session: Session, compiled: CompiledStatement, parameters: Sequen
     for name, expression in plan.values:
         grouped.setdefault(name, []).append(expression)
     for name, expressions in grouped.items():
-        values = [None if e is None else _constant(session, e, compiled, parameters) for e in expressions]
+        values = [None if e is None else _evaluate_constant(session, e, compiled, parameters) for e in expressions]
         if name == "session_authorization":
-            session.become(None if values[0] is None else str(values[0]))
+            session.set_authorization(None if values[0] is None else str(values[0]))
             continue
         notice = change(name, values[0] if len(values) == 1 else values)
         if notice is not None:
@@ -72,7 +72,9 @@ async def _set(session: Session, compiled: CompiledStatement, parameters: Sequen
     return Result(rowcount=0, notices=tuple(notices))
 
 
-def _constant(session: Session, expression: Expression, compiled: CompiledStatement, parameters: Sequence[Any]) -> Any:
+def _evaluate_constant(
+    session: Session, expression: Expression, compiled: CompiledStatement, parameters: Sequence[Any]
+) -> Any:
     """Evaluate the value expression of a SET statement."""
     if isinstance(expression, Literal):
         return expression.value
@@ -80,7 +82,7 @@ def _constant(session: Session, expression: Expression, compiled: CompiledStatem
         return expression.argument.value
     if session.services.constant_values is None:
         raise UnsupportedFeature("SET takes constants only")
-    context = session.context(compiled, parameters)
+    context = session.make_context(compiled, parameters)
     session.finish()
     return session.services.constant_values([expression], context)[0]
 
@@ -89,7 +91,7 @@ async def _reset(session: Session, compiled: CompiledStatement, parameters: Sequ
     plan = compiled.plan
     assert isinstance(plan, ResetPlan)
     if plan.name == "session_authorization":
-        session.become(None)
+        session.set_authorization(None)
     else:
         session.settings.reset(plan.name)
     return Result(rowcount=0)
@@ -107,7 +109,7 @@ async def _show(session: Session, compiled: CompiledStatement, parameters: Seque
     return Result(columns=columns, rows=[(session.settings.show(name),)])
 
 
-async def _copy_stream(_session: Session, _compiled: CompiledStatement, _parameters: Sequence[Any]) -> Result:
+async def _reject_copy_stream(_session: Session, _compiled: CompiledStatement, _parameters: Sequence[Any]) -> Result:
     """Reject COPY FROM STDIN or TO STDOUT. A PostgreSQL connection handles these before they reach the session."""
     raise UnsupportedFeature("COPY FROM STDIN and TO STDOUT need a client that speaks PostgreSQL's protocol")
 
@@ -131,7 +133,7 @@ async def _declare(session: Session, compiled: CompiledStatement, parameters: Se
         state_version=compiled.state_version,
         reads_catalog=compiled.reads_catalog,
     )
-    context = session.context(query, parameters)
+    context = session.make_context(query, parameters)
     # No statement timeout applies, because the cursor outlives its DECLARE.
     result = await session.services.execution.execute(query, context, timeout_s=None)
     session.cursors[plan.name] = Cursor(
@@ -182,7 +184,7 @@ async def _deallocate_plan(session: Session, compiled: CompiledStatement, parame
     if plan.discards_session:
         await session.close_cursors()
         session.settings.reset(None)
-        session.drawn.clear()
+        session.sequence_values.clear()
         if session.settings.temporary_schema is not None:
             await nested_statements.run_text(session, DISCARD_TEMPORARY)
     return Result(rowcount=0)
@@ -192,7 +194,7 @@ async def _explain(session: Session, compiled: CompiledStatement, parameters: Se
     plan = compiled.plan
     assert isinstance(plan, ExplainPlan)
     if plan.analyze is not None:
-        context = session.context(compiled, parameters)
+        context = session.make_context(compiled, parameters)
         return await session.services.execution.execute(
             compiled, context, timeout_s=session.settings.statement_timeout_s
         )
@@ -221,7 +223,7 @@ SESSION_PLANS: Final[dict[type, Handler]] = {
     ScriptPlan: nested_statements.run_script,
     ConstraintPlan: nested_statements.add_constraint,
     DeclarePlan: _declare,
-    CopyStreamPlan: _copy_stream,
+    CopyStreamPlan: _reject_copy_stream,
     FetchPlan: _fetch,
     ClosePlan: _close,
     DeallocatePlan: _deallocate_plan,

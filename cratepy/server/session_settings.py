@@ -13,7 +13,7 @@ from typing import Any, Final
 
 from cratepy import limits
 from cratepy.errors import SettingUnknown, SQLParseError, UnsupportedFeature
-from cratepy.model.access_paths import CLOSED_PATHS, checked_paths
+from cratepy.model.access_paths import CLOSED_PATHS, normalize_closed_paths
 from cratepy.model.names import DEFAULT_SEARCH_PATH, quoted_name
 from cratepy.model.schema import SettingValue
 from cratepy.model.session_settings import (
@@ -55,7 +55,7 @@ class SessionSettings:
         self._reported_styles: Styles | None = None
         self._values: dict[str, str] = {}
         #: The values that SET LOCAL overrides until the transaction block ends. None stands for the default.
-        self._hidden: dict[str, str | None] = {}
+        self._overridden: dict[str, str | None] = {}
         #: The schema of the session's temporary tables, once it has created one. It comes first in the search path.
         self.temporary_schema: str | None = None
         #: Increases with every change, so that derived values can be recomputed.
@@ -70,16 +70,16 @@ class SessionSettings:
         ``value`` is a SQL value, a list of them, or None for DEFAULT. Return a notice for the client, or None.
         """
         name = name.lower()
-        self._hidden.pop(name, None)
+        self._overridden.pop(name, None)
         if value is None:
             self.reset(name)
             return None
         if len(self._values) >= limits.SESSION_SETTINGS_MAX and name not in self._values:
             raise UnsupportedFeature(f"A session has at most {limits.SESSION_SETTINGS_MAX} settings")
         text = (
-            ", ".join(_word(item) for item in value)
+            ", ".join(_format_value(item) for item in value)
             if isinstance(value, Sequence) and not isinstance(value, str)
-            else _word(value)
+            else _format_value(value)
         )
         notice = None
         if name == "optimizer":
@@ -89,33 +89,33 @@ class SessionSettings:
             if text.strip().lower().strip("'") not in _UTC_NAMES:
                 notice = f"time zone {text} is ignored, sessions are always in UTC"
         elif name == "datestyle" and self._has_styles:
-            self._values[name] = _date_style(text, self.styles or Styles())
+            self._values[name] = _parse_date_style(text, self.styles or Styles())
         elif name == "intervalstyle" and self._has_styles:
-            self._values[name] = _one_of(name, text.lower(), INTERVAL_STYLES)
+            self._values[name] = _check_choice(name, text.lower(), INTERVAL_STYLES)
         elif name in ("intervalstyle", "bytea_output") and text.lower() != SILENT_SETTINGS[name]:
             self._values[name] = text
             notice = f"{name} {text} has no effect: values are written in the style {SILENT_SETTINGS[name]}"
         else:
-            self._values[name] = _checked(name, text)
-        self._changed()
+            self._values[name] = _normalize_value(name, text)
+        self._on_change()
         return notice
 
     def set_local(self, name: str, value: Any) -> str | None:
         """Change a setting like :meth:`set`, but only until :meth:`end_local` is called."""
-        hidden, before = dict(self._hidden), dict(self._values)
+        hidden, before = dict(self._overridden), dict(self._values)
         notice = self.set(name, value)
         changed = (key for key in before | self._values if before.get(key) != self._values.get(key))
-        self._hidden = {key: before.get(key) for key in changed} | hidden
+        self._overridden = {key: before.get(key) for key in changed} | hidden
         return notice
 
     def end_local(self) -> None:
         """Restore the values that SET LOCAL has overridden."""
-        if self._hidden:
-            self._values = {name: text for name, text in (self._values | self._hidden).items() if text is not None}
-            self._hidden = {}
-            self._changed()
+        if self._overridden:
+            self._values = {name: text for name, text in (self._values | self._overridden).items() if text is not None}
+            self._overridden = {}
+            self._on_change()
 
-    def unreported_styles(self) -> tuple[tuple[str, str], ...]:
+    def take_unreported_styles(self) -> tuple[tuple[str, str], ...]:
         """Return DateStyle and IntervalStyle as (name, value) pairs if they have changed since the last call, and mark
         them as reported.
         """
@@ -126,12 +126,12 @@ class SessionSettings:
 
     def use_temporary_schema(self, name: str) -> None:
         self.temporary_schema = name
-        self._changed()
+        self._on_change()
 
     def _set_optimizer(self, text: str) -> None:
         for definition in SETTINGS:
             if definition.name.startswith("optimizer_"):
-                self._values[definition.name] = _boolean(text)
+                self._values[definition.name] = _normalize_boolean(text)
 
     def reset(self, name: str | None) -> None:
         """Reset a setting to its default, or all settings if ``name`` is None."""
@@ -141,7 +141,7 @@ class SessionSettings:
             self._values = {k: v for k, v in self._values.items() if not k.startswith("optimizer_")}
         else:
             self._values.pop(name.lower(), None)
-        self._changed()
+        self._on_change()
 
     def show(self, name: str) -> str | None:
         """Return a setting's value as SHOW prints it, or None if it has none. Raises SettingUnknown."""
@@ -177,10 +177,10 @@ class SessionSettings:
                 found[name] = text
         return found
 
-    def _changed(self) -> None:
+    def _on_change(self) -> None:
         """Increase ``version`` and recompute the search path, styles, read-only flag and statement timeout."""
         self.version += 1
-        self.search_path = _search_path(self._values.get("search_path"))
+        self.search_path = _parse_search_path(self._values.get("search_path"))
         if self.temporary_schema is not None:
             self.search_path = (self.temporary_schema, *self.search_path)
         date, _, order = self._values.get("datestyle", "ISO").partition(", ")
@@ -193,25 +193,25 @@ class SessionSettings:
         self.statement_timeout_s = milliseconds / 1000 if milliseconds else None
 
 
-def _word(value: Any) -> str:
+def _format_value(value: Any) -> str:
     if isinstance(value, bool):
         return "true" if value else "false"
     return str(value)
 
 
-def _one_of(name: str, text: str, valid: Collection[str]) -> str:
+def _check_choice(name: str, text: str, valid: Collection[str]) -> str:
     if text not in valid:
         listed = ", ".join(f'"{word}"' for word in valid)
         raise SQLParseError(f'Invalid value for parameter "{name}": "{text}". Valid values include: [{listed}].')
     return text
 
 
-def _date_style(text: str, before: Styles) -> str:
+def _parse_date_style(text: str, before: Styles) -> str:
     """Parse a DateStyle value (a style, an order or both) and return its canonical form.
 
     What it omits is taken from ``before``; ISO has no order.
     """
-    words = [_one_of("datestyle", word.strip(), DATE_STYLES | DATE_ORDERS) for word in text.lower().split(",")]
+    words = [_check_choice("datestyle", word.strip(), DATE_STYLES | DATE_ORDERS) for word in text.lower().split(",")]
     style = next((DATE_STYLES[word] for word in words if word in DATE_STYLES), before.date)
     order = next(
         (DATE_ORDERS[word] for word in words if word in DATE_ORDERS), "DMY" if "german" in words else before.order
@@ -219,16 +219,16 @@ def _date_style(text: str, before: Styles) -> str:
     return style if style == "ISO" else f"{style}, {order}"
 
 
-def _checked(name: str, text: str) -> str:
+def _normalize_value(name: str, text: str) -> str:
     """Validate a setting's value and return it in the form that SHOW prints."""
     if name == CLOSED_PATHS:
-        return checked_paths(text)
+        return normalize_closed_paths(text)
     if name == SQL_DIALECT:
-        return _one_of(name, text, SQL_DIALECTS)
+        return _check_choice(name, text, SQL_DIALECTS)
     if name == CATALOG_TYPES:
-        return _one_of(name, text, ("crate", "postgres"))
+        return _check_choice(name, text, ("crate", "postgres"))
     if name == UNENFORCED:
-        return _one_of(name, text, ("error", "notice"))
+        return _check_choice(name, text, ("error", "notice"))
     definition = DEFINITIONS.get(name)
     if definition is None:
         if name in READ_ONLY_SILENT and text.lower() != SILENT_SETTINGS[name].lower():
@@ -239,14 +239,14 @@ def _checked(name: str, text: str) -> str:
             return "on"
         raise UnsupportedFeature(f'"{name}" cannot be changed.')
     if name == "datestyle":
-        return _one_of(name, text.partition(",")[0].strip().upper(), ("ISO",))
+        return _check_choice(name, text.partition(",")[0].strip().upper(), ("ISO",))
     if name == "client_encoding":
         # asyncpg sends the value in quotes. As in CrateDB, the encoding is UTF-8 whatever the client asks for.
         return "UTF8"
     if name == "search_path":
-        return ", ".join(map(_path_word, _path_items(text))) or DEFAULT_SEARCH_PATH[-1]
+        return ", ".join(map(_quote_path_item, _split_search_path(text))) or DEFAULT_SEARCH_PATH[-1]
     if definition.type == "boolean":
-        return _boolean(text)
+        return _normalize_boolean(text)
     if definition.type == "integer":
         if not text.strip().lstrip("-").isdigit():
             raise SQLParseError(f'For input string: "{text}"')
@@ -256,7 +256,7 @@ def _checked(name: str, text: str) -> str:
     return text
 
 
-def _boolean(text: str) -> str:
+def _normalize_boolean(text: str) -> str:
     word = text.strip().lower()
     if word in _TRUE:
         return "true"
@@ -290,7 +290,7 @@ def duration_text(milliseconds: int) -> str:
     return f"{milliseconds}ms"
 
 
-def _path_items(text: str) -> list[str]:
+def _split_search_path(text: str) -> list[str]:
     """Split a comma-separated list of schema names. Commas and spaces inside double quotes belong to the name."""
     items = []
     for match in _PATH_ITEM.finditer(text):
@@ -301,13 +301,13 @@ def _path_items(text: str) -> list[str]:
     return items
 
 
-def _path_word(name: str) -> str:
+def _quote_path_item(name: str) -> str:
     """Quote a schema name if it would otherwise not be parsed back as a single name."""
     return quoted_name(name) if "," in name or '"' in name or name != name.strip() else name
 
 
-def _search_path(text: str | None) -> tuple[str, ...]:
-    items = _path_items(text) if text else []
+def _parse_search_path(text: str | None) -> tuple[str, ...]:
+    items = _split_search_path(text) if text else []
     if not items:
         return DEFAULT_SEARCH_PATH
     return tuple(items) if "pg_catalog" in items else ("pg_catalog", *items)

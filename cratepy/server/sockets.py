@@ -102,27 +102,27 @@ class ClientSocket:
         self.peer_address = _peer_address(client)
         #: True if the client got one of the file descriptors reserved for translogs and segments, so it must be
         #: refused.
-        self.is_one_too_many = machine.is_among_last(client.fileno())
+        self.uses_reserved_descriptor = machine.is_reserved_descriptor(client.fileno())
         self.pending_bytes = 0
         #: True if :meth:`send_nowait` could not send everything, so :meth:`flush` has to be called.
-        self.is_behind = False
+        self.has_unsent_data = False
         #: True if the last read filled its buffer. More data may be waiting, which edge-triggered epoll will not
         #: report.
         self.may_have_more = False
         #: Called when data arrives while :meth:`receive` is waiting. It returns True if it handled the data; otherwise
         #: the waiting task is woken.
-        self.take: Callable[[], bool] | None = None
+        self.on_readable: Callable[[], bool] | None = None
         self._socket = client
         self._poll = poll
-        self._parts: list[bytes | memoryview] = []
+        self._write_buffer: list[bytes | memoryview] = []
         self._tls: SecureChannel | None = None
         #: Encrypted bytes that are not sent yet, and decrypted bytes that are not delivered yet.
-        self._sealed = b""
-        self._opened = b""
+        self._encrypted = b""
+        self._decrypted = b""
         self._waiting: trio.lowlevel.Task | None = None
         self._on_hangup: Callable[[], None] | None = None
         self._is_hung_up = False
-        self._is_called = False
+        self._is_woken = False
         poll.add(client.fileno(), self)
 
     def when_hung_up(self, callback: Callable[[], None] | None) -> None:
@@ -144,14 +144,14 @@ class ClientSocket:
                 self._on_hangup()
         if self._waiting is None:
             return
-        if self.take is None:
+        if self.on_readable is None:
             self._reschedule()
-        elif not self.take():
+        elif not self.on_readable():
             self.wake()
 
     def wake(self) -> None:
         """Make a waiting :meth:`receive` return an empty result."""
-        self._is_called = self._waiting is not None
+        self._is_woken = self._waiting is not None
         self._reschedule()
 
     def _reschedule(self) -> None:
@@ -165,11 +165,11 @@ class ClientSocket:
 
         Raises ClientGone at the end of the stream.
         """
-        while (data := self.receive_now()) is None:
+        while (data := self.receive_nowait()) is None:
             self._waiting = trio.lowlevel.current_task()
             await trio.lowlevel.wait_task_rescheduled(self._stop_waiting)
-            if self._is_called:
-                self._is_called = False
+            if self._is_woken:
+                self._is_woken = False
                 return b""
         return data
 
@@ -196,7 +196,7 @@ class ClientSocket:
             self.write(channel.alert)
             await self.flush()
             raise ClientGone from error
-        self._opened = channel.decrypt(b"")
+        self._decrypted = channel.decrypt(b"")
         self._tls = channel
 
     @property
@@ -204,7 +204,7 @@ class ClientSocket:
         return self._tls is not None
 
     @property
-    def agreed_protocol(self) -> str | None:
+    def alpn_protocol(self) -> str | None:
         """The protocol that was negotiated with ALPN, or None."""
         return None if self._tls is None else self._tls.protocol
 
@@ -213,11 +213,11 @@ class ClientSocket:
         """The common name of the client's verified certificate, or None if it presented none."""
         return None if self._tls is None else self._tls.peer_name
 
-    def receive_now(self) -> bytes | None:
+    def receive_nowait(self) -> bytes | None:
         """Return the available data without waiting, or None if there is none. Raises ClientGone."""
         while True:
-            if self._opened:
-                data, self._opened = self._opened, b""
+            if self._decrypted:
+                data, self._decrypted = self._decrypted, b""
                 return data
             try:
                 data = self._socket.recv(_RECEIVE_BYTES)
@@ -230,53 +230,53 @@ class ClientSocket:
             self.may_have_more = len(data) == _RECEIVE_BYTES
             if self._tls is None:
                 return data
-            self._open(self._tls, data)
+            self._decrypt(self._tls, data)
 
-    def _open(self, channel: SecureChannel, data: bytes) -> None:
+    def _decrypt(self, channel: SecureChannel, data: bytes) -> None:
         """Decrypt received data into the read buffer.
 
         Any records that TLS has to send in response go out with the next reply.
         """
         try:
-            self._opened = channel.decrypt(data)
+            self._decrypted = channel.decrypt(data)
         except ssl.SSLError as error:
             raise ClientGone from error
-        self._sealed += channel.owed()
+        self._encrypted += channel.take_pending_output()
 
     def write(self, data: bytes | memoryview) -> None:
-        self._parts.append(data)
+        self._write_buffer.append(data)
         self.pending_bytes += len(data)
 
-    def send_now(self) -> bool:
+    def send_nowait(self) -> bool:
         """Send as much buffered data as the socket accepts without blocking.
 
         Return False if :meth:`flush` has to send the rest. Raises ClientGone.
         """
-        parts = self._parts
+        parts = self._write_buffer
         data: bytes | memoryview = parts[0] if len(parts) == 1 else b"".join(parts)
-        self._parts = []
+        self._write_buffer = []
         self.pending_bytes = 0
         if self._tls is not None:
-            data, self._sealed = self._sealed + self._tls.encrypt((memoryview(data),)), b""
+            data, self._encrypted = self._encrypted + self._tls.encrypt((memoryview(data),)), b""
         try:
             sent = self._socket.send(data)
         except BlockingIOError:
             sent = 0
         except OSError as error:
             raise ClientGone from error
-        self.is_behind = sent < len(data)
-        if self.is_behind and self._tls is not None:
-            self._sealed = bytes(data[sent:])
-            self.pending_bytes = len(self._sealed)
-        elif self.is_behind:
+        self.has_unsent_data = sent < len(data)
+        if self.has_unsent_data and self._tls is not None:
+            self._encrypted = bytes(data[sent:])
+            self.pending_bytes = len(self._encrypted)
+        elif self.has_unsent_data:
             self.write(memoryview(data)[sent:])
-        return not self.is_behind
+        return not self.has_unsent_data
 
     async def flush(self) -> None:
         """Send all buffered data, and wait if the client is not reading. Raises ClientGone."""
-        if not self._parts and not self._sealed:
+        if not self._write_buffer and not self._encrypted:
             return
-        while not self.send_now():
+        while not self.send_nowait():
             await trio.lowlevel.wait_writable(self._socket)
 
     async def linger(self) -> None:

@@ -34,21 +34,21 @@ def split_statements(text: str) -> list[tuple[int, str]]:
         token = match.group()
         position = match.end()
         if token == ";":
-            _add(found, text, start, match.start())
+            _append_statement(found, text, start, match.start())
             start = position
         elif token == "/*":
-            position = _comment_end(text, position)
+            position = _find_comment_end(text, position)
         elif token[0] == "$" and (
             match.start() == 0 or not (text[match.start() - 1].isalnum() or text[match.start() - 1] == "_")
         ):
             closing = text.find(token, position)
             # ``$1,$2`` is not a dollar quote, and an unclosed one is left for the parser to report.
             position = closing + len(token) if closing >= 0 else position
-    _add(found, text, start, len(text))
+    _append_statement(found, text, start, len(text))
     return found
 
 
-def _add(found: list[tuple[int, str]], text: str, start: int, end: int) -> None:
+def _append_statement(found: list[tuple[int, str]], text: str, start: int, end: int) -> None:
     piece = text[start:end]
     if is_blank(piece):
         return
@@ -58,7 +58,7 @@ def _add(found: list[tuple[int, str]], text: str, start: int, end: int) -> None:
     found.append((start + lead, piece[lead:]))
 
 
-def _comment_end(text: str, position: int) -> int:
+def _find_comment_end(text: str, position: int) -> int:
     """Return the offset after the block comment whose body starts at ``position``. Comments nest, as in PostgreSQL."""
     depth = 1
     while depth:

@@ -18,13 +18,13 @@ from cratepy import limits, machine
 from cratepy.clock import Clock
 from cratepy.cluster.service import ClusterService
 from cratepy.errors import CrateError, TemporaryRelationLost, UnsupportedFeature
-from cratepy.execution.chains import all_rows
-from cratepy.execution.engine.constants import constant_values, fold
+from cratepy.execution.chains import collect_rows
+from cratepy.execution.engine.constants import compute_constants, fold
 from cratepy.execution.engine.engine import Engine
-from cratepy.execution.outside import Outside
+from cratepy.execution.outside import ExternalAccessPolicy
 from cratepy.execution.sequences import Sequences
 from cratepy.execution.service import ExecutionService
-from cratepy.execution.snapshots.places import NO_PLACES, RepositoryPlaces
+from cratepy.execution.snapshots.places import NO_LOCATIONS, RepositoryLocations
 from cratepy.execution.system.tables import SystemTables
 from cratepy.execution.upkeep.row_counts import RowCounts
 from cratepy.model.compile_budget import CompileBudget
@@ -71,8 +71,8 @@ class StatementServices:
         memory_bytes: int,
         statement_chars_max: int = limits.STATEMENT_CHARS_MAX,
         files: FileSystem | None = None,
-        places: RepositoryPlaces = NO_PLACES,
-        outside: Outside | None = None,
+        places: RepositoryLocations = NO_LOCATIONS,
+        outside: ExternalAccessPolicy | None = None,
     ) -> None:
         """Build the services. ``path`` is the node's directory, and ``files`` its file system (by default the operating
         system's).
@@ -86,8 +86,8 @@ class StatementServices:
             partitions=machine.processors(),
             operation_limit=lambda: int(str(cluster.state.setting("memory.operation_limit") or 0)),
         )
-        outside = outside or Outside()
-        sequences = Sequences(cluster, self._farthest_value)
+        outside = outside or ExternalAccessPolicy()
+        sequences = Sequences(cluster, self._query_extreme_value)
         self.execution = ExecutionService(
             cluster=cluster,
             store=self.store,
@@ -116,7 +116,7 @@ class StatementServices:
             cluster=cluster,
             execution=self.execution,
             compiler=compiler,
-            constant_values=constant_values,
+            constant_values=compute_constants,
             uploads=outside.uploads,
             sequences=sequences,
         )
@@ -128,7 +128,7 @@ class StatementServices:
         """
         self._compile("SELECT count(*) FROM sys.nodes", SessionView(), (), self._cluster.state)
 
-    async def _farthest_value(self, sequence: SequenceDefinition) -> int | None:
+    async def _query_extreme_value(self, sequence: SequenceDefinition) -> int | None:
         """Return the largest value in the column that owns a sequence (the smallest for a descending one), or None if
         there is none.
         """
@@ -137,7 +137,7 @@ class StatementServices:
         session = Session(self.for_sessions, user=SUPERUSER, aborts_transactions=False, protocol="sequence")
         try:
             await run_text(session, f"REFRESH TABLE {table}")
-            rows = await all_rows(
+            rows = await collect_rows(
                 await run_text(session, f"SELECT {function}({quoted_name(sequence.column)}) FROM {table}")
             )
         finally:
@@ -164,7 +164,7 @@ class StatementServices:
         (again,) = await self.for_sessions.compiler.run(compiled.text, work)
         if compiled.is_described:
             pairs = zip(compiled.columns or (), again.columns or (), strict=False)
-            if any(is_widening(told.type, column.type) for told, column in pairs):
+            if any(is_widening(described.type, column.type) for described, column in pairs):
                 # Drivers recognize this message and prepare the statement again.
                 raise UnsupportedFeature("cached plan must not change result type")
             again = msgspec.structs.replace(again, is_described=True)
@@ -205,11 +205,11 @@ class StatementServices:
         """
         version, described = self._described
         if version != state.version:
-            described = {view.name: self._columns_of(view) for view in state.views.values()}
+            described = {view.name: self._describe_view(view) for view in state.views.values()}
             self._described = (state.version, described)
         return described
 
-    def _columns_of(self, view: ViewDefinition) -> tuple[tuple[str, DataType], ...]:
+    def _describe_view(self, view: ViewDefinition) -> tuple[tuple[str, DataType], ...]:
         """Return the names and types of a view's columns, or none if it does not compile.
 
         The view is compiled as its owner, so that ``SELECT *`` does not reveal the columns of a table that the owner

@@ -20,7 +20,7 @@ import trio
 from cratepy import limits
 from cratepy.clock import Clock
 from cratepy.errors import Unauthorized
-from cratepy.execution.outside import Outside
+from cratepy.execution.outside import ExternalAccessPolicy
 from cratepy.model.roles import Role
 from cratepy.records import dataclass
 
@@ -34,13 +34,13 @@ log = logging.getLogger("cratepy.node")
 
 
 @dataclass(frozen=True, slots=True)
-class Keys:
+class IssuerKeys:
     """An issuer's cached public keys by key id, with the time of the download and the time until which they may be
     used.
     """
 
     by_id: Mapping[str, PyJWK]
-    asked_at: float
+    fetched_at: float
     until: float
 
 
@@ -53,17 +53,17 @@ class TokenChecker:
         roles: Callable[[], Mapping[str, Role]],
         clock: Clock,
         cluster_uuid: Callable[[], str],
-        outside: Outside,
+        outside: ExternalAccessPolicy,
     ) -> None:
         self._outside = outside
         self._roles = roles
         self._clock = clock
         self._cluster_uuid = cluster_uuid
         #: The keys and a lock for each issuer. One task downloads, and the others wait for its result.
-        self._keys: dict[str, Keys] = {}
-        self._asking: dict[str, trio.Lock] = {}
+        self._keys: dict[str, IssuerKeys] = {}
+        self._fetch_locks: dict[str, trio.Lock] = {}
 
-    def claimed_user(self, token: str) -> Role:
+    def find_claimed_user(self, token: str) -> Role:
         """Return the user that the token claims to belong to, without verifying its signature.
 
         Raises Unauthorized if no user matches.
@@ -80,7 +80,7 @@ class TokenChecker:
         for role in self._roles().values():
             if role.is_user and role.jwt is not None and (role.jwt.iss, role.jwt.username) == (issuer, name):
                 return role
-        raise _unsigned()
+        raise _make_untrusted_token_error()
 
     async def check(self, token: str, role: Role) -> float:
         """Verify the token's signature and claims for the user, and return the number of seconds for which it remains
@@ -91,7 +91,7 @@ class TokenChecker:
         assert role.jwt is not None
         try:
             header = jwt.get_unverified_header(token)
-            key = await self._key(role.jwt.iss, str(header.get("kid", "")))
+            key = await self._get_key(role.jwt.iss, str(header.get("kid", "")))
             claims: dict[str, Any] = jwt.decode(
                 token,
                 key,
@@ -103,31 +103,31 @@ class TokenChecker:
         except (jwt.InvalidAudienceError, jwt.MissingRequiredClaimError) as error:
             raise Unauthorized(f"This token is not valid: {error}") from error
         except jwt.PyJWTError as error:
-            raise _unsigned() from error
+            raise _make_untrusted_token_error() from error
         now_s = self._clock.wall_ms() / 1000
         expires, begins = claims.get("exp", float("inf")), claims.get("nbf", 0)
         if not isinstance(expires, int | float) or not isinstance(begins, int | float) or not begins <= now_s < expires:
             raise Unauthorized("This token is not valid now")
         return float(min(expires, _LATEST_S) - now_s)
 
-    async def _key(self, issuer: str, key_id: str) -> PyJWK:
+    async def _get_key(self, issuer: str, key_id: str) -> PyJWK:
         # A token with a known key does not wait for the lock, which is held for seconds while the issuer is down.
-        if self._needs_asking(issuer, key_id):
-            async with self._asking.setdefault(issuer, trio.Lock()):
-                if self._needs_asking(issuer, key_id):
-                    self._keys[issuer] = await self._ask(issuer)
+        if self._needs_fetch(issuer, key_id):
+            async with self._fetch_locks.setdefault(issuer, trio.Lock()):
+                if self._needs_fetch(issuer, key_id):
+                    self._keys[issuer] = await self._download_keys(issuer)
         key = self._keys[issuer].by_id.get(key_id)
         if key is None:
-            raise _unsigned()
+            raise _make_untrusted_token_error()
         return key
 
-    def _needs_asking(self, issuer: str, key_id: str) -> bool:
+    def _needs_fetch(self, issuer: str, key_id: str) -> bool:
         known, now = self._keys.get(issuer), self._clock.monotonic()
         if known is None or now >= known.until:
             return True
-        return key_id not in known.by_id and now >= known.asked_at + limits.ISSUER_PAUSE_S
+        return key_id not in known.by_id and now >= known.fetched_at + limits.ISSUER_PAUSE_S
 
-    async def _ask(self, issuer: str) -> Keys:
+    async def _download_keys(self, issuer: str) -> IssuerKeys:
         """Download the issuer's keys. If that fails, the cached keys stay in use until they expire."""
         from cratepy.server.issuers import fetch_keys  # imported late, because few clients use tokens
 
@@ -139,16 +139,16 @@ class TokenChecker:
                 body, max_age_s = await trio.to_thread.run_sync(
                     fetch_keys, issuer, self._outside, abandon_on_cancel=True
                 )
-            return Keys(_read(body), now, now + max(max_age_s, limits.ISSUER_PAUSE_S))
+            return IssuerKeys(_parse_key_set(body), now, now + max(max_age_s, limits.ISSUER_PAUSE_S))
         except (OSError, ValueError, trio.TooSlowError, msgspec.DecodeError) as error:
             log.warning("the keys of token issuer %s cannot be read: %s", issuer, error or "it is too slow")
         known, now = self._keys.get(issuer), self._clock.monotonic()
         if known is not None and known.by_id and now < known.until:
-            return Keys(known.by_id, now, known.until)
-        return Keys({}, now, now + limits.ISSUER_PAUSE_S)
+            return IssuerKeys(known.by_id, now, known.until)
+        return IssuerKeys({}, now, now + limits.ISSUER_PAUSE_S)
 
 
-def _unsigned() -> Unauthorized:
+def _make_untrusted_token_error() -> Unauthorized:
     """Return the error for an unknown user or an invalid signature.
 
     Both have the same message, so that it reveals nothing.
@@ -156,7 +156,7 @@ def _unsigned() -> Unauthorized:
     return Unauthorized("No user has the issuer and the username of this token, or the issuer has not signed it")
 
 
-def _read(body: bytes) -> dict[str, PyJWK]:
+def _parse_key_set(body: bytes) -> dict[str, PyJWK]:
     """Parse a JSON Web Key Set and return its RSA signature keys by key id. Raises ValueError or DecodeError."""
     import jwt
 

@@ -12,7 +12,7 @@ from cratepy import limits
 from cratepy.errors import InFailedTransaction, SavepointUnknown, TooManyRequests
 from cratepy.execution.results import Result
 from cratepy.model.plan import CompiledStatement, TransactionPlan
-from cratepy.server.unseen_writes import UnseenWrites
+from cratepy.server.unseen_writes import UnrefreshedWrites
 
 if TYPE_CHECKING:
     from cratepy.server.session import Session
@@ -26,15 +26,15 @@ class TransactionBlock:
     def __init__(self) -> None:
         #: The number of write statements.
         self.writes = 0
-        self.written = UnseenWrites()
+        self.written = UnrefreshedWrites()
         #: The savepoint names, oldest first, each with the value of ``writes`` when it was set.
         self.savepoints: list[tuple[str | None, int]] = []
 
-    def place_of(self, name: str | None) -> int:
+    def find_savepoint(self, name: str | None) -> int:
         """Return the index of the newest savepoint with this name. Raises SavepointUnknown."""
-        for place in reversed(range(len(self.savepoints))):
-            if self.savepoints[place][0] == name:
-                return place
+        for index in reversed(range(len(self.savepoints))):
+            if self.savepoints[index][0] == name:
+                return index
         raise SavepointUnknown(f'savepoint "{name}" does not exist')
 
 
@@ -48,10 +48,14 @@ async def run_transaction_statement(
     if status == "I" and plan.action not in ("begin", "set_default"):
         warning: str | None = "there is no transaction in progress"
     elif plan.action in ("commit", "rollback"):
-        warning = ROLLBACK_WARNING if session.block.writes and (plan.action == "rollback" or status == "E") else None
-        for table_uuid in session.block.written.tables:
+        warning = (
+            ROLLBACK_WARNING
+            if session.transaction_block.writes and (plan.action == "rollback" or status == "E")
+            else None
+        )
+        for table_uuid in session.transaction_block.written.tables:
             session.services.committed.add(table_uuid)
-        session.transaction_status, session.block = "I", TransactionBlock()
+        session.transaction_status, session.transaction_block = "I", TransactionBlock()
         session.settings.end_local()
         await session.close_cursors(holdable=False)
     else:
@@ -64,7 +68,7 @@ def _change_block(session: Session, plan: TransactionPlan) -> str | None:
 
     Return a warning for the client, or None.
     """
-    block, mode = session.block, "on" if plan.is_read_only else "off"
+    block, mode = session.transaction_block, "on" if plan.is_read_only else "off"
     if plan.is_read_only is not None and plan.action == "set_default":
         session.settings.set("default_transaction_read_only", mode)
     elif plan.is_read_only is not None:
@@ -79,9 +83,9 @@ def _change_block(session: Session, plan: TransactionPlan) -> str | None:
                 raise TooManyRequests(f"A transaction block has at most {limits.SAVEPOINTS_MAX} savepoints")
             block.savepoints.append((plan.name, block.writes))
         case "release":
-            del block.savepoints[block.place_of(plan.name) :]
+            del block.savepoints[block.find_savepoint(plan.name) :]
         case "rollback_to":
-            del block.savepoints[block.place_of(plan.name) + 1 :]
+            del block.savepoints[block.find_savepoint(plan.name) + 1 :]
             session.transaction_status = "T"
             return ROLLBACK_WARNING if block.writes > block.savepoints[-1][1] else None
     return None

@@ -9,10 +9,10 @@ from collections.abc import Iterator
 
 from cratepy import limits
 from cratepy.model.plan import Plan
-from cratepy.model.searched_tables import searched_tables
+from cratepy.model.searched_tables import find_scanned_tables
 
 
-class UnseenWrites:
+class UnrefreshedWrites:
     """The tables with writes that queries may not see yet."""
 
     def __init__(self) -> None:
@@ -25,11 +25,11 @@ class UnseenWrites:
         if len(self.tables) > limits.SESSION_WRITTEN_TABLES_MAX:
             del self.tables[next(iter(self.tables))]
 
-    def searched_by(self, plan: Plan) -> Iterator[tuple[set[str], str]]:
+    def find_needed_refreshes(self, plan: Plan) -> Iterator[tuple[set[str], str]]:
         """Yield each table or partition that must be refreshed before the plan runs, as (set to record the refresh in,
         uuid).
         """
-        for table, uuid in searched_tables(plan):
+        for table, uuid in find_scanned_tables(plan):
             refreshed = self.tables.get(table)
             if refreshed is not None and uuid not in refreshed:
                 yield refreshed, uuid

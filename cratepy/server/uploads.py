@@ -13,12 +13,12 @@ from msgspec.structs import replace
 
 from cratepy.errors import BadRequest
 from cratepy.execution.results import Result
-from cratepy.functions.catalog import name_parts
+from cratepy.functions.catalog import split_qualified_name
 from cratepy.model.guesses import declared_type
 from cratepy.model.names import quoted_name
 from cratepy.model.schema import TableDefinition
 from cratepy.model.sql_text import quote_literal
-from cratepy.model.types import DataType, Field, array_of, is_open
+from cratepy.model.types import DataType, Field, array_of, is_undetermined
 from cratepy.protocols.http.requests import Request
 from cratepy.server.nested_statements import run_text
 from cratepy.server.session import Session
@@ -41,13 +41,15 @@ async def upload(session: Session, request: Request) -> Result:
         raise BadRequest("The body of a POST or PUT has to be the file itself: curl --data-binary @file")
     services = session.services
     catalog = CatalogView(services.cluster.state, session.settings.search_path, session.user)
-    parts, warnings = _table_name(unquote(request.path.removeprefix(UPLOAD_PATH)), catalog)
+    parts, warnings = _resolve_table_name(unquote(request.path.removeprefix(UPLOAD_PATH)), catalog)
     uri, options = f"upload://{services.clock.new_id()}", dict(parse_qsl(request.query, keep_blank_values=True))
     types = {name.removeprefix("types."): options.pop(name) for name in list(options) if name.startswith("types.")}
     services.uploads[uri] = request.body
     try:
         if catalog.find(parts) is None:
-            result = await run_text(session, f"CREATE TABLE {quoted_name(*parts)} AS {_query(uri, options, types)}")
+            result = await run_text(
+                session, f"CREATE TABLE {quoted_name(*parts)} AS {_build_read_query(uri, options, types)}"
+            )
         else:
             result = await _insert(session, catalog.table(parts, "INSERT"), uri, options, types)
     finally:
@@ -55,16 +57,16 @@ async def upload(session: Session, request: Request) -> Result:
     return Result(rowcount=result.rowcount, warnings=(*warnings, *result.notices, *result.warnings))
 
 
-def _table_name(given: str, catalog: CatalogView) -> tuple[tuple[str, ...], tuple[str, ...]]:
+def _resolve_table_name(given: str, catalog: CatalogView) -> tuple[tuple[str, ...], tuple[str, ...]]:
     """Parse the table name of an upload into its components, and return them with a warning if the name was derived
     from a file name.
 
     ``sales.csv`` names the table ``sales``, unless the schema ``sales`` already has a table ``csv``.
     """
-    parts, stem = name_parts(given), _EXTENSIONS.sub("", given)
+    parts, stem = split_qualified_name(given), _EXTENSIONS.sub("", given)
     if stem == given or (len(parts) == 2 and catalog.find(parts) is not None):
         return parts, ()
-    stem_parts = name_parts(stem)
+    stem_parts = split_qualified_name(stem)
     if '"' not in stem and not (len(stem_parts) == 2 and catalog.find(stem_parts) is not None):
         stem_parts = (re.sub(r"[^\w-]+", "_", stem.lower()),)
     table = quoted_name(*stem_parts)
@@ -79,14 +81,14 @@ async def _insert(
     Columns are matched by name and read with the table's types. A column with a guessed type never alters a value to
     fit.
     """
-    from cratepy.execution.files.header import table_names
+    from cratepy.execution.files.header import match_table_columns
 
-    described = await session.compile(_query(uri, {"sample_size": "-1", **options}, {}))
+    described = await session.compile(_build_read_query(uri, {"sample_size": "-1", **options}, {}))
     names = [column.name for column in described.columns or ()]
-    targets = table_names(names, [column.name for column in table.columns])
+    targets = match_table_columns(names, [column.name for column in table.columns])
     guessed: dict[str, str] = {}
     for name, column in zip(names, map(table.column, targets), strict=True):
-        if column is None or name in types or is_open(column.type):
+        if column is None or name in types or is_undetermined(column.type):
             continue
         if column.is_guessed:
             guessed[name] = _type_sql(column.type)
@@ -95,26 +97,30 @@ async def _insert(
         else:
             types[name] = _type_sql(declared_type(column, column.type))
     into = f"{quoted_name(table.name.schema, table.name.name)} ({', '.join(map(quoted_name, targets))})"
-    result = await run_text(session, f"INSERT INTO {into} {_query(uri, options, types, guessed)}")
-    await session.services.execution.show_writes([table.uuid])
+    result = await run_text(session, f"INSERT INTO {into} {_build_read_query(uri, options, types, guessed)}")
+    await session.services.execution.refresh_best_effort([table.uuid])
     return result
 
 
 def _type_sql(kind: DataType) -> str:
-    return type_text(_without_open_keys(kind), 0, "", {}, {})
+    return type_text(_drop_untyped_keys(kind), 0, "", {}, {})
 
 
-def _without_open_keys(kind: DataType) -> DataType:
+def _drop_untyped_keys(kind: DataType) -> DataType:
     """Return the type without the object keys that have only been NULL or empty so far, because SQL has no name for
     their type.
     """
     if kind.element is not None:
-        return array_of(_without_open_keys(kind.element))
-    fields = tuple(Field(one.name, _without_open_keys(one.type)) for one in kind.fields if not is_open(one.type))
+        return array_of(_drop_untyped_keys(kind.element))
+    fields = tuple(
+        Field(one.name, _drop_untyped_keys(one.type)) for one in kind.fields if not is_undetermined(one.type)
+    )
     return replace(kind, fields=fields)
 
 
-def _query(uri: str, options: dict[str, str], types: dict[str, str], guessed: dict[str, str] | None = None) -> str:
+def _build_read_query(
+    uri: str, options: dict[str, str], types: dict[str, str], guessed: dict[str, str] | None = None
+) -> str:
     """Return the ``SELECT * FROM read_file(…)`` text for an upload, with its options and column types."""
     given = "".join(
         f", {quoted_name(name)} => {quote_literal(value)}{'::bigint' * (name == 'sample_size')}"

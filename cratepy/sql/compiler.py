@@ -32,7 +32,7 @@ from cratepy.sql.analyze.schema_text import partition_columns
 from cratepy.sql.analyze.statements import AnalyzedDirect
 from cratepy.sql.parse.parser import parse
 from cratepy.sql.plan.estimates import Estimates
-from cratepy.sql.plan.planner import Surroundings, plan_statement
+from cratepy.sql.plan.planner import PlannerContext, plan_statement
 from cratepy.sql.plan.rules.constants import Fold
 from cratepy.sql.session_view import SessionView
 
@@ -60,7 +60,7 @@ def compile_text(
     A simple statement takes a few milliseconds. If ``is_cacheable``, callers cache the result by (text, parameter
     types, session view, state version).
     """
-    around = Surroundings(
+    planner_context = PlannerContext(
         state=state,
         handler_id=handler_id,
         fold=fold,
@@ -68,20 +68,20 @@ def compile_text(
             estimates if is_open(AccessPath.TABLE_SIZES, session.settings) else {},
             state.tables,
             busy_nodes,
-            _remembered(statistics),
+            _memoize_statistics(statistics),
         ),
         settings=session.settings,
     )
     catalog = CatalogView(
         state, session.search_path, session.user, has_postgres_types=session.settings.get(CATALOG_TYPES) == "postgres"
     )
-    catalog.sees_blob_parts = session.sees_blob_parts
+    catalog.sees_blob_content = session.sees_blob_parts
     compiled: list[CompiledStatement] = []
     for parsed in parse(text, may_scan=is_open(AccessPath.LITERAL_ROWS, session.settings)):
         analysis = analyze(parsed, catalog, parameter_types=parameter_types, session=session, fold=fold, new_id=new_id)
-        if state.defined(ForeignTable) and not isinstance(analysis.statement, AnalyzedDirect):
+        if state.objects_of_kind(ForeignTable) and not isinstance(analysis.statement, AnalyzedDirect):
             leave_event_loop()  # The first query in a cluster with a foreign table imports sqlglot.
-        planned = plan_statement(analysis.statement, around.with_materialized(analysis.materialized))
+        planned = plan_statement(analysis.statement, planner_context.with_materialized(analysis.materialized))
         authorize_plan(planned.plan, state, catalog.access)
         compiled.append(
             CompiledStatement(
@@ -110,6 +110,6 @@ def compile_partition_columns(
     return partition_columns(Context(CatalogView(state, session.search_path), session, fold, new_id, ()), table)
 
 
-def _remembered(statistics: Statistics) -> Statistics:
+def _memoize_statistics(statistics: Statistics) -> Statistics:
     """Memoize the statistics function. The optimizer's rules ask repeatedly and must get consistent answers."""
     return functools.cache(statistics)

@@ -18,7 +18,7 @@ from typing import Any, Final
 from cratepy import limits
 
 #: The ``sync_file_range`` flag that starts write-back of dirty pages without waiting for it.
-_BEGIN_WRITING: Final = 2
+_SYNC_FILE_RANGE_WRITE: Final = 2
 
 
 class BackgroundFiles:
@@ -31,18 +31,18 @@ class BackgroundFiles:
 
     def close(self, descriptor: int) -> None:
         """Close the descriptor in the background, or immediately if the queue is full."""
-        self._put(descriptor, is_written=False)
+        self._enqueue(descriptor, start_writeback=False)
 
     def write_and_close(self, descriptor: int) -> None:
         """Start write-back of the file's dirty pages in the background, then close it.
 
         Errors surface in the next ``sync``.
         """
-        self._put(descriptor, is_written=True)
+        self._enqueue(descriptor, start_writeback=True)
 
-    def _put(self, descriptor: int, *, is_written: bool) -> None:
+    def _enqueue(self, descriptor: int, *, start_writeback: bool) -> None:
         try:
-            self._waiting.put_nowait((descriptor, is_written))
+            self._waiting.put_nowait((descriptor, start_writeback))
         except queue.Full:
             os.close(descriptor)
             return
@@ -54,9 +54,9 @@ class BackgroundFiles:
     def _run(self) -> None:
         begin_writing: Any = getattr(ctypes.CDLL(None), "sync_file_range", None)
         while True:
-            descriptor, is_written = self._waiting.get()
-            if is_written and begin_writing is not None:
-                begin_writing(descriptor, ctypes.c_int64(0), ctypes.c_int64(0), _BEGIN_WRITING)
+            descriptor, start_writeback = self._waiting.get()
+            if start_writeback and begin_writing is not None:
+                begin_writing(descriptor, ctypes.c_int64(0), ctypes.c_int64(0), _SYNC_FILE_RANGE_WRITE)
             os.close(descriptor)
             self._waiting.task_done()
 

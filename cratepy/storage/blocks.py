@@ -18,7 +18,7 @@ from cratepy.model.arrow import stored_type
 from cratepy.model.schema import TableDefinition
 from cratepy.model.subcolumns import Subcolumn, is_subcolumn_source, subcolumns_of
 from cratepy.model.types import BIGINT, DOUBLE, TEXT, DataType, innermost
-from cratepy.storage.cells import CellReader, as_type, cell_reader
+from cratepy.storage.cells import CellReader, cast_stored_column, cell_reader
 
 ID: Final = "_id"
 SEQ_NO: Final = "_seq_no"
@@ -65,7 +65,7 @@ class Layout:
         "indexed",
         "is_sealed",
         "is_synchronous",
-        "leaves",
+        "subcolumns",
         "types",
     )
 
@@ -76,13 +76,13 @@ class Layout:
         #: they are on disk. ASYNC does not wait.
         self.is_synchronous = str(definition.settings.get("translog.durability")).upper() != "ASYNC"
         #: The sub-columns of object columns, by source.
-        self.leaves: Mapping[str, Subcolumn] = {
+        self.subcolumns: Mapping[str, Subcolumn] = {
             leaf.source: leaf for column in definition.columns for leaf in subcolumns_of(column)
         }
         #: The SQL type of every table column, sub-column and system column, by source.
         self.types: Mapping[str, DataType] = {
             **{f"c{column.oid}": column.type for column in definition.columns},
-            **{source: leaf.type for source, leaf in self.leaves.items()},
+            **{source: leaf.type for source, leaf in self.subcolumns.items()},
             **SYSTEM_TYPES,
         }
         #: The double precision columns and sub-columns whose older rows may have been stored as integers.
@@ -192,12 +192,12 @@ class Block:
         return {name: value for name, value in values if value is not None}
 
 
-def raw_text(document: dict[str, Any]) -> str:
+def to_raw_json(document: dict[str, Any]) -> str:
     """Serialize a document to JSON, which is the value of ``_raw``."""
     return msgspec.json.encode(document).decode()
 
 
-def conformed(batch: pa.RecordBatch, schema: pa.Schema) -> pa.RecordBatch:
+def conform_to_schema(batch: pa.RecordBatch, schema: pa.Schema) -> pa.RecordBatch:
     """Cast a batch to ``schema``, filling missing columns with NULL."""
     if batch.schema.equals(schema):
         return batch
@@ -205,5 +205,5 @@ def conformed(batch: pa.RecordBatch, schema: pa.Schema) -> pa.RecordBatch:
     for field in schema:
         index = batch.schema.get_field_index(field.name)
         column = batch.column(index) if index >= 0 else pa.nulls(batch.num_rows, field.type)
-        arrays.append(column if column.type == field.type else as_type(column, field.type))
+        arrays.append(column if column.type == field.type else cast_stored_column(column, field.type))
     return pa.RecordBatch.from_arrays(arrays, schema=schema)

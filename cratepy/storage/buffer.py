@@ -31,13 +31,13 @@ from cratepy.storage.blocks import (
     SYSTEM_FIELDS,
     VERSION,
     Block,
-    conformed,
+    conform_to_schema,
 )
 from cratepy.storage.hashing import hash_id, hash_ids
 from cratepy.storage.id_index import ROW_BYTES as INDEXED_ROW_BYTES
 from cratepy.storage.id_index import IdIndex
 from cratepy.storage.ids import IdArray
-from cratepy.storage.plain_rows import VALUE_BYTES, PlainBlock, PlainRow
+from cratepy.storage.plain_rows import VALUE_BYTES, TupleBlock, TupleRow
 from cratepy.storage.row_versions import RowVersions, array_of
 
 #: The row number that stands for an id that the buffer does not know.
@@ -65,9 +65,9 @@ class _Chunks:
     """
 
     starts: list[int]
-    blocks: list[Block | PlainBlock]
+    blocks: list[Block | TupleBlock]
     ids: list[list[str] | IdArray]
-    heads: list[RowVersions]
+    row_versions: list[RowVersions]
 
 
 class WriteBuffer:
@@ -116,7 +116,7 @@ class WriteBuffer:
     def add(
         self,
         ids: Sequence[str],
-        rows: pa.RecordBatch | PlainRow,
+        rows: pa.RecordBatch | TupleRow,
         *,
         first_seq_no: int,
         primary_term: int,
@@ -130,7 +130,7 @@ class WriteBuffer:
         until :meth:`index_pending_rows`. Replaying a log of inserts needs no lookups, and indexing took a third of its
         time.
         """
-        if isinstance(rows, PlainRow):
+        if isinstance(rows, TupleRow):
             version = versions if isinstance(versions, int) else versions[0]
             self.add_row(ids[0], rows, (first_seq_no, primary_term, version), payload_bytes)
             return
@@ -140,12 +140,12 @@ class WriteBuffer:
         chunks = self._chunks
         chunks.blocks.append(Block(rows))
         chunks.ids.append(ids if isinstance(ids, IdArray) else list(ids))
-        chunks.heads.append(RowVersions.of_batch(first_seq_no, primary_term, versions, count))
+        chunks.row_versions.append(RowVersions.of_batch(first_seq_no, primary_term, versions, count))
         chunks.starts.append(first)
         self.buffered_bytes += payload_bytes + _BATCH_BYTES + rows.num_columns * _COLUMN_BYTES
         if isinstance(ids, IdArray):
             if is_looked_up:
-                self.complete()
+                self.index_pending_rows()
                 self._index.add(first, ids.hashes)
             else:
                 self._unindexed.append((first, ids))
@@ -159,13 +159,13 @@ class WriteBuffer:
             self.buffered_bytes += count * _ROW_BYTES
         self._join_chunks()
 
-    def complete(self) -> None:
+    def index_pending_rows(self) -> None:
         """Index the rows that were added without indexing. The writer must call this before any lookup by id."""
         for first, ids in self._unindexed:
             self._index.add(first, ids.hashes)
         self._unindexed.clear()
 
-    def add_row(self, id: str, row: PlainRow, head: tuple[int, int, int], payload_bytes: int) -> None:
+    def add_row(self, id: str, row: TupleRow, version_info: tuple[int, int, int], payload_bytes: int) -> None:
         """Append one tuple row. ``version_info`` is its (seq_no, primary_term, version)."""
         number = self.row_count
         self.row_count = number + 1
@@ -173,16 +173,16 @@ class WriteBuffer:
         last = chunks.blocks[-1] if chunks.blocks else None
         values = row.values
         # Store the row before its id becomes visible to readers.
-        if type(last) is PlainBlock and last.schema is row.schema:
+        if type(last) is TupleBlock and last.schema is row.schema:
             last.rows.append(values)
             chunks.ids[-1].append(id)  # type: ignore[union-attr]  # of a PlainBlock they are a list
-            chunks.heads[-1].append(head)
+            chunks.row_versions[-1].append(version_info)
         else:
-            last = PlainBlock(row.schema)
+            last = TupleBlock(row.schema)
             last.rows.append(values)
             chunks.blocks.append(last)
             chunks.ids.append([id])
-            chunks.heads.append(RowVersions(*(array("q", (value,)) for value in head)))
+            chunks.row_versions.append(RowVersions(*(array("q", (value,)) for value in version_info)))
             chunks.starts.append(number)
         self.rows_by_id[id] = number
         self.buffered_bytes += payload_bytes + _ROW_BYTES + len(values) * VALUE_BYTES
@@ -212,7 +212,7 @@ class WriteBuffer:
         """Return True if any rows are in the hash table, which indexes large batches."""
         return self._index.row_count > 0
 
-    def has_hash_of(self, hashes: np.ndarray) -> bool:
+    def has_any_hash(self, hashes: np.ndarray) -> bool:
         """Return True if the hash table has a row with any of these id hashes."""
         return len(self._index.find_many(hashes)[0]) > 0
 
@@ -220,16 +220,16 @@ class WriteBuffer:
         """Return, for each id, its live row number, UNKNOWN, or another negative number if it was deleted (int64)."""
         found: np.ndarray = np.full(len(ids), UNKNOWN, dtype=np.int64)
         if self._index.row_count:
-            places, rows = self._index.find_many(ids.hashes)
-            if len(places):
-                self._put_indexed(found, ids, places, rows)
+            positions, rows = self._index.find_many(ids.hashes)
+            if len(positions):
+                self._resolve_hash_matches(found, ids, positions, rows)
         if self.rows_by_id:
             get = self.rows_by_id.get
             newer = np.fromiter((get(text, UNKNOWN) for text in ids.texts), dtype=np.int64, count=len(ids))
             found = np.where(newer == UNKNOWN, found, newer)
         return found
 
-    def _put_indexed(self, found: np.ndarray, ids: IdArray, places: np.ndarray, rows: np.ndarray) -> None:
+    def _resolve_hash_matches(self, found: np.ndarray, ids: IdArray, positions: np.ndarray, rows: np.ndarray) -> None:
         """Verify hash matches against the actual ids and store the live row numbers in ``found``.
 
         Each of ``rows`` has the same hash as the id at the corresponding entry of ``positions``.
@@ -239,28 +239,28 @@ class WriteBuffer:
         for chunk in np.unique(chunk_of).tolist():
             chosen = np.flatnonzero(chunk_of == chunk)
             there = IdArray.of(chunks.ids[chunk]).array.take(pa.array(rows[chosen] - chunks.starts[chunk]))
-            is_same = pc.equal(there, ids.array.take(pa.array(places[chosen]))).to_numpy(zero_copy_only=False)
+            is_same = pc.equal(there, ids.array.take(pa.array(positions[chosen]))).to_numpy(zero_copy_only=False)
             dead = self.dead
-            newest = zip(places[chosen].tolist(), rows[chosen].tolist(), is_same.tolist(), strict=True)
-            for place, row, has_id in newest:
+            newest = zip(positions[chosen].tolist(), rows[chosen].tolist(), is_same.tolist(), strict=True)
+            for position, row, has_id in newest:
                 if has_id and row not in dead:
-                    found[place] = row
+                    found[position] = row
                 else:
                     # The row was replaced or deleted, possibly just now, or this is a hash collision.
-                    other = self.find(ids[place])
-                    found[place] = UNKNOWN if other is None else other
+                    other = self.find(ids[position])
+                    found[position] = UNKNOWN if other is None else other
 
     def id_of(self, row: int) -> str:
         chunks = self._chunks
         at = bisect.bisect_right(chunks.starts, row) - 1
         return chunks.ids[at][row - chunks.starts[at]]
 
-    def head(self, row: int) -> tuple[int, int, int]:
+    def version_info(self, row: int) -> tuple[int, int, int]:
         """Return the (seq_no, primary_term, version) of a row."""
         chunks = self._chunks
         at = bisect.bisect_right(chunks.starts, row) - 1
-        heads, place = chunks.heads[at], row - chunks.starts[at]
-        return int(heads.seq_nos[place]), int(heads.primary_terms[place]), int(heads.versions[place])
+        heads, position = chunks.row_versions[at], row - chunks.starts[at]
+        return int(heads.seq_nos[position]), int(heads.primary_terms[position]), int(heads.versions[position])
 
     def delete(self, id: str, seq_no: int) -> None:
         """Record a tombstone for an id. The caller marks its previous row dead afterwards."""
@@ -268,12 +268,12 @@ class WriteBuffer:
             self.buffered_bytes += _ROW_BYTES
         self.rows_by_id[id] = _TOMBSTONES - seq_no
 
-    def change_of(self, id: str) -> int | None:
+    def last_seq_no_of(self, id: str) -> int | None:
         """Return the seq_no of the last operation on an id, or None if the buffer does not know the id."""
         row = self.find(id)
         if row is None:
             return None
-        return self.head(row)[0] if row >= 0 else _TOMBSTONES - row
+        return self.version_info(row)[0] if row >= 0 else _TOMBSTONES - row
 
     def _join_chunks(self) -> None:
         """Merge the last ``_JOINED_CHUNKS`` chunks if they have the same size class and schema.
@@ -290,17 +290,17 @@ class WriteBuffer:
             if any(_size_class(block) != size_class or not block.schema.equals(schema) for block in last):
                 return
             self.buffered_bytes -= (_JOINED_CHUNKS - 1) * (_BATCH_BYTES + len(schema) * _COLUMN_BYTES)
-            ids = _joined_ids(chunks.ids[-_JOINED_CHUNKS:])
+            ids = _concat_ids(chunks.ids[-_JOINED_CHUNKS:])
             joined = Block(pa.concat_batches([block.batch for block in last]))
             # Build new lists, so that concurrent readers can keep using the old ones.
             chunks = self._chunks = _Chunks(
                 chunks.starts[: -_JOINED_CHUNKS + 1],
                 [*chunks.blocks[:-_JOINED_CHUNKS], joined],
                 [*chunks.ids[:-_JOINED_CHUNKS], ids],
-                [*chunks.heads[:-_JOINED_CHUNKS], RowVersions.joined(chunks.heads[-_JOINED_CHUNKS:])],
+                [*chunks.row_versions[:-_JOINED_CHUNKS], RowVersions.concat(chunks.row_versions[-_JOINED_CHUNKS:])],
             )
 
-    def locate(self, row: int) -> tuple[Block | PlainBlock, int]:
+    def locate(self, row: int) -> tuple[Block | TupleBlock, int]:
         """Return the block that holds a row, and the row's position in that block."""
         chunks = self._chunks
         index = bisect.bisect_right(chunks.starts, row) - 1
@@ -313,7 +313,7 @@ class WriteBuffer:
         versions: np.ndarray = np.empty(len(rows), dtype=np.int64)
         for chunk in np.unique(chunk_of).tolist():
             chosen = np.flatnonzero(chunk_of == chunk)
-            versions[chosen] = array_of(chunks.heads[chunk].versions)[rows[chosen] - chunks.starts[chunk]]
+            versions[chosen] = array_of(chunks.row_versions[chunk].versions)[rows[chosen] - chunks.starts[chunk]]
         return versions
 
     def system_value(self, row: int, source: str) -> Any:
@@ -321,11 +321,11 @@ class WriteBuffer:
         if source == ID:
             return self.id_of(row)
         if source == SEQ_NO:
-            return self.head(row)[0]
+            return self.version_info(row)[0]
         if source == VERSION:
-            return self.head(row)[2]
+            return self.version_info(row)[2]
         assert source == PRIMARY_TERM
-        return self.head(row)[1]
+        return self.version_info(row)[1]
 
     def live_rows(self) -> np.ndarray:
         """Return the numbers of the live rows in ascending order (int64)."""
@@ -341,8 +341,10 @@ class WriteBuffer:
         Missing columns are NULL.
         """
         columns = pa.schema([schema.field(i) for i in range(len(schema) - len(SYSTEM_FIELDS))])
-        rows = pa.Table.from_batches([conformed(block.batch, columns) for block in self._chunks.blocks], columns)
-        heads = RowVersions.joined(self._chunks.heads)
+        rows = pa.Table.from_batches(
+            [conform_to_schema(block.batch, columns) for block in self._chunks.blocks], columns
+        )
+        heads = RowVersions.concat(self._chunks.row_versions)
         system = [
             pa.chunked_array([IdArray.of(ids).array for ids in self._chunks.ids], pa.string()),
             pa.array(heads.seq_nos),
@@ -370,7 +372,7 @@ class WriteBuffer:
         return found
 
 
-def _joined_ids(parts: Sequence[list[str] | IdArray]) -> list[str] | IdArray:
+def _concat_ids(parts: Sequence[list[str] | IdArray]) -> list[str] | IdArray:
     arrays = [part for part in parts if isinstance(part, IdArray)]
     if len(arrays) < len(parts):
         return [text for part in parts for text in part]
@@ -379,7 +381,7 @@ def _joined_ids(parts: Sequence[list[str] | IdArray]) -> list[str] | IdArray:
     )
 
 
-def _size_class(block: Block | PlainBlock) -> int:
+def _size_class(block: Block | TupleBlock) -> int:
     """Return 0, 1 or ``_NEVER_JOINED`` according to the block's row count. Only chunks of one class are merged."""
     rows = block.row_count
     if rows < _JOINED_CHUNKS:

@@ -61,15 +61,15 @@ def _hash_slice(ids: pa.StringArray) -> np.ndarray:
     lengths = np.diff(offsets)
     shortest, longest = int(lengths.min()), int(lengths.max())
     if shortest == longest:
-        return _way_of(longest)(_Alike(data, int(offsets[0]), longest, len(ids)))
+        return _hash_function_for(longest)(_FixedLengthStrings(data, int(offsets[0]), longest, len(ids)))
     starts, lengths = offsets[:-1].astype(np.int64), lengths.astype(np.int64)
     hashes: np.ndarray = np.empty(len(ids), dtype=np.uint64)
-    for low, high, function in _WAYS:
+    for low, high, function in _HASH_BY_LENGTH:
         if low <= shortest and longest <= high:
-            return function(_Apart(data, starts, lengths))
+            return function(_VariableLengthStrings(data, starts, lengths))
         chosen = np.flatnonzero((lengths >= low) & (lengths <= high))
         if len(chosen):
-            hashes[chosen] = function(_Apart(data, starts[chosen], lengths[chosen]))
+            hashes[chosen] = function(_VariableLengthStrings(data, starts[chosen], lengths[chosen]))
     return hashes
 
 
@@ -77,7 +77,7 @@ def hash_texts(ids: Sequence[str]) -> np.ndarray:
     return hash_array(pa.array(ids, pa.string()))
 
 
-class _Apart:
+class _VariableLengthStrings:
     """Strings of varying lengths in ``data``, whose bytes can be read as integers relative to each string's start or
     end.
     """
@@ -105,22 +105,22 @@ class _Apart:
         """Return the middle byte of each string."""
         return self._data[self._starts + (self._lengths >> 1)]
 
-    def longer(self, length: int) -> tuple[Any, _Apart]:
+    def longer_than(self, length: int) -> tuple[Any, _VariableLengthStrings]:
         """Return the indexes of the strings longer than ``length``, and those strings."""
         chosen = np.flatnonzero(self._lengths > length)
-        return chosen, _Apart(self._data, self._starts[chosen], self._lengths[chosen])
+        return chosen, _VariableLengthStrings(self._data, self._starts[chosen], self._lengths[chosen])
 
     def _numbers(self, kind: str) -> np.ndarray:
         """Return a view of the data with an integer of numpy type ``kind`` starting at every byte offset."""
         places = len(self._data) + 1 - np.dtype(kind).itemsize
         return np.ndarray((max(places, 0),), dtype=kind, buffer=self._data, strides=(1,))
 
-    def each(self) -> Iterator[bytes]:
+    def iter_bytes(self) -> Iterator[bytes]:
         for start, length in zip(self._starts.tolist(), self._lengths.tolist(), strict=True):
             yield self._data[start : start + length].tobytes()
 
 
-class _Alike:
+class _FixedLengthStrings:
     """Consecutive strings of equal length, as most ids are.
 
     Same interface as :class:`_VariableLengthStrings`, but strided reads take half the time.
@@ -145,24 +145,24 @@ class _Alike:
     def middle(self) -> np.ndarray:
         return self.after_start("u1", self._length >> 1)
 
-    def longer(self, length: int) -> tuple[Any, _Alike]:
+    def longer_than(self, length: int) -> tuple[Any, _FixedLengthStrings]:
         is_longer = self._length > length
-        return slice(None), self if is_longer else _Alike(self._data, self._first, self._length, 0)
+        return slice(None), self if is_longer else _FixedLengthStrings(self._data, self._first, self._length, 0)
 
-    def each(self) -> Iterator[bytes]:
+    def iter_bytes(self) -> Iterator[bytes]:
         for start in range(self._first, self._first + self._length * self.count, self._length):
             yield self._data[start : start + self._length].tobytes()
 
 
-_Texts = _Apart | _Alike
+_Strings = _VariableLengthStrings | _FixedLengthStrings
 
 
-def _hash_0(texts: _Texts) -> np.ndarray:
+def _hash_0(texts: _Strings) -> np.ndarray:
     """Return the xxh3-64 hashes of empty strings."""
     return np.full(texts.count, xxhash.xxh3_64_intdigest(b""), dtype=np.uint64)
 
 
-def _hash_3(texts: _Texts) -> np.ndarray:
+def _hash_3(texts: _Strings) -> np.ndarray:
     """Return the xxh3-64 hashes of strings of 1 to 3 bytes."""
     first: np.ndarray = texts.after_start("u1", 0).astype(np.uint64)
     middle: np.ndarray = texts.middle().astype(np.uint64)
@@ -176,13 +176,13 @@ def _hash_3(texts: _Texts) -> np.ndarray:
     return mixed ^ (mixed >> np.uint64(32))
 
 
-def _hash_8(texts: _Texts) -> np.ndarray:
+def _hash_8(texts: _Strings) -> np.ndarray:
     """Return the xxh3-64 hashes of strings of 4 to 8 bytes."""
     mixed: np.ndarray = texts.after_start("<u4", 0).astype(np.uint64)
     mixed <<= np.uint64(32)
     mixed += texts.before_end("<u4", 4)
     mixed ^= _FLIP_8
-    mixed ^= _rotated(mixed, 49) ^ _rotated(mixed, 24)
+    mixed ^= _rotate_left(mixed, 49) ^ _rotate_left(mixed, 24)
     mixed *= _PRIME_MX2
     mixed ^= (mixed >> np.uint64(35)) + texts.lengths
     mixed *= _PRIME_MX2
@@ -190,40 +190,40 @@ def _hash_8(texts: _Texts) -> np.ndarray:
     return mixed
 
 
-def _hash_16(texts: _Texts) -> np.ndarray:
+def _hash_16(texts: _Strings) -> np.ndarray:
     """Return the xxh3-64 hashes of strings of 9 to 16 bytes."""
     low = texts.after_start("<u8", 0) ^ _FLIP_16_LOW
     high = texts.before_end("<u8", 8) ^ _FLIP_16_HIGH
     return _avalanche(texts.lengths + low.byteswap() + high + _folded_product(low, high))
 
 
-def _hash_128(texts: _Texts) -> np.ndarray:
+def _hash_128(texts: _Strings) -> np.ndarray:
     """Return the xxh3-64 hashes of strings of 17 to 128 bytes."""
     hashes: np.ndarray = np.full(texts.count, texts.lengths)
     hashes *= _PRIME64_1
     for turn in range(4):
         # Each round consumes 16 bytes from both ends, so longer strings take more rounds.
-        chosen, longer = texts.longer(32 * turn) if turn else (slice(None), texts)
+        chosen, longer = texts.longer_than(32 * turn) if turn else (slice(None), texts)
         if not longer.count:
             break
-        front = _mixed_16(longer.after_start("<u8", 16 * turn), longer.after_start("<u8", 16 * turn + 8), 32 * turn)
+        front = _mix_16(longer.after_start("<u8", 16 * turn), longer.after_start("<u8", 16 * turn + 8), 32 * turn)
         end = 16 * (turn + 1)
-        back = _mixed_16(longer.before_end("<u8", end), longer.before_end("<u8", end - 8), 32 * turn + 16)
+        back = _mix_16(longer.before_end("<u8", end), longer.before_end("<u8", end - 8), 32 * turn + 16)
         hashes[chosen] += front + back
     return _avalanche(hashes)
 
 
-def _mixed_16(first: np.ndarray, second: np.ndarray, secret: int) -> np.ndarray:
+def _mix_16(first: np.ndarray, second: np.ndarray, secret: int) -> np.ndarray:
     """Mix two 64-bit words with the secret at byte offset ``secret`` (``XXH3_mix16B``)."""
     return _folded_product(first ^ _secret(secret), second ^ _secret(secret + 8))
 
 
-def _hash_long(texts: _Texts) -> np.ndarray:
-    return np.fromiter(map(xxhash.xxh3_64_intdigest, texts.each()), dtype=np.uint64, count=texts.count)
+def _hash_long(texts: _Strings) -> np.ndarray:
+    return np.fromiter(map(xxhash.xxh3_64_intdigest, texts.iter_bytes()), dtype=np.uint64, count=texts.count)
 
 
 #: (minimum length, maximum length, hash function) for each length range that xxh3 distinguishes.
-_WAYS: Final = (
+_HASH_BY_LENGTH: Final = (
     (0, 0, _hash_0),
     (1, 3, _hash_3),
     (4, 8, _hash_8),
@@ -233,11 +233,11 @@ _WAYS: Final = (
 )
 
 
-def _way_of(length: int) -> Callable[[_Texts], np.ndarray]:
-    return next(function for low, high, function in _WAYS if low <= length <= high)
+def _hash_function_for(length: int) -> Callable[[_Strings], np.ndarray]:
+    return next(function for low, high, function in _HASH_BY_LENGTH if low <= length <= high)
 
 
-def _rotated(numbers: np.ndarray, bits: int) -> np.ndarray:
+def _rotate_left(numbers: np.ndarray, bits: int) -> np.ndarray:
     return (numbers << np.uint64(bits)) | (numbers >> np.uint64(64 - bits))
 
 
@@ -260,7 +260,7 @@ def _avalanche(numbers: np.ndarray) -> np.ndarray:
     return numbers
 
 
-def mixed(words: np.ndarray) -> np.ndarray:
+def splitmix64(words: np.ndarray) -> np.ndarray:
     """Hash 64-bit words with the splitmix64 finalizer, in which each input bit affects half of the output bits."""
     words = (words ^ (words >> np.uint64(30))) * np.uint64(0xBF58476D1CE4E5B9)
     words = (words ^ (words >> np.uint64(27))) * np.uint64(0x94D049BB133111EB)

@@ -35,7 +35,7 @@ _FIXED: Final[dict[str, tuple[str, int]]] = {
 }
 
 
-def as_type(column: pa.Array, wanted: pa.DataType) -> pa.Array:
+def cast_stored_column(column: pa.Array, wanted: pa.DataType) -> pa.Array:
     """Cast a column that was written with an earlier type. Integers are rounded to the nearest floating-point value."""
     return column.cast(wanted, safe=not pa.types.is_floating(wanted))
 
@@ -44,7 +44,7 @@ def cell_reader(array: pa.Array, data_type: DataType) -> CellReader:
     """Return a function that maps a row position to its SQL value in the array. It keeps the array's buffers alive."""
     kind = data_type.kind
     if kind == "double precision":
-        array = as_type(array, stored_type(data_type))
+        array = cast_stored_column(array, stored_type(data_type))
     if array.type != stored_type(data_type):
         return lambda row: from_arrow(array.slice(row, 1), data_type)[0]
     fixed = _FIXED.get(kind)

@@ -23,11 +23,11 @@ from cratepy.model.mirrors import ChangeCursor, HashRange, LogPoint
 from cratepy.model.routing import routing_hashes
 from cratepy.model.schema import TableDefinition
 from cratepy.records import dataclass
-from cratepy.storage.blocks import ID, SEQ_NO, VERSION, Layout, conformed
+from cratepy.storage.blocks import ID, SEQ_NO, VERSION, Layout, conform_to_schema
 from cratepy.storage.columns import live_rows
 from cratepy.storage.core import ShardCore
 from cratepy.storage.frames import HistoryTrimmed
-from cratepy.storage.lineage import Lineage, term_of
+from cratepy.storage.lineage import TermHistory, term_of
 from cratepy.storage.maintainer import ShardMaintainer
 from cratepy.storage.merging import LiveSegment
 from cratepy.storage.operations import ColumnRange
@@ -36,7 +36,7 @@ from cratepy.storage.stored import SegmentDamaged, StoredBlock
 
 #: The schema metadata key under which a page lists, as JSON, the sub-columns that may have been widened to double
 #: precision.
-DOUBLE_LEAVES: Final = b"double_leaves"
+DOUBLE_SUBCOLUMNS: Final = b"double_leaves"
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)
@@ -67,7 +67,7 @@ class ChangeFeed:
 
     def has(self, point: LogPoint) -> bool:
         """Return True if this copy's history contains the operation. Thread-safe."""
-        return Lineage(self._core.terms, self._core.max_seq_no).has(point.seq_no, point.primary_term)
+        return TermHistory(self._core.terms, self._core.max_seq_no).has(point.seq_no, point.primary_term)
 
     def read(self, cursor: ChangeCursor | None, wanted: HashRange) -> ChangePage:
         """Return the next page: the changed rows whose routing hash is in ``wanted``, and all deletes.
@@ -79,20 +79,20 @@ class ChangeFeed:
         with core.write_lock:
             core.raise_if_unusable()
             definition, last = core.layout.definition, core.max_seq_no
-            tombstones = self._tombstones(cursor)
-        if core.shown < last:
+            tombstones = self._tombstones_after(cursor)
+        if core.visible_seq_no < last:
             self._maintainer.refresh()  # Waits until all of these operations are replicated.
         with core.write_lock:
             segments, layout = core.state.segments, core.layout
-            seen = LogPoint(core.shown, term_of(core.terms, core.shown))
-        deleted = _first_ids(tombstones)
+            seen = LogPoint(core.visible_seq_no, term_of(core.terms, core.visible_seq_no))
+        deleted = _page_of_deleted_ids(tombstones)
         deletes_end = last if len(deleted) == len(tombstones) else tombstones[len(deleted) - 1][1]
         own = HashRange.of_shard(core.shard, shards=definition.shards, routing_shards=definition.routing_shards)
         try:
             after = -1 if cursor is None else cursor.rows
             rows, rows_end = _rows_after(segments, after, layout, None if wanted.covers(own) else wanted)
         except SegmentDamaged as error:
-            raise core.damaged(error) from error
+            raise core.fail_as_corrupt(error) from error
         return ChangePage(
             deleted=deleted,
             rows=rows,
@@ -101,7 +101,7 @@ class ChangeFeed:
             definition=definition,
         )
 
-    def _tombstones(self, cursor: ChangeCursor | None) -> list[tuple[str, int]]:
+    def _tombstones_after(self, cursor: ChangeCursor | None) -> list[tuple[str, int]]:
         """Return the (id, seq_no) of the deletes after the cursor.
 
         Raise HistoryTrimmed if the cursor is no longer valid.
@@ -122,16 +122,16 @@ class ChangeFeed:
         """Return up to one block of ids whose last change has a seq_no of at most ``until``, oldest first."""
         self._maintainer.refresh()
         try:
-            for block, places, seq_nos in _blocks_after(self._core.state.segments, -1):
+            for block, positions, seq_nos in _blocks_after(self._core.state.segments, -1):
                 ids = block.column(ID)
                 assert ids is not None
-                return ids.take(pa.array(places[seq_nos <= until])).to_pylist()
+                return ids.take(pa.array(positions[seq_nos <= until])).to_pylist()
         except SegmentDamaged as error:
-            raise self._core.damaged(error) from error
+            raise self._core.fail_as_corrupt(error) from error
         return []
 
 
-def _first_ids(tombstones: Sequence[tuple[str, int]]) -> list[str]:
+def _page_of_deleted_ids(tombstones: Sequence[tuple[str, int]]) -> list[str]:
     """Return the ids of as many leading tombstones as fit in a page."""
     ids, size = [], 0
     for row_id, _ in tombstones[: limits.CHANGE_PAGE_ROWS]:
@@ -155,9 +155,9 @@ def _blocks_after(segments: Sequence[LiveSegment], after: int) -> Iterator[tuple
             assert column is not None
             seq_nos = column.to_numpy()
             alive = None if live.deletes is None else live_rows(live.segment, index, live.deletes)
-            places = np.flatnonzero(seq_nos > after) if alive is None else alive[seq_nos[alive] > after]
-            if len(places):
-                yield block, places, seq_nos[places]
+            positions = np.flatnonzero(seq_nos > after) if alive is None else alive[seq_nos[alive] > after]
+            if len(positions):
+                yield block, positions, seq_nos[positions]
 
 
 def _rows_after(
@@ -169,38 +169,38 @@ def _rows_after(
     names = [*(source for _, source in layout.columns), ID, VERSION]
     schema = pa.schema([pa.field(name, stored_type(layout.types[name])) for name in names])
     if leaves := sorted(layout.guessed_doubles.difference(names)):
-        schema = schema.with_metadata({DOUBLE_LEAVES: msgspec.json.encode(leaves)})
+        schema = schema.with_metadata({DOUBLE_SUBCOLUMNS: msgspec.json.encode(leaves)})
     batches: list[pa.RecordBatch] = []
     looked_at = size = 0
-    for block, places, seq_nos in _blocks_after(segments, after):
+    for block, positions, seq_nos in _blocks_after(segments, after):
         if looked_at >= limits.CHANGE_PAGE_ROWS or size >= limits.CHANGE_PAGE_BYTES:
-            return _joined(batches), after
+            return _concat_batches(batches), after
         assert (np.diff(seq_nos, prepend=after) > 0).all(), "rows are in the order in which they were written"
-        looked_at += len(places)
+        looked_at += len(positions)
         after = int(seq_nos[-1])
         batch = block.batch_of(pa.schema([block.schema.field(name) for name in names if block.has(name)]))
-        batch = conformed(batch, schema).replace_schema_metadata(schema.metadata)
+        batch = conform_to_schema(batch, schema).replace_schema_metadata(schema.metadata)
         if wanted is not None:
-            texts = routing_texts(layout.definition, batch.column(ID), batch).take(pa.array(places))
+            texts = routing_texts(layout.definition, batch.column(ID), batch).take(pa.array(positions))
             hashes: np.ndarray = routing_hashes(texts) % wanted.modulus
             is_wanted = (wanted.first <= hashes) & (hashes < wanted.end)
-            places, seq_nos = places[is_wanted], seq_nos[is_wanted]
-        if len(places):
-            batches.append(_fitting(batch, places))
+            positions, seq_nos = positions[is_wanted], seq_nos[is_wanted]
+        if len(positions):
+            batches.append(_take_page(batch, positions))
             size += batches[-1].nbytes
-            if batches[-1].num_rows < len(places):
-                return _joined(batches), int(seq_nos[batches[-1].num_rows - 1])
-    return _joined(batches), None
+            if batches[-1].num_rows < len(positions):
+                return _concat_batches(batches), int(seq_nos[batches[-1].num_rows - 1])
+    return _concat_batches(batches), None
 
 
-def _fitting(batch: pa.RecordBatch, places: np.ndarray) -> pa.RecordBatch:
+def _take_page(batch: pa.RecordBatch, positions: np.ndarray) -> pa.RecordBatch:
     """Return as many of the rows at ``positions`` as fit in a page, and at least one."""
     count = max(1, limits.CHANGE_PAGE_BYTES * batch.num_rows // batch.nbytes)
-    taken = batch.take(pa.array(places[:count]))
+    taken = batch.take(pa.array(positions[:count]))
     while taken.num_rows > 1 and taken.nbytes > 2 * limits.CHANGE_PAGE_BYTES:
         taken = taken.slice(0, taken.num_rows // 2)
     return taken
 
 
-def _joined(batches: list[pa.RecordBatch]) -> pa.RecordBatch | None:
+def _concat_batches(batches: list[pa.RecordBatch]) -> pa.RecordBatch | None:
     return pa.concat_batches(batches) if batches else None

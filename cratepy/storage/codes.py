@@ -11,9 +11,9 @@ import numpy as np
 import pyarrow as pa
 
 from cratepy.records import dataclass
-from cratepy.storage.columns import taken
-from cratepy.storage.decoding import indices_and_values
-from cratepy.storage.encoding import Encoding, Parts, Piece, is_fixed
+from cratepy.storage.columns import take_rows
+from cratepy.storage.decoding import read_indices_and_values
+from cratepy.storage.encoding import ColumnChunk, Encoding, SectionReader, is_fixed_width
 
 
 @dataclass(frozen=True, slots=True)
@@ -30,38 +30,38 @@ class Codes:
     dictionary: pa.Array | None = None
     base: int = 0
 
-    def of_rows(self, places: np.ndarray) -> Codes:
+    def take(self, positions: np.ndarray) -> Codes:
         """Return the codes of the rows at the given positions."""
-        return Codes(self.numbers.take(places), self.count, self.type, self.dictionary, self.base)
+        return Codes(self.numbers.take(positions), self.count, self.type, self.dictionary, self.base)
 
-    def decoded(self) -> pa.Array:
+    def decode(self) -> pa.Array:
         """Return the value of every row as an Arrow array."""
         if self.dictionary is not None:
-            return taken(self.dictionary, self.numbers)
+            return take_rows(self.dictionary, self.numbers)
         values: np.ndarray = self.numbers.astype(f"i{self.type.byte_width}")
         values += values.dtype.type(self.base)
         return pa.Array.from_buffers(self.type, len(values), [None, pa.py_buffer(values)], 0)
 
 
-def has_codes(piece: Piece, at_rest: pa.DataType) -> bool:
+def has_codes(chunk: ColumnChunk, storage_type: pa.DataType) -> bool:
     """Return True if the column chunk can be read as codes: it is a dictionary or a narrow frame-of-reference chunk."""
-    if piece.encoding is Encoding.FRAME:
-        return is_fixed(at_rest) and piece.width <= 2 and not piece.step and not piece.null_count
-    return piece.encoding is Encoding.DICTIONARY
+    if chunk.encoding is Encoding.FRAME:
+        return is_fixed_width(storage_type) and chunk.width <= 2 and not chunk.step and not chunk.null_count
+    return chunk.encoding is Encoding.DICTIONARY
 
 
-def codes_of(piece: Piece, data: pa.Buffer, rows: int, at_rest: pa.DataType) -> Codes:
+def read_codes(chunk: ColumnChunk, data: pa.Buffer, rows: int, storage_type: pa.DataType) -> Codes:
     """Read the codes of a column chunk for which :func:`has_codes` is True. They are copied only if there are NULLs."""
-    parts = Parts(data)
-    validity = parts.validity(piece, rows)
-    if piece.encoding is Encoding.FRAME:
-        numbers = parts.unsigned(rows, piece.width) if piece.width else np.zeros(rows, np.uint8)
-        return Codes(numbers, int(numbers.max()) + 1, at_rest, base=piece.base)
-    numbers, values = indices_and_values(piece, parts, rows, at_rest)
-    values = values.cast(pa.string_view()) if at_rest == pa.string() else values
+    parts = SectionReader(data)
+    validity = parts.validity(chunk, rows)
+    if chunk.encoding is Encoding.FRAME:
+        numbers = parts.unsigned(rows, chunk.width) if chunk.width else np.zeros(rows, np.uint8)
+        return Codes(numbers, int(numbers.max()) + 1, storage_type, base=chunk.base)
+    numbers, values = read_indices_and_values(chunk, parts, rows, storage_type)
+    values = values.cast(pa.string_view()) if storage_type == pa.string() else values
     if validity is not None:
         is_null = np.unpackbits(np.frombuffer(validity, np.uint8), count=rows, bitorder="little") == 0
-        numbers = numbers.astype(np.min_scalar_type(piece.count))
-        numbers[is_null] = piece.count
+        numbers = numbers.astype(np.min_scalar_type(chunk.count))
+        numbers[is_null] = chunk.count
         values = pa.concat_arrays([values, pa.nulls(1, values.type)])
     return Codes(numbers, len(values), values.type, values)

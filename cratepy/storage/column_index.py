@@ -24,7 +24,7 @@ from cratepy.storage.stored import SegmentDamaged
 
 #: An index is used only if at most one in this many rows matches.
 _SELECTIVE: Final = 64
-_NOTE_BYTES: Final = 256
+_ENTRY_OVERHEAD_BYTES: Final = 256
 _NO_ROWS: Final[np.ndarray] = np.empty(0, np.uint16)
 assert limits.SEGMENT_BLOCK_ROWS <= 2**16
 
@@ -44,26 +44,26 @@ class IndexSearch:
         #: each other.
         self._index_bytes = 0
 
-    def places(self, block: LiveBlock) -> np.ndarray | None:
+    def candidate_rows(self, block: LiveBlock) -> np.ndarray | None:
         """Return the ascending positions of the block's live rows that may match the ranges, or None if no index
         applies.
         """
         for wanted in tuple(self._ranges):
             try:
-                found = self._stored_places(block, wanted)
+                found = self._search_range(block, wanted)
             except SegmentDamaged as error:
-                raise block.damaged(error) from error
+                raise block.fail_as_corrupt(error) from error
             if found is not None:
-                return block.live_places(found)
+                return block.live_positions(found)
         return None
 
-    def _stored_places(self, block: LiveBlock, wanted: ColumnRange) -> np.ndarray | None:
+    def _search_range(self, block: LiveBlock, wanted: ColumnRange) -> np.ndarray | None:
         """Return the stored row positions that match one range, or None if there is no selective index.
 
         May schedule the index.
         """
         stored, source = block.stored, wanted.source
-        piece = stored.described(source)
+        piece = stored.chunk_metadata(source)
         # A chunk without min/max contains NaN, so its values cannot be ordered.
         if piece is None or piece.minimum is None or piece.maximum is None or source not in block.layout.indexed:
             return None
@@ -74,24 +74,24 @@ class IndexSearch:
         read = stored.reader(source, block.layout.type_of(source))
         key = (block.live.segment.key, source, block.index, "order")
         indexes = block.cache.indexes
-        self._index_bytes += 2 * (stored.row_count + _NOTE_BYTES)
-        order = indexes.get(key, partial(_order, block, source)) if self._is_forced else indexes.find(key)
+        self._index_bytes += 2 * (stored.row_count + _ENTRY_OVERHEAD_BYTES)
+        order = indexes.get(key, partial(_build_index, block, source)) if self._is_forced else indexes.find(key)
         if order is None:
-            if source not in self._selective and _seems_common(spans, read, stored.row_count):
+            if source not in self._selective and _seems_unselective(spans, read, stored.row_count):
                 self._ranges.remove(wanted)
                 return None
             self._selective.add(source)
-            is_again = indexes.get((*key, "asked by"), lambda: (self._name, _NOTE_BYTES)) is not self._name
+            is_again = indexes.get((*key, "asked by"), lambda: (self._name, _ENTRY_OVERHEAD_BYTES)) is not self._name
             if is_again and self._index_bytes <= indexes.bytes_max:
-                indexes.order(key, partial(_order, block, source))
+                indexes.schedule_build(key, partial(_build_index, block, source))
             return None
-        runs = [run for low, high in spans if len(run := _run(order, read, low, high))]
+        runs = [run for low, high in spans if len(run := _binary_search(order, read, low, high))]
         if sum(map(len, runs)) * _SELECTIVE > stored.row_count and not self._is_forced:
             return None
         return np.sort(np.concatenate(runs)) if runs else _NO_ROWS
 
 
-def _run(order: memoryview, read: CellReader, low: Any, high: Any) -> memoryview:
+def _binary_search(order: memoryview, read: CellReader, low: Any, high: Any) -> memoryview:
     """Return the slice of the sorted positions whose values are between ``low`` and ``high``, inclusive."""
     first = bisect.bisect_left(order, low, key=read)
     if first == len(order) or read(order[first]) > high:
@@ -99,19 +99,19 @@ def _run(order: memoryview, read: CellReader, low: Any, high: Any) -> memoryview
     return order[first : bisect.bisect_right(order, high, first, key=read)]
 
 
-def _seems_common(spans: Sequence[tuple[Any, Any]], read: CellReader, rows: int) -> bool:
+def _seems_unselective(spans: Sequence[tuple[Any, Any]], read: CellReader, rows: int) -> bool:
     """Return True if a sample of the block suggests that too many rows match for an index to help."""
     sample = [read(row) for row in range(0, rows, max(1, rows // (2 * _SELECTIVE)))]
     found = sum(value is not None and low <= value <= high for value in sample for low, high in spans)
     return found * _SELECTIVE > max(len(sample), 2 * _SELECTIVE)
 
 
-def _order(block: LiveBlock, source: str) -> tuple[memoryview, int]:
+def _build_index(block: LiveBlock, source: str) -> tuple[memoryview, int]:
     """Return the positions of a column's non-NULL rows in value order, and the size of that index in bytes."""
     try:
         column = block.stored.column(source)
     except SegmentDamaged as error:
-        raise block.damaged(error) from error
+        raise block.fail_as_corrupt(error) from error
     assert column is not None, "it has bounds"
     places = pc.array_sort_indices(column)[: len(column) - column.null_count].to_numpy().astype(np.uint16)
-    return memoryview(places), places.nbytes + _NOTE_BYTES
+    return memoryview(places), places.nbytes + _ENTRY_OVERHEAD_BYTES

@@ -18,7 +18,7 @@ from pyroaring import BitMap
 
 from cratepy import limits
 from cratepy.model import compute as pc
-from cratepy.storage.encoding import is_fixed
+from cratepy.storage.encoding import is_fixed_width
 
 if TYPE_CHECKING:
     from cratepy.storage.segment import Segment
@@ -35,9 +35,9 @@ class ColumnCache:
         self._entries: OrderedDict[Any, tuple[Any, int]] = OrderedDict()
         self._lock = threading.Lock()
         self.cached_bytes = 0
-        self._orders: dict[Any, Callable[[], tuple[Any, int]]] = {}
+        self._scheduled_builds: dict[Any, Callable[[], tuple[Any, int]]] = {}
         #: Called on any thread when a build is scheduled and the queue was empty.
-        self.on_order: Callable[[], None] = lambda: None
+        self.on_build_scheduled: Callable[[], None] = lambda: None
 
     @functools.cached_property
     def indexes(self) -> ColumnCache:
@@ -72,29 +72,29 @@ class ColumnCache:
             self._entries.move_to_end(key)
             return self._entries[key][0]
 
-    def order(self, key: Any, make: Callable[[], tuple[Any, int]]) -> None:
+    def schedule_build(self, key: Any, make: Callable[[], tuple[Any, int]]) -> None:
         """Queue a cache entry to be built later by :meth:`build_next`. Drop the request if the queue is full."""
         with self._lock:
-            is_first = not self._orders
-            if len(self._orders) < limits.CACHE_ORDERS_MAX:
-                self._orders.setdefault(key, make)
+            is_first = not self._scheduled_builds
+            if len(self._scheduled_builds) < limits.CACHE_ORDERS_MAX:
+                self._scheduled_builds.setdefault(key, make)
         if is_first:
-            self.on_order()
+            self.on_build_scheduled()
 
-    def fill_order(self) -> bool:
+    def build_next(self) -> bool:
         """Build the oldest scheduled entry. Return False if none is scheduled. Errors of the build propagate."""
         with self._lock:
-            if not self._orders:
+            if not self._scheduled_builds:
                 return False
-            key = next(iter(self._orders))
-            make = self._orders.pop(key)
+            key = next(iter(self._scheduled_builds))
+            make = self._scheduled_builds.pop(key)
         self.get(key, make)
         return True
 
     def drop(self, is_dead: Callable[[Any], bool]) -> None:
         """Remove the entries and scheduled builds whose key satisfies ``is_dead``, because their segment is gone."""
         with self._lock:
-            self._orders = {key: make for key, make in self._orders.items() if not is_dead(key)}
+            self._scheduled_builds = {key: make for key, make in self._scheduled_builds.items() if not is_dead(key)}
             for key in [key for key in self._entries if is_dead(key)]:
                 self.cached_bytes -= self._entries.pop(key)[1]
 
@@ -110,19 +110,19 @@ def live_rows(segment: Segment, index: int, deletes: BitMap) -> np.ndarray | Non
     return np.flatnonzero(alive)
 
 
-def taken(array: pa.Array, places: np.ndarray) -> pa.Array:
+def take_rows(array: pa.Array, positions: np.ndarray) -> pa.Array:
     """Return the rows at ``positions`` of an array in execution representation."""
     kind = array.type
     if kind == pa.string_view():
-        return selected_views(array, places)
-    if array.null_count or not is_fixed(kind):
-        return array.take(places)
+        return take_string_views(array, positions)
+    if array.null_count or not is_fixed_width(kind):
+        return array.take(positions)
     # Arrow's take kernel has a fixed overhead of 20 µs.
     values = np.frombuffer(array.buffers()[1], f"u{kind.byte_width}", len(array), array.offset * kind.byte_width)
-    return pa.Array.from_buffers(kind, len(places), [None, pa.py_buffer(values.take(places))], 0)
+    return pa.Array.from_buffers(kind, len(positions), [None, pa.py_buffer(values.take(positions))], 0)
 
 
-def selected_views(array: pa.Array, live: np.ndarray) -> pa.Array:
+def take_string_views(array: pa.Array, live: np.ndarray) -> pa.Array:
     """Return the rows ``live`` of a ``string_view`` array without copying the string data."""
     validity, views, *data = array.buffers()
     chosen = np.frombuffer(views, dtype="V16", count=len(array), offset=16 * array.offset).take(live)

@@ -22,7 +22,7 @@ from cratepy import limits
 from cratepy.errors import ShardFailed, TooManyRequests
 from cratepy.storage.shard import Shard
 
-Done = Callable[[BaseException | None], None]
+DurabilityCallback = Callable[[BaseException | None], None]
 
 _log = logging.getLogger(__name__)
 
@@ -38,7 +38,7 @@ class Committer:
         self.listeners: list[Callable[[], None]] = []
         self._lock = threading.Lock()
         #: The shards that are queued or being synced, each with the waiters for its next sync.
-        self._waiting: dict[Shard, list[tuple[int, Done]]] = {}
+        self._waiting: dict[Shard, list[tuple[int, DurabilityCallback]]] = {}
         self._waiters = 0
         self._queue: deque[Shard] = deque()
         self._is_drained = threading.Condition(self._lock)
@@ -53,7 +53,7 @@ class Committer:
         self._syncs_ended = 0
         self._closing = threading.Event()
 
-    def wait(self, shard: Shard, position: int, done: Done) -> None:
+    def wait(self, shard: Shard, position: int, done: DurabilityCallback) -> None:
         """Register ``done`` to be called on a committer thread once the translog is durable up to ``position``, or has
         failed.
 
@@ -71,8 +71,8 @@ class Committer:
             self._queue.append(shard)
             if not self._threads:
                 assert not self._closing.is_set(), "nothing is written after the store was closed"
-                self._start("leader", self._lead)
-                self._start("watch", self._watch_over)
+                self._start_thread("leader", self._run_leader)
+                self._start_thread("watch", self._run_watchdog)
             is_idle, self._is_idle = self._is_idle, False
         if is_idle:
             self._tokens.put(None)
@@ -80,7 +80,7 @@ class Committer:
             self._is_watched = True
             self._watch.set()
 
-    def _start(self, name: str, run: Callable[[], None]) -> None:
+    def _start_thread(self, name: str, run: Callable[[], None]) -> None:
         self._threads.append(threading.Thread(target=run, name=f"storage-committer-{name}", daemon=True))
         self._threads[-1].start()
 
@@ -96,17 +96,17 @@ class Committer:
         for thread in self._threads:
             thread.join()
 
-    def _lead(self) -> None:
+    def _run_leader(self) -> None:
         """Run the main committer thread: sync queued shards, and sleep when there are none."""
         while not self._closing.is_set():
-            while self._serve_next():
+            while self._sync_next_shard():
                 continue
             with self._lock:
                 self._is_idle = not self._queue
             if self._is_idle:
                 self._tokens.get()
 
-    def _watch_over(self) -> None:
+    def _run_watchdog(self) -> None:
         """Run the watchdog thread: wake a helper thread whenever shards are queued and no sync finishes in time."""
         while not self._closing.is_set():
             self._watch.wait()
@@ -117,23 +117,23 @@ class Committer:
                 if self._queue and self._syncs_ended == before and self._busy_helpers < limits.COMMIT_HELPERS_MAX:
                     if self._busy_helpers == self._helpers:
                         self._helpers += 1
-                        self._start(f"helper-{self._helpers}", self._help)
+                        self._start_thread(f"helper-{self._helpers}", self._run_helper)
                     self._busy_helpers += 1
                     self._calls_for_help.put(None)
             self._is_watched = False
 
-    def _help(self) -> None:
+    def _run_helper(self) -> None:
         """Run a helper thread: each time the watchdog wakes it, sync shards until the queue is empty."""
         while True:
             self._calls_for_help.get()
             if self._closing.is_set():
                 return
-            while self._serve_next():
+            while self._sync_next_shard():
                 continue
             with self._lock:
                 self._busy_helpers -= 1
 
-    def _serve_next(self) -> bool:
+    def _sync_next_shard(self) -> bool:
         """Sync the first shard in the queue and notify its waiters. Return False if the queue is empty."""
         with self._lock:
             if not self._queue:
@@ -152,7 +152,7 @@ class Committer:
                     self._is_drained.notify_all()
         return True
 
-    def _commit(self, shard: Shard, waiters: list[tuple[int, Done]]) -> None:
+    def _commit(self, shard: Shard, waiters: list[tuple[int, DurabilityCallback]]) -> None:
         """Sync the shard if necessary, then call each waiter with None or the error, and then the listeners."""
         error: BaseException = ShardFailed(f"The translog of {shard} was synced, but not as far as it was written")
         if shard.synced_position < max(position for position, _ in waiters):

@@ -16,12 +16,12 @@ from cratepy import limits
 from cratepy.errors import CopiesBehind, PrimaryResigned
 
 #: The checkpoint of a primary that has no replica to wait for. It is higher than any seq_no.
-EVERYTHING: Final = 2**63 - 1
+NO_REPLICAS: Final = 2**63 - 1
 
-Told = Callable[[BaseException | None], None]
+CheckpointCallback = Callable[[BaseException | None], None]
 
 
-class Confirmation:
+class GlobalCheckpoint:
     """The global checkpoint of one primary, and the callers waiting for it to advance.
 
     ``seq_no`` may be read on any thread.
@@ -30,12 +30,12 @@ class Confirmation:
     def __init__(self, *, on_wanted: Callable[[], None]) -> None:
         """Create the tracker on the event loop. ``on_wanted`` is called on any thread when a caller starts to wait."""
         #: All operations up to this one are durable on every tracked replica. NO_REPLICAS while no replica is tracked.
-        self.seq_no = EVERYTHING
+        self.seq_no = NO_REPLICAS
         self._on_wanted = on_wanted
         self._loop = threading.get_ident()
         #: The seq_nos awaited on the event loop, in ascending order and parallel to their callbacks.
         self._awaited: list[int] = []
-        self._told: list[Told] = []
+        self._callbacks: list[CheckpointCallback] = []
         self._advanced = threading.Condition()
         #: The seq_nos that blocked threads are waiting for.
         self._awaited_in_threads: list[int] = []
@@ -54,28 +54,28 @@ class Confirmation:
         return self._awaited[0] if self._awaited else -1
 
     @property
-    def awaited(self) -> int:
+    def last_awaited(self) -> int:
         """Return the highest seq_no awaited on the event loop or by a thread, or -1 if there is none."""
         return max([*self._awaited[-1:], *self._awaited_in_threads], default=-1)
 
-    def when_reached(self, seq_no: int, told: Told) -> None:
+    def when_reached(self, seq_no: int, callback: CheckpointCallback) -> None:
         """Call ``callback`` on the event loop once the checkpoint reaches ``seq_no``, possibly immediately.
 
         It receives None, or the error that explains why this node will never learn the outcome.
         """
         if self._failure is not None or self.seq_no >= seq_no:
-            told(self._failure if self.seq_no < seq_no else None)
+            callback(self._failure if self.seq_no < seq_no else None)
             return
-        place = bisect.bisect_right(self._awaited, seq_no)
-        self._awaited.insert(place, seq_no)
-        self._told.insert(place, told)
+        index = bisect.bisect_right(self._awaited, seq_no)
+        self._awaited.insert(index, seq_no)
+        self._callbacks.insert(index, callback)
         self._on_wanted()
 
-    def tell(self) -> None:
+    def notify_refresh(self) -> None:
         """Wake the replica links after a refresh, so that they send the new visible seq_no. Thread-safe."""
         self._on_wanted()
 
-    def begin(self, seq_no: int) -> None:
+    def start_tracking(self, seq_no: int) -> None:
         """Lower the checkpoint to at most ``seq_no``, so that later operations wait for a newly tracked replica.
 
         Call on the event loop.
@@ -91,10 +91,10 @@ class Confirmation:
             self._advanced.notify_all()
         count = bisect.bisect_right(self._awaited, seq_no)
         if count:
-            told = self._told[:count]
-            del self._awaited[:count], self._told[:count]
-            for tell in told:
-                tell(None)
+            callbacks = self._callbacks[:count]
+            del self._awaited[:count], self._callbacks[:count]
+            for callback in callbacks:
+                callback(None)
 
     def end(self, failure: BaseException) -> None:
         """Stop tracking after a demotion, and fail all current and future waiters.
@@ -104,9 +104,9 @@ class Confirmation:
         with self._advanced:
             self._failure = failure
             self._advanced.notify_all()
-        self.give_up(failure)
+        self.fail_waiters(failure)
 
-    def give_up(self, failure: BaseException) -> None:
+    def fail_waiters(self, failure: BaseException) -> None:
         """Fail all current waiters, because this node will not learn the outcome of their operations.
 
         Call on the event loop.
@@ -114,10 +114,10 @@ class Confirmation:
         with self._advanced:
             self._times_given_up += 1
             self._advanced.notify_all()
-        told, self._told = self._told, []
+        callbacks, self._callbacks = self._callbacks, []
         self._awaited.clear()
-        for tell in told:
-            tell(failure)
+        for callback in callbacks:
+            callback(failure)
 
     def wait(self, seq_no: int) -> None:
         """Block until the checkpoint reaches ``seq_no``.

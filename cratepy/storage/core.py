@@ -26,8 +26,8 @@ from cratepy.model.schema import TableDefinition
 from cratepy.records import dataclass
 from cratepy.storage.blocks import Layout
 from cratepy.storage.columns import ColumnCache
-from cratepy.storage.confirmation import Confirmation
-from cratepy.storage.done import DoneOperations
+from cratepy.storage.confirmation import GlobalCheckpoint
+from cratepy.storage.done import RequestDeduplicator
 from cratepy.storage.filesystem import FileSystem, is_disk_full
 from cratepy.storage.lineage import Terms, with_term
 from cratepy.storage.log import ShardLog
@@ -39,11 +39,11 @@ from cratepy.storage.text.shard_text import ShardText
 from cratepy.storage.tombstones import Tombstones
 
 #: The errors that defer maintenance. No data is lost, and the work is retried later.
-PUT_OFF: Final = (DiskFull, TextIndexFailed, CopiesBehind)
+DEFERRABLE_ERRORS: Final = (DiskFull, TextIndexFailed, CopiesBehind)
 
 
 @dataclass(slots=True)
-class Tally:
+class MaintenanceCounters:
     """The number and duration of refreshes, flushes and merges since the shard copy was opened."""
 
     refreshes: int = 0
@@ -64,20 +64,21 @@ class ShardCore:
         "buffer_bytes_max",
         "cache",
         "clock",
-        "confirmation",
+        "counters",
+        "deduplicator",
+        "deferred_until",
         "directory",
-        "done",
         "failure",
+        "file_pins",
         "files",
         "files_lock",
         "flushed_seq_no",
-        "held_until",
-        "holders",
-        "is_certain",
+        "global_checkpoint",
         "is_closed",
         "is_closing",
-        "is_leading",
+        "is_fully_replicated",
         "is_open",
+        "is_primary",
         "last_error",
         "layout",
         "log",
@@ -86,26 +87,25 @@ class ShardCore:
         "max_seq_no",
         "merges_ended",
         "merging",
-        "must_show",
         "next_segment",
         "on_roll",
         "opened_seq_nos",
         "opening_s",
         "primary_term",
-        "put_off_until",
+        "required_visible_seq_no",
         "searched_at",
         "shard",
-        "shown",
+        "small_segment_lock",
         "state",
         "table_uuid",
-        "tally",
         "terms",
         "text",
         "tombstones",
-        "turn",
+        "visible_seq_no",
         "wants_space",
         "was_created",
         "write_lock",
+        "writes_blocked_until",
     )
 
     log: ShardLog
@@ -139,17 +139,17 @@ class ShardCore:
         #: The primary term history of this copy's operations.
         self.terms: Terms = ()
         #: True if this copy is the primary and accepts writes. A replica only applies the primary's operations.
-        self.is_leading = True
+        self.is_primary = True
         #: Writes are rejected until this time, because another copy is about to become the primary. 0 if writes are
         #: accepted.
-        self.held_until = 0.0
+        self.writes_blocked_until = 0.0
         #: The global checkpoint tracker, or None if there are no in-sync replicas.
-        self.confirmation: Confirmation | None = None
+        self.global_checkpoint: GlobalCheckpoint | None = None
         #: The last seq_no visible to searches here, and the last one that searches on other copies may have seen.
-        self.shown = self.must_show = -1
+        self.visible_seq_no = self.required_visible_seq_no = -1
         #: The number of readers that pin the manifest's files; no file is removed while there are any. It has its own
         #: lock because such a reader must not wait for a refresh, which may itself be waiting for the reader.
-        self.holders = 0
+        self.file_pins = 0
         self.files_lock = threading.Lock()
         self.max_seq_no = self.flushed_seq_no = -1
         #: The flushed and the maximum seq_no when the copy was opened. Operations between them may not have been
@@ -164,11 +164,11 @@ class ShardCore:
         self.is_closed = False
         #: Used when there is no checkpoint tracker: True if every operation applied here is known to be on all in-sync
         #: copies.
-        self.is_certain = False
+        self.is_fully_replicated = False
         #: True once the translogs are replayed and ``log`` is set.
         self.is_open = False
         #: Background maintenance is deferred until this time, because the disk was full or an index could not be built.
-        self.put_off_until = float("-inf")
+        self.deferred_until = float("-inf")
         #: True if a write found no space for the translog. A flush may free some by trimming it.
         self.wants_space = False
         #: How long opening took, and whether the copy was newly created.
@@ -183,10 +183,10 @@ class ShardCore:
         #: maintenance lock.
         self.merging: dict[int, frozenset[int]] = {}
         #: Held while a small segment is built, and shared by all shards of a node. See :meth:`build_lock_for`.
-        self.turn = threading.Lock()
+        self.small_segment_lock = threading.Lock()
         self.merges_ended = threading.Condition(self.maintenance_lock)
-        self.tally = Tally()
-        self.done = DoneOperations(clock)
+        self.counters = MaintenanceCounters()
+        self.deduplicator = RequestDeduplicator(clock)
         self.tombstones = Tombstones()
         self.text = ShardText(files, directory)
 
@@ -200,40 +200,40 @@ class ShardCore:
         return state.active.buffered_bytes + (0 if state.frozen is None else state.frozen.buffered_bytes)
 
     @property
-    def is_behind(self) -> bool:
+    def needs_refresh(self) -> bool:
         """Return True if the next search must refresh first, because a search on another copy may have seen newer
         operations.
         """
-        return self.must_show > self.shown
+        return self.required_visible_seq_no > self.visible_seq_no
 
-    def note_term(self, first_seq_no: int, primary_term: int) -> None:
+    def record_term(self, first_seq_no: int, primary_term: int) -> None:
         """Record in the term history that operations from ``first_seq_no`` on belong to ``primary_term``, if that term
         is new.
         """
         if not self.terms or self.terms[-1][1] != primary_term:
             self.terms = with_term(self.terms, first_seq_no, primary_term)
 
-    def keep_deletes(self) -> None:
+    def update_tombstone_retention(self) -> None:
         """Start or stop keeping tombstones, depending on whether the table is published or being resized.
 
         Call under the write lock.
         """
         definition = self.layout.definition
         is_wanted = definition.is_published or definition.running_resize is not None
-        self.tombstones.keep(is_wanted=is_wanted, next_seq_no=self.max_seq_no + 1)
+        self.tombstones.set_enabled(is_wanted=is_wanted, next_seq_no=self.max_seq_no + 1)
 
     def new_file_id(self) -> bytes:
         return bytes.fromhex(self.clock.new_id().replace("-", ""))
 
-    def turn_for(self, rows: int) -> AbstractContextManager[object]:
+    def build_lock_for(self, rows: int) -> AbstractContextManager[object]:
         """Return the lock to hold while building a segment of ``rows`` rows: the node-wide lock if it is small,
         otherwise a no-op.
 
         While holding it, wait for nothing but file I/O.
         """
-        return self.turn if rows <= limits.SMALL_SEGMENT_ROWS else nullcontext()
+        return self.small_segment_lock if rows <= limits.SMALL_SEGMENT_ROWS else nullcontext()
 
-    def forget_columns(self, keys: set[object]) -> None:
+    def evict_columns(self, keys: set[object]) -> None:
         """Evict the cached columns and column indexes of the segments with these keys."""
         for cache in (self.cache, self.cache.indexes):
             cache.drop(lambda key: key[0] in keys)
@@ -245,7 +245,7 @@ class ShardCore:
         if self.failure is None:
             self.failure = self.last_error = f"{self} failed: {error}"
 
-    def damaged(self, error: SegmentDamaged) -> ShardFailed:
+    def fail_as_corrupt(self, error: SegmentDamaged) -> ShardFailed:
         """Fail the copy because a read found a corrupt segment, and return the error for the caller to raise."""
         self.fail(error)
         return ShardFailed(str(self.failure))
@@ -255,11 +255,11 @@ class ShardCore:
 
         Call before writing rows or reading files.
         """
-        self.raise_if_over()
+        self.raise_if_failed_or_closed()
         if self.clock.monotonic() - self._sizes_checked_at > limits.FILE_SIZES_FRESH_S:
             self.check_sizes()
 
-    def raise_if_over(self) -> None:
+    def raise_if_failed_or_closed(self) -> None:
         """Raise ShardFailed or StaleRouting if the copy has failed or is closed.
 
         Sufficient before reads from memory.
@@ -267,7 +267,7 @@ class ShardCore:
         if self.failure is not None:
             raise ShardFailed(self.failure)
         if self.is_closed:
-            if not self.is_leading or self.layout.is_sealed:
+            if not self.is_primary or self.layout.is_sealed:
                 raise StaleRouting(f"{self} is no longer the primary")
             raise ShardFailed(f"{self} is closed")
 
@@ -281,43 +281,43 @@ class ShardCore:
             for live in self.state.segments:
                 live.segment.check_sizes(self.files)
         except SegmentDamaged as error:
-            raise self.damaged(error) from error
+            raise self.fail_as_corrupt(error) from error
 
-    def refused(self, error: OSError) -> DiskFull:
+    def on_maintenance_disk_full(self, error: OSError) -> DiskFull:
         """Defer maintenance because it found the disk full, and return the DiskFull error to raise."""
-        self.put_off(f"{self}: {error.strerror or error} ({self.directory})")
-        return self._disk_full()
+        self.defer_maintenance(f"{self}: {error.strerror or error} ({self.directory})")
+        return self._disk_full_error()
 
-    def refused_write(self, error: OSError) -> DiskFull:
+    def on_write_disk_full(self, error: OSError) -> DiskFull:
         """Record that a write found the disk full, and return the DiskFull error to raise.
 
         Maintenance continues, as it may free space.
         """
         self.wants_space = True
         self.last_error = f"{self}: {error.strerror or error} ({self.directory})"
-        return self._disk_full()
+        return self._disk_full_error()
 
-    def short_of_space(self, reason: str) -> DiskFull:
+    def on_insufficient_space(self, reason: str) -> DiskFull:
         """Record that requested work was not started for lack of disk space, and return the DiskFull error to raise."""
         self.last_error = reason
-        return self._disk_full()
+        return self._disk_full_error()
 
-    def _disk_full(self) -> DiskFull:
+    def _disk_full_error(self) -> DiskFull:
         return DiskFull(
             f"blocked by: [FORBIDDEN/12/disk full, writes are refused until there is space again]; {self.last_error}"
         )
 
-    def put_off(self, reason: str) -> None:
+    def defer_maintenance(self, reason: str) -> None:
         """Record the reason and postpone background maintenance for ``limits.MAINTENANCE_RETRY_S``."""
         self.last_error = reason
-        self.put_off_until = self.clock.monotonic() + limits.MAINTENANCE_RETRY_S
+        self.deferred_until = self.clock.monotonic() + limits.MAINTENANCE_RETRY_S
 
     @property
-    def is_put_off(self) -> bool:
-        return self.clock.monotonic() < self.put_off_until
+    def is_maintenance_deferred(self) -> bool:
+        return self.clock.monotonic() < self.deferred_until
 
     @contextmanager
-    def guarded(self) -> Iterator[None]:
+    def fail_on_error(self) -> Iterator[None]:
         """Fail the copy if the enclosed file operations raise, because they may have left partial state.
 
         A full disk, lagging replicas and a failed text index build only defer maintenance. The error is raised in every
@@ -328,16 +328,16 @@ class ShardCore:
         except DiskFull:
             raise
         except CopiesBehind as error:
-            self.put_off(f"{self}: {error.message}")
+            self.defer_maintenance(f"{self}: {error.message}")
             raise
         except OSError as error:
             if is_disk_full(error):
-                raise self.refused(error) from error
+                raise self.on_maintenance_disk_full(error) from error
             self.fail(error)
             raise ShardFailed(str(self.failure)) from error
         except TextIndexFailed as error:
             # The rows are still in the buffer and the translog, and nothing else is partly done.
-            self.put_off(f"{self}: {error.message}")
+            self.defer_maintenance(f"{self}: {error.message}")
             raise
         except BaseException as error:
             self.fail(error)

@@ -14,7 +14,7 @@ from typing import Final
 import numpy as np
 
 from cratepy.records import dataclass
-from cratepy.storage.lookup import Holder, Place, Places, row_head, seq_nos_of, versions_of
+from cratepy.storage.lookup import RowHolder, RowLocation, RowLocations, row_version_info, seq_nos_of, versions_of
 from cratepy.storage.operations import Refusal, WriteBatch
 
 _DUPLICATE, _CONFLICT, _MISSING = 1, 2, 3
@@ -30,7 +30,7 @@ class Decision:
     #: The new version of each row of the batch, or 0 if the row is refused.
     versions: Sequence[int]
     #: The existing rows that the batch replaces or deletes.
-    replaced: Sequence[tuple[Holder, Sequence[int]]]
+    replaced: Sequence[tuple[RowHolder, Sequence[int]]]
     #: Indexes into the accepted rows of those that a later row of the same batch replaces.
     replaced_in_batch: Sequence[int]
     #: True if no id of the batch existed before and none repeats.
@@ -38,7 +38,7 @@ class Decision:
 
 
 @dataclass(frozen=True, slots=True)
-class _Now:
+class _CurrentVersion:
     """The current version of an id, as the next row of the batch sees it.
 
     If the batch itself wrote that version, ``location`` is its index among the accepted rows.
@@ -47,7 +47,7 @@ class _Now:
     seq_no: int
     primary_term: int
     version: int
-    place: Place | int
+    location: RowLocation | int
 
 
 def decide_all_new(count: int) -> Decision:
@@ -55,12 +55,12 @@ def decide_all_new(count: int) -> Decision:
     return Decision(None, (), [1] * count, (), (), is_all_new=True)
 
 
-def decide_apart(batch: WriteBatch, places: Places) -> Decision:
+def decide_distinct(batch: WriteBatch, locations: RowLocations) -> Decision:
     """Decide a batch in which no id repeats. Its rows are independent, so they are decided with array operations."""
-    exists = places.holder_of >= 0
+    exists = locations.holder_of >= 0
     #: Indexes into ``_REFUSALS``, or 0 for an accepted row.
     refused: np.ndarray = np.zeros(len(exists), dtype=np.int8)
-    expected = None if batch.expected is None else _Expected.of(batch.expected)
+    expected = None if batch.expected is None else _ExpectedVersions.of(batch.expected)
     if batch.kind == "insert":
         refused[exists] = _DUPLICATE
     if batch.kind == "delete":
@@ -68,9 +68,9 @@ def decide_apart(batch: WriteBatch, places: Places) -> Decision:
     elif expected is not None:
         refused[~exists & expected.is_given] = _MISSING
     versions: np.ndarray = np.ones(len(exists), dtype=np.int64)
-    replaced: list[tuple[Holder, Sequence[int]]] = []
-    for number, holder in enumerate(places.holders):
-        positions, rows = places.of(number)
+    replaced: list[tuple[RowHolder, Sequence[int]]] = []
+    for number, holder in enumerate(locations.holders):
+        positions, rows = locations.in_holder(number)
         if expected is not None and len(rows):
             is_met = expected.are_met(positions, *seq_nos_of(holder, rows))
             refused[positions[~is_met]] = _CONFLICT
@@ -86,7 +86,7 @@ def decide_apart(batch: WriteBatch, places: Places) -> Decision:
 
 
 @dataclass(frozen=True, slots=True)
-class _Expected:
+class _ExpectedVersions:
     """The seq_no and primary term that each row of a batch expects to find (optimistic concurrency control)."""
 
     is_given: np.ndarray
@@ -94,10 +94,10 @@ class _Expected:
     primary_terms: np.ndarray
 
     @staticmethod
-    def of(expected: Sequence[tuple[int, int] | None]) -> _Expected:
+    def of(expected: Sequence[tuple[int, int] | None]) -> _ExpectedVersions:
         pairs = np.array([(-1, -1) if pair is None else pair for pair in expected], dtype=np.int64).reshape(-1, 2)
         # Valid sequence numbers are never negative.
-        return _Expected(pairs[:, 0] >= 0, pairs[:, 0], pairs[:, 1])
+        return _ExpectedVersions(pairs[:, 0] >= 0, pairs[:, 0], pairs[:, 1])
 
     def are_met(self, positions: np.ndarray, seq_nos: np.ndarray, primary_terms: np.ndarray) -> np.ndarray:
         """Return a mask of the rows at ``positions`` that have no version condition or whose condition holds."""
@@ -106,46 +106,46 @@ class _Expected:
         return is_met
 
 
-def decide(batch: WriteBatch, places: Mapping[str, Place], first_seq_no: int) -> Decision:
+def decide(batch: WriteBatch, locations: Mapping[str, RowLocation], first_seq_no: int) -> Decision:
     """Decide a batch row by row, given the current location of each existing id. Handles repeated ids."""
     accepted: list[int] = []
     failures: list[tuple[int, Refusal]] = []
     versions = [0] * len(batch.ids)
-    replaced: list[tuple[Holder, Sequence[int]]] = []
+    replaced: list[tuple[RowHolder, Sequence[int]]] = []
     replaced_in_batch: list[int] = []
-    written: dict[str, _Now | None] = {}
+    written: dict[str, _CurrentVersion | None] = {}
     for row, row_id in enumerate(batch.ids):
-        now = written[row_id] if row_id in written else _existing(places.get(row_id))
-        refusal = _refusal(batch, row, now)
+        current = written[row_id] if row_id in written else _current_version(locations.get(row_id))
+        refusal = _refusal_reason(batch, row, current)
         if refusal is not None:
             failures.append((row, refusal))
             continue
         version = 1
-        if now is not None:
-            version = now.version + 1
-            if isinstance(now.place, int):
-                replaced_in_batch.append(now.place)
+        if current is not None:
+            version = current.version + 1
+            if isinstance(current.location, int):
+                replaced_in_batch.append(current.location)
             else:
-                replaced.append((now.place[0], now.place[1:]))
+                replaced.append((current.location[0], current.location[1:]))
         versions[row] = version
         seq_no = first_seq_no + len(accepted)
         is_delete = batch.kind == "delete"
-        written[row_id] = None if is_delete else _Now(seq_no, batch.primary_term, version, len(accepted))
+        written[row_id] = None if is_delete else _CurrentVersion(seq_no, batch.primary_term, version, len(accepted))
         accepted.append(row)
     everything = len(accepted) == len(batch.ids)
     return Decision(None if everything else accepted, failures, versions, replaced, replaced_in_batch)
 
 
-def _existing(place: Place | None) -> _Now | None:
+def _current_version(location: RowLocation | None) -> _CurrentVersion | None:
     """Return the version of the stored row at a location, or None if there is no location."""
-    return None if place is None else _Now(*row_head(place), place)
+    return None if location is None else _CurrentVersion(*row_version_info(location), location)
 
 
-def _refusal(batch: WriteBatch, row: int, now: _Now | None) -> Refusal | None:
+def _refusal_reason(batch: WriteBatch, row: int, current: _CurrentVersion | None) -> Refusal | None:
     """Return the reason to refuse a row given the current version of its id, or None to accept it."""
     expected = None if batch.expected is None else batch.expected[row]
-    if now is None:
+    if current is None:
         return "missing" if batch.kind == "delete" or expected is not None else None
-    if expected is not None and expected != (now.seq_no, now.primary_term):
+    if expected is not None and expected != (current.seq_no, current.primary_term):
         return "conflict"
     return "duplicate" if batch.kind == "insert" else None

@@ -17,7 +17,7 @@ from cratepy.storage.operations import Refusal, WriteResult
 
 
 @dataclass(frozen=True, slots=True)
-class _Done:
+class _RequestOutcome:
     first_seq_no: int
     primary_term: int
     count: int
@@ -26,7 +26,7 @@ class _Done:
     at: float
 
 
-class DoneOperations:
+class RequestDeduplicator:
     """The deduplication table of a shard copy, keyed by request id.
 
     All methods but ``may_have_forgotten`` need the write lock.
@@ -34,7 +34,7 @@ class DoneOperations:
 
     def __init__(self, clock: Clock) -> None:
         self._clock = clock
-        self._known: OrderedDict[str, _Done] = OrderedDict()
+        self._known: OrderedDict[str, _RequestOutcome] = OrderedDict()
         #: Requests applied before this time may be missing from the table.
         self._forgotten_until = float("-inf")
 
@@ -43,9 +43,9 @@ class DoneOperations:
         self._known.clear()
         self._forgotten_until = self._clock.monotonic()
 
-    def note(
+    def record(
         self,
-        operation: str,
+        request_id: str,
         count: int,
         *,
         first_seq_no: int,
@@ -54,19 +54,21 @@ class DoneOperations:
         refused: Sequence[tuple[int, Refusal]] = (),
     ) -> None:
         """Record the outcome of a request that wrote ``count`` rows, not counting the refused ones."""
-        self._known[operation] = _Done(first_seq_no, primary_term, count, versions, refused, self._clock.monotonic())
+        self._known[request_id] = _RequestOutcome(
+            first_seq_no, primary_term, count, versions, refused, self._clock.monotonic()
+        )
         if len(self._known) > limits.WRITE_OPERATIONS_REMEMBERED:
             self._forgotten_until = self._known.popitem(last=False)[1].at
 
-    def has(self, operation: str) -> bool:
-        return operation in self._known
+    def has(self, request_id: str) -> bool:
+        return request_id in self._known
 
-    def find(self, operation: str, *, position: int) -> WriteResult | None:
+    def find(self, request_id: str, *, position: int) -> WriteResult | None:
         """Return the original result of a request, or None if it is unknown.
 
         ``position`` is the translog position that must be durable before the result is acknowledged again.
         """
-        done = self._known.get(operation)
+        done = self._known.get(request_id)
         if done is None:
             return None
         refused = {row for row, _ in done.refused}
@@ -74,6 +76,6 @@ class DoneOperations:
         versions = [0 if row in refused else next(given) for row in range(done.count + len(refused))]
         return WriteResult(position, done.refused, done.first_seq_no, versions, done.primary_term)
 
-    def may_lack(self, operation: str, *, since: float) -> bool:
+    def may_have_forgotten(self, request_id: str, *, since: float) -> bool:
         """Return True if a request first sent at ``since`` is unknown, but may have been applied and then forgotten."""
-        return operation not in self._known and since <= self._forgotten_until
+        return request_id not in self._known and since <= self._forgotten_until

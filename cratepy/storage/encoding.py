@@ -26,7 +26,7 @@ import numpy as np
 import pyarrow as pa
 
 from cratepy.model import compute as pc
-from cratepy.storage.integer_texts import integers_of
+from cratepy.storage.integer_texts import parse_canonical_integers
 from cratepy.storage.operations import Scalar
 
 #: The number of rows that share a base (integers) or an anchor (string offsets).
@@ -35,7 +35,7 @@ GROUP_ROWS: Final = 64
 KEY_CHARS: Final = 20
 TAIL_CHARS: Final = 8
 #: An encoding that adds an indirection must save at least a quarter of the size.
-_WORTH: Final = 0.75
+_SIZE_RATIO_MAX: Final = 0.75
 _SAMPLE_ROWS: Final = 1_024
 _DICTIONARY_VALUES_MAX: Final = 65_536
 ALPHABET: Final = b"ABCDEFGHIJKLMNOPQRSTUVWXYZabcdefghijklmnopqrstuvwxyz0123456789-_"
@@ -54,7 +54,7 @@ class Encoding(IntEnum):
     KEYS = 7
 
 
-class Piece(msgspec.Struct, frozen=True, array_like=True):
+class ColumnChunk(msgspec.Struct, frozen=True, array_like=True):
     """The metadata of one column of one block, as stored in the ``meta`` file.
 
     The meaning of ``base``, ``step``, ``width`` and ``count`` depends on the encoding.
@@ -83,7 +83,7 @@ class Piece(msgspec.Struct, frozen=True, array_like=True):
     sketch: bytes = b""
 
 
-class Body:
+class SectionWriter:
     """Builds the bytes of a column chunk from sections, each aligned to 8 bytes."""
 
     def __init__(self) -> None:
@@ -99,7 +99,7 @@ class Body:
         return b"".join(self._parts)
 
 
-class Parts:
+class SectionReader:
     """Reads the aligned sections of a column chunk in order, without copying."""
 
     def __init__(self, data: pa.Buffer) -> None:
@@ -122,12 +122,12 @@ class Parts:
     def rest(self) -> pa.Buffer:
         return self._data.slice(self._at)
 
-    def validity(self, piece: Piece, rows: int) -> pa.Buffer | None:
+    def validity(self, chunk: ColumnChunk, rows: int) -> pa.Buffer | None:
         """Read the validity bitmap, or return None if the chunk has no NULLs."""
-        return self.take((rows + 7) // 8) if piece.null_count else None
+        return self.take((rows + 7) // 8) if chunk.null_count else None
 
 
-def is_fixed(arrow_type: pa.DataType) -> bool:
+def is_fixed_width(arrow_type: pa.DataType) -> bool:
     """Return True for integer, floating-point, timestamp and date types, whose values take 1, 2, 4 or 8 bytes."""
     return bool(
         pa.types.is_integer(arrow_type)
@@ -142,43 +142,43 @@ def is_fixed(arrow_type: pa.DataType) -> bool:
 
 def encode(
     array: pa.Array, minimum: Scalar, maximum: Scalar, *, is_id: bool = False, key: tuple[str, pa.Array] | None = None
-) -> tuple[Piece, bytes]:
+) -> tuple[ColumnChunk, bytes]:
     """Encode one column of a block in its smallest encoding, and return the metadata and the bytes.
 
     The segment writer fills in offset, size and checksum. ``key`` is the column whose string form may equal ``_id``.
     """
     rows, nulls, arrow_type = len(array), array.null_count, array.type
-    head = Piece(Encoding.NULL, nulls, minimum, maximum)
+    head = ColumnChunk(Encoding.NULL, nulls, minimum, maximum)
     if nulls == rows:
         return head, b""
-    if is_fixed(arrow_type):
+    if is_fixed_width(arrow_type):
         return _encode_fixed(array, head)
     if arrow_type == pa.string():
         if is_id:
             if key is not None and _is_text_of(array, key[1]):
-                return _with(head, encoding=Encoding.SAME, source=key[0]), b""
+                return _replace(head, encoding=Encoding.SAME, source=key[0]), b""
             found = _encode_keys(array, head)
             if found is not None:
                 return found
         return _encode_text(array, head)
     if pa.types.is_boolean(arrow_type):
         if nulls == 0 and minimum == maximum:
-            return _with(head, encoding=Encoding.FRAME, base=int(bool(minimum))), b""
-        body = Body()
-        _valid(body, array)
-        body.add(_bits(array.fill_null(False) if nulls else array))
-        return _with(head, encoding=Encoding.PLAIN), body.bytes()
+            return _replace(head, encoding=Encoding.FRAME, base=int(bool(minimum))), b""
+        body = SectionWriter()
+        _add_validity(body, array)
+        body.add(_pack_bits(array.fill_null(False) if nulls else array))
+        return _replace(head, encoding=Encoding.PLAIN), body.bytes()
     whole = pa.concat_arrays([array]) if array.offset else array
     message = pa.RecordBatch.from_arrays([whole], names=["v"]).serialize()
-    return _with(head, encoding=Encoding.ARROW), message.to_pybytes()
+    return _replace(head, encoding=Encoding.ARROW), message.to_pybytes()
 
 
-def _with(piece: Piece, **changes: Any) -> Piece:
+def _replace(chunk: ColumnChunk, **changes: Any) -> ColumnChunk:
     """Return a copy of the chunk metadata with the given fields changed."""
-    return msgspec.structs.replace(piece, **changes)
+    return msgspec.structs.replace(chunk, **changes)
 
 
-def _bits(booleans: pa.Array) -> np.ndarray:
+def _pack_bits(booleans: pa.Array) -> np.ndarray:
     """Pack a boolean array without NULLs into one bit per value, padded with zeros."""
     rows, first = len(booleans), booleans.offset
     if first % 8 or rows % 8:
@@ -186,7 +186,7 @@ def _bits(booleans: pa.Array) -> np.ndarray:
     return np.frombuffer(booleans.buffers()[1], np.uint8, rows // 8, first // 8)
 
 
-def _valid(body: Body, array: pa.Array) -> np.ndarray | None:
+def _add_validity(body: SectionWriter, array: pa.Array) -> np.ndarray | None:
     """If the array has NULLs, append its validity bitmap to ``body`` and return the validity of each row.
 
     Otherwise return None.
@@ -201,44 +201,44 @@ def _valid(body: Body, array: pa.Array) -> np.ndarray | None:
 # --- numbers ---------------------------------------------------------------------------------------------------------
 
 
-def _encode_fixed(array: pa.Array, head: Piece) -> tuple[Piece, bytes]:
+def _encode_fixed(array: pa.Array, head: ColumnChunk) -> tuple[ColumnChunk, bytes]:
     rows, width = len(array), array.type.bit_width // 8
     values = np.frombuffer(array.buffers()[1], _SIGNED[width], rows, array.offset * width)
-    body = Body()
-    valid = _valid(body, array)
+    body = SectionWriter()
+    valid = _add_validity(body, array)
     if valid is not None:
         # The arbitrary value stored under a NULL must not widen the frame.
         values = np.where(valid, values, values[int(valid.argmax())])
     if pa.types.is_floating(array.type):
-        piece, size = _with(head, encoding=Encoding.PLAIN, width=width), rows * width
+        chunk, size = _replace(head, encoding=Encoding.PLAIN, width=width), rows * width
         bases = None
     else:
         low, high = int(values.min()), int(values.max())
         if valid is None and low < high:
-            piece = _with(head, encoding=Encoding.SEQUENCE, base=int(values[0]), step=_step(values))
-            if piece.step:
-                return piece, b""
-        piece, bases, size = _frame(values, low, high, head)
+            chunk = _replace(head, encoding=Encoding.SEQUENCE, base=int(values[0]), step=_constant_step(values))
+            if chunk.step:
+                return chunk, b""
+        chunk, bases, size = _choose_frame(values, low, high, head)
     if size >= 4 * rows >= 4 * GROUP_ROWS and not (rows > 2 * _SAMPLE_ROWS and all(map(_is_diverse, _samples(values)))):
-        found = _dictionary(pa.Array.from_buffers(_integer_type(width), rows, [None, pa.py_buffer(values)]))
-        if found is not None and rows * found[2] + found[1].nbytes <= size * _WORTH:
+        found = _build_dictionary(pa.Array.from_buffers(_integer_type(width), rows, [None, pa.py_buffer(values)]))
+        if found is not None and rows * found[2] + found[1].nbytes <= size * _SIZE_RATIO_MAX:
             indices, distinct, index_width = found
             if index_width:
                 body.add(indices.astype(_UNSIGNED[index_width]))
             body.add(distinct.to_numpy())
-            return _with(head, encoding=Encoding.DICTIONARY, width=index_width, count=len(distinct)), body.bytes()
-    if piece.encoding is Encoding.PLAIN:
+            return _replace(head, encoding=Encoding.DICTIONARY, width=index_width, count=len(distinct)), body.bytes()
+    if chunk.encoding is Encoding.PLAIN:
         body.add(values)
     else:
-        _add_frame(body, values, piece, bases)
-    return piece, body.bytes()
+        _add_frame(body, values, chunk, bases)
+    return chunk, body.bytes()
 
 
 def _integer_type(width: int) -> pa.DataType:
     return {1: pa.int8(), 2: pa.int16(), 4: pa.int32(), 8: pa.int64()}[width]
 
 
-def _step(values: np.ndarray) -> int:
+def _constant_step(values: np.ndarray) -> int:
     """Return the constant difference between consecutive values, or 0 if there is none."""
     if len(values) < 2:
         return 0
@@ -254,42 +254,44 @@ def _width_of(span: int) -> int:
     return 0 if span == 0 else 1 if span < 1 << 8 else 2 if span < 1 << 16 else 4 if span < 1 << 32 else 8
 
 
-def _frame(values: np.ndarray, low: int, high: int, head: Piece) -> tuple[Piece, np.ndarray | None, int]:
+def _choose_frame(
+    values: np.ndarray, low: int, high: int, head: ColumnChunk
+) -> tuple[ColumnChunk, np.ndarray | None, int]:
     """Choose frame-of-reference or PLAIN encoding for integers.
 
     Return the metadata, any per-group bases, and the size in bytes.
     """
     rows, width = len(values), values.dtype.itemsize
     frame = _width_of(high - low)
-    piece, bases, size = _with(head, encoding=Encoding.PLAIN, width=width), None, rows * width
+    chunk, bases, size = _replace(head, encoding=Encoding.PLAIN, width=width), None, rows * width
     if frame < width:
-        piece, size = _with(head, encoding=Encoding.FRAME, base=low, width=frame), rows * frame
+        chunk, size = _replace(head, encoding=Encoding.FRAME, base=low, width=frame), rows * frame
     first = values[:GROUP_ROWS]
     if frame >= 2 and rows >= 2 * GROUP_ROWS and _width_of(int(first.max()) - int(first.min())) < frame:
         starts = np.arange(0, rows, GROUP_ROWS)
         lows, highs = np.minimum.reduceat(values, starts).astype(np.int64), np.maximum.reduceat(values, starts)
         # Modulo 2⁶⁴ the difference is correct even if it overflows a signed integer.
         grouped = _width_of(int((highs.astype(np.int64) - lows).view(np.uint64).max()))
-        if rows * grouped + lows.nbytes <= size * _WORTH:
-            piece = _with(head, encoding=Encoding.FRAME, step=GROUP_ROWS, width=grouped)
+        if rows * grouped + lows.nbytes <= size * _SIZE_RATIO_MAX:
+            chunk = _replace(head, encoding=Encoding.FRAME, step=GROUP_ROWS, width=grouped)
             bases, size = lows, rows * grouped + lows.nbytes
-    return piece, bases, size
+    return chunk, bases, size
 
 
-def _add_frame(body: Body, values: np.ndarray, piece: Piece, bases: np.ndarray | None) -> None:
+def _add_frame(body: SectionWriter, values: np.ndarray, chunk: ColumnChunk, bases: np.ndarray | None) -> None:
     """Append the per-group bases, if any, and each value's difference from its base to ``body``."""
     if bases is not None:
         body.add(bases)
-    if not piece.width:
+    if not chunk.width:
         return
     # In unsigned arithmetic of the values' width, the differences are correct and cannot overflow.
     unsigned: np.ndarray = values.view(_UNSIGNED[values.dtype.itemsize])
-    lows: np.ndarray = np.asarray(piece.base if bases is None else bases, dtype=np.int64).astype(unsigned.dtype)
+    lows: np.ndarray = np.asarray(chunk.base if bases is None else bases, dtype=np.int64).astype(unsigned.dtype)
     differences = unsigned - (lows if bases is None else np.repeat(lows, GROUP_ROWS)[: len(values)])
-    body.add(differences.astype(_UNSIGNED[piece.width]))
+    body.add(differences.astype(_UNSIGNED[chunk.width]))
 
 
-def _dictionary(array: pa.Array) -> tuple[np.ndarray, pa.Array, int] | None:
+def _build_dictionary(array: pa.Array) -> tuple[np.ndarray, pa.Array, int] | None:
     """Return the index of each row (0 for NULL), the distinct values and the index width, or None if there are too many
     values.
     """
@@ -301,7 +303,7 @@ def _dictionary(array: pa.Array) -> tuple[np.ndarray, pa.Array, int] | None:
     return indices.to_numpy(), distinct, _width_of(len(distinct) - 1)
 
 
-def _dictionary_of_few(array: pa.Array) -> tuple[np.ndarray, pa.Array, int] | None:
+def _build_dictionary_if_repetitive(array: pa.Array) -> tuple[np.ndarray, pa.Array, int] | None:
     """Dictionary-encode strings or bytes like :func:`_build_dictionary`, but return None early if samples show few
     repeats.
     """
@@ -309,11 +311,11 @@ def _dictionary_of_few(array: pa.Array) -> tuple[np.ndarray, pa.Array, int] | No
         step = len(array) // _SAMPLE_ROWS
         spread = array.take(pa.array(np.arange(0, len(array), step)))
         if all(
-            pc.count_distinct(sample).as_py() > len(sample) * _WORTH
+            pc.count_distinct(sample).as_py() > len(sample) * _SIZE_RATIO_MAX
             for sample in (spread, array.slice(len(array) // 2, _SAMPLE_ROWS))
         ):
             return None
-    return _dictionary(array)
+    return _build_dictionary(array)
 
 
 def _samples(values: np.ndarray) -> tuple[np.ndarray, np.ndarray]:
@@ -327,7 +329,7 @@ def _samples(values: np.ndarray) -> tuple[np.ndarray, np.ndarray]:
 def _is_diverse(sample: np.ndarray) -> bool:
     """Return True if more than three quarters of the sample's values are distinct."""
     ordered = np.sort(sample)
-    return int(np.count_nonzero(ordered[1:] != ordered[:-1])) + 1 > len(sample) * _WORTH
+    return int(np.count_nonzero(ordered[1:] != ordered[:-1])) + 1 > len(sample) * _SIZE_RATIO_MAX
 
 
 # --- strings ---
@@ -339,39 +341,41 @@ def _offsets(array: pa.Array) -> np.ndarray:
     return offsets - offsets[0]
 
 
-def _data(array: pa.Array) -> np.ndarray:
+def _string_bytes(array: pa.Array) -> np.ndarray:
     """Return the bytes of all strings without copying."""
     _, offsets, data = array.buffers()
     first, last = np.frombuffer(offsets, np.int32, len(array) + 1, array.offset * 4)[[0, -1]].tolist()
     return np.frombuffer(b"" if data is None else data.slice(first, last - first), np.uint8)
 
 
-def _encode_text(array: pa.Array, head: Piece) -> tuple[Piece, bytes]:
-    body = Body()
-    valid = _valid(body, array)
+def _encode_text(array: pa.Array, head: ColumnChunk) -> tuple[ColumnChunk, bytes]:
+    body = SectionWriter()
+    valid = _add_validity(body, array)
     if valid is not None:
         # Otherwise the bytes hidden under a NULL would be stored.
         array = array.fill_null("")
-    offsets, data = _offsets(array), _data(array)
+    offsets, data = _offsets(array), _string_bytes(array)
     rows = len(array)
     lengths = np.diff(offsets)
     longest = int(lengths.max())
     if bool((lengths == longest).all()):
         width, size = 0, len(data)
     else:
-        width = 2 if longest * GROUP_ROWS < 1 << 16 or _group_spans(offsets) < 1 << 16 else 4
+        width = 2 if longest * GROUP_ROWS < 1 << 16 or _max_group_span(offsets) < 1 << 16 else 4
         size = rows * width + len(data)
     if rows >= 2:
-        found = _dictionary_of_few(array)
+        found = _build_dictionary_if_repetitive(array)
         if found is not None:
             indices, distinct, index_width = found
-            values, value_offsets = _data(distinct), _offsets(distinct)
-            if rows * index_width + value_offsets.nbytes + len(values) <= size * _WORTH:
+            values, value_offsets = _string_bytes(distinct), _offsets(distinct)
+            if rows * index_width + value_offsets.nbytes + len(values) <= size * _SIZE_RATIO_MAX:
                 if index_width:
                     body.add(indices.astype(_UNSIGNED[index_width]))
                 body.add(value_offsets)
                 body.add(values)
-                return _with(head, encoding=Encoding.DICTIONARY, width=index_width, count=len(distinct)), body.bytes()
+                return _replace(
+                    head, encoding=Encoding.DICTIONARY, width=index_width, count=len(distinct)
+                ), body.bytes()
     if width == 2:
         anchors: np.ndarray = offsets[::GROUP_ROWS]
         body.add(anchors.astype(np.uint32))
@@ -379,10 +383,10 @@ def _encode_text(array: pa.Array, head: Piece) -> tuple[Piece, bytes]:
     elif width == 4:
         body.add(offsets.astype(np.int32))
     body.add(data)
-    return _with(head, encoding=Encoding.PLAIN, width=width, step=longest if width == 0 else 0), body.bytes()
+    return _replace(head, encoding=Encoding.PLAIN, width=width, step=longest if width == 0 else 0), body.bytes()
 
 
-def _group_spans(offsets: np.ndarray) -> int:
+def _max_group_span(offsets: np.ndarray) -> int:
     """Return the largest distance between a string offset and the anchor of its group."""
     anchors: np.ndarray = np.repeat(offsets[::GROUP_ROWS], GROUP_ROWS)[: len(offsets)]
     return int((offsets - anchors).max())
@@ -398,16 +402,16 @@ def _is_text_of(texts: pa.Array, key: pa.Array) -> bool:
     if pa.types.is_timestamp(key.type):
         key = key.view(pa.int64())
     if pa.types.is_integer(key.type):
-        numbers = integers_of(texts)
+        numbers = parse_canonical_integers(texts)
         return numbers is not None and bool((numbers == key.to_numpy()).all())
     return bool(key.type == pa.string() and key.equals(texts))
 
 
-def _encode_keys(array: pa.Array, head: Piece) -> tuple[Piece, bytes] | None:
+def _encode_keys(array: pa.Array, head: ColumnChunk) -> tuple[ColumnChunk, bytes] | None:
     """Encode generated ids as KEYS, or return None if the strings do not fit that encoding."""
     if array.null_count or not bool((np.diff(_offsets(array)) == KEY_CHARS).all()):
         return None
-    data = _data(array)
+    data = _string_bytes(array)
     chars = data.reshape(-1, KEY_CHARS)
     digits = _DIGITS[chars[:, -TAIL_CHARS:]]
     if int(digits.max()) > 63:
@@ -417,7 +421,7 @@ def _encode_keys(array: pa.Array, head: Piece) -> tuple[Piece, bytes] | None:
     heads = pa.Array.from_buffers(
         pa.binary(head_chars), len(array), [None, pa.py_buffer(np.ascontiguousarray(chars[:, :head_chars]))]
     )
-    found = _dictionary_of_few(heads)
+    found = _build_dictionary_if_repetitive(heads)
     if found is None:
         return None
     indices, distinct, index_width = found
@@ -425,13 +429,13 @@ def _encode_keys(array: pa.Array, head: Piece) -> tuple[Piece, bytes] | None:
     lows = np.minimum.reduceat(tails, starts)
     relative = tails - np.repeat(lows, GROUP_ROWS)[: len(array)]
     width = max(1, _width_of(int(relative.max())))
-    body = Body()
+    body = SectionWriter()
     if index_width:
         body.add(indices.astype(_UNSIGNED[index_width]))
     body.add(lows)
     body.add(relative.astype(_UNSIGNED[width]))
     body.add(b"".join(distinct.to_pylist()))
-    return _with(head, encoding=Encoding.KEYS, width=index_width, step=width, count=len(distinct)), body.bytes()
+    return _replace(head, encoding=Encoding.KEYS, width=index_width, step=width, count=len(distinct)), body.bytes()
 
 
 _DIGITS: Final[np.ndarray] = np.full(256, 255, dtype=np.uint8)

@@ -11,7 +11,7 @@ import threading
 import pyarrow as pa
 
 from cratepy import limits
-from cratepy.storage.frames import Frame, HistoryTrimmed
+from cratepy.storage.frames import HistoryTrimmed, LogBatch
 from cratepy.storage.records import encode_schema
 
 
@@ -37,21 +37,21 @@ class LogFeed:
             self._records.append((ordinal, schema, record))
             self._bytes += len(record)
             if self._bytes > limits.LOG_FEED_BYTES_MAX:
-                self._forget(max(1, len(self._ends) // 2))
+                self._drop_oldest(max(1, len(self._ends) // 2))
 
-    def forget(self, seq_no: int) -> None:
+    def trim(self, seq_no: int) -> None:
         """Drop the records up to and including ``seq_no``, which no replica needs any more."""
         with self._lock:
-            self._forget(bisect.bisect_right(self._ends, seq_no))
+            self._drop_oldest(bisect.bisect_right(self._ends, seq_no))
 
-    def _forget(self, count: int) -> None:
+    def _drop_oldest(self, count: int) -> None:
         """Drop the oldest ``count`` records. The caller holds the lock."""
         if count:
             self._after = self._ends[count - 1]
             self._bytes -= sum(len(record) for _, _, record in self._records[:count])
             del self._ends[:count], self._records[:count]
 
-    def read(self, after: int, bytes_max: int) -> Frame | None:
+    def read(self, after: int, bytes_max: int) -> LogBatch | None:
         """Return the operations after seq_no ``after``, or None if there are none. Returns at least one record, however
         large.
 
@@ -74,7 +74,7 @@ class LogFeed:
                 end += 1
             if end == first:
                 return None
-            return Frame(
+            return LogBatch(
                 after + 1, self._ends[first:end], schemas, [record for _, _, record in self._records[first:end]]
             )
 

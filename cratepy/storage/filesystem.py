@@ -27,7 +27,7 @@ from cratepy.storage.background_files import file_work
 T = TypeVar("T")
 
 #: The errors with which file systems, kernels and sandboxes report that they do not support fallocate(2).
-_KNOWS_NO_RESERVATION: Final = frozenset({errno.EOPNOTSUPP, errno.ENOSYS, errno.EINVAL, errno.ENODEV, errno.EPERM})
+_FALLOCATE_UNSUPPORTED: Final = frozenset({errno.EOPNOTSUPP, errno.ENOSYS, errno.EINVAL, errno.ENODEV, errno.EPERM})
 #: The errors that mean the process or the system has run out of file descriptors.
 _NO_DESCRIPTOR: Final = frozenset({errno.EMFILE, errno.ENFILE})
 #: The block of zeros that is written to preallocate space by hand.
@@ -35,7 +35,7 @@ _ZEROS: Final = bytes(64 * limits.KIB)
 #: Files smaller than this are freed synchronously when they are unlinked.
 _BIG_BYTES: Final = 4 * limits.MIB
 #: The errors that mean there is no disk space or no file descriptor left.
-FULL: Final = frozenset({errno.ENOSPC, errno.EDQUOT, errno.EFBIG}) | _NO_DESCRIPTOR
+DISK_FULL_ERRNOS: Final = frozenset({errno.ENOSPC, errno.EDQUOT, errno.EFBIG}) | _NO_DESCRIPTOR
 
 
 class SyncFailed(OSError):
@@ -47,7 +47,7 @@ def is_disk_full(error: OSError) -> bool:
 
     The files are intact, and the operation may be retried.
     """
-    return error.errno in FULL and not isinstance(error, SyncFailed)
+    return error.errno in DISK_FULL_ERRNOS and not isinstance(error, SyncFailed)
 
 
 class AppendFile(Protocol):
@@ -142,14 +142,14 @@ def _allocate(descriptor: int, size: int) -> bool:
         return False
     while _fallocate(descriptor, 0, ctypes.c_int64(0), ctypes.c_int64(size)):
         number = ctypes.get_errno()
-        if number in _KNOWS_NO_RESERVATION:
+        if number in _FALLOCATE_UNSUPPORTED:
             return False
         if number != errno.EINTR:
             raise OSError(number, os.strerror(number))
     return True
 
 
-def _patiently(open_it: Callable[[], T]) -> T:
+def _retry_without_descriptors(open_it: Callable[[], T]) -> T:
     """Call ``open_it`` and return its result, retrying with backoff for a limited time while no file descriptor is
     available.
     """
@@ -164,8 +164,8 @@ def _patiently(open_it: Callable[[], T]) -> T:
         pause_s *= 2
 
 
-def _opened(path: Path, flags: int) -> int:
-    return _patiently(lambda: os.open(path, flags | os.O_CLOEXEC, 0o640))
+def _open_descriptor(path: Path, flags: int) -> int:
+    return _retry_without_descriptors(lambda: os.open(path, flags | os.O_CLOEXEC, 0o640))
 
 
 class _RealFile:
@@ -201,7 +201,7 @@ class _RealFile:
             if is_written:
                 self._write_zeros(size)
         except OSError as error:
-            if error.errno not in FULL:
+            if error.errno not in DISK_FULL_ERRNOS:
                 raise
             # A failed fallocate on ext4 keeps all the free space that it found. Give that back, as other files need it
             # more.
@@ -227,24 +227,24 @@ class RealFileSystem:
     """The :class:`FileSystem` implementation that uses the operating system's files."""
 
     def create(self, path: Path) -> AppendFile:
-        return _RealFile(_opened(path, os.O_CREAT | os.O_TRUNC | os.O_WRONLY), 0)
+        return _RealFile(_open_descriptor(path, os.O_CREAT | os.O_TRUNC | os.O_WRONLY), 0)
 
     def append(self, path: Path, *, at: int | None = None) -> AppendFile:
-        descriptor = _opened(path, os.O_WRONLY)
+        descriptor = _open_descriptor(path, os.O_WRONLY)
         return _RealFile(descriptor, os.fstat(descriptor).st_size if at is None else at)
 
     def read(self, path: Path) -> bytes:
-        with open(_opened(path, os.O_RDONLY), "rb", buffering=0) as file:
+        with open(_open_descriptor(path, os.O_RDONLY), "rb", buffering=0) as file:
             return file.readall()
 
     def map(self, path: Path) -> pa.Buffer:
         if os.path.getsize(path) == 0:
             return pa.py_buffer(b"")
-        with _patiently(lambda: pa.memory_map(str(path))) as source:
+        with _retry_without_descriptors(lambda: pa.memory_map(str(path))) as source:
             return source.read_buffer()
 
     def chunks(self, path: Path, size: int) -> Iterator[bytes]:
-        with open(_opened(path, os.O_RDONLY), "rb", buffering=0) as file:
+        with open(_open_descriptor(path, os.O_RDONLY), "rb", buffering=0) as file:
             while chunk := file.read(size):
                 yield chunk
 
@@ -255,7 +255,7 @@ class RealFileSystem:
         return path.exists()
 
     def names(self, directory: Path) -> list[str]:
-        return sorted(_patiently(lambda: os.listdir(directory)))
+        return sorted(_retry_without_descriptors(lambda: os.listdir(directory)))
 
     def real_path(self, path: Path) -> Path | None:
         return path
@@ -272,7 +272,7 @@ class RealFileSystem:
 
     def sync_directory(self, path: Path) -> None:
         try:
-            descriptor = _opened(path, os.O_RDONLY | os.O_DIRECTORY)
+            descriptor = _open_descriptor(path, os.O_RDONLY | os.O_DIRECTORY)
         except OSError as error:
             if error.errno not in _NO_DESCRIPTOR:
                 raise
@@ -293,34 +293,34 @@ class RealFileSystem:
         return found.f_bavail * found.f_frsize, found.f_blocks * found.f_frsize
 
     def begin_writing(self, path: Path) -> None:
-        file_work.write_and_close(_opened(path, os.O_RDONLY))
+        file_work.write_and_close(_open_descriptor(path, os.O_RDONLY))
 
     def unlink(self, path: Path) -> None:
-        kept = self._kept(path)
+        kept = self._open_if_large(path)
         os.unlink(path)
         if kept is not None:
             file_work.close(kept)
 
     def remove_tree(self, path: Path) -> None:
         try:
-            entries = list(_patiently(lambda: os.scandir(path)))
+            entries = list(_retry_without_descriptors(lambda: os.scandir(path)))
         except FileNotFoundError:
             return
         for entry in entries:
             if entry.is_dir(follow_symlinks=False):
                 self.remove_tree(Path(entry.path))
             else:
-                self._unlink_if_there(Path(entry.path))
+                self._unlink_if_exists(Path(entry.path))
         # Another thread may be removing the same directory.
         with contextlib.suppress(FileNotFoundError):
             os.rmdir(path)
 
-    def _unlink_if_there(self, path: Path) -> None:
+    def _unlink_if_exists(self, path: Path) -> None:
         with contextlib.suppress(FileNotFoundError):
             self.unlink(path)
 
     @staticmethod
-    def _kept(path: Path) -> int | None:
+    def _open_if_large(path: Path) -> int | None:
         """Open a large file before it is unlinked, so that its blocks are freed later, on close.
 
         Return None for a small file or on error.

@@ -12,12 +12,12 @@ import msgspec
 import pyarrow as pa
 
 from cratepy.records import dataclass
-from cratepy.storage.plain_rows import PlainRow, decode_plain_row
+from cratepy.storage.plain_rows import TupleRow, decode_tuple_row
 from cratepy.storage.records import RecordHeader, decode_record, decode_rows, split_ids
-from cratepy.storage.schemas import KnownSchemas
+from cratepy.storage.schemas import SchemaCache
 
 
-class Frame(msgspec.Struct, frozen=True, array_like=True):
+class LogBatch(msgspec.Struct, frozen=True, array_like=True):
     """Consecutive operations, encoded as they are in the translog."""
 
     first_seq_no: int
@@ -45,24 +45,24 @@ class LoggedOperation:
     schema: pa.Schema | None
     body: bytes | memoryview
 
-    def decoded(self) -> tuple[Sequence[str], pa.RecordBatch | PlainRow | None]:
+    def decode(self) -> tuple[Sequence[str], pa.RecordBatch | TupleRow | None]:
         """Decode the record into its ids and its rows. The rows are None for a delete."""
         ids: Sequence[str] = self.header.ids
         if self.schema is None:
             return ids, None
         if self.header.kind == "row":
-            return ids, decode_plain_row(self.body, self.schema)
+            return ids, decode_tuple_row(self.body, self.schema)
         rows = decode_rows(self.body, self.schema)
         return (ids, rows) if self.header.kind == "index" else split_ids(rows)[::-1]
 
 
-class FrameDecoder:
+class LogBatchDecoder:
     """Parses log batches. Equal schemas are decoded to the same object, so they can be compared by identity."""
 
     def __init__(self) -> None:
-        self._schemas = KnownSchemas()
+        self._schemas = SchemaCache()
 
-    def operations(self, frame: Frame) -> list[LoggedOperation]:
+    def parse(self, frame: LogBatch) -> list[LoggedOperation]:
         """Parse the records of a log batch, leaving their rows encoded."""
         schemas = {
             ordinal: self._schemas.decode(bytes(decode_record(record)[1])) for ordinal, record in frame.schemas.items()

@@ -9,7 +9,7 @@ from pathlib import Path
 
 from cratepy.storage.feed import LogFeed
 from cratepy.storage.filesystem import FileSystem
-from cratepy.storage.frames import Frame, HistoryTrimmed
+from cratepy.storage.frames import HistoryTrimmed, LogBatch
 from cratepy.storage.log import ShardLog
 from cratepy.storage.records import RecordHeader, decode_record, decode_rows, decode_schema
 from cratepy.storage.translog import HEADER_BYTES, PREFIX, TranslogReader, translog_name
@@ -29,7 +29,7 @@ class LogCursor:
         self._offset = HEADER_BYTES
         self._schemas: dict[int, bytes] = {}
 
-    def read(self, bytes_max: int) -> Frame | None:
+    def read(self, bytes_max: int) -> LogBatch | None:
         """Return the next locally durable operations, or None if there are none yet. Returns at least one record,
         however large.
 
@@ -42,7 +42,7 @@ class LogCursor:
                 return frame
             self._generation, self._offset, self._schemas = self._generation + 1, HEADER_BYTES, {}
 
-    def _read_generation(self, end: int | None, bytes_max: int) -> Frame | None:
+    def _read_generation(self, end: int | None, bytes_max: int) -> LogBatch | None:
         """Return the next operations from the current translog file, reading no further than offset
         ``end``, or None.
         """
@@ -66,7 +66,7 @@ class LogCursor:
             if header.kind == "schema":
                 self._schemas[header.schema] = bytes(payload)
             elif header.kind not in ("mark", "birth"):
-                last = header.first_seq_no + self._count(header, body) - 1
+                last = header.first_seq_no + self._count_operations(header, body) - 1
                 if last <= self._after:
                     continue
                 if header.first_seq_no != self._after + 1:
@@ -79,9 +79,9 @@ class LogCursor:
                 self._after = last
         else:
             self._offset = reader.end
-        return Frame(first_seq_no, ends, used, records) if records else None
+        return LogBatch(first_seq_no, ends, used, records) if records else None
 
-    def _count(self, header: RecordHeader, body: bytes | memoryview) -> int:
+    def _count_operations(self, header: RecordHeader, body: bytes | memoryview) -> int:
         """Return the number of operations in a record.
 
         A record of kind "rows" has its ids in the body, which must be decoded.
@@ -105,7 +105,7 @@ class LogReader:
         #: The seq_no of the last operation that was read.
         self.after = after
 
-    def read_now(self, bytes_max: int) -> Frame | None:
+    def read_nowait(self, bytes_max: int) -> LogBatch | None:
         """Return the next operations from memory, or None if there are none.
 
         Raises HistoryTrimmed if they are no longer in memory; call :meth:`read` on a worker thread then.
@@ -116,7 +116,7 @@ class LogReader:
             self.after = frame.last_seq_no
         return frame
 
-    def read(self, bytes_max: int) -> Frame | None:
+    def read(self, bytes_max: int) -> LogBatch | None:
         """Return the next operations from the translog files, or None if there are none.
 
         Raises HistoryTrimmed if they are gone and the replica needs file-based recovery. May raise OSError.

@@ -66,14 +66,14 @@ class IdIndex:
         end = first_row + len(hashes)
         table = self._table
         if table is None or end > table.rows_max:
-            table = self._grown(table, end)
+            table = self._grow(table, end)
         table.hashes[first_row:end] = hashes
         _insert(table, hashes, np.arange(first_row, end, dtype=np.uint32))
         self._table = table
         self.row_count += len(hashes)
 
     @staticmethod
-    def _grown(old: _Table | None, rows: int) -> _Table:
+    def _grow(old: _Table | None, rows: int) -> _Table:
         """Return a new table with capacity for ``rows`` rows and the contents of ``old``."""
         rows_max = _FIRST_ROWS
         while rows_max < rows:
@@ -115,21 +115,21 @@ class IdIndex:
             return nothing, nothing
         mask = np.int64(len(table.slots) - 1)
         slots = (hashes >> np.uint64(table.shift)).astype(np.int64)
-        places: np.ndarray = np.arange(len(hashes))
+        positions: np.ndarray = np.arange(len(hashes))
         found_places, found_rows = [nothing], [nothing]
-        while len(places) > _FEW:
+        while len(positions) > _FEW:
             rows = table.slots[slots]
             taken = np.flatnonzero(rows != _EMPTY)
-            places, slots, rows = places[taken], slots[taken], rows[taken]
-            is_same = table.hashes[rows] == hashes[places]
+            positions, slots, rows = positions[taken], slots[taken], rows[taken]
+            is_same = table.hashes[rows] == hashes[positions]
             if is_same.any():
-                found_places.append(places[is_same])
+                found_places.append(positions[is_same])
                 found_rows.append(rows[is_same].astype(np.int64))
-                places, slots = places[~is_same], slots[~is_same]
+                positions, slots = positions[~is_same], slots[~is_same]
             slots = (slots + 1) & mask
-        few = [(place, next(self.find(int(hashes[place])), -1)) for place in places.tolist()]
+        few = [(position, next(self.find(int(hashes[position])), -1)) for position in positions.tolist()]
         if any(row >= 0 for _, row in few):
-            found_places.append(np.array([place for place, row in few if row >= 0]))
+            found_places.append(np.array([position for position, row in few if row >= 0]))
             found_rows.append(np.array([row for _, row in few if row >= 0]))
         return np.concatenate(found_places), np.concatenate(found_rows)
 
@@ -143,7 +143,7 @@ def _insert(table: _Table, hashes: np.ndarray, rows: np.ndarray) -> None:
         free, taken = np.flatnonzero(there == _EMPTY), np.flatnonzero(there != _EMPTY)
         is_same = table.hashes[there[taken]] == hashes[taken]
         if is_same.any():
-            _replace(table, slots[taken[is_same]], rows[taken[is_same]])
+            _push_onto_chains(table, slots[taken[is_same]], rows[taken[is_same]])
             taken = taken[~is_same]
         table.slots[slots[free]] = rows[free]
         # When several rows compete for a free slot, the last (newest) wins. A loser with the same hash is chained after
@@ -153,13 +153,13 @@ def _insert(table: _Table, hashes: np.ndarray, rows: np.ndarray) -> None:
             winners = table.slots[slots[lost]]
             is_behind = table.hashes[winners] == hashes[lost]
             for row, newest in zip(rows[lost[is_behind]].tolist(), winners[is_behind].tolist(), strict=True):
-                _put_behind(table.older_view, row, newest)
+                _insert_into_chain(table.older_view, row, newest)
             taken = np.concatenate((taken, lost[~is_behind]))
             taken.sort()
         rows, hashes, slots = rows[taken], hashes[taken], (slots[taken] + 1) & mask
 
 
-def _replace(table: _Table, slots: np.ndarray, rows: np.ndarray) -> None:
+def _push_onto_chains(table: _Table, slots: np.ndarray, rows: np.ndarray) -> None:
     """Put ascending rows at the head of their slots' chains, in front of the older rows with the same hash."""
     if len(np.unique(slots)) == len(slots):
         table.older[rows] = table.slots[slots]
@@ -170,7 +170,7 @@ def _replace(table: _Table, slots: np.ndarray, rows: np.ndarray) -> None:
         table.slot_view[slot] = row
 
 
-def _put_behind(older: memoryview, row: int, newest: int) -> None:
+def _insert_into_chain(older: memoryview, row: int, newest: int) -> None:
     """Insert ``row`` into the chain that starts at ``newest``, keeping it ordered from newest to oldest."""
     while (behind := older[newest]) != _EMPTY and behind > row:
         newest = behind

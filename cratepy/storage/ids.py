@@ -13,7 +13,7 @@ import numpy as np
 import pyarrow as pa
 
 from cratepy.storage.bulk_hashing import hash_array
-from cratepy.storage.integer_texts import integers_of
+from cratepy.storage.integer_texts import parse_canonical_integers
 
 
 class IdArray(Sequence[str]):
@@ -67,7 +67,7 @@ class IdArray(Sequence[str]):
     def numbers(self) -> np.ndarray | None:
         """Return the ids as int64 if all are integers in canonical form, otherwise None."""
         if not self._is_parsed:
-            self._numbers = integers_of(self.array)
+            self._numbers = parse_canonical_integers(self.array)
             self._is_parsed = True
         return self._numbers
 

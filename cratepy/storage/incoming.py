@@ -41,7 +41,7 @@ def files_of(manifest: Manifest) -> Iterator[tuple[str, FileEntry]]:
         yield manifest.tombstones.name, manifest.tombstones
 
 
-class _Arriving:
+class _IncomingFile:
     """A file that is being received, with its size and checksum so far."""
 
     def __init__(self, file: AppendFile) -> None:
@@ -67,13 +67,13 @@ class IncomingCopy:
     def __init__(self, files: FileSystem, directory: Path, manifest: Manifest, *, allocation_id: str) -> None:
         self._files = files
         self._directory = directory
-        self._place = directory.with_name(directory.name + INCOMING_SUFFIX)
+        self._staging_directory = directory.with_name(directory.name + INCOMING_SUFFIX)
         self._manifest = msgspec.structs.replace(manifest, allocation_id=allocation_id)
         self._entries = dict(files_of(manifest))
         for name in self._entries:
             if any(part in ("", ".", "..") for part in name.split("/")):
                 raise ShardFailed(f"{name!r} is not a valid name for a shard file")
-        self._arriving: dict[str, _Arriving] = {}
+        self._arriving: dict[str, _IncomingFile] = {}
         self._is_closed = False
         #: Held while files or directories are created, so that none appears after :meth:`close` has returned.
         self._lock = threading.Lock()
@@ -82,7 +82,7 @@ class IncomingCopy:
     def _lock_unless_closed(self) -> Iterator[None]:
         with self._lock:
             if self._is_closed:
-                raise StaleRouting(f"the file transfer into {self._place} was cancelled")
+                raise StaleRouting(f"the file transfer into {self._staging_directory} was cancelled")
             yield
 
     @property
@@ -94,22 +94,24 @@ class IncomingCopy:
         """Return the expected size of a file in bytes."""
         return self._entries[name].size
 
-    def wanted(self) -> list[str]:
+    def missing_files(self) -> list[str]:
         """Prepare the staging directory, remove stray files from it, and return the names of the files that are missing
         or incomplete.
         """
         with self._lock_unless_closed():
-            self._files.make_directory(self._place)
-            known = set(self._files.names(self._place))
+            self._files.make_directory(self._staging_directory)
+            known = set(self._files.names(self._staging_directory))
             folders = sorted({name.split("/")[0] for name in self._entries if "/" in name})
             for name in sorted(known - {*folders, *self._entries}):
                 remove = self._files.remove_tree if name.startswith(PREFIX) else self._files.unlink
-                remove(self._place / name)
+                remove(self._staging_directory / name)
             for folder in folders:
-                self._files.make_directory(self._place / folder)
-        return [name for name, entry in self._entries.items() if not self._is_whole(self._place / name, entry)]
+                self._files.make_directory(self._staging_directory / folder)
+        return [
+            name for name, entry in self._entries.items() if not self._is_intact(self._staging_directory / name, entry)
+        ]
 
-    def _is_whole(self, path: Path, entry: FileEntry) -> bool:
+    def _is_intact(self, path: Path, entry: FileEntry) -> bool:
         """Return True if the file exists with the size and checksum of its manifest entry."""
         if not self._files.exists(path) or self._files.size(path) != entry.size:
             return False
@@ -128,7 +130,9 @@ class IncomingCopy:
         arriving = self._arriving.get(name)
         if arriving is None:
             with self._lock_unless_closed():
-                arriving = self._arriving.setdefault(name, _Arriving(self._files.create(self._place / name)))
+                arriving = self._arriving.setdefault(
+                    name, _IncomingFile(self._files.create(self._staging_directory / name))
+                )
         with arriving.lock:
             if arriving.file is None:
                 raise (StaleRouting if self._is_closed else ShardFailed)(
@@ -159,7 +163,7 @@ class IncomingCopy:
     def abandon(self) -> None:
         """Cancel the transfer and delete the staging directory to free its space."""
         self.close()
-        self._files.remove_tree(self._place)
+        self._files.remove_tree(self._staging_directory)
 
     def finish(self, *, file_id: bytes) -> None:
         """Durably move the received copy to its final directory, replacing any old copy.
@@ -169,12 +173,12 @@ class IncomingCopy:
         manifest, files = self._manifest, self._files
         with self._lock_unless_closed():
             for segment in manifest.segments:
-                files.sync_directory(self._place / segment_name(segment.number))
+                files.sync_directory(self._staging_directory / segment_name(segment.number))
             translogs.create_translog(
-                files, self._place, generation=manifest.translog_generation, file_id=file_id
+                files, self._staging_directory, generation=manifest.translog_generation, file_id=file_id
             ).close()
-            manifests.write_manifest(files, self._place, manifest)
+            manifests.write_manifest(files, self._staging_directory, manifest)
             if files.exists(self._directory):
                 files.remove_tree(self._directory)
-            files.rename(self._place, self._directory)
+            files.rename(self._staging_directory, self._directory)
             files.sync_directory(self._directory.parent)

@@ -18,7 +18,7 @@ from cratepy.model import compute as pc
 _DIGITS_MAX: Final = 18
 
 
-def integers_of(texts: pa.StringArray) -> np.ndarray | None:
+def parse_canonical_integers(texts: pa.StringArray) -> np.ndarray | None:
     """Return the strings as int64, or None if any is not an integer in canonical form.
 
     The array must not contain NULLs.
@@ -34,16 +34,16 @@ def integers_of(texts: pa.StringArray) -> np.ndarray | None:
     starts, lengths = offsets[:-1] - offsets[0], np.diff(offsets)
     shortest, longest = int(lengths.min()), int(lengths.max())
     if int(data.min()) < ord("0") or longest > _DIGITS_MAX:
-        return _by_casts(texts)
+        return _parse_with_casts(texts)
     if not shortest:
         return None
     if shortest == longest:
-        return _numbers(data.reshape(-1, longest))
+        return _parse_digit_matrix(data.reshape(-1, longest))
     result: np.ndarray = np.empty(len(texts), dtype=np.int64)
     for length in range(shortest, longest + 1):
         chosen = np.flatnonzero(lengths == length)
         if len(chosen):
-            numbers = _numbers(data[starts[chosen][:, None] + np.arange(length)])
+            numbers = _parse_digit_matrix(data[starts[chosen][:, None] + np.arange(length)])
             if numbers is None:
                 return None
             result[chosen] = numbers
@@ -55,7 +55,7 @@ def _is_number(text: str) -> bool:
     return text.removeprefix("-").isdigit()
 
 
-def _numbers(digits: np.ndarray) -> np.ndarray | None:
+def _parse_digit_matrix(digits: np.ndarray) -> np.ndarray | None:
     """Convert a matrix of ASCII digits, one number per row, to int64. Return None if a number has a leading zero."""
     length = digits.shape[1]
     if length > 1 and bool((digits[:, 0] == ord("0")).any()):
@@ -69,7 +69,7 @@ def _numbers(digits: np.ndarray) -> np.ndarray | None:
     return numbers
 
 
-def _by_casts(texts: pa.StringArray) -> np.ndarray | None:
+def _parse_with_casts(texts: pa.StringArray) -> np.ndarray | None:
     """Parse the strings with Arrow's cast, and return None unless they format back to the same strings."""
     try:
         numbers = pc.cast(texts, pa.int64())

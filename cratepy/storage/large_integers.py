@@ -16,7 +16,7 @@ def stores_large_integer(core: ShardCore, source: str) -> bool:
     Most blocks are ruled out by their statistics.
     """
     state, layout = core.state, core.layout
-    leaf = layout.leaves.get(source)
+    leaf = layout.subcolumns.get(source)
     for buffer in (state.active, state.frozen):
         for batch in () if buffer is None else buffer.batches():
             place = batch.schema.get_field_index(source if leaf is None else leaf.base)
@@ -31,7 +31,7 @@ def stores_large_integer(core: ShardCore, source: str) -> bool:
 
 def _may_be_large(block: LiveBlock, source: str) -> bool:
     """Return True unless the block's statistics rule out an integer beyond 2**53 in the column."""
-    piece = block.stored.described(source)
+    piece = block.stored.chunk_metadata(source)
     if piece is None or piece.null_count == block.stored.row_count:
         return False
     # Array columns have no min/max.

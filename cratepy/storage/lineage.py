@@ -35,7 +35,7 @@ def term_of(terms: Terms, seq_no: int) -> int | None:
     return None
 
 
-class Lineage(msgspec.Struct, frozen=True, array_like=True):
+class TermHistory(msgspec.Struct, frozen=True, array_like=True):
     """A primary's operation history: where each primary term starts, and the last seq_no."""
 
     terms: Terms
@@ -48,6 +48,6 @@ class Lineage(msgspec.Struct, frozen=True, array_like=True):
         known = term_of(self.terms, seq_no)
         return known is None or primary_term is None or known == primary_term
 
-    def ends(self) -> frozenset[int]:
+    def term_ends(self) -> frozenset[int]:
         """Return the last seq_no of each term. These are the only points where two copies can diverge."""
         return frozenset([self.last_seq_no, *(first_seq_no - 1 for first_seq_no, _ in self.terms)])

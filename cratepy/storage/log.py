@@ -25,7 +25,7 @@ from cratepy.storage.filesystem import FileSystem, is_disk_full
 from cratepy.storage.frames import LoggedOperation
 from cratepy.storage.ids import IdArray
 from cratepy.storage.operations import Refusal
-from cratepy.storage.plain_rows import PlainRow
+from cratepy.storage.plain_rows import TupleRow
 from cratepy.storage.records import (
     MARK,
     NO_SCHEMA,
@@ -95,7 +95,7 @@ class ShardLog:
     def append(
         self,
         ids: Sequence[str],
-        rows: pa.RecordBatch | PlainRow | None,
+        rows: pa.RecordBatch | TupleRow | None,
         *,
         first_seq_no: int,
         primary_term: int,
@@ -114,13 +114,13 @@ class ShardLog:
         body: bytes | pa.Buffer
         if rows is None:
             kind, schema, body = "delete", NO_SCHEMA, b""
-        elif isinstance(rows, PlainRow):
-            kind, schema, body = "row", self._ordinal(rows.schema), rows.serialized()
+        elif isinstance(rows, TupleRow):
+            kind, schema, body = "row", self._schema_ordinal(rows.schema), rows.serialize()
         elif isinstance(ids, IdArray):
             with_ids = batch_with_ids(rows, ids, self._schema_with_ids(rows.schema))
-            kind, schema, body, ids = "rows", self._ordinal(with_ids.schema), with_ids.serialize(), ()
+            kind, schema, body, ids = "rows", self._schema_ordinal(with_ids.schema), with_ids.serialize(), ()
         else:
-            kind, schema, body = "index", self._ordinal(rows.schema), rows.serialize()
+            kind, schema, body = "index", self._schema_ordinal(rows.schema), rows.serialize()
         payload = encode_operation(
             kind,
             first_seq_no=first_seq_no,
@@ -133,21 +133,21 @@ class ShardLog:
             refused=refused,
         )
         if len(payload) > limits.TRANSLOG_RECORD_BYTES_MAX:
-            raise _too_big(payload)
+            raise _record_too_large_error(payload)
         end = self._writer.append(payload, is_awaited=is_awaited)
-        self._appended(end, first_seq_no, count, schema, payload)
+        self._after_append(end, first_seq_no, count, schema, payload)
         return len(body)
 
-    def append_again(self, operation: LoggedOperation, *, is_awaited: bool) -> None:
+    def append_replicated(self, operation: LoggedOperation, *, is_awaited: bool) -> None:
         """Append a record that came from another copy's translog."""
         header, schema = operation.header, operation.schema
-        ordinal = NO_SCHEMA if schema is None else self._ordinal(schema)
+        ordinal = NO_SCHEMA if schema is None else self._schema_ordinal(schema)
         payload = encode_record(msgspec.structs.replace(header, schema=ordinal), operation.body)
         end = self._writer.append(payload, is_awaited=is_awaited)
         count = operation.last_seq_no - header.first_seq_no + 1
-        self._appended(end, header.first_seq_no, count, ordinal, payload)
+        self._after_append(end, header.first_seq_no, count, ordinal, payload)
 
-    def _appended(self, end: int, first_seq_no: int, count: int, ordinal: int, record: bytes) -> None:
+    def _after_append(self, end: int, first_seq_no: int, count: int, ordinal: int, record: bytes) -> None:
         """Advance the tail and the operation count for a record just appended, and pass the record to
         the replica feed.
         """
@@ -160,7 +160,7 @@ class ShardLog:
     def append_row(
         self,
         id: str,
-        row: PlainRow,
+        row: TupleRow,
         *,
         seq_no: int,
         primary_term: int,
@@ -169,17 +169,17 @@ class ShardLog:
         operation: str = "",
     ) -> int:
         """Append a record of one tuple row and return its serialized size. A fast path for :meth:`append`."""
-        body = row.serialized()
+        body = row.serialize()
         schemas = self._schemas
         ordinal = len(schemas) - 1
         if ordinal < 0 or schemas[ordinal] is not row.schema:
-            ordinal = self._ordinal(row.schema)
+            ordinal = self._schema_ordinal(row.schema)
         payload = encode_row(
             id, body, schema=ordinal, seq_no=seq_no, primary_term=primary_term, version=version, operation=operation
         )
         if len(payload) > limits.TRANSLOG_RECORD_BYTES_MAX:
-            raise _too_big(payload)
-        self._appended(self._writer.append(payload, is_awaited=is_awaited), seq_no, 1, ordinal, payload)
+            raise _record_too_large_error(payload)
+        self._after_append(self._writer.append(payload, is_awaited=is_awaited), seq_no, 1, ordinal, payload)
         return len(body)
 
     def _schema_with_ids(self, schema: pa.Schema) -> pa.Schema:
@@ -188,7 +188,7 @@ class ShardLog:
             self._last_schema, self._last_with_ids = schema, schema_with_ids(schema)
         return self._last_with_ids
 
-    def _ordinal(self, schema: pa.Schema) -> int:
+    def _schema_ordinal(self, schema: pa.Schema) -> int:
         """Return the ordinal of a schema in this generation, logging the schema first if it is new."""
         schemas = self._schemas
         # A table's rows alternate between the schemas with and without ids, so check the last two.
@@ -248,10 +248,10 @@ class ShardLog:
         self.operations -= operations
         self._older_bytes = 0
 
-    def close(self, *, is_sound: bool) -> None:
+    def close(self, *, is_healthy: bool) -> None:
         """Close the file. If ``is_healthy``, first make everything durable and append a closing mark."""
         try:
-            if is_sound:
+            if is_healthy:
                 self.sync()
                 if self._writer.end > self._mark_end:
                     self._writer.append(MARK)
@@ -262,5 +262,5 @@ class ShardLog:
                 self._writer.close()
 
 
-def _too_big(payload: bytes) -> BadRequest:
+def _record_too_large_error(payload: bytes) -> BadRequest:
     return BadRequest(f"rows of {len(payload)} bytes are above the limit of {limits.TRANSLOG_RECORD_BYTES_MAX}")

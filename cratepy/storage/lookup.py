@@ -16,15 +16,15 @@ import numpy as np
 
 from cratepy.model.arrow import MS_PER_DAY, stored_type
 from cratepy.records import dataclass
-from cratepy.storage.blocks import ID, PRIMARY_TERM, SEQ_NO, SYSTEM_TYPES, VERSION, Block, Layout, raw_text
+from cratepy.storage.blocks import ID, PRIMARY_TERM, SEQ_NO, SYSTEM_TYPES, VERSION, Block, Layout, to_raw_json
 from cratepy.storage.buffer import UNKNOWN, WriteBuffer
 from cratepy.storage.cells import CellReader
-from cratepy.storage.gathering import Located
+from cratepy.storage.gathering import BlockPositions
 from cratepy.storage.hashing import DROPPED_BITS, hash_id, stored_hashes
 from cratepy.storage.ids import IdArray
 from cratepy.storage.merging import LiveSegment
-from cratepy.storage.plain_rows import PlainBlock
-from cratepy.storage.segment import GATHERED_ROWS_MIN, Segment
+from cratepy.storage.plain_rows import TupleBlock
+from cratepy.storage.segment import TAKE_ROWS_MIN, Segment
 from cratepy.storage.stored import StoredBlock
 from cratepy.storage.stored_subcolumns import subcolumn_reader
 
@@ -36,9 +36,9 @@ _WHOLE_BLOCK_MIN: Final = 256
 #: The sources starting with an underscore that are stored as segment columns.
 _STORED: Final = frozenset(SYSTEM_TYPES)
 
-Holder = WriteBuffer | LiveSegment
+RowHolder = WriteBuffer | LiveSegment
 #: The buffer or segment that holds a row, and the row's number in it.
-Place = tuple[Holder, int]
+RowLocation = tuple[RowHolder, int]
 
 
 @dataclass(frozen=True, slots=True)
@@ -52,7 +52,7 @@ class ShardState:
     segments: tuple[LiveSegment, ...]
 
 
-def find_row(state: ShardState, id: str) -> Place | None:
+def find_row(state: ShardState, id: str) -> RowLocation | None:
     """Return the location of the live row with this id, or None if there is none."""
     row = state.active.find(id)
     if row is not None:
@@ -71,34 +71,34 @@ def find_row(state: ShardState, id: str) -> Place | None:
     return None
 
 
-def newest_change(state: ShardState, ids: Sequence[str]) -> int:
+def last_buffered_seq_no(state: ShardState, ids: Sequence[str]) -> int:
     """Return the highest seq_no of any operation on these ids since the last refresh, or -1 if there is none."""
     newest = -1
     for row_id in ids:
-        change = state.active.change_of(row_id)
+        change = state.active.last_seq_no_of(row_id)
         if change is None and state.frozen is not None:
-            change = state.frozen.change_of(row_id)
+            change = state.frozen.last_seq_no_of(row_id)
         if change is not None and change > newest:
             newest = change
     return newest
 
 
 @dataclass(frozen=True, slots=True)
-class Places:
+class RowLocations:
     """The locations of the live rows of many ids: for each id, an index into ``holders`` (-1 if it has no row) and a
     row number.
     """
 
-    holders: tuple[Holder, ...]
+    holders: tuple[RowHolder, ...]
     holder_of: np.ndarray
     rows: np.ndarray
 
     @property
-    def is_nowhere(self) -> bool:
+    def is_empty(self) -> bool:
         """Return True if none of the ids has a row."""
         return not self.holders
 
-    def of(self, holder: int) -> tuple[np.ndarray, np.ndarray]:
+    def in_holder(self, holder: int) -> tuple[np.ndarray, np.ndarray]:
         """Return the positions of the ids found in the ``holder``-th buffer or segment, and their row numbers, sorted
         by row.
         """
@@ -107,18 +107,18 @@ class Places:
         order = np.argsort(rows)
         return positions[order], rows[order]
 
-    def at(self, position: int) -> Place | None:
+    def at(self, position: int) -> RowLocation | None:
         """Return the location of the id at ``position``, or None if it has no row."""
         holder = int(self.holder_of[position])
         return None if holder < 0 else (self.holders[holder], int(self.rows[position]))
 
 
-def find_rows(state: ShardState, ids: IdArray) -> Places:
+def find_rows(state: ShardState, ids: IdArray) -> RowLocations:
     """Return the locations of the live rows of these ids.
 
     Takes 0.1 µs per missing id and 1 to 2 µs per existing one.
     """
-    holders: list[Holder] = []
+    holders: list[RowHolder] = []
     holder_of: np.ndarray = np.full(len(ids), -1, dtype=np.int16)
     rows: np.ndarray = np.full(len(ids), -1, dtype=np.int64)
     #: The positions of the ids that no newer buffer knows.
@@ -134,7 +134,7 @@ def find_rows(state: ShardState, ids: IdArray) -> Places:
             holders.append(buffer)
         left = left[found == UNKNOWN]
     if not state.segments or not len(left):
-        return Places(tuple(holders), holder_of, rows)
+        return RowLocations(tuple(holders), holder_of, rows)
     hashes = stored_hashes(ids.hashes[left])
     order = np.argsort(hashes)
     hashes, order = hashes[order], left[order]
@@ -148,25 +148,25 @@ def find_rows(state: ShardState, ids: IdArray) -> Places:
             holder_of[places] = len(holders)
             rows[places] = numbers
             holders.append(live)
-    return Places(tuple(holders), holder_of, rows)
+    return RowLocations(tuple(holders), holder_of, rows)
 
 
-def versions_of(holder: Holder, rows: np.ndarray) -> np.ndarray:
+def versions_of(holder: RowHolder, rows: np.ndarray) -> np.ndarray:
     """Return the versions of the given ascending rows (int64)."""
     if isinstance(holder, WriteBuffer):
-        return np.array([holder.head(row)[2] for row in rows.tolist()], dtype=np.int64)
-    return _numbers(holder.segment, VERSION, rows)
+        return np.array([holder.version_info(row)[2] for row in rows.tolist()], dtype=np.int64)
+    return _read_system_column(holder.segment, VERSION, rows)
 
 
-def seq_nos_of(holder: Holder, rows: np.ndarray) -> tuple[np.ndarray, np.ndarray]:
+def seq_nos_of(holder: RowHolder, rows: np.ndarray) -> tuple[np.ndarray, np.ndarray]:
     """Return the seq_nos and the primary terms of the given ascending rows (int64)."""
     if isinstance(holder, WriteBuffer):
-        heads = np.array([holder.head(row)[:2] for row in rows.tolist()], dtype=np.int64).reshape(-1, 2)
+        heads = np.array([holder.version_info(row)[:2] for row in rows.tolist()], dtype=np.int64).reshape(-1, 2)
         return heads[:, 0], heads[:, 1]
-    return _numbers(holder.segment, SEQ_NO, rows), _numbers(holder.segment, PRIMARY_TERM, rows)
+    return _read_system_column(holder.segment, SEQ_NO, rows), _read_system_column(holder.segment, PRIMARY_TERM, rows)
 
 
-def _numbers(segment: Segment, source: str, rows: np.ndarray) -> np.ndarray:
+def _read_system_column(segment: Segment, source: str, rows: np.ndarray) -> np.ndarray:
     """Read a numeric system column, which is never NULL, for the given rows (int64)."""
     located = segment.locate_many(rows)
     column = segment.number_column(source, located)
@@ -177,7 +177,7 @@ def _numbers(segment: Segment, source: str, rows: np.ndarray) -> np.ndarray:
     statistics = segment.statistics(source)
     assert statistics is not None
     numbers = np.empty(len(rows), dtype=np.int64)
-    for index, start, end in segment.ranges(rows.tolist()):
+    for index, start, end in segment.group_by_block(rows.tolist()):
         known, block = statistics[index], segment.blocks[index]
         at: np.ndarray = rows[start:end] - segment.starts[index]
         if known.minimum == known.maximum:
@@ -192,11 +192,11 @@ def _numbers(segment: Segment, source: str, rows: np.ndarray) -> np.ndarray:
     return numbers
 
 
-def row_head(place: Place) -> tuple[int, int, int]:
+def row_version_info(location: RowLocation) -> tuple[int, int, int]:
     """Return the (seq_no, primary_term, version) of the row at a location."""
-    holder, row = place
+    holder, row = location
     if isinstance(holder, WriteBuffer):
-        return holder.head(row)
+        return holder.version_info(row)
     block, at = holder.segment.locate(row)
     reader, types = block.reader, SYSTEM_TYPES
     return (
@@ -244,7 +244,7 @@ def _stored_rows(
     result: list[tuple[Any, ...] | None] = [None] * len(ids)
     is_stored = bool(sources) and _STORED.issuperset(source for source in sources if source[0] == "_")
     for number, holder in enumerate(places.holders):
-        positions, rows = places.of(number)
+        positions, rows = places.in_holder(number)
         if isinstance(holder, LiveSegment) and is_stored:
             _fill_values(result, holder.segment, positions.tolist(), rows, sources, layout)
         else:
@@ -265,18 +265,18 @@ def _fill_values(
 
     Reading by column costs a quarter of reading by row.
     """
-    located = segment.locate_many(rows) if len(rows) >= GATHERED_ROWS_MIN else None
+    located = segment.locate_many(rows) if len(rows) >= TAKE_ROWS_MIN else None
     columns = []
     for source in sources:
-        values = None if located is None else _gathered(segment, source, located, layout)
-        columns.append(_cells(segment, source, rows.tolist(), layout) if values is None else values)
+        values = None if located is None else _take_numbers(segment, source, located, layout)
+        columns.append(_read_cells(segment, source, rows.tolist(), layout) if values is None else values)
     for position, row in zip(positions, zip(*columns, strict=True), strict=True):
         result[position] = row
 
 
-def _gathered(segment: Segment, source: str, rows: Located, layout: Layout) -> list[Any] | None:
+def _take_numbers(segment: Segment, source: str, rows: BlockPositions, layout: Layout) -> list[Any] | None:
     """Return the values of a numeric column for many rows in one take, or None if it cannot be read in place."""
-    if source in layout.leaves:
+    if source in layout.subcolumns:
         return None
     data_type = layout.type_of(source)
     column = segment.number_column(source, rows)
@@ -285,20 +285,20 @@ def _gathered(segment: Segment, source: str, rows: Located, layout: Layout) -> l
     return column.values(rows, factor=MS_PER_DAY if data_type.kind == "date" else 1)
 
 
-def _cells(segment: Segment, source: str, rows: list[int], layout: Layout) -> list[Any]:
+def _read_cells(segment: Segment, source: str, rows: list[int], layout: Layout) -> list[Any]:
     """Read a column's values for ascending rows of a segment, one cell at a time."""
     values: list[Any] = []
-    for block, start, end in segment.ranges(rows):
+    for block, start, end in segment.group_by_block(rows):
         read, first = _reader(segment.blocks[block], source, layout), segment.starts[block]
         values += [read(row - first) for row in rows[start:end]]
     return values
 
 
-def _row_values(place: Place | None, sources: Sequence[str], layout: Layout) -> tuple[Any, ...] | None:
-    if place is None:
+def _row_values(location: RowLocation | None, sources: Sequence[str], layout: Layout) -> tuple[Any, ...] | None:
+    if location is None:
         return None
-    holder, row = place
-    block: Block | PlainBlock | StoredBlock
+    holder, row = location
+    block: Block | TupleBlock | StoredBlock
     block, at = holder.locate(row) if isinstance(holder, WriteBuffer) else holder.segment.locate(row)
     readers = block.readers
     values = []
@@ -307,26 +307,26 @@ def _row_values(place: Place | None, sources: Sequence[str], layout: Layout) -> 
         if reader is not None:
             values.append(reader(at))
         elif source[0] == "_":
-            values.append(_special_value(holder, block, row, at, source, layout))
+            values.append(_system_value(holder, block, row, at, source, layout))
         else:
             values.append(_reader(block, source, layout)(at))
     return tuple(values)
 
 
-def _reader(block: Block | PlainBlock | StoredBlock, source: str, layout: Layout) -> CellReader:
+def _reader(block: Block | TupleBlock | StoredBlock, source: str, layout: Layout) -> CellReader:
     """Return a cell reader for a column or sub-column.
 
     A sub-column is read from its object, even if it is also stored separately.
     """
-    leaf = layout.leaves.get(source)
+    leaf = layout.subcolumns.get(source)
     if leaf is None:
         return block.reader(source, layout.type_of(source))
     return subcolumn_reader(leaf, block.reader(leaf.base, layout.types[leaf.base]))
 
 
-def _special_value(
+def _system_value(
     holder: WriteBuffer | LiveSegment,
-    block: Block | PlainBlock | StoredBlock,
+    block: Block | TupleBlock | StoredBlock,
     row: int,
     at: int,
     source: str,
@@ -336,7 +336,7 @@ def _special_value(
     if source == "_doc":
         return block.document(at, layout)
     if source == "_raw":
-        return raw_text(block.document(at, layout))
+        return to_raw_json(block.document(at, layout))
     if source == "_score":
         return None
     source = ID if source == "_uid" else source

@@ -19,7 +19,7 @@ import numpy as np
 from cratepy import limits
 from cratepy.storage import maintenance, recovery
 from cratepy.storage.buffer import WriteBuffer
-from cratepy.storage.core import PUT_OFF, ShardCore
+from cratepy.storage.core import DEFERRABLE_ERRORS, ShardCore
 from cratepy.storage.filesystem import is_disk_full
 from cratepy.storage.lookup import ShardState
 from cratepy.storage.manifest import Manifest
@@ -43,7 +43,7 @@ class ShardMaintainer:
         value = self._core.layout.definition.settings.get("translog.flush_threshold_size")
         return value if isinstance(value, int) and value > 0 else limits.TRANSLOG_FLUSH_BYTES
 
-    def relieve(self, rows: int = _MAINTENANCE_BATCH_ROWS) -> None:
+    def enforce_limits(self, rows: int = _MAINTENANCE_BATCH_ROWS) -> None:
         """Refresh or flush after a write if the buffer or translog exceeds its limit. After a small write, twice the
         limit is allowed.
 
@@ -53,14 +53,14 @@ class ShardMaintainer:
         urgency = 1 if rows >= _MAINTENANCE_BATCH_ROWS else 2
         is_big = core.state.active.buffered_bytes > core.buffer_bytes_max * urgency
         is_long = core.log.size_bytes > self.flush_bytes * urgency
-        if (is_big or is_long) and not core.is_put_off:
+        if (is_big or is_long) and not core.is_maintenance_deferred:
             try:
                 if is_big:
                     self.refresh()
                 if is_long:
                     self.flush()
-            except PUT_OFF:
-                assert core.is_put_off, "it was noted, and is tried again later"
+            except DEFERRABLE_ERRORS:
+                assert core.is_maintenance_deferred, "it was noted, and is tried again later"
 
     def refresh(self, *, on_frozen: Callable[[], None] = lambda: None) -> bool:
         """Make all rows written before the call visible to scans. Return False if there was nothing new. Raises
@@ -72,10 +72,10 @@ class ShardMaintainer:
         started = core.clock.monotonic()
         with core.maintenance_lock:
             core.raise_if_unusable()
-            with core.guarded():
+            with core.fail_on_error():
                 is_changed = self.refresh_locked(on_frozen=on_frozen)
         if is_changed:
-            core.tally.refresh_s += core.clock.monotonic() - started
+            core.counters.refresh_s += core.clock.monotonic() - started
         return is_changed
 
     def refresh_if_possible(self, *, on_frozen: Callable[[], None] = lambda: None) -> None:
@@ -84,10 +84,10 @@ class ShardMaintainer:
         A full disk must not stop a shard from opening or a search from running. Gets still find the rows, and scans do
         after the next refresh.
         """
-        if not self._core.is_put_off:
+        if not self._core.is_maintenance_deferred:
             try:
                 self.refresh(on_frozen=on_frozen)
-            except PUT_OFF:
+            except DEFERRABLE_ERRORS:
                 assert self._core.state.frozen is not None, "the rows wait for the next refresh"
 
     def refresh_locked(
@@ -105,7 +105,7 @@ class ShardMaintainer:
             before_freeze()
             state = core.state
             if state.active.is_empty:
-                core.shown = core.max_seq_no
+                core.visible_seq_no = core.max_seq_no
                 return is_changed
             state.active.last_seq_no = core.max_seq_no
             core.state = ShardState(WriteBuffer(), state.active, state.segments)
@@ -120,8 +120,8 @@ class ShardMaintainer:
         core = self._core
         frozen = core.state.frozen
         assert frozen is not None
-        if core.confirmation is not None:
-            core.confirmation.wait(frozen.last_seq_no)
+        if core.global_checkpoint is not None:
+            core.global_checkpoint.wait(frozen.last_seq_no)
         live = frozen.live_rows()
         segment = self._write_segment(frozen, live) if len(live) else None
         if core.is_open and core.layout.is_synchronous:
@@ -135,16 +135,16 @@ class ShardMaintainer:
                 maintenance.carry_deletes(active, segment.number, live)
             assert not active.frozen_deletes
             core.state = ShardState(active, None, published)
-            core.shown = frozen.last_seq_no
-        core.tally.refreshes += 1
-        if core.confirmation is not None:
-            core.confirmation.tell()
+            core.visible_seq_no = frozen.last_seq_no
+        core.counters.refreshes += 1
+        if core.global_checkpoint is not None:
+            core.global_checkpoint.notify_refresh()
 
     def _write_segment(self, frozen: WriteBuffer, live: np.ndarray) -> Segment:
         core = self._core
         number = core.next_segment
         try:
-            with core.turn_for(len(live)):
+            with core.build_lock_for(len(live)):
                 segment = maintenance.write_buffer(
                     core.files, core.directory, frozen, live, number=number, layout=core.layout, cache=core.cache
                 )
@@ -162,19 +162,19 @@ class ShardMaintainer:
         committed = [(entry.number, entry.deleted) for entry in core.manifest.segments]
         now = [(live.segment.number, live.deleted) for live in core.state.segments]
         is_point_moved = core.manifest.deletes_known_from != core.tombstones.known_from
-        is_certain_now = self._certain_seq_no(core.manifest.max_seq_no) > core.manifest.local_checkpoint
+        is_certain_now = self._replicated_seq_no(core.manifest.max_seq_no) > core.manifest.local_checkpoint
         return core.log.operations > 0 or committed != now or is_point_moved or is_certain_now
 
-    def _certain_seq_no(self, flushed_seq_no: int) -> int:
+    def _replicated_seq_no(self, flushed_seq_no: int) -> int:
         """Return the highest flushed seq_no that is known to be on all in-sync copies.
 
         Opening this copy as a primary relies on it.
         """
         core = self._core
-        if core.confirmation is not None:
-            known = core.confirmation.seq_no
+        if core.global_checkpoint is not None:
+            known = core.global_checkpoint.seq_no
         else:
-            known = flushed_seq_no if core.is_certain else -1
+            known = flushed_seq_no if core.is_fully_replicated else -1
         return min(flushed_seq_no, max(known, core.manifest.local_checkpoint))
 
     def flush(self) -> None:
@@ -187,11 +187,11 @@ class ShardMaintainer:
         with core.maintenance_lock:
             core.raise_if_unusable()
             core.wants_space = False
-            with core.guarded():
+            with core.fail_on_error():
                 if self.is_unflushed:
                     self._flush()
-                    core.tally.flushes += 1
-                    core.tally.flush_s += core.clock.monotonic() - started
+                    core.counters.flushes += 1
+                    core.counters.flush_s += core.clock.monotonic() - started
 
     def _flush(self) -> None:
         core = self._core
@@ -216,7 +216,7 @@ class ShardMaintainer:
                 core.manifest,
                 core.state.segments,
                 max_seq_no=flushed_seq_no,
-                certain_seq_no=self._certain_seq_no(flushed_seq_no),
+                replicated_seq_no=self._replicated_seq_no(flushed_seq_no),
                 primary_term=core.primary_term,
                 translog_generation=core.log.generation,
                 next_segment=core.next_segment,
@@ -232,24 +232,24 @@ class ShardMaintainer:
             core.log.trim(operations)
         self._remove_orphans()
 
-    def hold(self) -> Manifest:
+    def pin_files(self) -> Manifest:
         """Pin the current manifest's files and all later operations until :meth:`unpin_files`, and
         return the manifest.
         """
         core = self._core
         core.raise_if_unusable()
         with core.files_lock:
-            core.holders += 1
+            core.file_pins += 1
             return core.manifest
 
-    def release(self) -> None:
+    def unpin_files(self) -> None:
         """Release a pin and remove obsolete files, or leave them to the next flush if maintenance is running.
 
         Call on a worker thread.
         """
         core = self._core
         with core.files_lock:
-            core.holders -= 1
+            core.file_pins -= 1
         if core.maintenance_lock.acquire(blocking=False):
             try:
                 if core.failure is None and not core.is_closed:
@@ -263,6 +263,6 @@ class ShardMaintainer:
         """
         core = self._core
         with core.files_lock:
-            if not core.holders:
+            if not core.file_pins:
                 spared = {live.segment.number for live in core.state.segments} | core.merging.keys()
                 recovery.remove_orphans(core.files, core.directory, core.manifest, spared=spared)

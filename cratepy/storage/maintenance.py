@@ -24,16 +24,16 @@ from cratepy.storage.manifest import FileEntry, Manifest, SegmentEntry, write_ma
 from cratepy.storage.merging import (
     LiveSegment,
     MergePlan,
-    blocks_of,
+    map_rows_to_merged,
     merged_batches,
     merged_hashes,
     merged_schema,
-    moved_rows,
+    split_into_blocks,
 )
 from cratepy.storage.recovery import deletes_generation
 from cratepy.storage.segment import Segment, open_segment, segment_name
 from cratepy.storage.segment_writing import sync_segment, write_deletes, write_segment
-from cratepy.storage.stored_subcolumns import shredded, with_subcolumn_fields
+from cratepy.storage.stored_subcolumns import shred_batches, with_subcolumn_fields
 from cratepy.storage.tombstones import Tombstones, write_tombstones
 
 
@@ -49,9 +49,9 @@ def write_buffer(
 ) -> Segment:
     """Write the live rows of a frozen buffer as a segment and open it. The segment is not durable yet."""
     schema = layout.stored_schema(buffer.schemas())
-    batches: Iterator[pa.RecordBatch] = blocks_of(buffer.table(live, schema))
+    batches: Iterator[pa.RecordBatch] = split_into_blocks(buffer.table(live, schema))
     schema = with_subcolumn_fields(schema, layout)
-    batches = shredded(batches, schema, layout)
+    batches = shred_batches(batches, schema, layout)
     hashes = stored_hashes(buffer.hashes()[live])
     entry = write_segment(files, directory, number=number, schema=schema, batches=batches, hashes=hashes, layout=layout)
     return open_segment(files, directory, entry, cache)
@@ -114,7 +114,7 @@ def move_deletes(active: WriteBuffer, plan: MergePlan, number: int | None) -> No
         rows = active.segment_deletes.pop(source.segment.number, None)
         if rows:
             assert number is not None, "a row that dies was alive"
-            active.segment_deletes.setdefault(number, []).extend(moved_rows(plan, index, rows))
+            active.segment_deletes.setdefault(number, []).extend(map_rows_to_merged(plan, index, rows))
 
 
 def commit(
@@ -124,7 +124,7 @@ def commit(
     segments: Sequence[LiveSegment],
     *,
     max_seq_no: int,
-    certain_seq_no: int,
+    replicated_seq_no: int,
     primary_term: int,
     translog_generation: int,
     next_segment: int,
@@ -140,7 +140,7 @@ def commit(
         known = committed.get(live.segment.number)
         if known is None:
             sync_segment(files, directory, live.segment.entry)
-        deletes = _committed_deletes(files, directory, live, known)
+        deletes = _commit_deletes(files, directory, live, known)
         entries.append(msgspec.structs.replace(live.segment.entry, deletes=deletes, deleted=live.deleted))
     revision = before.revision + 1
     tombstone_file = write_tombstones(files, directory, tombstones.entries(), revision=revision)
@@ -152,7 +152,7 @@ def commit(
         revision=revision,
         primary_term=primary_term,
         max_seq_no=max_seq_no,
-        local_checkpoint=certain_seq_no,
+        local_checkpoint=replicated_seq_no,
         translog_generation=translog_generation,
         next_segment=next_segment,
         segments=tuple(entries),
@@ -164,7 +164,7 @@ def commit(
     return manifest
 
 
-def _committed_deletes(
+def _commit_deletes(
     files: FileSystem, directory: Path, live: LiveSegment, known: SegmentEntry | None
 ) -> FileEntry | None:
     """Return the entry of a segment's durable deletes file, writing a new generation if rows were deleted since the

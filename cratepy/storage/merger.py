@@ -23,7 +23,7 @@ from cratepy.errors import ShardFailed
 from cratepy.records import dataclass
 from cratepy.storage import maintenance
 from cratepy.storage.blocks import BEST_COMPRESSION, Layout
-from cratepy.storage.core import PUT_OFF, ShardCore
+from cratepy.storage.core import DEFERRABLE_ERRORS, ShardCore
 from cratepy.storage.lookup import ShardState
 from cratepy.storage.merging import (
     LiveSegment,
@@ -33,7 +33,7 @@ from cratepy.storage.merging import (
     choose_expunge,
     choose_merge,
     choose_optimize,
-    moved_rows,
+    map_rows_to_merged,
     plan_merge,
 )
 from cratepy.storage.segment import Segment
@@ -52,7 +52,7 @@ def no_pause(written_bytes: int) -> None:
 
 
 @dataclass(frozen=True, slots=True)
-class _Task:
+class _MergeTask:
     """A reserved merge: the segments ``sources`` will become segment ``number``."""
 
     number: int
@@ -65,16 +65,16 @@ class ShardMerger:
     def __init__(self, core: ShardCore) -> None:
         self._core = core
         #: The list of segments that was last found to need no merge.
-        self._settled: tuple[LiveSegment, ...] | None = None
-        self._settled_under: Layout | None = None
+        self._checked_segments: tuple[LiveSegment, ...] | None = None
+        self._checked_layout: Layout | None = None
 
     @property
     def is_wanted(self) -> bool:
         """Return True if :meth:`merge` may find work. Cheap while the segments and the definition are unchanged."""
         core = self._core
-        if core.failure is not None or core.is_closing or core.is_put_off:
+        if core.failure is not None or core.is_closing or core.is_maintenance_deferred:
             return False
-        return core.state.segments is not self._settled or core.layout is not self._settled_under
+        return core.state.segments is not self._checked_segments or core.layout is not self._checked_layout
 
     @property
     def merges_max(self) -> int:
@@ -104,7 +104,7 @@ class ShardMerger:
             choice = self._choose(sizes, bytes_min=bytes_min, bytes_max=bytes_max)
             # Small merges must not delay each other, so they leave building vector indexes to the large ones.
             may_take_long = bytes_max > limits.MERGE_SMALL_BYTES_MAX
-            unindexed = self._unindexed(segments, sizes)
+            unindexed = self._find_unindexed(segments, sizes)
             if choice is None and may_take_long:
                 choice = unindexed
             if choice is None:
@@ -113,7 +113,7 @@ class ShardMerger:
                     and not unindexed
                     and self._choose(sizes, bytes_min=0, bytes_max=limits.MERGE_BYTES_MAX) is None
                 ):
-                    self._settled, self._settled_under = segments, layout
+                    self._checked_segments, self._checked_layout = segments, layout
                 return False
             if self._missing_bytes([choice], sizes):
                 return False
@@ -121,11 +121,11 @@ class ShardMerger:
         self._run(task, pause, indexes_vectors=may_take_long)
         return True
 
-    def _unindexed(self, segments: Sequence[LiveSegment], sizes: Sequence[SegmentSize]) -> tuple[int, int] | None:
+    def _find_unindexed(self, segments: Sequence[LiveSegment], sizes: Sequence[SegmentSize]) -> tuple[int, int] | None:
         """Return the range of the first idle segment that must be rewritten to get a vector index, or None."""
-        for place, live in enumerate(segments):
-            if not sizes[place].is_busy and missing_indexes(live.segment, self._core.layout):
-                return place, place + 1
+        for index, live in enumerate(segments):
+            if not sizes[index].is_busy and missing_indexes(live.segment, self._core.layout):
+                return index, index + 1
         return None
 
     def _choose(self, sizes: Sequence[SegmentSize], *, bytes_min: int, bytes_max: int) -> tuple[int, int] | None:
@@ -139,18 +139,18 @@ class ShardMerger:
         written = 0 if choice is None else sum(size.live_bytes for size in sizes[slice(*choice)])
         return choice if bytes_min <= min(written, limits.MERGE_BYTES_MAX) <= bytes_max else None
 
-    def relieve(self) -> None:
+    def enforce_segment_limit(self) -> None:
         """Run small merges while the shard has too many segments.
 
         Called after a refresh, in case background merging falls behind.
         """
         core = self._core
-        while len(core.state.segments) > limits.SEGMENTS_MAX and not core.is_put_off:
+        while len(core.state.segments) > limits.SEGMENTS_MAX and not core.is_maintenance_deferred:
             try:
                 if not self.merge(bytes_min=0, bytes_max=limits.MERGE_SMALL_BYTES_MAX, pause=no_pause):
                     return
-            except PUT_OFF:
-                assert core.is_put_off, "it was noted, and is tried again later"
+            except DEFERRABLE_ERRORS:
+                assert core.is_maintenance_deferred, "it was noted, and is tried again later"
 
     def optimize(self, *, segments_max: int | None, only_expunge_deletes: bool) -> None:
         """Merge down to ``segments_max`` segments, or expunge deletes, or with neither option run every merge that the
@@ -170,7 +170,7 @@ class ShardMerger:
             ranges = choose_expunge(sizes) if segments_max is None else choose_optimize(sizes, segments_max)
             missing = self._missing_bytes(ranges, sizes)
             if missing:
-                raise core.short_of_space(
+                raise core.on_insufficient_space(
                     f"merging the segments of {core} needs {missing} more bytes of free disk space"
                 )
             tasks = [self._reserve(segments[first:end]) for first, end in ranges]
@@ -215,20 +215,20 @@ class ShardMerger:
         spare = min(limits.MERGE_SPARE_BYTES, total // limits.MERGE_SPARE_FRACTION, _SPARE_TIMES * written)
         return max(written + core.buffered_bytes + spare - free, 0)
 
-    def _reserve(self, sources: Sequence[LiveSegment]) -> _Task:
+    def _reserve(self, sources: Sequence[LiveSegment]) -> _MergeTask:
         """Allocate a segment number and mark the sources as being merged. Call under the maintenance lock."""
         core = self._core
-        task = _Task(core.next_segment, frozenset(live.segment.number for live in sources))
+        task = _MergeTask(core.next_segment, frozenset(live.segment.number for live in sources))
         core.next_segment += 1
         core.merging[task.number] = task.sources
         return task
 
-    def _release(self, task: _Task) -> None:
+    def _release(self, task: _MergeTask) -> None:
         with self._core.maintenance_lock:
             del self._core.merging[task.number]
             self._core.merges_ended.notify_all()
 
-    def _run(self, task: _Task, pause: Pause, *, indexes_vectors: bool = True) -> None:
+    def _run(self, task: _MergeTask, pause: Pause, *, indexes_vectors: bool = True) -> None:
         core = self._core
         started = core.clock.monotonic()
         try:
@@ -237,11 +237,11 @@ class ShardMerger:
             self._publish(plan, segment)
         finally:
             self._release(task)
-        core.tally.merges += 1
-        core.tally.merge_s += core.clock.monotonic() - started
-        core.tally.merged_bytes += 0 if segment is None else segment.size_bytes
+        core.counters.merges += 1
+        core.counters.merge_s += core.clock.monotonic() - started
+        core.counters.merged_bytes += 0 if segment is None else segment.size_bytes
 
-    def _write(self, task: _Task, plan: MergePlan, pause: Pause, indexes_vectors: bool) -> Segment:
+    def _write(self, task: _MergeTask, plan: MergePlan, pause: Pause, indexes_vectors: bool) -> Segment:
         core = self._core
 
         def paced(batches: Iterator[pa.RecordBatch]) -> Iterator[pa.RecordBatch]:
@@ -259,7 +259,7 @@ class ShardMerger:
             check()
 
         try:
-            with core.turn_for(plan.rows) if pause is no_pause else nullcontext():
+            with core.build_lock_for(plan.rows) if pause is no_pause else nullcontext():
                 segment = maintenance.write_merged(
                     core.files,
                     core.directory,
@@ -283,12 +283,12 @@ class ShardMerger:
         Disk errors and corruption fail the copy; other errors only defer merging.
         """
         core = self._core
-        with core.guarded():
+        with core.fail_on_error():
             maintenance.remove_segment(core.files, core.directory, number)
             if isinstance(error, OSError | SegmentDamaged):
                 raise error
         if not isinstance(error, ShardFailed):
-            core.put_off(f"cannot merge segments: {type(error).__name__}: {error}")
+            core.defer_maintenance(f"cannot merge segments: {type(error).__name__}: {error}")
 
     def _publish(self, plan: MergePlan, segment: Segment | None) -> None:
         """Replace the source segments with the merged one, carrying over the rows deleted since the
@@ -302,7 +302,7 @@ class ShardMerger:
             first = [live.segment for live in segments].index(plan.sources[0].segment)
             now = segments[first : first + len(plan.sources)]
             assert [live.segment for live in now] == [source.segment for source in plan.sources], "neighbours stay so"
-            dead = _died_since(plan, now)
+            dead = _deleted_since(plan, now)
             merged = () if segment is None else (LiveSegment(segment, dead or None, 1 if dead else 0),)
             with core.write_lock:
                 state = core.state
@@ -314,19 +314,19 @@ class ShardMerger:
                     state.active, state.frozen, (*segments[:first], *merged, *segments[first + len(now) :])
                 )
             committed = {entry.number for entry in core.manifest.segments}
-            with core.guarded():
+            with core.fail_on_error():
                 for source in plan.sources:
                     if source.segment.number not in committed:
                         maintenance.remove_segment(core.files, core.directory, source.segment.number)
-        core.forget_columns({source.segment.key for source in plan.sources})
+        core.evict_columns({source.segment.key for source in plan.sources})
         core.text.forget({source.segment.number for source in plan.sources})
 
 
-def _died_since(plan: MergePlan, now: Sequence[LiveSegment]) -> BitMap:
+def _deleted_since(plan: MergePlan, now: Sequence[LiveSegment]) -> BitMap:
     """Return the rows of the merged segment that refreshes deleted in its sources while it was being written."""
     dead = BitMap()
     for index, (source, live) in enumerate(zip(plan.sources, now, strict=True)):
         if live.deletes is not None and live.generation != source.generation:
             died = live.deletes if source.deletes is None else live.deletes - source.deletes
-            dead.update(moved_rows(plan, index, list(died)))
+            dead.update(map_rows_to_merged(plan, index, list(died)))
     return dead

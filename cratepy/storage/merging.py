@@ -16,10 +16,10 @@ from pyroaring import BitMap
 
 from cratepy import limits
 from cratepy.records import dataclass
-from cratepy.storage.blocks import ID, Layout, conformed
+from cratepy.storage.blocks import ID, Layout, conform_to_schema
 from cratepy.storage.columns import live_rows
 from cratepy.storage.segment import Segment
-from cratepy.storage.stored import KeptBlock
+from cratepy.storage.stored import EncodedBlock
 from cratepy.storage.stored_subcolumns import with_subcolumns
 
 #: A segment with a larger fraction of deleted rows is rewritten on its own, which writes at most twice what it frees.
@@ -91,7 +91,7 @@ def choose_merge(
     for level in sorted({levels[index] for index in idle}):
         first = 0
         while first < len(segments):
-            end = _joinable(segments, levels, first, level, bytes_max)
+            end = _mergeable_end(segments, levels, first, level, bytes_max)
             sizes = [segment.live_bytes for segment in segments[first:end]]
             is_worth = level == 0 or sum(sizes) >= 2 * max(sizes, default=0)
             if end - first >= limits.MERGE_SEGMENTS and is_worth and sum(sizes) >= bytes_min:
@@ -108,13 +108,15 @@ def choose_compaction(segments: Sequence[SegmentSize], *, bytes_max: int) -> tup
     if any(segment.is_busy for segment in segments):
         return None
     for first, segment in enumerate(segments):
-        end = max(first + 1, _joinable(segments, [0] * len(segments), first, 0, bytes_max))
+        end = max(first + 1, _mergeable_end(segments, [0] * len(segments), first, 0, bytes_max))
         if end - first > 1 or segment.deleted or not segment.is_compressed:
             return first, end
     return None
 
 
-def _joinable(segments: Sequence[SegmentSize], levels: Sequence[int], first: int, level: int, bytes_max: int) -> int:
+def _mergeable_end(
+    segments: Sequence[SegmentSize], levels: Sequence[int], first: int, level: int, bytes_max: int
+) -> int:
     """Return the end of the longest run of idle segments from ``first`` that are at most at ``level`` and fit in one
     segment.
     """
@@ -202,7 +204,7 @@ def merged_hashes(plan: MergePlan) -> np.ndarray:
     return np.concatenate(parts)
 
 
-def moved_rows(plan: MergePlan, index: int, rows: Sequence[int]) -> list[int]:
+def map_rows_to_merged(plan: MergePlan, index: int, rows: Sequence[int]) -> list[int]:
     """Map rows of the ``index``-th source segment to their rows in the merged segment. All must be live in the plan."""
     first = sum(source.live_count for source in plan.sources[:index])
     live = plan.live[index]
@@ -217,7 +219,7 @@ def merged_schema(plan: MergePlan, layout: Layout) -> pa.Schema:
     return layout.stored_schema([source.segment.schema for source in plan.sources])
 
 
-def merged_batches(plan: MergePlan, schema: pa.Schema, layout: Layout) -> Iterator[pa.RecordBatch | KeptBlock]:
+def merged_batches(plan: MergePlan, schema: pa.Schema, layout: Layout) -> Iterator[pa.RecordBatch | EncodedBlock]:
     """Yield the live rows of the merged segment as blocks, holding two in memory at a time. Missing sub-columns are
     extracted.
 
@@ -227,7 +229,7 @@ def merged_batches(plan: MergePlan, schema: pa.Schema, layout: Layout) -> Iterat
     """
     is_key = _ids_are_key(plan, schema, layout)
     kept_schema, schema = schema, _without_ids(schema) if is_key else schema
-    leaves = [layout.leaves[name] for name in schema.names if name in layout.leaves]
+    leaves = [layout.subcolumns[name] for name in schema.names if name in layout.subcolumns]
     waiting: list[pa.RecordBatch] = []
     count = size = 0
     for source in plan.sources:
@@ -235,29 +237,29 @@ def merged_batches(plan: MergePlan, schema: pa.Schema, layout: Layout) -> Iterat
         read_schema = _without_ids(source.segment.schema) if is_key else source.segment.schema
         for index, block in enumerate(source.segment.blocks):
             live = None if source.deletes is None else live_rows(source.segment, index, source.deletes)
-            is_keepable = is_alike and live is None and _is_big(block.row_count, block.raw_bytes)
-            is_keepable = is_keepable and block.has_sound_texts
-            if is_keepable and (not count or _is_big(count, size)):
+            is_keepable = is_alike and live is None and _fills_half_a_block(block.row_count, block.raw_bytes)
+            is_keepable = is_keepable and block.has_valid_utf8
+            if is_keepable and (not count or _fills_half_a_block(count, size)):
                 if count:
-                    yield from blocks_of(pa.Table.from_batches(waiting, schema))
+                    yield from split_into_blocks(pa.Table.from_batches(waiting, schema))
                     waiting, count, size = [], 0, 0
-                yield block.kept()
+                yield block.as_encoded()
                 continue
             batch = block.batch_of(read_schema)
             if live is not None:
                 batch = batch.take(pa.array(live))
             if batch.num_rows == 0:
                 continue
-            waiting.append(conformed(with_subcolumns(batch, leaves) if leaves else batch, schema))
+            waiting.append(conform_to_schema(with_subcolumns(batch, leaves) if leaves else batch, schema))
             count += batch.num_rows
             size += batch.nbytes
             if count >= limits.SEGMENT_BLOCK_ROWS or size >= limits.SEGMENT_BLOCK_BYTES or is_keepable:
                 # Make blocks of equal size, so that each is large enough for the next merge to copy unchanged.
-                *full, rest = blocks_of(pa.Table.from_batches(waiting, schema))
+                *full, rest = split_into_blocks(pa.Table.from_batches(waiting, schema))
                 yield from full
                 waiting, count, size = [rest], rest.num_rows, rest.nbytes
     if waiting:
-        yield from blocks_of(pa.Table.from_batches(waiting, schema))
+        yield from split_into_blocks(pa.Table.from_batches(waiting, schema))
 
 
 def _ids_are_key(plan: MergePlan, schema: pa.Schema, layout: Layout) -> bool:
@@ -273,12 +275,12 @@ def _without_ids(schema: pa.Schema) -> pa.Schema:
     return schema.remove(schema.get_field_index(ID))
 
 
-def _is_big(rows: int, size_bytes: int) -> bool:
+def _fills_half_a_block(rows: int, size_bytes: int) -> bool:
     """Return True if the rows fill at least half a block, by count or by size."""
     return rows >= limits.SEGMENT_BLOCK_ROWS // 2 or size_bytes >= limits.SEGMENT_BLOCK_BYTES // 2
 
 
-def blocks_of(table: pa.Table) -> Iterator[pa.RecordBatch]:
+def split_into_blocks(table: pa.Table) -> Iterator[pa.RecordBatch]:
     """Split a table into equal, contiguous batches that respect the row and byte limits of a block."""
     bytes_a_row = table.nbytes // max(table.num_rows, 1) + 1
     rows_max = min(limits.SEGMENT_BLOCK_ROWS, max(limits.SEGMENT_BLOCK_BYTES // bytes_a_row, 1))

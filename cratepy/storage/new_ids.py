@@ -25,12 +25,12 @@ def are_all_new(state: ShardState, ids: Sequence[str], hashes: np.ndarray | None
     buffers = [state.active] if state.frozen is None else [state.active, state.frozen]
     if len(set(ids)) < len(ids) or not all(buffer.rows_by_id.keys().isdisjoint(ids) for buffer in buffers):
         return False
-    segments = _overlapping(state, ids)
+    segments = _overlapping_segments(state, ids)
     if not segments and not any(buffer.has_index for buffer in buffers):
         return True
     if hashes is None:
         hashes = hash_ids(ids)
-    if any(buffer.has_index and buffer.has_hash_of(hashes) for buffer in buffers):
+    if any(buffer.has_index and buffer.has_any_hash(hashes) for buffer in buffers):
         return False
     stored = stored_hashes(hashes)
     return not any(_has_any(segment, stored, ids) for segment in segments)
@@ -42,11 +42,11 @@ def are_all_new_ids(state: ShardState, ids: Sequence[str]) -> bool:
     Like :func:`are_all_new`, but also efficient for an ``IdArray``.
     """
     if isinstance(ids, IdArray):
-        return not ids.has_repeats and find_rows(state, ids).is_nowhere
+        return not ids.has_repeats and find_rows(state, ids).is_empty
     return are_all_new(state, ids)
 
 
-def _overlapping(state: ShardState, ids: Sequence[str]) -> list[Segment]:
+def _overlapping_segments(state: ShardState, ids: Sequence[str]) -> list[Segment]:
     """Return the segments whose id range overlaps that of ``ids``.
 
     New rows usually have higher keys than all earlier ones.

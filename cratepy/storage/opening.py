@@ -12,8 +12,8 @@ from concurrent.futures import Future, ThreadPoolExecutor
 from cratepy.errors import ShardFailed
 from cratepy.storage import recovery
 from cratepy.storage.buffer import WriteBuffer
-from cratepy.storage.core import PUT_OFF, ShardCore
-from cratepy.storage.follower import Following, ShardFollower
+from cratepy.storage.core import DEFERRABLE_ERRORS, ShardCore
+from cratepy.storage.follower import PrimaryHistory, ShardFollower
 from cratepy.storage.log import ShardLog
 from cratepy.storage.lookup import ShardState
 from cratepy.storage.maintainer import ShardMaintainer
@@ -30,7 +30,7 @@ def open_copy(
     *,
     primary_term: int,
     create: bool,
-    following: Following | None,
+    following: PrimaryHistory | None,
 ) -> ShardFollower | None:
     """Load a shard copy from its directory into ``core``. Return its follower if ``following`` is given (a replica),
     otherwise None.
@@ -43,7 +43,7 @@ def open_copy(
     core.was_created = create and recovery.create_if_missing(
         files, directory, _first_manifest(core, primary_term), file_id=core.new_file_id()
     )
-    core.manifest = manifest = recovery.read_current(files, directory)
+    core.manifest = manifest = recovery.read_current_manifest(files, directory)
     named = (manifest.table_uuid, manifest.shard, manifest.allocation_id)
     if named != (core.table_uuid, core.shard, core.allocation_id):
         raise ShardFailed(f"{directory} belongs to another shard copy: {named}")
@@ -52,28 +52,28 @@ def open_copy(
         files.sync_directory(directory)
         recovery.remove_orphans(files, directory, manifest)
     core.primary_term = max(primary_term, manifest.primary_term)
-    core.max_seq_no = core.flushed_seq_no = core.shown = manifest.max_seq_no
+    core.max_seq_no = core.flushed_seq_no = core.visible_seq_no = manifest.max_seq_no
     core.next_segment = manifest.next_segment
     if manifest.max_seq_no >= 0:
-        core.done.forget()
+        core.deduplicator.forget()
     core.tombstones = Tombstones(
         read_tombstones(files, directory, manifest.tombstones), known_from=manifest.deletes_known_from
     )
-    core.keep_deletes()
+    core.update_tombstone_retention()
     core.state = ShardState(WriteBuffer(), None, recovery.open_segments(files, directory, manifest, core.cache))
     core.terms = manifest.terms
     # A copy opened as primary does not yet know what the other copies have, and its replay ends with a flush.
-    core.is_certain = core.was_created or following is not None
+    core.is_fully_replicated = core.was_created or following is not None
     follower = _replay(core, writer, maintainer, following)
     core.opened_seq_nos = (min(manifest.local_checkpoint, manifest.max_seq_no), core.max_seq_no)
     if following is None:
-        core.note_term(core.max_seq_no + 1, core.primary_term)
+        core.record_term(core.max_seq_no + 1, core.primary_term)
     core.opening_s = core.clock.monotonic() - started
     return follower
 
 
 def _replay(
-    core: ShardCore, writer: ShardWriter, maintainer: ShardMaintainer, following: Following | None
+    core: ShardCore, writer: ShardWriter, maintainer: ShardMaintainer, following: PrimaryHistory | None
 ) -> ShardFollower | None:
     """Replay the translogs and flush. Return the follower if the copy is a replica.
 
@@ -84,44 +84,44 @@ def _replay(
     show data that never reached the disk, and no newly acknowledged write may depend on that data.
     """
     replay = recovery.Replay(core.files, core.directory, core.manifest, is_new=core.was_created)
-    is_parted = False
-    with _RefreshBeside(core, maintainer) as beside:
-        ends = () if following is None else {following.confirmed, *following.lineage.ends()}
+    is_past_checkpoint = False
+    with _BackgroundRefresher(core, maintainer) as refresher:
+        ends = () if following is None else {following.global_checkpoint, *following.lineage.term_ends()}
         for header, ids, rows, size in replay.operations(ends):
             last_seq_no = header.first_seq_no + len(ids) - 1
             if last_seq_no <= core.max_seq_no and replay.is_past_first:
                 continue  # A replica logged it again when it started a new generation.
-            if following is not None and not following.has_confirmed(last_seq_no, header.primary_term):
-                is_parted = True
-            if is_parted:
+            if following is not None and not following.is_replicated(last_seq_no, header.primary_term):
+                is_past_checkpoint = True
+            if is_past_checkpoint:
                 continue
             with core.write_lock:
-                writer.write_again(header, ids, rows, size)
+                writer.apply_logged(header, ids, rows, size)
             if core.state.active.buffered_bytes > core.buffer_bytes_max:
-                beside.refresh()
+                refresher.refresh()
     core.log = ShardLog(core.files, core.directory, replay, max_seq_no=core.max_seq_no)
     core.is_open = True
     # Drop the memory maps of the translogs, so that a flush can free them.
     del replay
     follower = None
     if following is not None:
-        core.is_leading = False
+        core.is_primary = False
         follower = ShardFollower(core, writer, maintainer.flush)
         follower.load(following)
     # Searches may have seen any of the replayed operations before the copy was closed.
-    core.must_show = core.max_seq_no
+    core.required_visible_seq_no = core.max_seq_no
     maintainer.refresh_if_possible()
     # If the refresh succeeded there is nothing to index. Otherwise gets must find the rows in the buffer.
-    writer.complete()
-    if core.log.operations and not core.is_put_off:
+    writer.index_pending_rows()
+    if core.log.operations and not core.is_maintenance_deferred:
         try:
             maintainer.flush()
-        except PUT_OFF:
-            assert core.is_put_off, "the translog stays, and a flush is tried again later"
+        except DEFERRABLE_ERRORS:
+            assert core.is_maintenance_deferred, "the translog stays, and a flush is tried again later"
     return follower
 
 
-class _RefreshBeside:
+class _BackgroundRefresher:
     """Refreshes on a separate thread while replay keeps reading, because building a segment takes twice as long as
     reading its records.
 
@@ -135,7 +135,7 @@ class _RefreshBeside:
         self._threads = ThreadPoolExecutor(1, "replay")
         self._running: Future[None] | None = None
 
-    def __enter__(self) -> _RefreshBeside:
+    def __enter__(self) -> _BackgroundRefresher:
         return self
 
     def __exit__(self, kind: type[BaseException] | None, *_: object) -> None:

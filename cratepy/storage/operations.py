@@ -13,7 +13,7 @@ import pyarrow as pa
 
 from cratepy.model.search import TextQuery
 from cratepy.records import dataclass
-from cratepy.storage.plain_rows import PlainRow
+from cratepy.storage.plain_rows import TupleRow
 
 #: The reason why a row was not written. "duplicate": an ``insert`` of an existing id. "conflict": the row does not have
 #: the ``expected`` (seq_no, primary_term). "missing": a ``delete`` or an ``expected`` version for a row that does not
@@ -30,7 +30,7 @@ class WriteBatch:
     ids: Sequence[str]
     #: One row per id, in storage representation (columns ``c<oid>``, text as utf8), or None for a delete. Missing
     #: columns are NULL.
-    rows: pa.RecordBatch | PlainRow | None
+    rows: pa.RecordBatch | TupleRow | None
     primary_term: int
     #: The (seq_no, primary_term) that each row must currently have, or None for a row without a condition.
     expected: Sequence[tuple[int, int] | None] | None = None

@@ -27,7 +27,7 @@ _decode = msgspec.msgpack.Decoder(list[Any]).decode
 
 
 @dataclass(frozen=True, slots=True)
-class PlainRow:
+class TupleRow:
     """One row as a SQL value for each field of the storage schema ``schema``.
 
     Objects and arrays of dates or numerics are not allowed.
@@ -45,28 +45,31 @@ class PlainRow:
         return len(self.values)
 
     def batch(self) -> pa.RecordBatch:
-        return plain_batch(self.schema, [self.values])
+        return tuples_to_batch(self.schema, [self.values])
 
-    def serialized(self) -> bytes:
+    def serialize(self) -> bytes:
         return _encode(self.values)
 
 
-def decode_plain_row(body: bytes | memoryview, schema: pa.Schema) -> PlainRow:
+def decode_tuple_row(body: bytes | memoryview, schema: pa.Schema) -> TupleRow:
     """Decode the body of a "row" translog record. Raises msgspec.MsgspecError or IndexError if it is malformed."""
     values = _decode(body)
     if len(values) != len(schema):
         raise IndexError(f"a row of {len(values)} values for {len(schema)} columns")
-    return PlainRow(schema, values)
+    return TupleRow(schema, values)
 
 
-def plain_batch(schema: pa.Schema, rows: Sequence[Sequence[Any]]) -> pa.RecordBatch:
+def tuples_to_batch(schema: pa.Schema, rows: Sequence[Sequence[Any]]) -> pa.RecordBatch:
     """Convert rows of SQL values to one record batch in storage representation."""
     columns = zip(*rows, strict=True)
-    arrays = [pa.array(_stored(column, field.type), field.type) for column, field in zip(columns, schema, strict=True)]
+    arrays = [
+        pa.array(_to_storage_values(column, field.type), field.type)
+        for column, field in zip(columns, schema, strict=True)
+    ]
     return pa.RecordBatch.from_arrays(arrays, schema=schema)
 
 
-def _stored(values: Sequence[Any], stored: pa.DataType) -> Sequence[Any]:
+def _to_storage_values(values: Sequence[Any], stored: pa.DataType) -> Sequence[Any]:
     """Convert SQL values to what Arrow's constructor expects for the storage type. See :mod:`cratepy.model.arrow`."""
     if pa.types.is_date32(stored):
         return [None if value is None else value // MS_PER_DAY for value in values]
@@ -75,21 +78,21 @@ def _stored(values: Sequence[Any], stored: pa.DataType) -> Sequence[Any]:
     return values
 
 
-class PlainBlock:
+class TupleBlock:
     """A block of tuple rows with one schema that grows row by row, and is read like a
     :class:`~cratepy.storage.blocks.Block`.
 
     One thread appends; any thread may read the rows that it knows to exist.
     """
 
-    __slots__ = ("_places", "readers", "rows", "schema")
+    __slots__ = ("_column_indexes", "readers", "rows", "schema")
 
     def __init__(self, schema: pa.Schema) -> None:
         self.schema = schema
         self.rows: list[Sequence[Any]] = []
         #: The cell readers created so far, by source.
         self.readers: dict[str, CellReader] = {}
-        self._places = {name: place for place, name in enumerate(schema.names)}
+        self._column_indexes = {name: index for index, name in enumerate(schema.names)}
 
     @property
     def row_count(self) -> int:
@@ -98,13 +101,13 @@ class PlainBlock:
     @property
     def batch(self) -> pa.RecordBatch:
         """Build a record batch of the current rows. The result is not cached."""
-        return plain_batch(self.schema, self.rows)
+        return tuples_to_batch(self.schema, self.rows)
 
     def reader(self, source: str, data_type: DataType) -> CellReader:
         reader = self.readers.get(source)
         if reader is None:
-            rows, place = self.rows, self._places.get(source)
-            reader = _read_null if place is None else lambda row: rows[row][place]
+            rows, index = self.rows, self._column_indexes.get(source)
+            reader = _read_null if index is None else lambda row: rows[row][index]
             self.readers[source] = reader
         return reader
 

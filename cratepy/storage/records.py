@@ -63,7 +63,7 @@ def encode_schema(ordinal: int, schema: pa.Schema) -> bytes:
     return b"".join((_LENGTH.pack(len(header)), header, schema.serialize()))
 
 
-def encode_birth(manifest: bytes) -> bytes:
+def encode_creation_record(manifest: bytes) -> bytes:
     """Encode the creation record of a new shard copy, which holds its manifest until the first flush."""
     header = _encode_header(RecordHeader("birth"))
     return b"".join((_LENGTH.pack(len(header)), header, manifest))

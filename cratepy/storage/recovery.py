@@ -20,7 +20,7 @@ import pyarrow as pa
 import xxhash
 
 from cratepy.errors import ShardFailed
-from cratepy.model.utf8 import bad_texts, is_utf8, mended
+from cratepy.model.utf8 import escape_invalid_utf8, find_invalid_utf8, is_utf8
 from cratepy.storage import manifest as manifests
 from cratepy.storage import segment as segments
 from cratepy.storage import tombstones
@@ -29,15 +29,22 @@ from cratepy.storage.columns import ColumnCache
 from cratepy.storage.filesystem import FileSystem
 from cratepy.storage.manifest import Manifest
 from cratepy.storage.merging import LiveSegment
-from cratepy.storage.plain_rows import PlainRow, decode_plain_row, plain_batch
-from cratepy.storage.records import RecordHeader, decode_record, decode_rows, decode_schema, encode_birth, split_ids
+from cratepy.storage.plain_rows import TupleRow, decode_tuple_row, tuples_to_batch
+from cratepy.storage.records import (
+    RecordHeader,
+    decode_record,
+    decode_rows,
+    decode_schema,
+    encode_creation_record,
+    split_ids,
+)
 
 logger = logging.getLogger(__name__)
 
 #: A replayed record: its header, ids, rows (None for deletes) and size in bytes.
-Operation = tuple[RecordHeader, Sequence[str], pa.RecordBatch | PlainRow | None, int]
+Operation = tuple[RecordHeader, Sequence[str], pa.RecordBatch | TupleRow | None, int]
 #: The maximum number of single rows that replay combines into one batch.
-_GATHERED_ROWS_MAX: Final = 4_096
+_BATCHED_ROWS_MAX: Final = 4_096
 #: The generation of the first translog, which is the first durable file in a new shard's directory.
 _FIRST_TRANSLOG: Final = 1
 
@@ -49,33 +56,35 @@ def create_if_missing(files: FileSystem, directory: Path, first: Manifest, *, fi
     syncs the directories above it.
     """
     assert first.translog_generation == _FIRST_TRANSLOG
-    birth = encode_birth(manifests.encode_payload(first))
+    creation_record = encode_creation_record(manifests.encode_payload(first))
     if not files.exists(directory):
         files.make_directory(directory, is_synced=False)
     else:
         names = files.names(directory)
-        if _is_finished(files, directory, names, birth):
+        if _was_fully_created(files, directory, names, creation_record):
             return False
-        if _is_born_again(files, directory, names):
+        if _resync_new_copy(files, directory, names):
             return True
         # Make the removals durable first, so that no leftover can reappear next to the new translog.
         for name in names:
             remove = files.remove_tree if name.startswith(segments.PREFIX) else files.unlink
             remove(directory / name)
         files.sync_directory(directory)
-    translogs.create_translog(files, directory, generation=_FIRST_TRANSLOG, file_id=file_id, first=birth).close()
+    translogs.create_translog(
+        files, directory, generation=_FIRST_TRANSLOG, file_id=file_id, first=creation_record
+    ).close()
     return True
 
 
-def _is_finished(files: FileSystem, directory: Path, names: Sequence[str], birth: bytes) -> bool:
+def _was_fully_created(files: FileSystem, directory: Path, names: Sequence[str], creation_record: bytes) -> bool:
     """Return True if the copy's creation was completed. Any further record or file proves that it was."""
     first = translogs.translog_name(_FIRST_TRANSLOG)
     if first not in names:
         return manifests.NAME in names  # The first translog is removed only after a manifest exists.
-    return len(names) > 1 or files.size(directory / first) > translogs.created_bytes(birth)
+    return len(names) > 1 or files.size(directory / first) > translogs.created_bytes(creation_record)
 
 
-def _is_born_again(files: FileSystem, directory: Path, names: Sequence[str]) -> bool:
+def _resync_new_copy(files: FileSystem, directory: Path, names: Sequence[str]) -> bool:
     """If the directory holds only a translog with its creation record, rewrite and fsync it, and return True. Otherwise
     return False.
 
@@ -102,20 +111,20 @@ def _is_born_again(files: FileSystem, directory: Path, names: Sequence[str]) -> 
     return True
 
 
-def read_current(files: FileSystem, directory: Path) -> Manifest:
+def read_current_manifest(files: FileSystem, directory: Path) -> Manifest:
     """Return the copy's manifest, or the one in its creation record if it was never flushed. Raises ShardFailed."""
-    born = None if files.exists(directory / manifests.NAME) else _read_birth(files, directory)
+    born = None if files.exists(directory / manifests.NAME) else _read_creation_record(files, directory)
     return manifests.read_manifest(files, directory) if born is None else born
 
 
 def read_last_seq_no(files: FileSystem, directory: Path) -> int:
     """Return the sequence number of the last operation of a closed copy, changing no file. Raises ShardFailed."""
-    manifest = read_current(files, directory)
+    manifest = read_current_manifest(files, directory)
     operations = Replay(files, directory, manifest, is_new=False).operations()
     return max((header.first_seq_no + len(ids) - 1 for header, ids, _, _ in operations), default=manifest.max_seq_no)
 
 
-def _read_birth(files: FileSystem, directory: Path) -> Manifest | None:
+def _read_creation_record(files: FileSystem, directory: Path) -> Manifest | None:
     """Return the manifest in the first translog's creation record, or None if that file or kind of record is absent."""
     path = directory / translogs.translog_name(_FIRST_TRANSLOG)
     if not files.exists(path):
@@ -217,7 +226,7 @@ class Replay:
 
         Consecutive single rows are combined into batches, but a batch never continues past a seq_no in ``ends``.
         """
-        return _gathered(self._operations(), ends)
+        return _batch_single_rows(self._operations(), ends)
 
     def _operations(self) -> Iterator[Operation]:
         for generation in self._generations:
@@ -242,7 +251,7 @@ class Replay:
                 header, body = decode_record(payload)
                 if header.kind == "row":
                     self.operation_count += 1
-                    yield header, header.ids, decode_plain_row(body, self.schemas[header.schema]), len(body)
+                    yield header, header.ids, decode_tuple_row(body, self.schemas[header.schema]), len(body)
                 elif header.kind == "schema":
                     assert header.schema == len(self.schemas)
                     self.schemas.append(decode_schema(body))
@@ -250,7 +259,7 @@ class Replay:
                     ids: Sequence[str] = header.ids
                     rows: pa.RecordBatch | None = None
                     if header.kind in ("index", "rows"):
-                        rows = _readable(decode_rows(body, self.schemas[header.schema]), path)
+                        rows = _repair_utf8(decode_rows(body, self.schemas[header.schema]), path)
                     if rows is not None and header.kind == "rows":
                         rows, ids = split_ids(rows)
                     self.operation_count += len(ids)
@@ -291,12 +300,12 @@ class Replay:
             file.sync()
         if newest != self._last_generation:
             file.close()
-            return self._next(newest, last.file_id)
+            return self._create_next_generation(newest, last.file_id)
         writer = translogs.TranslogWriter(file, generation=newest, file_id=last.file_id, end=last.end)
         writer.synced = last.end if is_synced or self._is_new else last.known_durable
         return writer
 
-    def _next(self, generation: int, before: bytes) -> translogs.TranslogWriter:
+    def _create_next_generation(self, generation: int, before: bytes) -> translogs.TranslogWriter:
         """Create the next translog generation, with a file id derived from the previous one."""
         file_id = xxhash.xxh3_128_digest(before + generation.to_bytes(8, "little"))
         writer = translogs.create_translog(self._files, self._directory, generation=generation, file_id=file_id)
@@ -306,18 +315,18 @@ class Replay:
         return writer
 
 
-def _readable(rows: pa.RecordBatch, path: str) -> pa.RecordBatch:
+def _repair_utf8(rows: pa.RecordBatch, path: str) -> pa.RecordBatch:
     """Return the rows with invalid UTF-8 strings repaired. Earlier versions logged such strings from COPY FROM."""
-    bad = [place for place, array in enumerate(rows.columns) if not is_utf8(array)]
-    for place in bad:
-        array, name = rows.column(place), rows.schema.names[place]
-        for why in bad_texts(array).values():
+    bad = [index for index, array in enumerate(rows.columns) if not is_utf8(array)]
+    for index in bad:
+        array, name = rows.column(index), rows.schema.names[index]
+        for why in find_invalid_utf8(array).values():
             logger.warning("%s: repaired invalid UTF-8 in column %s, bytes are written as \\xNN: %s", path, name, why)
-        rows = rows.set_column(place, rows.schema.field(place), mended(array))
+        rows = rows.set_column(index, rows.schema.field(index), escape_invalid_utf8(array))
     return rows
 
 
-def _gathered(operations: Iterator[Operation], ends: Collection[int]) -> Iterator[Operation]:
+def _batch_single_rows(operations: Iterator[Operation], ends: Collection[int]) -> Iterator[Operation]:
     """Combine consecutive single-row inserts into batches, so that the per-batch cost is not paid for every row."""
     ids: list[str] = []
     values: list[Sequence[Any]] = []
@@ -325,16 +334,16 @@ def _gathered(operations: Iterator[Operation], ends: Collection[int]) -> Iterato
     first = RecordHeader("index")
     size = 0
     for header, row_ids, rows, row_bytes in operations:
-        row = rows if isinstance(rows, PlainRow) and header.versions == 1 and not header.operation else None
+        row = rows if isinstance(rows, TupleRow) and header.versions == 1 and not header.operation else None
         if ids and not (
             row is not None
             and row.schema is schema
             and header.first_seq_no == first.first_seq_no + len(ids)
             and header.primary_term == first.primary_term
-            and len(ids) < _GATHERED_ROWS_MAX
+            and len(ids) < _BATCHED_ROWS_MAX
             and header.first_seq_no - 1 not in ends
         ):
-            yield first, ids, plain_batch(schema, values), size
+            yield first, ids, tuples_to_batch(schema, values), size
             ids, values, size = [], [], 0
         if row is None:
             yield header, row_ids, rows, row_bytes
@@ -346,4 +355,4 @@ def _gathered(operations: Iterator[Operation], ends: Collection[int]) -> Iterato
         values.append(row.values)
         size += row_bytes
     if ids:
-        yield first, ids, plain_batch(schema, values), size
+        yield first, ids, tuples_to_batch(schema, values), size

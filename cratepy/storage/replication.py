@@ -8,13 +8,13 @@ from __future__ import annotations
 from collections.abc import Iterator
 
 from cratepy.errors import StaleRouting
-from cratepy.storage.confirmation import Confirmation
+from cratepy.storage.confirmation import GlobalCheckpoint
 from cratepy.storage.core import ShardCore
 from cratepy.storage.feed import LogFeed
-from cratepy.storage.follower import Following, ShardFollower
-from cratepy.storage.frames import Frame
+from cratepy.storage.follower import PrimaryHistory, ShardFollower
+from cratepy.storage.frames import LogBatch
 from cratepy.storage.history import LogReader
-from cratepy.storage.lineage import Lineage
+from cratepy.storage.lineage import TermHistory
 from cratepy.storage.maintainer import ShardMaintainer
 from cratepy.storage.manifest import Manifest
 
@@ -26,62 +26,62 @@ class ShardReplication:
         self._core = core
         self._maintainer = maintainer
         self._follower = follower
-        self._has_led = False
+        self._was_promoted = False
 
     @property
-    def is_following(self) -> bool:
+    def is_replica(self) -> bool:
         """Return True if the copy is a replica that applies a primary's operations."""
-        return self._follower is not None and not self._has_led
+        return self._follower is not None and not self._was_promoted
 
     @property
-    def certain_seq_no(self) -> int:
+    def checkpoint_at_open(self) -> int:
         """Return the last seq_no that was known to be on all in-sync copies when this copy was opened as primary."""
         return self._core.opened_seq_nos[0]
 
-    def lead(self, primary_term: int) -> int:
+    def promote(self, primary_term: int) -> int:
         """Promote this replica to primary, and return the last known global checkpoint.
 
         Raises StaleRouting and ShardFailed.
         """
         assert self._follower is not None
-        confirmed = self._follower.lead(primary_term)
-        self._has_led = True
-        return confirmed
+        global_checkpoint = self._follower.promote(primary_term)
+        self._was_promoted = True
+        return global_checkpoint
 
-    def resign(self) -> None:
+    def demote(self) -> None:
         """Stop acting as the primary, because another copy has taken over.
 
         The copy must then be closed and reopened as a replica.
         """
-        self._core.is_leading = False
+        self._core.is_primary = False
 
-    def hold_writes(self, seconds: float) -> None:
+    def block_writes(self, seconds: float) -> None:
         """Refuse writes with StaleRouting for ``seconds``, so that none is in flight when another copy becomes the
         primary.
         """
         core = self._core
         with core.write_lock:
-            core.held_until = core.clock.monotonic() + seconds
+            core.writes_blocked_until = core.clock.monotonic() + seconds
 
-    def confirm_with(self, confirmation: Confirmation | None) -> None:
+    def set_global_checkpoint(self, tracker: GlobalCheckpoint | None) -> None:
         """Install the global checkpoint tracker and the log feed for replicas, or remove both if the
         argument is None.
         """
         core = self._core
         with core.write_lock:
-            core.is_certain = False
-            core.confirmation = confirmation
-            core.log.feed = None if confirmation is None else core.log.feed or LogFeed(after=core.log.tail[1])
+            core.is_fully_replicated = False
+            core.global_checkpoint = tracker
+            core.log.feed = None if tracker is None else core.log.feed or LogFeed(after=core.log.tail[1])
 
-    def lead_alone(self) -> None:
+    def mark_only_in_sync_copy(self) -> None:
         """Record that this primary is the only in-sync copy, so all its operations count as replicated."""
-        self._core.is_certain = True
+        self._core.is_fully_replicated = True
 
-    def lineage(self) -> Lineage:
+    def term_history(self) -> TermHistory:
         """Return this copy's primary term history, which a replica compares its own against."""
         core = self._core
         with core.write_lock:
-            return Lineage(core.terms, core.max_seq_no)
+            return TermHistory(core.terms, core.max_seq_no)
 
     def log_reader(self, *, after: int) -> LogReader:
         """Return a reader of the operations after seq_no ``after``, for a replica.
@@ -94,14 +94,14 @@ class ShardReplication:
             raise StaleRouting(f"{core} no longer sends operations to replicas")
         return LogReader(core.files, core.directory, core.log, feed, after=after)
 
-    def forget_history(self, seq_no: int) -> None:
+    def trim_feed(self, seq_no: int) -> None:
         """Drop the operations up to ``seq_no`` from the in-memory log feed, because all caught-up
         replicas have them.
         """
         if self._core.log.feed is not None:
-            self._core.log.feed.forget(seq_no)
+            self._core.log.feed.trim(seq_no)
 
-    def follow(self, following: Following, *, primary_term: int) -> int:
+    def follow(self, following: PrimaryHistory, *, primary_term: int) -> int:
         """Start following a primary, and return the last seq_no that both copies have.
 
         Call on a worker thread. See :meth:`ShardFollower.follow`.
@@ -109,51 +109,55 @@ class ShardReplication:
         assert self._follower is not None
         return self._follower.follow(following, primary_term=primary_term)
 
-    def take(self, frame: Frame | None, *, primary_term: int, confirmed: int, shown: int = -1) -> int:
+    def replicate(
+        self, frame: LogBatch | None, *, primary_term: int, global_checkpoint: int, visible_seq_no: int = -1
+    ) -> int:
         """Log a batch of the primary's operations, and return the translog position to sync before acknowledging.
 
         See :meth:`ShardFollower.replicate`.
         """
         assert self._follower is not None
-        return self._follower.take(frame, primary_term=primary_term, confirmed=confirmed, shown=shown)
+        return self._follower.replicate(
+            frame, primary_term=primary_term, global_checkpoint=global_checkpoint, visible_seq_no=visible_seq_no
+        )
 
     @property
-    def was_complete(self) -> bool:
+    def was_fully_replicated(self) -> bool:
         """Return True if every operation found when the copy was opened was known to be on all in-sync copies."""
         certain, found = self._core.opened_seq_nos
         return certain == found
 
     @property
-    def is_certain(self) -> bool:
+    def is_fully_replicated(self) -> bool:
         """Return True if everything applied on this replica is at or below the global checkpoint.
 
         Recovered files can be ahead of it.
         """
-        return self._core.is_certain
+        return self._core.is_fully_replicated
 
     @property
     def logged_seq_no(self) -> int:
         """Return the seq_no of the last operation logged on this copy, whether or not it is applied."""
         return self._core.max_seq_no if self._follower is None else self._follower.last_seq_no
 
-    def hold(self) -> Manifest:
+    def pin_files(self) -> Manifest:
         """Pin the files of the last flush and all later operations until :meth:`unpin_files`, and return the manifest.
 
         Call on a worker thread.
         """
-        return self._maintainer.hold()
+        return self._maintainer.pin_files()
 
-    def pieces(self, name: str, size: int) -> Iterator[bytes]:
+    def file_chunks(self, name: str, size: int) -> Iterator[bytes]:
         """Yield a pinned file in chunks of ``size`` bytes. Call on a worker thread."""
         core = self._core
         return core.files.chunks(core.directory / name, size)
 
-    def release(self) -> None:
+    def unpin_files(self) -> None:
         """Release the files that :meth:`pin_files` pinned. Call on a worker thread. Raises OSError."""
-        self._maintainer.release()
+        self._maintainer.unpin_files()
 
     def may_have_forgotten(self, operation: str, *, since: float) -> bool:
         """Return True if a write request first sent at ``since`` may have been applied but is no longer in the
         deduplication table.
         """
-        return self._core.done.may_lack(operation, since=since)
+        return self._core.deduplicator.may_have_forgotten(operation, since=since)

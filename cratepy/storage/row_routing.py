@@ -16,6 +16,6 @@ def routing_texts(definition: TableDefinition, ids: pa.StringArray, rows: pa.Rec
     if part is None or f"c{part.oid}" not in rows.schema.names:
         return ids
     array = rows.column(f"c{part.oid}")
-    if part.leaf is not None:
-        (array,) = shred(array, [part.leaf])
+    if part.subcolumn is not None:
+        (array,) = shred(array, [part.subcolumn])
     return pc.coalesce(key_array(array, part.type), ids)

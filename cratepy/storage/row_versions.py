@@ -17,7 +17,7 @@ from cratepy.records import dataclass
 
 
 @dataclass(frozen=True, slots=True)
-class _Same:
+class _Constant:
     """A sequence in which all ``count`` elements have the same value."""
 
     value: int
@@ -31,12 +31,12 @@ class _Same:
 
 
 #: One integer per row. For a batch this is usually a range or a constant.
-Numbers = Union["array[int]", np.ndarray, range, _Same]
+Numbers = Union["array[int]", np.ndarray, range, _Constant]
 
 
-def _joined(parts: Sequence[Numbers]) -> np.ndarray:
+def _concat(parts: Sequence[Numbers]) -> np.ndarray:
     """Concatenate integer sequences into one int64 array."""
-    same = [part for part in parts if isinstance(part, _Same)]
+    same = [part for part in parts if isinstance(part, _Constant)]
     if len(same) == len(parts) and len({part.value for part in same}) == 1:
         return np.full(sum(map(len, same)), same[0].value, dtype=np.int64)
     ranges = [part for part in parts if isinstance(part, range)]
@@ -48,7 +48,7 @@ def _joined(parts: Sequence[Numbers]) -> np.ndarray:
 def array_of(numbers: Numbers) -> np.ndarray:
     if isinstance(numbers, range):
         return np.arange(numbers.start, numbers.stop, dtype=np.int64)
-    if isinstance(numbers, _Same):
+    if isinstance(numbers, _Constant):
         return np.full(numbers.count, numbers.value, dtype=np.int64)
     return np.asarray(numbers, dtype=np.int64)
 
@@ -64,15 +64,15 @@ class RowVersions:
     primary_terms: Numbers
     versions: Numbers
 
-    def append(self, head: tuple[int, int, int]) -> None:
+    def append(self, version_info: tuple[int, int, int]) -> None:
         """Append one row's (seq_no, primary_term, version). The fields must be of type ``array``."""
         seq_nos, primary_terms, versions = self.seq_nos, self.primary_terms, self.versions
         assert type(seq_nos) is array
         assert type(primary_terms) is array
         assert type(versions) is array
-        seq_nos.append(head[0])
-        primary_terms.append(head[1])
-        versions.append(head[2])
+        seq_nos.append(version_info[0])
+        primary_terms.append(version_info[1])
+        versions.append(version_info[2])
 
     @staticmethod
     def of_batch(first_seq_no: int, primary_term: int, versions: Sequence[int] | int, count: int) -> RowVersions:
@@ -82,14 +82,14 @@ class RowVersions:
         """
         return RowVersions(
             range(first_seq_no, first_seq_no + count),
-            _Same(primary_term, count),
-            _Same(versions, count) if isinstance(versions, int) else np.array(versions, dtype=np.int64),
+            _Constant(primary_term, count),
+            _Constant(versions, count) if isinstance(versions, int) else np.array(versions, dtype=np.int64),
         )
 
     @staticmethod
-    def joined(parts: Sequence[RowVersions]) -> RowVersions:
+    def concat(parts: Sequence[RowVersions]) -> RowVersions:
         return RowVersions(
-            _joined([part.seq_nos for part in parts]),
-            _joined([part.primary_terms for part in parts]),
-            _joined([part.versions for part in parts]),
+            _concat([part.seq_nos for part in parts]),
+            _concat([part.primary_terms for part in parts]),
+            _concat([part.versions for part in parts]),
         )

@@ -23,12 +23,12 @@ from cratepy.model.arrow import arrow_type, from_arrow, is_text, to_arrow
 from cratepy.model.types import innermost
 from cratepy.storage.blocks import ID, Layout
 from cratepy.storage.codes import Codes
-from cratepy.storage.columns import ColumnCache, live_rows, taken
+from cratepy.storage.columns import ColumnCache, live_rows, take_rows
 from cratepy.storage.core import ShardCore
 from cratepy.storage.merging import LiveSegment
 from cratepy.storage.operations import ColumnRange
 from cratepy.storage.stored import SegmentDamaged, StoredBlock
-from cratepy.storage.stored_subcolumns import subcolumn_in_flight
+from cratepy.storage.stored_subcolumns import extract_subcolumn
 
 #: The number of documents held in memory as Python objects at a time.
 _DOCUMENTS_AT_ONCE: Final = 4_096
@@ -55,33 +55,35 @@ class LiveBlock:
     layout: Layout
     cache: ColumnCache
     #: Fails the shard copy on corruption and returns the error to raise.
-    damaged: Callable[[SegmentDamaged], Exception]
+    fail_as_corrupt: Callable[[SegmentDamaged], Exception]
 
     @property
     def stored(self) -> StoredBlock:
         return self.live.segment.blocks[self.index]
 
-    def column(self, source: str, places: np.ndarray | None = None) -> pa.Array:
+    def column(self, source: str, positions: np.ndarray | None = None) -> pa.Array:
         """Return a column in execution representation: all live rows, or only those at ``positions``."""
-        if places is not None:
+        if positions is not None:
             if (codes := self.codes(source)) is not None:
-                return codes.of_rows(places).decoded()
-            if (cells := self.cells(source, places)) is not None:
+                return codes.take(positions).decode()
+            if (cells := self.cells(source, positions)) is not None:
                 return to_arrow(cells, self.layout.type_of(source))
         try:
-            if places is not None and self._is_copied(source, places):
-                return self.stored.flight(source, self.layout.type_of(source), self.stored_places(places))[0]
+            if positions is not None and self._should_copy_strings(source, positions):
+                return self.stored.execution_column(
+                    source, self.layout.type_of(source), self.stored_positions(positions)
+                )[0]
             whole = _column(self.live, self.index, self.selection, source, self.layout, self.cache, self.first)
         except SegmentDamaged as error:
-            raise self.damaged(error) from error
-        return whole if places is None else taken(whole, places)
+            raise self.fail_as_corrupt(error) from error
+        return whole if positions is None else take_rows(whole, positions)
 
-    def _is_copied(self, source: str, places: np.ndarray) -> bool:
+    def _should_copy_strings(self, source: str, positions: np.ndarray) -> bool:
         """Return True if the positions select a few uncompressed strings, which are cheaper to copy than decoding the
         whole column.
         """
-        piece = self.stored.described(source)
-        is_few = piece is not None and not piece.raw_size and self.stored.are_few(piece, places)
+        chunk = self.stored.chunk_metadata(source)
+        is_few = chunk is not None and not chunk.raw_size and self.stored.is_sparse_selection(chunk, positions)
         return is_few and is_text(self.layout.type_of(source))
 
     def codes(self, source: str) -> Codes | None:
@@ -102,25 +104,25 @@ class LiveBlock:
                 key, lambda: stored.codes(source, self.layout.type_of(source), self.selection)
             )
         except SegmentDamaged as error:
-            raise self.damaged(error) from error
+            raise self.fail_as_corrupt(error) from error
         return found
 
-    def batch(self, sources: Sequence[str], places: np.ndarray | None = None) -> pa.RecordBatch:
-        columns = [self.column(source, places) for source in sources]
-        return _batch(columns, sources, self.row_count if places is None else len(places))
+    def batch(self, sources: Sequence[str], positions: np.ndarray | None = None) -> pa.RecordBatch:
+        columns = [self.column(source, positions) for source in sources]
+        return _batch(columns, sources, self.row_count if positions is None else len(positions))
 
-    def stored_places(self, places: np.ndarray) -> np.ndarray:
+    def stored_positions(self, positions: np.ndarray) -> np.ndarray:
         """Convert positions among the live rows to positions among the stored rows."""
-        return places if self.selection is None else self.selection[places]
+        return positions if self.selection is None else self.selection[positions]
 
-    def live_places(self, stored: np.ndarray) -> np.ndarray:
+    def live_positions(self, stored: np.ndarray) -> np.ndarray:
         """Convert stored row positions to positions among the live rows, dropping deleted rows."""
         if self.selection is None:
             return stored.astype(np.uint16)
-        places = self.selection.searchsorted(stored).clip(max=len(self.selection) - 1)
-        return places[self.selection[places] == stored].astype(np.uint16)
+        positions = self.selection.searchsorted(stored).clip(max=len(self.selection) - 1)
+        return positions[self.selection[positions] == stored].astype(np.uint16)
 
-    def derived(self, source: str, name: str, make: Callable[[pa.Array], tuple[T, int]]) -> T:
+    def compute_cached(self, source: str, name: str, make: Callable[[pa.Array], tuple[T, int]]) -> T:
         """Return a value computed from a column, cached under ``name`` in the node's column cache.
 
         ``make`` returns it and its size.
@@ -130,17 +132,19 @@ class LiveBlock:
         found: T = self.cache.get(key, lambda: make(self.column(source)))
         return found
 
-    def cells(self, source: str, places: np.ndarray) -> list[Any] | None:
+    def cells(self, source: str, positions: np.ndarray) -> list[Any] | None:
         """Return the SQL values at ``positions``, read cell by cell, or None if there are too many or the column is not
         stored.
         """
         stored = self.stored
-        if len(places) > _CELLS_MAX or not stored.has(source):
+        if len(positions) > _CELLS_MAX or not stored.has(source):
             return None
         try:
-            return list(map(stored.reader(source, self.layout.type_of(source)), self.stored_places(places).tolist()))
+            return list(
+                map(stored.reader(source, self.layout.type_of(source)), self.stored_positions(positions).tolist())
+            )
         except SegmentDamaged as error:
-            raise self.damaged(error) from error
+            raise self.fail_as_corrupt(error) from error
 
 
 def live_blocks(core: ShardCore, segments: Sequence[LiveSegment], ranges: Sequence[ColumnRange]) -> list[LiveBlock]:
@@ -154,7 +158,9 @@ def live_blocks(core: ShardCore, segments: Sequence[LiveSegment], ranges: Sequen
             selection = _selection(live, index, core.cache)
             count = block.row_count if selection is None else len(selection)
             if count and live.segment.may_match(index, ranges):
-                blocks.append(LiveBlock(live, index, selection, count, first, core.layout, core.cache, core.damaged))
+                blocks.append(
+                    LiveBlock(live, index, selection, count, first, core.layout, core.cache, core.fail_as_corrupt)
+                )
             first += count
     return blocks
 
@@ -201,16 +207,16 @@ def _column(
     if source in ("_doc", "_raw"):
         return _documents(live, index, selection, layout)
     data_type = layout.type_of(source)
-    leaf = layout.leaves.get(source)
+    leaf = layout.subcolumns.get(source)
     generation = 0 if selection is None else live.generation
     # Scans from before and after a widening read the same stored column as different types.
     key = (live.segment.key, source, index, generation, innermost(data_type).kind)
     if leaf is not None and not block.has(source):
-        made: pa.Array = cache.get(key, lambda: subcolumn_in_flight(block, leaf, selection))
+        made: pa.Array = cache.get(key, lambda: extract_subcolumn(block, leaf, selection))
         return made
     if not block.has(source):
         return pa.nulls(count, arrow_type(data_type))
-    column: pa.Array = cache.get(key, lambda: block.flight(source, data_type, selection))
+    column: pa.Array = cache.get(key, lambda: block.execution_column(source, data_type, selection))
     return column
 
 
@@ -232,13 +238,15 @@ def _documents(live: LiveSegment, index: int, selection: np.ndarray | None, layo
     parts = []
     while chunk := list(islice(cells, _DOCUMENTS_AT_ONCE)):
         if has_nulls:
-            parts.append(_lines([{n: v for n, v in zip(names, row, strict=True) if v is not None} for row in chunk]))
+            parts.append(
+                _encode_documents([{n: v for n, v in zip(names, row, strict=True) if v is not None} for row in chunk])
+            )
         else:
-            parts.append(_lines([dict(zip(names, row, strict=True)) for row in chunk]))
+            parts.append(_encode_documents([dict(zip(names, row, strict=True)) for row in chunk]))
     return pa.concat_arrays(parts)
 
 
-def _lines(documents: list[dict[str, Any]]) -> pa.Array:
+def _encode_documents(documents: list[dict[str, Any]]) -> pa.Array:
     """Encode each document as a JSON string.
 
     Encoding all at once and splitting at newlines takes a third of the time.

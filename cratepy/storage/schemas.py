@@ -13,7 +13,7 @@ import pyarrow as pa
 _KNOWN_MAX: Final = 64
 
 
-class KnownSchemas:
+class SchemaCache:
     """Encodes and decodes Arrow schemas with a small cache. Not thread-safe."""
 
     def __init__(self) -> None:

@@ -35,7 +35,10 @@ def scrub(core: ShardCore, *, pause: Pause) -> int:
     total = 0
     with core.maintenance_lock:
         core.raise_if_unusable()
-        with contextlib.suppress(DiskFull), core.guarded():  # out of file descriptors: the next scrub will check it
+        with (
+            contextlib.suppress(DiskFull),
+            core.fail_on_error(),
+        ):  # out of file descriptors: the next scrub will check it
             if core.manifest.revision > 1:  # The first manifest is a translog record.
                 read_manifest(core.files, core.directory)
         segments = core.manifest.segments
@@ -55,7 +58,7 @@ def _files_of(segment: SegmentEntry) -> tuple[FileEntry, ...]:
     return segment.files if segment.deletes is None else (*segment.files, segment.deletes)
 
 
-def _read(core: ShardCore, name: str, pause: Pause) -> tuple[int, int]:
+def _checksum_file(core: ShardCore, name: str, pause: Pause) -> tuple[int, int]:
     """Read a file in the copy's directory and return its size and checksum."""
     size = checksum = 0
     for chunk in core.files.chunks(core.directory / name, limits.SCRUB_CHUNK_BYTES):
@@ -69,7 +72,7 @@ def _read(core: ShardCore, name: str, pause: Pause) -> tuple[int, int]:
 
 def _scrub_file(core: ShardCore, name: str, file: FileEntry, pause: Pause) -> int:
     try:
-        if _read(core, name, pause) == (file.size, file.checksum):
+        if _checksum_file(core, name, pause) == (file.size, file.checksum):
             return file.size
         problem = "its checksum does not match"
     except OSError as error:
@@ -84,7 +87,7 @@ def _scrub_file(core: ShardCore, name: str, file: FileEntry, pause: Pause) -> in
         if manifest.tombstones is not None:
             needed[manifest.tombstones.name] = manifest.tombstones
         if needed.get(name) == file:
-            _give_up(core, name, problem)
+            _fail_as_corrupt(core, name, problem)
     return file.size
 
 
@@ -97,7 +100,7 @@ def _scrub_translog(core: ShardCore, generation: int, synced: int | None, pause:
     problem = ""
     end = 0
     try:
-        _read(core, name, pause)
+        _checksum_file(core, name, pause)
         data = memoryview(core.files.map(path))
         reader = TranslogReader(data, path=str(path), generation=generation)
         wanted = len(data) if synced is None else synced
@@ -118,10 +121,10 @@ def _scrub_translog(core: ShardCore, generation: int, synced: int | None, pause:
     if problem:
         with core.maintenance_lock:
             if generation >= core.manifest.translog_generation:
-                _give_up(core, name, problem)
+                _fail_as_corrupt(core, name, problem)
     return end
 
 
-def _give_up(core: ShardCore, name: str, problem: str) -> None:
+def _fail_as_corrupt(core: ShardCore, name: str, problem: str) -> None:
     core.fail(f"{core.directory / name} is damaged: {problem}")
     raise ShardFailed(str(core.failure))

@@ -35,9 +35,9 @@ from cratepy.errors import ShardFailed
 from cratepy.model.types import TEXT
 from cratepy.storage.blocks import ID
 from cratepy.storage.columns import ColumnCache
-from cratepy.storage.encoding import Encoding, is_fixed
+from cratepy.storage.encoding import Encoding, is_fixed_width
 from cratepy.storage.filesystem import FileSystem
-from cratepy.storage.gathering import Located, NumberColumn
+from cratepy.storage.gathering import BlockPositions, NumberColumn
 from cratepy.storage.hashing import checksum_of
 from cratepy.storage.ids import IdArray
 from cratepy.storage.manifest import FileEntry, SegmentEntry
@@ -64,7 +64,7 @@ _IS_TABLE_COLUMN: Final = re.compile("c[0-9]+").fullmatch
 
 
 #: From this many rows on, numbers are read with one numpy take instead of cell by cell.
-GATHERED_ROWS_MIN: Final = 16
+TAKE_ROWS_MIN: Final = 16
 
 
 def segment_name(number: int) -> str:
@@ -203,10 +203,10 @@ class Segment:
 
     def statistics(self, source: str) -> list[BlockStatistics] | None:
         """Return a column's min/max and NULL count for each block, or None if they are unknown."""
-        place = self._columns.places.get(source)
-        if place is not None:
-            pieces = [(block.pieces[place], block.row_count) for block in self.blocks]
-            return [BlockStatistics(p.minimum, p.maximum, p.null_count, rows) for p, rows in pieces]
+        position = self._columns.column_indexes.get(source)
+        if position is not None:
+            chunks = [(block.chunks[position], block.row_count) for block in self.blocks]
+            return [BlockStatistics(p.minimum, p.maximum, p.null_count, rows) for p, rows in chunks]
         if _IS_TABLE_COLUMN(source):
             # The column was added later.
             return [BlockStatistics(None, None, block.row_count, block.row_count) for block in self.blocks]
@@ -216,10 +216,10 @@ class Segment:
         """Return False if the statistics prove that no row of block ``index`` is in all the ranges, otherwise True."""
         block = self.blocks[index]
         for wanted in ranges:
-            place = self._columns.places.get(wanted.source)
-            if place is not None:
-                piece = block.pieces[place]
-                known = BlockStatistics(piece.minimum, piece.maximum, piece.null_count, block.row_count)
+            position = self._columns.column_indexes.get(wanted.source)
+            if position is not None:
+                chunk = block.chunks[position]
+                known = BlockStatistics(chunk.minimum, chunk.maximum, chunk.null_count, block.row_count)
             elif _IS_TABLE_COLUMN(wanted.source):
                 known = BlockStatistics(None, None, block.row_count, block.row_count)
             else:
@@ -245,8 +245,8 @@ class Segment:
         at = bisect.bisect_left(hashes, id_hash, low, high)
         while at < self.rows and hashes[at] == id_hash:
             row = self._row_of_hash[at]
-            block, place = self.locate(row)
-            if block.reader(ID, TEXT)(place) == id:
+            block, position = self.locate(row)
+            if block.reader(ID, TEXT)(position) == id:
                 return row
             at += 1
         return -1
@@ -279,25 +279,25 @@ class Segment:
             of.append(candidates)
         rows = np.frombuffer(self._row_of_hash, dtype=np.uint32)[np.concatenate(found)].astype(np.int64)
         by_row = np.argsort(rows)
-        rows, places = rows[by_row], order[maybe[np.concatenate(of)[by_row]]]
-        is_right = self._have_ids(rows, ids, places)
-        return places[is_right], rows[is_right]
+        rows, positions = rows[by_row], order[maybe[np.concatenate(of)[by_row]]]
+        is_right = self._match_ids(rows, ids, positions)
+        return positions[is_right], rows[is_right]
 
-    def _have_ids(self, rows: np.ndarray, ids: IdArray, places: np.ndarray) -> np.ndarray:
+    def _match_ids(self, rows: np.ndarray, ids: IdArray, positions: np.ndarray) -> np.ndarray:
         """Return a mask that says whether each of the ascending ``rows`` has the id at the corresponding entry of
         ``positions``.
         """
-        if self.key_source is not None and len(rows) >= GATHERED_ROWS_MIN and ids.numbers is not None:
+        if self.key_source is not None and len(rows) >= TAKE_ROWS_MIN and ids.numbers is not None:
             located = self.locate_many(rows)
             column = self.number_column(self.key_source, located)
             keys = None if column is None else column.numbers(located)
             if keys is not None:
-                same: np.ndarray = keys == ids.numbers[places]
+                same: np.ndarray = keys == ids.numbers[positions]
                 return same
         texts = ids.texts
-        row_list, wanted = rows.tolist(), [texts[place] for place in places.tolist()]
+        row_list, wanted = rows.tolist(), [texts[position] for position in positions.tolist()]
         stored: list[str] = []
-        for block, start, end in self.ranges(row_list):
+        for block, start, end in self.group_by_block(row_list):
             read, shift = self.blocks[block].reader(ID, TEXT), self.starts[block]
             stored += [read(row - shift) for row in row_list[start:end]]
         if wanted == stored:
@@ -306,19 +306,19 @@ class Segment:
 
     # --- many rows ---------------------------------------------------------------------------------------------------
 
-    def locate_many(self, rows: np.ndarray) -> Located:
+    def locate_many(self, rows: np.ndarray) -> BlockPositions:
         blocks: np.ndarray = np.asarray(self._starts.searchsorted(rows, side="right")) - 1
-        return Located(blocks, rows - self._starts[blocks])
+        return BlockPositions(blocks, rows - self._starts[blocks])
 
-    def number_column(self, source: str, rows: Located) -> NumberColumn | None:
+    def number_column(self, source: str, rows: BlockPositions) -> NumberColumn | None:
         """Return a reader for a numeric column after verifying the checksums of the blocks in ``rows``, or None if it
         is absent or not numeric.
         """
         known = self._numbers.get(source)
         if known is None:
-            if source in self._numbers or source not in self._columns.places:
+            if source in self._numbers or source not in self._columns.column_indexes:
                 return None
-            known = self._numbers[source] = self._made_numbers(source)
+            known = self._numbers[source] = self._create_number_column(source)
             if known is None:
                 return None
         column, is_checked = known
@@ -328,25 +328,25 @@ class Segment:
                 is_checked[block] = True
         return column
 
-    def _made_numbers(self, source: str) -> tuple[NumberColumn, np.ndarray] | None:
+    def _create_number_column(self, source: str) -> tuple[NumberColumn, np.ndarray] | None:
         """Create the reader of a numeric column with all blocks marked unverified, or return None if it
         is not numeric.
         """
-        place = self._columns.places[source]
-        at_rest = self.schema.field(place).type
-        if not NumberColumn.knows(at_rest):
+        position = self._columns.column_indexes[source]
+        storage_type = self.schema.field(position).type
+        if not NumberColumn.supports(storage_type):
             return None
-        pieces = [(block.pieces[place], block.row_count) for block in self.blocks]
-        return NumberColumn(self._columns.data, pieces, at_rest), np.zeros(len(self.blocks), dtype=bool)
+        chunks = [(block.chunks[position], block.row_count) for block in self.blocks]
+        return NumberColumn(self._columns.data, chunks, storage_type), np.zeros(len(self.blocks), dtype=bool)
 
     def _key_source(self) -> str | None:
         """Return the numeric column that ``_id`` refers to in every block, or None."""
-        place = self._columns.places[ID]
-        source = self.blocks[0].pieces[place].source
-        pieces = (block.pieces[place] for block in self.blocks)
-        if any(piece.encoding is not Encoding.SAME or piece.source != source for piece in pieces):
+        position = self._columns.column_indexes[ID]
+        source = self.blocks[0].chunks[position].source
+        chunks = (block.chunks[position] for block in self.blocks)
+        if any(chunk.encoding is not Encoding.SAME or chunk.source != source for chunk in chunks):
             return None
-        return source if is_fixed(self.schema.field(source).type) else None
+        return source if is_fixed_width(self.schema.field(source).type) else None
 
     def _id_bounds(self) -> tuple[str, str] | None:
         """Derive bounds of the ids in string order from the key column's min/max, or return None.
@@ -367,7 +367,7 @@ class Segment:
         first, last = str(low), str(high)
         return (first, last) if len(first) == len(last) else None
 
-    def ranges(self, rows: Sequence[int]) -> Iterator[tuple[int, int, int]]:
+    def group_by_block(self, rows: Sequence[int]) -> Iterator[tuple[int, int, int]]:
         """Group ascending ``rows`` by block, yielding (block index, start, end) for each slice of ``rows``."""
         start = 0
         while start < len(rows):

@@ -6,13 +6,13 @@ from typing import Final
 
 import msgspec
 
-from cratepy.storage.encoding import Piece
+from cratepy.storage.encoding import ColumnChunk
 
 
 class BlockMeta(msgspec.Struct, frozen=True, array_like=True):
     rows: int
     #: One column chunk for each column, in schema order.
-    pieces: list[Piece]
+    pieces: list[ColumnChunk]
 
 
 class SegmentMeta(msgspec.Struct, frozen=True, array_like=True):

@@ -16,7 +16,7 @@ from pyroaring import BitMap
 
 from cratepy import limits
 from cratepy.storage.blocks import BEST_COMPRESSION, ID, SYSTEM_TYPES, Layout
-from cratepy.storage.encoding import Encoding, Piece, encode
+from cratepy.storage.encoding import ColumnChunk, Encoding, encode
 from cratepy.storage.filesystem import AppendFile, FileSystem
 from cratepy.storage.hashing import checksum_of
 from cratepy.storage.manifest import FileEntry, SegmentEntry
@@ -34,11 +34,11 @@ from cratepy.storage.segment import (
     segment_name,
 )
 from cratepy.storage.segment_meta import BlockMeta, SegmentMeta
-from cratepy.storage.sketches import sketch_of
+from cratepy.storage.sketches import build_sketch
 from cratepy.storage.statistics import value_bounds
-from cratepy.storage.stored import ZSTD, KeptBlock
+from cratepy.storage.stored import ZSTD, EncodedBlock
 
-_PIECE_ALIGNMENT: Final = 64
+_CHUNK_ALIGNMENT: Final = 64
 #: Small writes are buffered up to this size before a system call.
 _WRITE_BYTES: Final = 256 * limits.KIB
 #: A chunk is stored compressed only if that saves an eighth of its size.
@@ -88,7 +88,7 @@ def write_segment(
     *,
     number: int,
     schema: pa.Schema,
-    batches: Iterable[pa.RecordBatch | KeptBlock],
+    batches: Iterable[pa.RecordBatch | EncodedBlock],
     hashes: np.ndarray,
     layout: Layout,
 ) -> SegmentEntry:
@@ -108,9 +108,9 @@ def write_segment(
         column_file.write(HEADER.pack(COLUMNS_MAGIC, FORMAT, 0))
         for batch in batches:
             assert 0 < batch.num_rows <= limits.SEGMENT_BLOCK_ROWS
-            is_kept = isinstance(batch, KeptBlock)
-            pieces = _copy_block(column_file, batch) if is_kept else _write_block(column_file, batch, schema, layout)
-            blocks.append(BlockMeta(batch.num_rows, pieces))
+            is_kept = isinstance(batch, EncodedBlock)
+            chunks = _copy_block(column_file, batch) if is_kept else _write_block(column_file, batch, schema, layout)
+            blocks.append(BlockMeta(batch.num_rows, chunks))
             rows += batch.num_rows
         column_file.flush()
     finally:
@@ -120,8 +120,8 @@ def write_segment(
     sorted_hashes, order = _sorted_with_rows(hashes)
     entries = (
         column_file.entry(COLUMNS),
-        write_whole(files, target, META, (HEADER.pack(META_MAGIC, FORMAT, 0), meta)),
-        write_whole(files, target, IDS, (IDS_HEADER.pack(IDS_MAGIC, rows), sorted_hashes.tobytes(), order.tobytes())),
+        write_file(files, target, META, (HEADER.pack(META_MAGIC, FORMAT, 0), meta)),
+        write_file(files, target, IDS, (IDS_HEADER.pack(IDS_MAGIC, rows), sorted_hashes.tobytes(), order.tobytes())),
     )
     return SegmentEntry(number=number, rows=rows, files=entries, format=FORMAT)
 
@@ -136,22 +136,22 @@ def _sorted_with_rows(hashes: np.ndarray) -> tuple[np.ndarray, np.ndarray]:
     return (pairs >> np.uint64(32)).astype(np.uint32), pairs.astype(np.uint32)
 
 
-def _write_block(file: _ChecksummedFile, batch: pa.RecordBatch, schema: pa.Schema, layout: Layout) -> list[Piece]:
+def _write_block(file: _ChecksummedFile, batch: pa.RecordBatch, schema: pa.Schema, layout: Layout) -> list[ColumnChunk]:
     names = schema.names
     key = layout.key_source if layout.key_source in names else None
     has_ids = ID in batch.schema.names
-    pieces = []
+    chunks = []
     for name in names:
         if name == ID and not has_ids:
             assert key is not None
-            pieces.append(_placed(file, Piece(Encoding.SAME, 0, None, None, source=key), b""))
+            chunks.append(_write_chunk(file, ColumnChunk(Encoding.SAME, 0, None, None, source=key), b""))
             continue
         array = batch.column(name)
         # Ids are looked up by hash. Their min/max would take a seventh of a merge's time and rarely skip a block.
         minimum, maximum = (None, None) if name == ID else value_bounds(array)
         of_key = (key, batch.column(key)) if name == ID and key is not None else None
-        piece, data = encode(array, minimum, maximum, is_id=name == ID, key=of_key)
-        sketch = b"" if name in SYSTEM_TYPES else sketch_of(array, piece, data)
+        chunk, data = encode(array, minimum, maximum, is_id=name == ID, key=of_key)
+        sketch = b"" if name in SYSTEM_TYPES else build_sketch(array, chunk, data)
         raw_size = 0
         # Ids are not compressed: they are read one at a time, and rarely compress well enough.
         if layout.codec == BEST_COMPRESSION and name != ID and data:
@@ -159,25 +159,25 @@ def _write_block(file: _ChecksummedFile, batch: pa.RecordBatch, schema: pa.Schem
             if len(compressed) <= len(data) * _COMPRESSED_WORTH:
                 raw_size, data = len(data), compressed
         checksum = checksum_of(pa.py_buffer(data))
-        piece = msgspec.structs.replace(piece, size=len(data), checksum=checksum, raw_size=raw_size, sketch=sketch)
-        pieces.append(_placed(file, piece, data))
-    return pieces
+        chunk = msgspec.structs.replace(chunk, size=len(data), checksum=checksum, raw_size=raw_size, sketch=sketch)
+        chunks.append(_write_chunk(file, chunk, data))
+    return chunks
 
 
-def _copy_block(file: _ChecksummedFile, block: KeptBlock) -> list[Piece]:
-    return [_placed(file, piece, data.to_pybytes()) for piece, data in block.pieces]
+def _copy_block(file: _ChecksummedFile, block: EncodedBlock) -> list[ColumnChunk]:
+    return [_write_chunk(file, chunk, data.to_pybytes()) for chunk, data in block.chunks]
 
 
-def _placed(file: _ChecksummedFile, piece: Piece, data: bytes) -> Piece:
+def _write_chunk(file: _ChecksummedFile, chunk: ColumnChunk, data: bytes) -> ColumnChunk:
     """Write a column chunk's bytes at the next aligned offset, and return its metadata with that offset."""
     if data:
-        file.write(bytes(-file.size % _PIECE_ALIGNMENT))
+        file.write(bytes(-file.size % _CHUNK_ALIGNMENT))
     offset = file.size
     file.write(data)
-    return msgspec.structs.replace(piece, offset=offset)
+    return msgspec.structs.replace(chunk, offset=offset)
 
 
-def write_whole(files: FileSystem, directory: Path, name: str, parts: Iterable[bytes]) -> FileEntry:
+def write_file(files: FileSystem, directory: Path, name: str, parts: Iterable[bytes]) -> FileEntry:
     """Create a file from byte strings without syncing it, and return its manifest entry."""
     file = _ChecksummedFile(files.create(directory / name))
     try:
@@ -193,7 +193,7 @@ def write_deletes(files: FileSystem, directory: Path, *, number: int, generation
     """Write and sync one generation of a segment's deletes file. The caller syncs the directory."""
     target = directory / segment_name(number)
     name = f"{DELETES_PREFIX}{generation}"
-    entry = write_whole(files, target, name, (deletes.serialize(),))
+    entry = write_file(files, target, name, (deletes.serialize(),))
     sync_file(files, target / name)
     return entry
 

@@ -30,12 +30,12 @@ from cratepy.model.search import TextQuery
 from cratepy.storage.blocks import Layout
 from cratepy.storage.change_feed import ChangeFeed
 from cratepy.storage.columns import ColumnCache
-from cratepy.storage.confirmation import Confirmation
-from cratepy.storage.core import PUT_OFF, ShardCore
+from cratepy.storage.confirmation import GlobalCheckpoint
+from cratepy.storage.core import DEFERRABLE_ERRORS, ShardCore
 from cratepy.storage.filesystem import FileSystem
-from cratepy.storage.follower import Following
+from cratepy.storage.follower import PrimaryHistory
 from cratepy.storage.large_integers import stores_large_integer
-from cratepy.storage.lookup import get_rows, newest_change
+from cratepy.storage.lookup import get_rows, last_buffered_seq_no
 from cratepy.storage.maintainer import ShardMaintainer
 from cratepy.storage.merger import Pause, ShardMerger, no_pause
 from cratepy.storage.merging import LiveSegment
@@ -49,13 +49,13 @@ from cratepy.storage.operations import (
     WriteBatch,
     WriteResult,
 )
-from cratepy.storage.plain_rows import PlainRow
+from cratepy.storage.plain_rows import TupleRow
 from cratepy.storage.replication import ShardReplication
 from cratepy.storage.scanning import LiveBlock, live_blocks
 from cratepy.storage.scrub import scrub
 from cratepy.storage.segment import Segment, verify_segment
-from cratepy.storage.shard_stats import shard_figures, shard_stats
-from cratepy.storage.statistics import joined_bounds
+from cratepy.storage.shard_stats import shard_metrics, shard_stats
+from cratepy.storage.statistics import combine_bounds
 from cratepy.storage.stored import SegmentDamaged
 from cratepy.storage.text.matches import Matches
 from cratepy.storage.text.shard_text import ShardText
@@ -84,7 +84,7 @@ class Shard:
         cache: ColumnCache,
         primary_term: int,
         create: bool,
-        following: Following | None = None,
+        following: PrimaryHistory | None = None,
     ) -> None:
         self.table_uuid = definition.uuid
         self.shard = shard
@@ -120,11 +120,11 @@ class Shard:
                     return
                 core.is_closed = True
                 try:
-                    core.log.close(is_sound=core.failure is None)
+                    core.log.close(is_healthy=core.failure is None)
                 except OSError as error:
                     core.fail(error)
         core.text.close()
-        core.forget_columns({live.segment.key for live in core.state.segments})
+        core.evict_columns({live.segment.key for live in core.state.segments})
 
     def __str__(self) -> str:
         return str(self._core)
@@ -171,7 +171,7 @@ class Shard:
         with self._core.write_lock:
             if definition.version >= self._core.layout.definition.version:
                 self._core.layout = Layout(definition)
-                self._core.keep_deletes()
+                self._core.update_tombstone_retention()
 
     # --- writing -----------------------------------------------------------------------------------------------------
 
@@ -184,11 +184,11 @@ class Shard:
         Raises ShardFailed, StaleRouting if a newer primary is known, or DiskFull, in which case nothing was written.
         """
         result = self._writer.write(batch, is_awaited=is_awaited)
-        self._maintainer.relieve(len(batch.ids))
+        self._maintainer.enforce_limits(len(batch.ids))
         return result
 
     def write_row(
-        self, id: str, row: PlainRow, *, primary_term: int, is_awaited: bool, operation: str = ""
+        self, id: str, row: TupleRow, *, primary_term: int, is_awaited: bool, operation: str = ""
     ) -> tuple[int, int] | None:
         """Insert one row with a new id and return its (translog position, seq_no). A fast path for :meth:`write`.
 
@@ -200,14 +200,14 @@ class Shard:
     # --- replication ---
 
     @property
-    def is_leading(self) -> bool:
+    def is_primary(self) -> bool:
         """Return True if this copy is the primary."""
-        return self._core.is_leading
+        return self._core.is_primary
 
     @property
-    def is_following(self) -> bool:
+    def is_replica(self) -> bool:
         """Return True if this copy is a replica that applies a primary's operations."""
-        return self.replication.is_following
+        return self.replication.is_replica
 
     @property
     def last_seq_no(self) -> int:
@@ -224,24 +224,24 @@ class Shard:
         return core.log.synced[1] if core.layout.is_synchronous else core.log.tail[1]
 
     @property
-    def confirmation(self) -> Confirmation | None:
+    def global_checkpoint(self) -> GlobalCheckpoint | None:
         """Return the global checkpoint tracker, or None if there are no in-sync replicas."""
-        return self._core.confirmation
+        return self._core.global_checkpoint
 
     @property
-    def unsettled_seq_no(self) -> int | None:
+    def in_doubt_seq_no(self) -> int | None:
         """Return the last seq_no found when the copy was opened if in-sync replicas may still lack it, otherwise None.
 
         Replay has already put those operations into segments, so searches must wait until they are replicated.
         """
         core = self._core
         found = core.opened_seq_nos[1]
-        return found if core.confirmation is not None and core.confirmation.seq_no < found else None
+        return found if core.global_checkpoint is not None and core.global_checkpoint.seq_no < found else None
 
     @property
-    def shown_seq_no(self) -> int:
+    def visible_seq_no(self) -> int:
         """Return the seq_no of the last operation that is visible to searches on this copy."""
-        return self._core.shown
+        return self._core.visible_seq_no
 
     # --- reading -----------------------------------------------------------------------------------------------------
 
@@ -255,9 +255,9 @@ class Shard:
         try:
             return get_rows(core.state, ids, sources, core.layout)
         except SegmentDamaged as error:
-            raise core.damaged(error) from error
+            raise core.fail_as_corrupt(error) from error
 
-    def has_none_of(self, ids: Sequence[str]) -> bool:
+    def are_all_new(self, ids: Sequence[str]) -> bool:
         """Return True if the ids are distinct and none has a row.
 
         Returns False when in doubt, for example on a closed shard.
@@ -268,9 +268,9 @@ class Shard:
         try:
             return are_all_new_ids(core.state, ids)
         except SegmentDamaged as error:
-            raise core.damaged(error) from error
+            raise core.fail_as_corrupt(error) from error
 
-    def position_before(self, ids: Sequence[str]) -> int | None:
+    def position_to_await(self, ids: Sequence[str]) -> int | None:
         """Return the translog position to wait for before replying with what :meth:`get` just read for these ids, or
         None.
 
@@ -280,15 +280,15 @@ class Shard:
         """
         core = self._core
         log = core.log
-        if core.confirmation is not None:
-            known = min(core.confirmation.seq_no, self.durable_seq_no)
+        if core.global_checkpoint is not None:
+            known = min(core.global_checkpoint.seq_no, self.durable_seq_no)
             if known < core.opened_seq_nos[1]:
                 return log.tail[0]  # Operations in flight when the copy closed are now in segments.
-            return None if known >= log.tail[1] or newest_change(core.state, ids) <= known else log.tail[0]
+            return None if known >= log.tail[1] or last_buffered_seq_no(core.state, ids) <= known else log.tail[0]
         synced = log.synced
         if synced[0] >= log.tail[0] or not core.layout.is_synchronous:
             return None
-        return None if newest_change(core.state, ids) <= synced[1] else log.tail[0]
+        return None if last_buffered_seq_no(core.state, ids) <= synced[1] else log.tail[0]
 
     def stores_large_integer(self, source: str) -> bool:
         """Return True if any row, refreshed or not, has an integer beyond 2**53 in the column or sub-column."""
@@ -309,7 +309,7 @@ class Shard:
         """
         self._core.raise_if_unusable()
         self._core.check_sizes()
-        self.wake()
+        self.prepare_for_search()
         return live_blocks(self._core, self._core.state.segments, ranges)
 
     def search(self, request: SearchRequest) -> list[pa.RecordBatch]:
@@ -317,16 +317,16 @@ class Shard:
 
         Raises StaleRouting for an index that this node does not know, and BadRequest for an invalid query.
         """
-        self.wake()
-        return self._searched(ShardText.search, request)
+        self.prepare_for_search()
+        return self._search_with_retry(ShardText.search, request)
 
     def matches(self, request: SearchRequest) -> Matches:
         """Return which rows match a full-text search, without reading them.
 
         Ignores ``ranges``, and raises the errors of :meth:`search`.
         """
-        self.wake()
-        return self._searched(ShardText.matches, request)
+        self.prepare_for_search()
+        return self._search_with_retry(ShardText.matches, request)
 
     def blocks_of(self, matches: Matches, ranges: Sequence[ColumnRange]) -> list[LiveBlock]:
         """Return the live blocks of the segments that ``matches`` was computed on, skipping those that ``ranges`` rule
@@ -334,12 +334,12 @@ class Shard:
         """
         return live_blocks(self._core, matches.segments, ranges)
 
-    def best(self, request: SearchRequest) -> list[tuple[Any, ...]]:
+    def search_top_k(self, request: SearchRequest) -> list[tuple[Any, ...]]:
         """Run a full-text search with a limit, and return the top rows as tuples of SQL values (``_doc`` and ``_raw``
         as JSON strings).
         """
-        self.wake()
-        return self._searched(ShardText.best, request)
+        self.prepare_for_search()
+        return self._search_with_retry(ShardText.search_top_k, request)
 
     def short_search(self, request: SearchRequest) -> ShortSearch | None:
         """Prepare a top-k search if its cost is known and nothing has to be built or refreshed first.
@@ -347,19 +347,19 @@ class Shard:
         Otherwise return None; the caller then uses :meth:`search_top_k`.
         """
         core = self._core
-        if core.failure is not None or core.is_closed or self.unsettled_seq_no is not None:
+        if core.failure is not None or core.is_closed or self.in_doubt_seq_no is not None:
             return None
         if core.buffered_bytes and self.is_search_idle:
             return None
-        self.note_search()
-        return core.text.short_search(core.state.segments, request, core.layout, core.damaged)
+        self.record_search()
+        return core.text.short_search(core.state.segments, request, core.layout, core.fail_as_corrupt)
 
     def estimate_hits(self, query: TextQuery) -> int:
         """Estimate the number of matching rows from document frequencies, in a few µs.
 
         Deleted rows count, so it may be slightly high.
         """
-        return self._searched(ShardText.estimate_hits, query)
+        return self._search_with_retry(ShardText.estimate_hits, query)
 
     @property
     def text_view_failure(self) -> str | None:
@@ -368,7 +368,7 @@ class Shard:
         """
         return self._core.text.view_failure
 
-    def _searched(self, ask: Callable[[ShardText, tuple[LiveSegment, ...], Q, Layout], T], question: Q) -> T:
+    def _search_with_retry(self, ask: Callable[[ShardText, tuple[LiveSegment, ...], Q, Layout], T], question: Q) -> T:
         """Call ``ask`` on the text indexes of the current segments, retrying if a merge removes segments before they
         are opened.
         """
@@ -380,7 +380,7 @@ class Shard:
             try:
                 return ask(core.text, segments, question, core.layout)
             except SegmentDamaged as error:
-                raise core.damaged(error) from error
+                raise core.fail_as_corrupt(error) from error
             except FileNotFoundError as error:
                 if attempt + 1 == _STATE_ATTEMPTS or core.state.segments is segments:
                     core.fail(error)
@@ -392,7 +392,7 @@ class Shard:
 
         Touches no file, because the node calls it on every copy each second.
         """
-        self._core.raise_if_over()
+        self._core.raise_if_failed_or_closed()
         return sum(live.live_count for live in self._core.state.segments)
 
     def segments(self) -> list[Segment]:
@@ -413,7 +413,7 @@ class Shard:
             if found is None:
                 return None
             blocks.extend(found)
-        return joined_bounds(blocks)
+        return combine_bounds(blocks)
 
     # --- durability --------------------------------------------------------------------------------------------------
 
@@ -422,12 +422,12 @@ class Shard:
         """Return True if writes are acknowledged only once they are durable (table setting ``translog.durability``)."""
         return self._core.layout.is_synchronous
 
-    def may_tell(self, position: int) -> bool:
+    def may_acknowledge(self, position: int) -> bool:
         """Return True if the writes up to this translog position are durable and replicated enough to
         be acknowledged.
         """
         core = self._core
-        if core.confirmation is not None and core.confirmation.seq_no < core.log.tail[1]:
+        if core.global_checkpoint is not None and core.global_checkpoint.seq_no < core.log.tail[1]:
             return False
         return core.log.synced[0] >= position or not core.layout.is_synchronous
 
@@ -469,12 +469,12 @@ class Shard:
     def buffer_bytes_max(self, value: int) -> None:
         self._core.buffer_bytes_max = value
 
-    def share_turns(self, turn: threading.Lock) -> None:
+    def share_small_segment_lock(self, lock: threading.Lock) -> None:
         """Set the lock that is shared between shards so that only one of them builds a small segment at a time."""
-        self._core.turn = turn
+        self._core.small_segment_lock = lock
 
     @property
-    def is_above_share(self) -> bool:
+    def is_over_quota(self) -> bool:
         """Return True if the write buffer or the translog exceeds its quota, so that an early refresh
         or flush is due.
         """
@@ -506,9 +506,9 @@ class Shard:
         return self._core.buffered_bytes
 
     @property
-    def is_put_off(self) -> bool:
+    def is_maintenance_deferred(self) -> bool:
         """Return True if background maintenance is postponed after a recent error, such as a full disk."""
-        return self._core.is_put_off
+        return self._core.is_maintenance_deferred
 
     @property
     def wants_space(self) -> bool:
@@ -520,14 +520,14 @@ class Shard:
         return len(self._core.state.segments)
 
     @property
-    def is_behind(self) -> bool:
+    def needs_refresh(self) -> bool:
         """Return True if the next search must refresh first, because a search on another copy may have seen newer
         operations.
         """
-        return self._core.is_behind
+        return self._core.needs_refresh
 
     @property
-    def is_searched(self) -> bool:
+    def was_searched_recently(self) -> bool:
         """Return True if the shard was searched or opened within ``limits.SEARCH_IDLE_S``."""
         core = self._core
         return core.clock.monotonic() - core.searched_at <= limits.SEARCH_IDLE_S
@@ -540,23 +540,25 @@ class Shard:
         An explicit ``refresh_interval`` keeps periodic refreshes running.
         """
         core = self._core
-        return core.is_behind or (not self.is_searched and "refresh_interval" not in core.layout.definition.settings)
+        return core.needs_refresh or (
+            not self.was_searched_recently and "refresh_interval" not in core.layout.definition.settings
+        )
 
-    def note_search(self) -> None:
+    def record_search(self) -> None:
         """Record a search on this or another copy of the shard, so that it keeps refreshing."""
         self._core.searched_at = self._core.clock.monotonic()
 
-    def wake(self) -> None:
+    def prepare_for_search(self) -> None:
         """Record a search, refreshing first if the shard is search-idle. In that case, call it on a worker thread.
 
         Raises the errors of :meth:`catch_up`.
         """
         core = self._core
-        if core.is_behind:
+        if core.needs_refresh:
             self.catch_up()
         elif self.is_search_idle and core.buffered_bytes:
             self._maintainer.refresh_if_possible()
-        self.note_search()
+        self.record_search()
 
     def catch_up(self) -> None:
         """Make visible the rows that searches on another copy, or before a restart, may already have seen.
@@ -567,16 +569,16 @@ class Shard:
         """
         core = self._core
         # Read this first: a replica increases it only after it has buffered the operations.
-        must_show = min(core.must_show, core.max_seq_no)
+        must_show = min(core.required_visible_seq_no, core.max_seq_no)
         if not core.buffered_bytes:
-            core.shown = max(core.shown, must_show)  # Those operations changed nothing.
+            core.visible_seq_no = max(core.visible_seq_no, must_show)  # Those operations changed nothing.
             return
         try:
             self._maintainer.refresh()
-        except PUT_OFF as error:
-            if core.shown >= must_show:
+        except DEFERRABLE_ERRORS as error:
+            if core.visible_seq_no >= must_show:
                 return  # Only newer rows are still buffered.
-            if self.is_following:
+            if self.is_replica:
                 core.fail(f"it cannot show the rows that its primary shows: {core.last_error}")
                 raise ShardFailed(str(core.failure)) from error
             raise type(error)(f"A search would miss rows that cannot be refreshed: {core.last_error}") from error
@@ -586,9 +588,9 @@ class Shard:
         """Return True if :meth:`merge` may find work. Cheap while the segments and the definition are unchanged."""
         return self._merger.is_wanted
 
-    def relieve(self) -> None:
+    def enforce_limits(self) -> None:
         """Refresh or flush if the write buffer or the translog exceeds its quota. Call on a worker thread."""
-        self._maintainer.relieve()
+        self._maintainer.enforce_limits()
 
     def refresh(self) -> bool:
         """Make all rows written before the call visible to scans. Return False if there was nothing new.
@@ -596,7 +598,7 @@ class Shard:
         Raises DiskFull, in which case the rows wait for the next refresh. Call on a worker thread.
         """
         is_changed = self._maintainer.refresh()
-        self._merger.relieve()
+        self._merger.enforce_segment_limit()
         return is_changed
 
     def flush(self) -> None:
@@ -643,9 +645,9 @@ class Shard:
         """
         return scrub(self._core, pause=pause)
 
-    def figures(self) -> tuple[int, ...]:
+    def metrics(self) -> tuple[int, ...]:
         """Return the values of the shard's metrics, in the order of ``SHARD_METRICS``."""
-        return shard_figures(self._core)
+        return shard_metrics(self._core)
 
     def stats(self) -> ShardStats:
         """Return the current statistics. Also works on a failed or closed shard."""

@@ -26,7 +26,7 @@ def shard_stats(core: ShardCore) -> ShardStats:
             format=live.segment.entry.format,
             files=len(live.segment.entry.files),
             is_merging=live.segment.number in merging,
-            is_compressed=any(piece.raw_size for block in live.segment.blocks for piece in block.pieces),
+            is_compressed=any(piece.raw_size for block in live.segment.blocks for piece in block.chunks),
         )
         for live in state.segments
     )
@@ -43,16 +43,16 @@ def shard_stats(core: ShardCore) -> ShardStats:
         translog_operations=log.operations,
         translog_generation=log.generation,
         uncommitted_bytes=log.size_bytes,
-        refresh_count=core.tally.refreshes,
-        flush_count=core.tally.flushes,
-        merge_count=core.tally.merges,
+        refresh_count=core.counters.refreshes,
+        flush_count=core.counters.flushes,
+        merge_count=core.counters.merges,
         segments=segments,
         path=str(core.directory),
         primary_term=core.primary_term,
-        refresh_s=core.tally.refresh_s,
-        flush_s=core.tally.flush_s,
-        merge_s=core.tally.merge_s,
-        merged_bytes=core.tally.merged_bytes,
+        refresh_s=core.counters.refresh_s,
+        flush_s=core.counters.flush_s,
+        merge_s=core.counters.merge_s,
+        merged_bytes=core.counters.merged_bytes,
         merges_running=len(core.merging),
         opening_s=core.opening_s,
         was_created=core.was_created,
@@ -62,7 +62,7 @@ def shard_stats(core: ShardCore) -> ShardStats:
 
 
 #: The name and description of each value that :func:`shard_metrics` returns.
-SHARD_FIGURES: Final = {
+SHARD_METRICS: Final = {
     "rows": "Rows in all copies, as of their last refresh",
     "segments": "Segments in all copies",
     "segment_bytes": "Size of the segments in all copies",
@@ -73,10 +73,10 @@ SHARD_FIGURES: Final = {
 }
 
 
-def shard_figures(core: ShardCore) -> tuple[int, ...]:
+def shard_metrics(core: ShardCore) -> tuple[int, ...]:
     """Return the values of ``SHARD_METRICS`` for one copy. They are summed over the node at every scrape."""
     segments, rows, size = core.state.segments, 0, 0
     for live in segments:
         rows += live.live_count
         size += live.segment.size_bytes
-    return rows, len(segments), size, core.log.size_bytes, core.buffered_bytes, len(core.merging), core.tally.merges
+    return rows, len(segments), size, core.log.size_bytes, core.buffered_bytes, len(core.merging), core.counters.merges

@@ -15,10 +15,10 @@ from typing import Final
 import numpy as np
 import pyarrow as pa
 
-from cratepy.storage.bulk_hashing import mixed
-from cratepy.storage.codes import codes_of, has_codes
-from cratepy.storage.decoding import dictionary_of
-from cratepy.storage.encoding import Encoding, Piece, is_fixed
+from cratepy.storage.bulk_hashing import splitmix64
+from cratepy.storage.codes import has_codes, read_codes
+from cratepy.storage.decoding import read_dictionary
+from cratepy.storage.encoding import ColumnChunk, Encoding, is_fixed_width
 
 #: Smaller blocks get no sketch: they are merged soon, and a sketch would be a large share of their size.
 _ROWS_MIN: Final = 4_096
@@ -30,26 +30,26 @@ _ODD: Final = np.uint64(0x9E3779B97F4A7C15)
 _WORD: Final = 8
 
 
-def sketch_of(array: pa.Array, piece: Piece, data: bytes) -> bytes:
+def build_sketch(array: pa.Array, chunk: ColumnChunk, data: bytes) -> bytes:
     """Return the HyperLogLog sketch of a column chunk, given its values and its encoded form.
 
     The result is empty for small blocks, for types other than numbers, times and strings, and if min/max allow at most
     256 values.
     """
-    is_narrow = piece.encoding is Encoding.FRAME and piece.width <= 1 and not piece.step
+    is_narrow = chunk.encoding is Encoding.FRAME and chunk.width <= 1 and not chunk.step
     if (
         len(array) - array.null_count < _ROWS_MIN
         or is_narrow
-        or not (is_fixed(array.type) or array.type == pa.string())
+        or not (is_fixed_width(array.type) or array.type == pa.string())
     ):
         return b""
-    values = _fewer_values(array, piece, pa.py_buffer(data))
-    hashes = mixed(_ODD + (_text_words(values) if values.type == pa.string() else _number_words(values)))
+    values = _values_to_hash(array, chunk, pa.py_buffer(data))
+    hashes = splitmix64(_ODD + (_text_words(values) if values.type == pa.string() else _number_words(values)))
     # One hash in 32 starts with five zeros. With many values these fill every register, so the other hashes cannot
     # matter.
-    least = _least(hashes[hashes < 1 << (64 - _RARE_BITS)])
+    least = _register_minimums(hashes[hashes < 1 << (64 - _RARE_BITS)])
     if int(least.max()) == _NONE:
-        least = _least(hashes)
+        least = _register_minimums(hashes)
     return (_RANK_BITS + 1 - np.frexp(least.astype(float))[1]).astype(np.uint8).tobytes()
 
 
@@ -61,17 +61,17 @@ def distinct_count(sketches: Sequence[bytes]) -> float:
     return _REGISTERS * math.log(_REGISTERS / empty) if empty and estimate <= 2.5 * _REGISTERS else estimate
 
 
-def _fewer_values(array: pa.Array, piece: Piece, data: pa.Buffer) -> pa.Array:
+def _values_to_hash(array: pa.Array, chunk: ColumnChunk, data: pa.Buffer) -> pa.Array:
     """Return the non-NULL values of a chunk, deduplicated if its encoding makes that cheap."""
-    if piece.encoding is Encoding.DICTIONARY:
-        return dictionary_of(piece, data, len(array), array.type)
-    if not has_codes(piece, array.type):
+    if chunk.encoding is Encoding.DICTIONARY:
+        return read_dictionary(chunk, data, len(array), array.type)
+    if not has_codes(chunk, array.type):
         return array.drop_null()
-    codes = codes_of(piece, data, len(array), array.type)
-    return replace(codes, numbers=np.bincount(codes.numbers).nonzero()[0]).decoded()
+    codes = read_codes(chunk, data, len(array), array.type)
+    return replace(codes, numbers=np.bincount(codes.numbers).nonzero()[0]).decode()
 
 
-def _least(hashes: np.ndarray) -> np.ndarray:
+def _register_minimums(hashes: np.ndarray) -> np.ndarray:
     """Return the minimum of the upper hash bits for each register. The low byte of a hash selects its register."""
     least: np.ndarray = np.full(_REGISTERS, _NONE, np.uint64)
     np.minimum.at(least, (hashes & (_REGISTERS - 1)).view(np.int64), hashes >> (64 - _RANK_BITS))

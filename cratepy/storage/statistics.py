@@ -58,7 +58,7 @@ def value_bounds(array: pa.Array) -> tuple[Scalar, Scalar]:
         return None, None
     minimum, maximum = found["min"].as_py(), found["max"].as_py()
     if isinstance(minimum, str):
-        return minimum[:_TEXT_BOUND_CHARS], _text_above(maximum)
+        return minimum[:_TEXT_BOUND_CHARS], _string_upper_bound(maximum)
     return (minimum, maximum) if factor == 1 else (minimum * factor, maximum * factor)
 
 
@@ -76,7 +76,7 @@ def _float_bounds(array: pa.Array) -> tuple[Scalar, Scalar]:
     return float(numbers.min()) if len(numbers) else None, None
 
 
-def _text_above(text: str) -> str | None:
+def _string_upper_bound(text: str) -> str | None:
     """Return a short string that is greater than or equal to ``text``, or None if there is none."""
     if len(text) <= _TEXT_BOUND_CHARS:
         return text
@@ -89,7 +89,7 @@ def _text_above(text: str) -> str | None:
     return None
 
 
-def joined_bounds(blocks: Iterable[BlockStatistics]) -> Bounds | None:
+def combine_bounds(blocks: Iterable[BlockStatistics]) -> Bounds | None:
     """Combine the statistics of several blocks. Return None if a block with values has no minimum or maximum."""
     minimum: Scalar = None
     maximum: Scalar = None

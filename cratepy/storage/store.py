@@ -22,7 +22,7 @@ from cratepy.model.schema import TableDefinition
 from cratepy.storage.columns import ColumnCache
 from cratepy.storage.committer import Committer
 from cratepy.storage.filesystem import FileSystem, RealFileSystem
-from cratepy.storage.follower import Following
+from cratepy.storage.follower import PrimaryHistory
 from cratepy.storage.incoming import INCOMING_SUFFIX, IncomingCopy
 from cratepy.storage.manifest import Manifest
 from cratepy.storage.recovery import read_last_seq_no
@@ -41,10 +41,10 @@ class ShardStore:
         process's memory limit.
         """
         self._path = path / _DIRECTORY
-        self._memory_share = None if memory_bytes is None else memory_bytes // 8
+        self._memory_quota = None if memory_bytes is None else memory_bytes // 8
         self._clock = clock
         self._files = RealFileSystem() if files is None else files
-        self._cache = ColumnCache(self._at_most(limits.COLUMN_CACHE_BYTES_MAX))
+        self._cache = ColumnCache(self._cap_to_memory_quota(limits.COLUMN_CACHE_BYTES_MAX))
         self._committer = Committer()
         self._shards: dict[tuple[str, int], Shard] = {}
         self._by_table: dict[str, dict[int, Shard]] = {}
@@ -55,14 +55,14 @@ class ShardStore:
         self._incoming = weakref.WeakValueDictionary[tuple[str, int, str], IncomingCopy]()
         #: The cached result of :meth:`shards`, reset when a copy is opened or closed.
         self._sorted: list[Shard] | None = None
-        self._buffer_share = 0
+        self._buffer_quota = 0
         #: The tables whose parent directories are known to be durable, except for directories created since.
-        self._named: set[str] = set()
+        self._synced_tables: set[str] = set()
         #: True if the directory of all tables, and the entries it had at startup, are known to be durable.
-        self._is_named = False
+        self._is_root_synced = False
         self._lock = threading.Lock()
         #: Shared by all shards; see :meth:`Shard.share_small_segment_lock`.
-        self._segment_turn = threading.Lock()
+        self._small_segment_lock = threading.Lock()
 
     @property
     def path(self) -> Path:
@@ -77,7 +77,7 @@ class ShardStore:
         *,
         primary_term: int,
         create: bool,
-        following: Following | None = None,
+        following: PrimaryHistory | None = None,
         is_wanted: Callable[[], bool] = lambda: True,
     ) -> Shard:
         """Open a shard copy and replay its translog. With ``create``, create an empty copy if none has this allocation
@@ -106,7 +106,7 @@ class ShardStore:
         *,
         primary_term: int,
         create: bool,
-        following: Following | None,
+        following: PrimaryHistory | None,
     ) -> Shard:
         self._close_shard(definition.uuid, shard)
         directory = self._path / definition.uuid / str(shard) / allocation_id
@@ -125,24 +125,24 @@ class ShardStore:
                 following=following,
             )
             try:
-                self._sync_names(directory, is_new=opened.was_created)
+                self._sync_parent_directories(directory, is_new=opened.was_created)
             except OSError:
                 opened.close()
                 raise
         except BaseException:
             # The next attempt will not regard the directories left by this one as new, so make it sync them all.
-            self._named.discard(definition.uuid)
-            self._is_named = False
+            self._synced_tables.discard(definition.uuid)
+            self._is_root_synced = False
             raise
-        opened.share_turns(self._segment_turn)
+        opened.share_small_segment_lock(self._small_segment_lock)
         with self._lock:
             self._shards[definition.uuid, shard] = opened
             self._by_table.setdefault(definition.uuid, {})[shard] = opened
             self._sorted = None
-            self._share_buffer(opened)
+            self._update_buffer_quotas(opened)
         return opened
 
-    def _sync_names(self, directory: Path, *, is_new: bool) -> None:
+    def _sync_parent_directories(self, directory: Path, *, is_new: bool) -> None:
         """Sync the parent directories of a copy, because the process that created them may have been killed before
         doing so.
 
@@ -151,18 +151,18 @@ class ShardStore:
         """
         of_shard, of_table = directory.parent, directory.parent.parent
         self._files.sync_directory(of_shard)
-        is_first = of_table.name not in self._named
+        is_first = of_table.name not in self._synced_tables
         if is_new or is_first:
             self._files.sync_directory(of_table)
         if is_first:
-            if is_new or not self._is_named:
+            if is_new or not self._is_root_synced:
                 self._files.sync_directory(self._path)
-            if not self._is_named:
+            if not self._is_root_synced:
                 self._files.sync_directory(self.path)
-                self._is_named = True
-            self._named.add(of_table.name)
+                self._is_root_synced = True
+            self._synced_tables.add(of_table.name)
 
-    def incoming(self, table_uuid: str, shard: int, allocation_id: str, manifest: Manifest) -> IncomingCopy:
+    def receive_copy(self, table_uuid: str, shard: int, allocation_id: str, manifest: Manifest) -> IncomingCopy:
         """Start receiving a copy's files from another node.
 
         Once they are complete, the copy is opened like any other.
@@ -176,7 +176,7 @@ class ShardStore:
     def shard(self, table_uuid: str, shard: int) -> Shard | None:
         """Return the open copy of a shard if it is the primary, otherwise None."""
         copy = self._shards.get((table_uuid, shard))
-        return copy if copy is not None and copy.is_leading else None
+        return copy if copy is not None and copy.is_primary else None
 
     def copy(self, table_uuid: str, shard: int) -> Shard | None:
         """Return the open copy of a shard, whether primary or replica, or None."""
@@ -220,7 +220,7 @@ class ShardStore:
                 if not of_table:
                     del self._by_table[table_uuid]
                 self._sorted = None
-                self._share_buffer(None)
+                self._update_buffer_quotas(None)
         if found is not None:
             found.close()
 
@@ -284,7 +284,7 @@ class ShardStore:
                 locks.enter_context(self._get_opening_lock(table_uuid, shard))
                 self._close_shard(table_uuid, shard)
             self._files.remove_tree(self.table_path(table_uuid))
-        self._named.discard(table_uuid)
+        self._synced_tables.discard(table_uuid)
         with self._lock:
             for key in [key for key, opening in self._opening.items() if key[0] == table_uuid and not opening.locked()]:
                 del self._opening[key]
@@ -335,19 +335,19 @@ class ShardStore:
 
     @property
     def buffered_bytes_max(self) -> int:
-        return self._at_most(limits.WRITE_BUFFER_BYTES_MAX)
+        return self._cap_to_memory_quota(limits.WRITE_BUFFER_BYTES_MAX)
 
-    def _at_most(self, size: int) -> int:
+    def _cap_to_memory_quota(self, size: int) -> int:
         """Return ``size``, capped at an eighth of the process's memory limit if there is one."""
-        return size if self._memory_share is None else min(size, self._memory_share)
+        return size if self._memory_quota is None else min(size, self._memory_quota)
 
-    def _share_buffer(self, opened: Shard | None) -> None:
+    def _update_buffer_quotas(self, opened: Shard | None) -> None:
         """Recompute each open shard's write buffer quota after a copy was opened or closed."""
         # Distribute only half of the memory, to leave room for frozen buffers that are being written.
         share = self.buffered_bytes_max // 2 // max(1, len(self._shards))
         share = max(limits.SHARD_BUFFER_BYTES_MIN, min(limits.SHARD_BUFFER_BYTES_MAX, share))
-        if share != self._buffer_share:
-            self._buffer_share = share
+        if share != self._buffer_quota:
+            self._buffer_quota = share
             for shard in self._shards.values():
                 shard.buffer_bytes_max = share
         elif opened is not None:

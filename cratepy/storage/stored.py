@@ -18,13 +18,13 @@ from cratepy import limits
 from cratepy.errors import ShardFailed
 from cratepy.model.arrow import arrow_type, stored_type
 from cratepy.model.types import BIGINT, BYTE, INTEGER, SMALLINT, TEXT, TIMESTAMPTZ, DataType
-from cratepy.model.utf8 import holds_text, is_utf8, mended
+from cratepy.model.utf8 import escape_invalid_utf8, holds_text, is_utf8
 from cratepy.records import dataclass
-from cratepy.storage.cells import CellReader, as_type, cell_reader
-from cratepy.storage.codes import Codes, codes_of, has_codes
-from cratepy.storage.columns import VIEW_BYTES, ColumnCache, selected_views
-from cratepy.storage.decoding import decode, decode_views, piece_reader
-from cratepy.storage.encoding import Encoding, Piece
+from cratepy.storage.cells import CellReader, cast_stored_column, cell_reader
+from cratepy.storage.codes import Codes, has_codes, read_codes
+from cratepy.storage.columns import VIEW_BYTES, ColumnCache, take_string_views
+from cratepy.storage.decoding import chunk_reader, decode, decode_views
+from cratepy.storage.encoding import ColumnChunk, Encoding
 from cratepy.storage.hashing import checksum_of
 
 #: Level 3 saves a tenth more than level 1 and takes twice as long (2 µs per row of 31 columns). Higher levels gain
@@ -53,7 +53,7 @@ class SegmentDamaged(ShardFailed):
 class StoredColumns:
     """The mapped ``columns`` file of a segment and its schema, shared by all its blocks."""
 
-    __slots__ = ("cache", "data", "has_sound_texts", "key", "path", "places", "schema")
+    __slots__ = ("cache", "column_indexes", "data", "has_valid_utf8", "key", "path", "schema")
 
     def __init__(
         self,
@@ -70,23 +70,23 @@ class StoredColumns:
         self.path = path
         self.cache = cache
         self.key = key
-        self.has_sound_texts = has_sound_texts
+        self.has_valid_utf8 = has_sound_texts
         #: The index of each source among a block's column chunks.
-        self.places: Mapping[str, int] = {name: place for place, name in enumerate(schema.names)}
+        self.column_indexes: Mapping[str, int] = {name: column_index for column_index, name in enumerate(schema.names)}
 
 
 @dataclass(frozen=True, slots=True)
-class KeptBlock:
+class EncodedBlock:
     """An already encoded block that a merge copies into the new segment unchanged: its column chunks
     and their bytes.
     """
 
     num_rows: int
-    pieces: Sequence[tuple[Piece, pa.Buffer]]
+    chunks: Sequence[tuple[ColumnChunk, pa.Buffer]]
 
     @property
     def nbytes(self) -> int:
-        return sum(piece.size for piece, _ in self.pieces)
+        return sum(chunk.size for chunk, _ in self.chunks)
 
 
 def _read_null(row: int) -> None:
@@ -96,20 +96,20 @@ def _read_null(row: int) -> None:
 class StoredBlock:
     """One block of a segment; the on-disk counterpart of :class:`~cratepy.storage.blocks.Block`. Thread-safe."""
 
-    __slots__ = ("_checked", "_columns", "_sound", "index", "pieces", "readers", "row_count")
+    __slots__ = ("_checked", "_columns", "_valid_utf8", "chunks", "index", "readers", "row_count")
 
-    def __init__(self, columns: StoredColumns, index: int, rows: int, pieces: Sequence[Piece]) -> None:
+    def __init__(self, columns: StoredColumns, index: int, rows: int, chunks: Sequence[ColumnChunk]) -> None:
         self._columns = columns
         self.index = index
         self.row_count = rows
-        self.pieces = pieces
+        self.chunks = chunks
         #: The cell readers that read in place, by source. Beyond ``BLOCK_READERS_MAX``, readers go into the node's
         #: cache.
         self.readers: dict[str, CellReader] = {}
         #: 1 for each column chunk whose checksum has been verified.
-        self._checked = bytearray(len(pieces))
+        self._checked = bytearray(len(chunks))
         #: Cached UTF-8 validity by column index. Used only for segments that do not guarantee it.
-        self._sound: dict[int, bool] = {}
+        self._valid_utf8: dict[int, bool] = {}
 
     @property
     def schema(self) -> pa.Schema:
@@ -118,7 +118,7 @@ class StoredBlock:
     @property
     def raw_bytes(self) -> int:
         """Return the size of the encoded columns before compression."""
-        return sum(piece.raw_size or piece.size for piece in self.pieces)
+        return sum(chunk.raw_size or chunk.size for chunk in self.chunks)
 
     @property
     def batch(self) -> pa.RecordBatch:
@@ -127,142 +127,154 @@ class StoredBlock:
 
     def batch_of(self, schema: pa.Schema) -> pa.RecordBatch:
         """Decode the columns of ``schema`` in storage representation, without caching."""
-        arrays = [self._array(self._columns.places[name]) for name in schema.names]
+        arrays = [self._decode_column(self._columns.column_indexes[name]) for name in schema.names]
         return pa.RecordBatch.from_arrays(arrays, schema=schema)
 
     def has(self, source: str) -> bool:
-        return source in self._columns.places
+        return source in self._columns.column_indexes
 
-    def described(self, source: str) -> Piece | None:
+    def chunk_metadata(self, source: str) -> ColumnChunk | None:
         """Return a column chunk's metadata without reading its bytes, or None if the block lacks the column."""
-        place = self._columns.places.get(source)
-        return None if place is None else self.pieces[place]
+        column_index = self._columns.column_indexes.get(source)
+        return None if column_index is None else self.chunks[column_index]
 
     def column(self, source: str) -> pa.Array | None:
         """Decode a column in storage representation, without caching.
 
         Return None if it was added later and so is all NULL.
         """
-        place = self._columns.places.get(source)
-        return None if place is None else self._array(place)
+        column_index = self._columns.column_indexes.get(source)
+        return None if column_index is None else self._decode_column(column_index)
 
-    def flight(self, source: str, data_type: DataType, live: np.ndarray | None) -> tuple[pa.Array, int]:
+    def execution_column(self, source: str, data_type: DataType, live: np.ndarray | None) -> tuple[pa.Array, int]:
         """Return the rows ``live`` of a column in execution representation, and the memory they use beyond the mapped
         file.
         """
-        place = self._columns.places[source]
-        piece = self._followed(place)
-        target, at_rest = arrow_type(data_type), self.schema.field(place).type
-        is_text = target == pa.string_view() and at_rest == pa.string()
-        is_few = live is not None and self.are_few(piece, live)
-        if piece.encoding is not Encoding.SAME and is_text and self._is_sound(place) and not is_few:
-            views, made = decode_views(piece, self._bytes(piece), self.row_count)
+        column_index = self._columns.column_indexes[source]
+        chunk = self._resolve_chunk(column_index)
+        target, storage_type = arrow_type(data_type), self.schema.field(column_index).type
+        is_text = target == pa.string_view() and storage_type == pa.string()
+        is_few = live is not None and self.is_sparse_selection(chunk, live)
+        if chunk.encoding is not Encoding.SAME and is_text and self._is_valid_utf8(column_index) and not is_few:
+            views, made = decode_views(chunk, self._bytes(chunk), self.row_count)
             if live is not None:
-                views = selected_views(views, live)
-            return views, made + piece.raw_size + _ENTRY_BYTES
-        array = self._array(place)
-        is_map = piece.encoding in (Encoding.PLAIN, Encoding.ARROW) and not piece.raw_size and self._is_sound(place)
+                views = take_string_views(views, live)
+            return views, made + chunk.raw_size + _ENTRY_BYTES
+        array = self._decode_column(column_index)
+        is_map = (
+            chunk.encoding in (Encoding.PLAIN, Encoding.ARROW)
+            and not chunk.raw_size
+            and self._is_valid_utf8(column_index)
+        )
         if live is not None:
             array, is_map = array.take(pa.array(live)), False
         if array.type != target:
-            array, is_map = as_type(array, target), False
+            array, is_map = cast_stored_column(array, target), False
         return array, _ENTRY_BYTES + (0 if is_map else array.get_total_buffer_size())
 
-    def are_few(self, piece: Piece, places: np.ndarray) -> bool:
+    def is_sparse_selection(self, chunk: ColumnChunk, positions: np.ndarray) -> bool:
         """Return True if so few rows of a PLAIN string chunk are selected that copying them is cheaper than building
         views.
         """
-        return piece.encoding is Encoding.PLAIN and len(places) * _FEW_ROWS < self.row_count
+        return chunk.encoding is Encoding.PLAIN and len(positions) * _FEW_ROWS < self.row_count
 
     def codes(self, source: str, data_type: DataType, live: np.ndarray | None) -> tuple[Codes | None, int]:
         """Return the dictionary codes of the rows ``live`` (None if not stored as codes), and the memory they may use
         beyond the mapped file.
         """
-        place = self._columns.places[source]
-        piece, at_rest = self._piece(place), self.schema.field(place).type
-        if not has_codes(piece, at_rest) or at_rest != stored_type(data_type) or not self._is_sound(place):
+        column_index = self._columns.column_indexes[source]
+        chunk, storage_type = self._verified_chunk(column_index), self.schema.field(column_index).type
+        if (
+            not has_codes(chunk, storage_type)
+            or storage_type != stored_type(data_type)
+            or not self._is_valid_utf8(column_index)
+        ):
             return None, _ENTRY_BYTES
-        codes = codes_of(piece, self._bytes(piece), self.row_count, at_rest)
-        codes = codes if live is None else codes.of_rows(live)
+        codes = read_codes(chunk, self._bytes(chunk), self.row_count, storage_type)
+        codes = codes if live is None else codes.take(live)
         made = codes.numbers.nbytes if codes.numbers.flags.owndata else 0
-        return codes, made + piece.raw_size + VIEW_BYTES * piece.count + _ENTRY_BYTES
+        return codes, made + chunk.raw_size + VIEW_BYTES * chunk.count + _ENTRY_BYTES
 
-    def _followed(self, place: int) -> Piece:
+    def _resolve_chunk(self, column_index: int) -> ColumnChunk:
         """Return the verified chunk at a column index, or the key column's chunk if it is a SAME reference to a string
         column.
         """
-        piece = self._piece(place)
-        if piece.encoding is Encoding.SAME:
-            other = self._columns.places[piece.source]
+        chunk = self._verified_chunk(column_index)
+        if chunk.encoding is Encoding.SAME:
+            other = self._columns.column_indexes[chunk.source]
             if self.schema.field(other).type == pa.string():
-                return self._piece(other)
-        return piece
+                return self._verified_chunk(other)
+        return chunk
 
-    def _array(self, place: int) -> pa.Array:
+    def _decode_column(self, column_index: int) -> pa.Array:
         """Decode the column at an index in storage representation, resolving SAME references and repairing invalid
         UTF-8.
         """
-        piece, at_rest = self._piece(place), self.schema.field(place).type
-        if piece.encoding is not Encoding.SAME:
-            array = decode(piece, self._bytes(piece), self.row_count, at_rest)
-            return array if self._is_sound(place) else mended(array)
-        key = self._array(self._columns.places[piece.source])
+        chunk, storage_type = self._verified_chunk(column_index), self.schema.field(column_index).type
+        if chunk.encoding is not Encoding.SAME:
+            array = decode(chunk, self._bytes(chunk), self.row_count, storage_type)
+            return array if self._is_valid_utf8(column_index) else escape_invalid_utf8(array)
+        key = self._decode_column(self._columns.column_indexes[chunk.source])
         if pa.types.is_timestamp(key.type):
             key = key.view(pa.int64())
         return key.cast(pa.string())
 
     @property
-    def has_sound_texts(self) -> bool:
+    def has_valid_utf8(self) -> bool:
         """Return True if every string in the block is valid UTF-8."""
-        return self._columns.has_sound_texts or all(self._is_sound(place) for place in range(len(self.pieces)))
+        return self._columns.has_valid_utf8 or all(
+            self._is_valid_utf8(column_index) for column_index in range(len(self.chunks))
+        )
 
-    def _is_sound(self, place: int) -> bool:
+    def _is_valid_utf8(self, column_index: int) -> bool:
         """Return True if the column at this index contains no invalid UTF-8."""
-        if self._columns.has_sound_texts:
+        if self._columns.has_valid_utf8:
             return True
-        sound = self._sound.get(place)
+        sound = self._valid_utf8.get(column_index)
         if sound is None:
-            piece, at_rest = self._piece(place), self.schema.field(place).type
-            if piece.encoding is Encoding.SAME:
-                sound = self._is_sound(self._columns.places[piece.source])
+            chunk, storage_type = self._verified_chunk(column_index), self.schema.field(column_index).type
+            if chunk.encoding is Encoding.SAME:
+                sound = self._is_valid_utf8(self._columns.column_indexes[chunk.source])
             else:
-                sound = not holds_text(at_rest) or is_utf8(decode(piece, self._bytes(piece), self.row_count, at_rest))
-            self._sound[place] = sound
+                sound = not holds_text(storage_type) or is_utf8(
+                    decode(chunk, self._bytes(chunk), self.row_count, storage_type)
+                )
+            self._valid_utf8[column_index] = sound
         return sound
 
     # --- bytes -------------------------------------------------------------------------------------------------------
 
-    def _piece(self, place: int) -> Piece:
+    def _verified_chunk(self, column_index: int) -> ColumnChunk:
         """Return the column chunk at an index, verifying its checksum on first use. Raises SegmentDamaged."""
-        piece = self.pieces[place]
-        if not self._checked[place]:
-            data = self._columns.data.slice(piece.offset, piece.size)
-            if checksum_of(data) != piece.checksum:
-                name = self.schema.names[place]
+        chunk = self.chunks[column_index]
+        if not self._checked[column_index]:
+            data = self._columns.data.slice(chunk.offset, chunk.size)
+            if checksum_of(data) != chunk.checksum:
+                name = self.schema.names[column_index]
                 raise SegmentDamaged(
                     f"{self._columns.path} is damaged: the checksum of column {name} of block {self.index} does not match"
                 )
-            self._checked[place] = 1
-        return piece
+            self._checked[column_index] = 1
+        return chunk
 
     def check(self, source: str) -> None:
         """Verify the checksum of a column that the block has. Raises SegmentDamaged."""
-        self._piece(self._columns.places[source])
+        self._verified_chunk(self._columns.column_indexes[source])
 
-    def _bytes(self, piece: Piece) -> pa.Buffer:
+    def _bytes(self, chunk: ColumnChunk) -> pa.Buffer:
         """Return a column chunk's encoded bytes, decompressing them if necessary."""
-        data = self._columns.data.slice(piece.offset, piece.size)
-        if piece.raw_size:
-            return ZSTD.decompress(data, decompressed_size=piece.raw_size)
+        data = self._columns.data.slice(chunk.offset, chunk.size)
+        if chunk.raw_size:
+            return ZSTD.decompress(data, decompressed_size=chunk.raw_size)
         return data
 
-    def kept(self) -> KeptBlock:
+    def as_encoded(self) -> EncodedBlock:
         """Return the block's verified on-disk bytes, for copying into another segment with the same
         schema and codec.
         """
-        pieces = [self._piece(place) for place in range(len(self.pieces))]
-        return KeptBlock(
-            self.row_count, [(piece, self._columns.data.slice(piece.offset, piece.size)) for piece in pieces]
+        chunks = [self._verified_chunk(column_index) for column_index in range(len(self.chunks))]
+        return EncodedBlock(
+            self.row_count, [(chunk, self._columns.data.slice(chunk.offset, chunk.size)) for chunk in chunks]
         )
 
     # --- cells -------------------------------------------------------------------------------------------------------
@@ -272,17 +284,17 @@ class StoredBlock:
         found = self.readers.get(source)
         if found is not None:
             return found
-        place = self._columns.places.get(source)
-        if place is None:
+        column_index = self._columns.column_indexes.get(source)
+        if column_index is None:
             self.readers[source] = _read_null
             return _read_null
-        piece, at_rest = self._piece(place), self.schema.field(place).type
-        if piece.encoding is Encoding.SAME:
-            reader = self.readers[source] = self._key_reader(piece)
+        chunk, storage_type = self._verified_chunk(column_index), self.schema.field(column_index).type
+        if chunk.encoding is Encoding.SAME:
+            reader = self.readers[source] = self._key_reader(chunk)
             return reader
-        is_sound = self._is_sound(place)
-        if is_sound and not piece.raw_size and len(self.readers) < limits.BLOCK_READERS_MAX:
-            in_place = piece_reader(piece, self._bytes(piece), self.row_count, at_rest, data_type)
+        is_sound = self._is_valid_utf8(column_index)
+        if is_sound and not chunk.raw_size and len(self.readers) < limits.BLOCK_READERS_MAX:
+            in_place = chunk_reader(chunk, self._bytes(chunk), self.row_count, storage_type, data_type)
             if in_place is not None:
                 self.readers[source] = in_place
                 return in_place
@@ -290,19 +302,19 @@ class StoredBlock:
         def make() -> tuple[CellReader, int]:
             made = None
             if is_sound:
-                made = piece_reader(piece, self._bytes(piece), self.row_count, at_rest, data_type)
+                made = chunk_reader(chunk, self._bytes(chunk), self.row_count, storage_type, data_type)
             if made is not None:
-                return made, _READER_BYTES + piece.raw_size
-            array = self._array(place)
+                return made, _READER_BYTES + chunk.raw_size
+            array = self._decode_column(column_index)
             return cell_reader(array, data_type), array.get_total_buffer_size() + _ENTRY_BYTES
 
         cached: CellReader = self._columns.cache.get((self._columns.key, source, self.index, "cells"), make)
         return cached
 
-    def _key_reader(self, piece: Piece) -> CellReader:
+    def _key_reader(self, chunk: ColumnChunk) -> CellReader:
         """Return a cell reader for ``_id`` that reads the key column and converts the value to a string."""
-        source = piece.source
-        data_type = _KEY_TYPES[self.schema.field(self._columns.places[source]).type]
+        source = chunk.source
+        data_type = _KEY_TYPES[self.schema.field(self._columns.column_indexes[source]).type]
         read, in_place = self.reader, self.reader(source, data_type)
         if source in self.readers:
             # This reader works in place, so capturing it pins no memory that the cache should be able to evict.

@@ -80,7 +80,7 @@ def with_subcolumn_fields(schema: pa.Schema, layout: Layout) -> pa.Schema:
     names = set(schema.names)
     fields = [
         pa.field(subcolumn.source, stored_type(subcolumn.type))
-        for subcolumn in layout.leaves.values()
+        for subcolumn in layout.subcolumns.values()
         if subcolumn.base in names
     ]
     if not fields:
@@ -89,9 +89,9 @@ def with_subcolumn_fields(schema: pa.Schema, layout: Layout) -> pa.Schema:
     return pa.schema([*own, *fields, *(field for field in schema if field.name.startswith("_"))])
 
 
-def shredded(batches: Iterable[pa.RecordBatch], schema: pa.Schema, layout: Layout) -> Iterator[pa.RecordBatch]:
+def shred_batches(batches: Iterable[pa.RecordBatch], schema: pa.Schema, layout: Layout) -> Iterator[pa.RecordBatch]:
     """Yield the batches with any missing sub-columns of ``schema`` added. Existing columns are unchanged."""
-    wanted = [layout.leaves[name] for name in schema.names if is_subcolumn_source(name)]
+    wanted = [layout.subcolumns[name] for name in schema.names if is_subcolumn_source(name)]
     for batch in batches:
         yield with_subcolumns(batch, wanted) if wanted else batch
 
@@ -115,7 +115,7 @@ def with_subcolumns(batch: pa.RecordBatch, wanted: Sequence[Subcolumn]) -> pa.Re
     return pa.RecordBatch.from_arrays(list(columns.values()), names=list(columns))
 
 
-def subcolumn_in_flight(block: StoredRows, subcolumn: Subcolumn, live: np.ndarray | None) -> tuple[pa.Array, int]:
+def extract_subcolumn(block: StoredRows, subcolumn: Subcolumn, live: np.ndarray | None) -> tuple[pa.Array, int]:
     """Extract a sub-column that the block does not store.
 
     Return its rows ``live`` in execution representation, and their memory.
@@ -134,7 +134,7 @@ def subcolumn_reader(subcolumn: Subcolumn, whole: CellReader) -> CellReader:
     """Return a cell reader that extracts a sub-column from the object that ``whole`` reads."""
 
     def read(row: int) -> Any:
-        return _value(whole(row), subcolumn)
+        return _extract_value(whole(row), subcolumn)
 
     return read
 
@@ -151,32 +151,32 @@ def shred(objects: pa.Array, subcolumns: Sequence[Subcolumn]) -> list[pa.Array]:
     if objects.null_count == len(objects):
         return [pa.nulls(len(objects), stored_type(subcolumn.type)) for subcolumn in subcolumns]
     if len(subcolumns) > _WIDE and pa.types.is_string(objects.type) and _is_sparse(objects, subcolumns):
-        return _by_presence(objects, subcolumns)
-    if all(_is_parsed(subcolumn.type) for subcolumn in subcolumns):
+        return _shred_sparse(objects, subcolumns)
+    if all(_is_arrow_parsable(subcolumn.type) for subcolumn in subcolumns):
         try:
-            return _by_arrow(objects, subcolumns)
+            return _shred_with_arrow(objects, subcolumns)
         except _ARROW_ERRORS:
             pass  # Some value does not have its declared type, so decode each in Python.
-    return _by_decoding(objects, subcolumns)
+    return _shred_with_python(objects, subcolumns)
 
 
-def _is_parsed(data_type: DataType) -> bool:
+def _is_arrow_parsable(data_type: DataType) -> bool:
     """Return True if Arrow's JSON reader can parse this type with the same result as the subscript operator."""
     while data_type.element is not None:
         data_type = data_type.element
     return data_type.kind in _PARSED and data_type.length is None
 
 
-def _by_arrow(objects: pa.Array, subcolumns: Sequence[Subcolumn]) -> list[pa.Array]:
+def _shred_with_arrow(objects: pa.Array, subcolumns: Sequence[Subcolumn]) -> list[pa.Array]:
     """Extract sub-columns with Arrow's JSON reader.
 
     Raises one of ``_ARROW_ERRORS`` if a value does not have its declared type.
     """
     if pa.types.is_list(objects.type):
-        inner = [_below(subcolumn, 0) for subcolumn in subcolumns]
-        return _of_elements(objects, lambda texts: _by_arrow(texts, inner))
-    root = _parsed_objects(objects, _Shape(subcolumns).arrow_type)
-    arrays = [_leaf_array(root, subcolumn).cast(stored_type(subcolumn.type)) for subcolumn in subcolumns]
+        inner = [_within_element(subcolumn, 0) for subcolumn in subcolumns]
+        return _map_elements(objects, lambda texts: _shred_with_arrow(texts, inner))
+    root = _parse_objects(objects, _Shape(subcolumns).arrow_type)
+    arrays = [_extract_field(root, subcolumn).cast(stored_type(subcolumn.type)) for subcolumn in subcolumns]
     if any(map(_has_large_doubles, arrays)) and pc.any(pc.match_substring_regex(objects, _LONG_INTEGER)).as_py():
         raise ValueError("the reader may have rounded an integer")
     return arrays
@@ -188,8 +188,8 @@ def _has_large_doubles(array: pa.Array) -> bool:
     return array.type == pa.float64() and (pc.max(pc.abs(array)).as_py() or 0) >= EXACT_INTEGER_MAX
 
 
-def _of_elements(lists: pa.Array, parts_of: Callable[[pa.Array], list[pa.Array]]) -> list[pa.Array]:
-    """Apply ``parts_of`` to the flattened elements of ``lists``, and regroup each resulting array into
+def _map_elements(lists: pa.Array, parts_of: Callable[[pa.Array], list[pa.Array]]) -> list[pa.Array]:
+    """Apply ``constrained_subcolumns`` to the flattened elements of ``lists``, and regroup each resulting array into
     the same lists.
     """
     first, last = lists.offsets[0].as_py(), lists.offsets[-1].as_py()
@@ -198,7 +198,7 @@ def _of_elements(lists: pa.Array, parts_of: Callable[[pa.Array], list[pa.Array]]
     return [pa.ListArray.from_arrays(offsets, p, mask=mask) for p in parts_of(lists.values.slice(first, last - first))]
 
 
-def _below(subcolumn: Subcolumn, keys: int) -> Subcolumn:
+def _within_element(subcolumn: Subcolumn, keys: int) -> Subcolumn:
     """Return the sub-column as seen from one element of its array, with the first ``keys`` keys removed
     from its path.
     """
@@ -219,7 +219,9 @@ class _Shape:
                 shape = shape._parts.setdefault(key, _Shape(()))
                 shape._is_array = shape._is_array or depth == subcolumn.array_at
             assert subcolumn.array_at != 0
-            shape._leaf = _parse_type(subcolumn.type if subcolumn.array_at is None else _below(subcolumn, 0).type)
+            shape._leaf = _parse_type(
+                subcolumn.type if subcolumn.array_at is None else _within_element(subcolumn, 0).type
+            )
 
     @property
     def arrow_type(self) -> pa.DataType:
@@ -235,7 +237,7 @@ def _parse_type(data_type: DataType) -> pa.DataType:
     return _PARSED[data_type.kind]
 
 
-def _parsed_objects(texts: pa.Array, shape: pa.DataType) -> pa.Array:
+def _parse_objects(texts: pa.Array, shape: pa.DataType) -> pa.Array:
     """Parse JSON strings into structs of type ``shape``, ignoring all other keys."""
     lines = pc.binary_join_element_wise(f'{{"{_ROOT}":', pc.fill_null(texts, "null"), "}\n", "")
     assert lines.null_count == 0
@@ -257,16 +259,16 @@ def _parsed_objects(texts: pa.Array, shape: pa.DataType) -> pa.Array:
     return column.chunk(0) if isinstance(column, pa.ChunkedArray) else column
 
 
-def _leaf_array(array: pa.Array, subcolumn: Subcolumn) -> pa.Array:
+def _extract_field(array: pa.Array, subcolumn: Subcolumn) -> pa.Array:
     """Extract a sub-column from parsed structs. It is NULL where an enclosing object is NULL."""
     if subcolumn.array_at is None:
         return pc.struct_field(array, list(subcolumn.path)) if subcolumn.path else array
     lists = pc.struct_field(array, list(subcolumn.path[: subcolumn.array_at]))
-    inner = _below(subcolumn, subcolumn.array_at)
-    return _of_elements(lists, lambda structs: [_leaf_array(structs, inner)])[0]
+    inner = _within_element(subcolumn, subcolumn.array_at)
+    return _map_elements(lists, lambda structs: [_extract_field(structs, inner)])[0]
 
 
-def _by_decoding(objects: pa.Array, subcolumns: Sequence[Subcolumn]) -> list[pa.Array]:
+def _shred_with_python(objects: pa.Array, subcolumns: Sequence[Subcolumn]) -> list[pa.Array]:
     """Extract sub-columns by decoding each JSON string in Python. Handles values of any type."""
     decode = msgspec.json.decode
     values: list[Any]
@@ -278,7 +280,7 @@ def _by_decoding(objects: pa.Array, subcolumns: Sequence[Subcolumn]) -> list[pa.
     else:
         values = [None if text is None else decode(text) for text in objects.to_pylist()]
     return [
-        to_arrow([_value(value, subcolumn) for value in values], subcolumn.type, at_rest=True)
+        to_arrow([_extract_value(value, subcolumn) for value in values], subcolumn.type, for_storage=True)
         for subcolumn in subcolumns
     ]
 
@@ -286,22 +288,22 @@ def _by_decoding(objects: pa.Array, subcolumns: Sequence[Subcolumn]) -> list[pa.
 def _is_sparse(objects: pa.Array, subcolumns: Sequence[Subcolumn]) -> bool:
     """Return True if a sample of the rows shows that few of the sub-columns are present."""
     sample = objects.take(pa.array(np.linspace(0, len(objects) - 1, _SAMPLE_ROWS, dtype=np.int64)))
-    present = sum(len(part) - part.null_count for part in _by_presence(sample, subcolumns))
+    present = sum(len(part) - part.null_count for part in _shred_sparse(sample, subcolumns))
     return bool(present < _SPARSE * len(sample) * len(subcolumns))
 
 
-def _by_presence(objects: pa.Array, subcolumns: Sequence[Subcolumn]) -> list[pa.Array]:
+def _shred_sparse(objects: pa.Array, subcolumns: Sequence[Subcolumn]) -> list[pa.Array]:
     """Extract sub-columns of wide, sparse objects in Python, at a cost per present value rather than per row and
     sub-column.
     """
     tree: dict[str, Any] = {}
-    for place, subcolumn in enumerate(subcolumns):
+    for index, subcolumn in enumerate(subcolumns):
         node, depth = tree, len(subcolumn.path) if subcolumn.array_at is None else subcolumn.array_at
         for key in subcolumn.path[: depth - 1]:
             node = node.setdefault(key, {})
         # Each entry has an output index and, inside an array of objects, the rest of the path.
         below = msgspec.structs.replace(subcolumn, path=subcolumn.path[depth:])
-        node.setdefault(subcolumn.path[depth - 1], []).append((place, below))
+        node.setdefault(subcolumn.path[depth - 1], []).append((index, below))
     rows: list[list[int]] = [[] for _ in subcolumns]
     values: list[list[Any]] = [[] for _ in subcolumns]
 
@@ -314,22 +316,22 @@ def _by_presence(objects: pa.Array, subcolumns: Sequence[Subcolumn]) -> list[pa.
                 if type(value) is dict:
                     note(value, wanted, row)
                 continue
-            for place, below in wanted:
-                rows[place].append(row)
-                values[place].append(value if not below.path else find_stored_value(value, below.path, 0))
+            for index, below in wanted:
+                rows[index].append(row)
+                values[index].append(value if not below.path else find_stored_value(value, below.path, 0))
 
     decode = msgspec.json.decode
     for row, text in enumerate(objects.to_pylist()):
         if text is not None:
             note(decode(text), tree, row)
-    return [_scattered(values[i], rows[i], len(objects), subcolumn.type) for i, subcolumn in enumerate(subcolumns)]
+    return [_scatter(values[i], rows[i], len(objects), subcolumn.type) for i, subcolumn in enumerate(subcolumns)]
 
 
-def _scattered(values: list[Any], rows: list[int], count: int, data_type: DataType) -> pa.Array:
+def _scatter(values: list[Any], rows: list[int], count: int, data_type: DataType) -> pa.Array:
     """Return an array of ``count`` rows with ``values`` at ``rows`` and NULL elsewhere."""
     if not values:
         return pa.nulls(count, stored_type(data_type))
-    array = to_arrow([read_stored_value(value, data_type) for value in values], data_type, at_rest=True)
+    array = to_arrow([read_stored_value(value, data_type) for value in values], data_type, for_storage=True)
     if len(rows) == count:
         return array
     places: np.ndarray = np.zeros(count, dtype=np.int32)
@@ -339,14 +341,14 @@ def _scattered(values: list[Any], rows: list[int], count: int, data_type: DataTy
     return array.take(pa.array(places, mask=is_missing))
 
 
-def _value(value: Any, subcolumn: Subcolumn) -> Any:
+def _extract_value(value: Any, subcolumn: Subcolumn) -> Any:
     """Return a sub-column's value from a decoded object, or NULL if the object has a value of another type there."""
     return read_stored_value(find_stored_value(value, subcolumn.path, subcolumn.array_at), subcolumn.type)
 
 
 #: The implementations, for tests that check that they agree.
-WAYS: Final[dict[str, Callable[[pa.Array, Sequence[Subcolumn]], list[pa.Array]]]] = {
-    "arrow": _by_arrow,
-    "decoding": _by_decoding,
-    "presence": _by_presence,
+IMPLEMENTATIONS: Final[dict[str, Callable[[pa.Array, Sequence[Subcolumn]], list[pa.Array]]]] = {
+    "arrow": _shred_with_arrow,
+    "decoding": _shred_with_python,
+    "presence": _shred_sparse,
 }

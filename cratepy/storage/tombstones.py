@@ -46,7 +46,7 @@ class Tombstones:
         #: All deletes from this seq_no on are known. None if tombstones are not being kept.
         self.known_from = known_from
 
-    def keep(self, *, is_wanted: bool, next_seq_no: int) -> None:
+    def set_enabled(self, *, is_wanted: bool, next_seq_no: int) -> None:
         """Start or continue keeping tombstones if ``is_wanted``. Otherwise discard them all and stop."""
         if not is_wanted:
             self.known_from = None

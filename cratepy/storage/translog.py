@@ -60,7 +60,7 @@ class TranslogWriter:
     Records whose writers wait for a sync are buffered, and the sync writes them all with one system call.
     """
 
-    __slots__ = ("_file", "_gathered", "_given", "_reserved", "_seed", "_write_lock", "end", "generation", "synced")
+    __slots__ = ("_allocated", "_buffered", "_file", "_reserved", "_seed", "_write_lock", "end", "generation", "synced")
 
     def __init__(self, file: AppendFile, *, generation: int, file_id: bytes, end: int) -> None:
         self._file = file
@@ -72,9 +72,9 @@ class TranslogWriter:
         self.synced = 0
         self._reserved = end
         #: The file is preallocated up to this offset, so writes below it cannot find the disk full.
-        self._given = 0
+        self._allocated = 0
         #: Buffered records, which the next write or sync writes to the file together.
-        self._gathered: list[bytes] = []
+        self._buffered: list[bytes] = []
         self._write_lock = threading.Lock()
 
     def append(self, payload: bytes, *, is_awaited: bool = False) -> int:
@@ -92,72 +92,72 @@ class TranslogWriter:
         head = _SEED.pack(self.end, length, synced)
         if length < _COPIED_BYTES_MAX:
             checksum = google_crc32c.extend(self._seed, head + payload)
-            is_gathered = is_awaited and end <= self._given and len(self._gathered) < limits.TRANSLOG_GATHERED_MAX
+            is_buffered = is_awaited and end <= self._allocated and len(self._buffered) < limits.TRANSLOG_GATHERED_MAX
         else:
             checksum = google_crc32c.extend(google_crc32c.extend(self._seed, head), payload)
-            is_gathered = False
+            is_buffered = False
         record = _RECORD.pack(_RECORD_MAGIC, length, checksum, synced) + payload
-        if is_gathered:
+        if is_buffered:
             # Buffer it before advancing ``end``, so that a sync that sees the new end also finds the record.
-            self._gathered.append(record)
+            self._buffered.append(record)
         else:
-            self._write_gathered()
+            self._write_buffered()
             try:
                 self._file.write(record)
             except OSError as error:
                 if is_disk_full(error):
                     # Remove the partial record, so that the next one starts where this one did.
-                    self._take_back()
+                    self._truncate_partial_record()
                 raise
         self.end = end
         return end
 
-    def _write_gathered(self) -> None:
+    def _write_buffered(self) -> None:
         """Write the buffered records, so that the file has everything up to the current ``end``.
 
         Thread-safe. Raises SyncFailed.
         """
-        gathered = self._gathered
-        if not gathered:
+        buffered = self._buffered
+        if not buffered:
             return
         with self._write_lock:
-            count = len(gathered)
+            count = len(buffered)
             if not count:
                 return  # another thread has written them
             try:
-                self._file.write(gathered[0] if count == 1 else b"".join(gathered[:count]))
+                self._file.write(buffered[0] if count == 1 else b"".join(buffered[:count]))
             except OSError as error:
                 # These records already have positions and buffered rows, so even a full disk (in preallocated space) is
                 # a final error.
                 raise SyncFailed(error.errno, error.strerror) from error
-            del gathered[:count]
+            del buffered[:count]
 
-    def _take_back(self) -> None:
+    def _truncate_partial_record(self) -> None:
         """Truncate the file to the last complete record, which also releases the preallocated space."""
         try:
             self._file.truncate(self.end)
         except OSError as error:
             raise OSError(errno.EIO, f"could not truncate a partial translog record: {error}") from error
         self._reserved = self.end
-        self._given = 0
+        self._allocated = 0
 
     def _reserve(self, needed: int) -> None:
         """Preallocate about twice the needed size, within limits, so that small logs stay small and large ones rarely
         preallocate.
         """
         # Write buffered records first, because a failed preallocation truncates the file.
-        self._write_gathered()
+        self._write_buffered()
         more = min(max(needed, limits.TRANSLOG_RESERVE_BYTES_MIN), limits.TRANSLOG_RESERVE_BYTES_MAX)
         self._reserved = needed + more
-        self._given = self._reserved if self._file.reserve(self._reserved) else 0
+        self._allocated = self._reserved if self._file.reserve(self._reserved) else 0
 
     def seal(self) -> None:
         """Release the preallocated space and sync the file. Nothing may be appended afterwards."""
-        self._write_gathered()
+        self._write_buffered()
         if self._reserved > self.end:
             self._file.truncate(self.end)
             self._reserved = self.end
-            self._given = 0
+            self._allocated = 0
             self.synced = 0
         self.sync()
 
@@ -168,7 +168,7 @@ class TranslogWriter:
         """
         end = self.end
         if end > self.synced:
-            self._write_gathered()
+            self._write_buffered()
             self._file.sync()
             self.synced = end
         return end
@@ -189,7 +189,7 @@ def create_translog(
     path = directory / translog_name(generation)
     file = files.create(path)
     try:
-        file.write(_beginning(header, file_id, first))
+        file.write(_initial_bytes(header, file_id, first))
     except OSError as error:
         file.close()
         if is_disk_full(error):
@@ -205,7 +205,7 @@ def created_bytes(first: bytes | None) -> int:
     return HEADER_BYTES + (0 if first is None else _RECORD.size + len(first))
 
 
-def _beginning(header: bytes, file_id: bytes, first: bytes | None) -> bytes:
+def _initial_bytes(header: bytes, file_id: bytes, first: bytes | None) -> bytes:
     """Return the initial bytes of a translog file: the header, its checksum and the optional first record."""
     beginning = header + _CHECKSUM.pack(google_crc32c.value(header))
     if first is None:
@@ -278,7 +278,7 @@ class TranslogReader:
         while self.end < len(self._data):
             found = self._record_at(self.end)
             if found is None:
-                self._refuse_damage()
+                self._raise_if_corrupt()
                 return
             payload, synced = found
             if synced > self.known_durable:
@@ -306,7 +306,7 @@ class TranslogReader:
         found = google_crc32c.extend(google_crc32c.extend(self._seed, head), pa.py_buffer(payload))
         return (payload, synced) if found == checksum else None
 
-    def _refuse_damage(self) -> None:
+    def _raise_if_corrupt(self) -> None:
         """Raise ShardFailed if a later valid record proves that the bad record at ``end`` had been durable."""
         tail = bytes(self._data[self.end :])
         at = tail.find(_RECORD_MAGIC_BYTES, 1)

@@ -22,7 +22,7 @@ from cratepy.storage.core import ShardCore
 from cratepy.storage.hashing import checksum_of
 from cratepy.storage.scanning import LiveBlock
 from cratepy.storage.segment import VECTORS_PREFIX, Segment, segment_name
-from cratepy.storage.segment_writing import write_whole
+from cratepy.storage.segment_writing import write_file
 from cratepy.storage.stored import SegmentDamaged
 
 #: The number of candidates that a search keeps while walking the graph. More improve recall but take longer.
@@ -39,7 +39,7 @@ class Neighbour(NamedTuple):
     squared_distance: float
     #: The index of the row's block among those searched, and its position in that block.
     block: int
-    place: int
+    position: int
 
 
 def indexed_sources(layout: Layout) -> list[str]:
@@ -64,17 +64,17 @@ def add_vector_indexes(core: ShardCore, segment: Segment, check: Callable[[], No
         length = core.layout.type_of(source).length or 1
         index = _empty_index(length)
         for block, first in zip(segment.blocks, segment.starts, strict=False):
-            places, matrix = _matrix(block.column(source), length)
-            for start in range(0, len(places), _ADDED_AT_ONCE):
+            positions, matrix = _to_matrix(block.column(source), length)
+            for start in range(0, len(positions), _ADDED_AT_ONCE):
                 check()
                 part = slice(start, start + _ADDED_AT_ONCE)
-                index.add(places[part] + first, matrix[part], threads=1)
-        file = write_whole(core.files, path, VECTORS_PREFIX + source, (index.save(),))
+                index.add(positions[part] + first, matrix[part], threads=1)
+        file = write_file(core.files, path, VECTORS_PREFIX + source, (index.save(),))
         segment.entry = msgspec.structs.replace(segment.entry, files=(*segment.entry.files, file))
     segment.map_vector_files(core.files, path)
 
 
-def nearest(
+def find_nearest(
     blocks: Sequence[LiveBlock],
     allowed: Sequence[np.ndarray | None],
     source: str,
@@ -90,34 +90,34 @@ def nearest(
     found: list[Neighbour] = []
     for segment, group in itertools.groupby(range(len(blocks)), lambda number: blocks[number].live.segment):
         own = {number: (blocks[number], allowed[number]) for number in group}
-        near = _by_index(own, source, target, count) if uses_index and source in segment.vector_files else []
+        near = _search_index(own, source, target, count) if uses_index and source in segment.vector_files else []
         if len(near) < count:
-            near = [one for number in own for one in _compared(number, *own[number], source, target, count)]
+            near = [one for number in own for one in _search_exact(number, *own[number], source, target, count)]
         found += near
     return sorted(found)[:count]
 
 
-def _compared(
+def _search_exact(
     number: int, block: LiveBlock, allowed: np.ndarray | None, source: str, target: np.ndarray, count: int
 ) -> list[Neighbour]:
     """Return the ``count`` nearest allowed rows of one block by exact search."""
     from usearch.index import MetricKind, search
 
     def make(column: pa.Array) -> tuple[tuple[np.ndarray, np.ndarray], int]:
-        places, matrix = _matrix(column, len(target))
-        is_map = block.selection is None and len(places) == len(column) and not column.values.buffers()[1].is_mutable
-        return (places, matrix), places.nbytes + (0 if is_map else matrix.nbytes)
+        positions, matrix = _to_matrix(column, len(target))
+        is_map = block.selection is None and len(positions) == len(column) and not column.values.buffers()[1].is_mutable
+        return (positions, matrix), positions.nbytes + (0 if is_map else matrix.nbytes)
 
-    places, matrix = block.derived(source, "matrix", make)
+    positions, matrix = block.compute_cached(source, "matrix", make)
     if allowed is not None:
-        places, matrix = places[allowed[places]], matrix[allowed[places]]
-    if not len(places):
+        positions, matrix = positions[allowed[positions]], matrix[allowed[positions]]
+    if not len(positions):
         return []
-    near = search(matrix, target, min(count, len(places)), MetricKind.L2sq, exact=True, threads=1)
-    return [Neighbour(distance, number, int(places[key])) for key, distance in near.to_list()]
+    near = search(matrix, target, min(count, len(positions)), MetricKind.L2sq, exact=True, threads=1)
+    return [Neighbour(distance, number, int(positions[key])) for key, distance in near.to_list()]
 
 
-def _by_index(
+def _search_index(
     blocks: dict[int, tuple[LiveBlock, np.ndarray | None]], source: str, target: np.ndarray, count: int
 ) -> list[Neighbour]:
     """Search one segment's vector index, requesting extra candidates because it knows neither filters nor deletes.
@@ -132,27 +132,27 @@ def _by_index(
     asked = 2 * count * segment.rows // max(counting, 1)
     if asked > limits.NEAREST_ROWS_MAX or asked * _CANDIDATE_COST > counting:
         return []
-    near = _opened(some, source, len(target)).search(target, max(asked, _CANDIDATES), threads=1)
+    near = _open_index(some, source, len(target)).search(target, max(asked, _CANDIDATES), threads=1)
     found = []
     for number, (block, allowed) in blocks.items():
         stored = near.keys.astype(np.int64) - segment.starts[block.index]
-        places = (stored if block.selection is None else block.selection.searchsorted(stored)).clip(
+        positions = (stored if block.selection is None else block.selection.searchsorted(stored)).clip(
             0, block.row_count - 1
         )
-        counts = (block.stored_places(places) == stored) & (True if allowed is None else allowed[places])
-        pairs = zip(near.distances[counts][:count].tolist(), places[counts].tolist(), strict=False)
+        counts = (block.stored_positions(positions) == stored) & (True if allowed is None else allowed[positions])
+        pairs = zip(near.distances[counts][:count].tolist(), positions[counts].tolist(), strict=False)
         found += [Neighbour(distance, number, place) for distance, place in pairs]
     return found
 
 
-def _opened(block: LiveBlock, source: str, length: int) -> Any:
+def _open_index(block: LiveBlock, source: str, length: int) -> Any:
     """Return the segment's vector index for a column, verifying and opening it on first use."""
     segment = block.live.segment
     if source not in segment.vector_indexes:
         file, data = segment.vector_files[source]
         if checksum_of(data) != file.checksum:
             name = f"{segment_name(segment.number)}/{file.name}"
-            raise block.damaged(SegmentDamaged(f"{name} is damaged: its checksum does not match"))
+            raise block.fail_as_corrupt(SegmentDamaged(f"{name} is damaged: its checksum does not match"))
         index = _empty_index(length)
         index.view(memoryview(data).cast("B"))
         segment.vector_indexes[source] = index
@@ -165,9 +165,9 @@ def _empty_index(length: int) -> Any:
     return Index(ndim=length, metric="l2sq", dtype="f32", expansion_add=_BUILD_CANDIDATES, enable_key_lookups=False)
 
 
-def _matrix(column: pa.Array, length: int) -> tuple[np.ndarray, np.ndarray]:
+def _to_matrix(column: pa.Array, length: int) -> tuple[np.ndarray, np.ndarray]:
     """Return the positions of the non-NULL vectors with finite components, and those vectors as a matrix."""
-    places = np.flatnonzero(column.is_valid().to_numpy(zero_copy_only=False))
+    positions = np.flatnonzero(column.is_valid().to_numpy(zero_copy_only=False))
     matrix = column.flatten().to_numpy(zero_copy_only=False).reshape(-1, length)
     is_finite = np.isfinite(matrix).all(axis=1)
-    return (places, matrix) if is_finite.all() else (places[is_finite], matrix[is_finite])
+    return (positions, matrix) if is_finite.all() else (positions[is_finite], matrix[is_finite])

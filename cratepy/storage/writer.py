@@ -16,18 +16,18 @@ import pyarrow as pa
 
 from cratepy import limits
 from cratepy.errors import BadRequest, CrateError, NotUtf8, ShardFailed, StaleRouting
-from cratepy.model.utf8 import bad_texts, is_utf8
+from cratepy.model.utf8 import find_invalid_utf8, is_utf8
 from cratepy.storage.buffer import WriteBuffer
 from cratepy.storage.core import ShardCore
-from cratepy.storage.decisions import Decision, decide, decide_all_new, decide_apart
+from cratepy.storage.decisions import Decision, decide, decide_all_new, decide_distinct
 from cratepy.storage.filesystem import is_disk_full
 from cratepy.storage.frames import LoggedOperation
 from cratepy.storage.ids import IdArray
-from cratepy.storage.lookup import Holder, find_row, find_rows, row_head
+from cratepy.storage.lookup import RowHolder, find_row, find_rows, row_version_info
 from cratepy.storage.merging import LiveSegment
 from cratepy.storage.new_ids import are_all_new
 from cratepy.storage.operations import WriteBatch, WriteResult
-from cratepy.storage.plain_rows import PlainRow
+from cratepy.storage.plain_rows import TupleRow
 from cratepy.storage.records import RecordHeader
 from cratepy.storage.stored import SegmentDamaged
 
@@ -38,7 +38,7 @@ _SPLIT_BYTES: Final = limits.TRANSLOG_RECORD_BYTES_MAX // 2
 _ARRAY_IDS_MIN: Final = 128
 _ARRAY_INSERTS_MIN: Final = 640
 #: From this many ids on, they are checked for being new in bulk: 0.3 µs per id instead of 0.7 plus 0.5 per segment.
-_TOGETHER_IDS_MIN: Final = 24
+_BULK_CHECK_IDS_MIN: Final = 24
 
 
 class ShardWriter:
@@ -50,11 +50,11 @@ class ShardWriter:
     def write(self, batch: WriteBatch, *, is_awaited: bool = False) -> WriteResult:
         """Check, log and buffer a batch. Raises ShardFailed, StaleRouting, DiskFull and NotUtf8."""
         if isinstance(batch.rows, pa.RecordBatch):
-            _check_texts(batch.rows)
+            _check_utf8(batch.rows)
         try:
             return self._write(batch, is_awaited=is_awaited)
         except UnicodeEncodeError as error:
-            raise _half_a_character(error) from error
+            raise _lone_surrogate_error(error) from error
 
     def _write(self, batch: WriteBatch, *, is_awaited: bool) -> WriteResult:
         if (
@@ -63,7 +63,7 @@ class ShardWriter:
             and batch.rows.nbytes > _SPLIT_BYTES
         ):
             return self._write_in_two(batch)
-        if isinstance(batch.rows, PlainRow) and (batch.kind == "insert") == (batch.expected is None):
+        if isinstance(batch.rows, TupleRow) and (batch.kind == "insert") == (batch.expected is None):
             written = self._write_row(
                 batch.ids[0],
                 batch.rows,
@@ -87,30 +87,30 @@ class ShardWriter:
             core.raise_if_unusable()
             if (
                 batch.primary_term != core.primary_term
-                or not core.is_leading
-                or core.held_until
+                or not core.is_primary
+                or core.writes_blocked_until
                 or core.layout.is_sealed
             ):
                 self._begin_term(batch.primary_term)
             if batch.is_mirrored and core.layout.definition.mirror_of is None:
                 raise StaleRouting(f"{core} is no mirror any more")
             if batch.operation:
-                done = core.done.find(batch.operation, position=core.log.position)
+                done = core.deduplicator.find(batch.operation, position=core.log.position)
                 if done is not None:
                     return done
             first_seq_no = core.max_seq_no + 1
             try:
                 decision = self._decide(batch, first_seq_no, hashes)
             except SegmentDamaged as error:
-                raise core.damaged(error) from error
+                raise core.fail_as_corrupt(error) from error
             if batch.versions is not None:
                 is_all_new = decision.is_all_new and max(batch.versions) == 1
                 decision = replace(decision, versions=batch.versions, is_all_new=is_all_new)
-            position = self._accept(batch, decision, first_seq_no, is_awaited=is_awaited)
+            position = self._log_and_apply(batch, decision, first_seq_no, is_awaited=is_awaited)
         return WriteResult(position, decision.failures, first_seq_no, decision.versions, batch.primary_term)
 
     def write_row(
-        self, id: str, row: PlainRow, *, primary_term: int, is_awaited: bool, operation: str = ""
+        self, id: str, row: TupleRow, *, primary_term: int, is_awaited: bool, operation: str = ""
     ) -> tuple[int, int] | None:
         """Log and buffer one row with a new id, and return its (translog position, seq_no).
 
@@ -120,13 +120,13 @@ class ShardWriter:
         try:
             written = self._write_row(id, row, primary_term=primary_term, is_awaited=is_awaited, operation=operation)
         except UnicodeEncodeError as error:
-            raise _half_a_character(error) from error
+            raise _lone_surrogate_error(error) from error
         return None if written is None else written[:2]
 
     def _write_row(
         self,
         id: str,
-        row: PlainRow,
+        row: TupleRow,
         *,
         primary_term: int,
         is_awaited: bool,
@@ -141,23 +141,28 @@ class ShardWriter:
         core = self._core
         with core.write_lock:
             core.raise_if_unusable()
-            if primary_term != core.primary_term or not core.is_leading or core.held_until or core.layout.is_sealed:
+            if (
+                primary_term != core.primary_term
+                or not core.is_primary
+                or core.writes_blocked_until
+                or core.layout.is_sealed
+            ):
                 self._begin_term(primary_term)
             state = core.state
-            if operation and core.done.has(operation):
+            if operation and core.deduplicator.has(operation):
                 return None
             version = 1
             try:
-                place = find_row(state, id)
-                if place is not None:
-                    seen_seq_no, seen_term, version = row_head(place)
+                location = find_row(state, id)
+                if location is not None:
+                    seen_seq_no, seen_term, version = row_version_info(location)
                     if expected != (seen_seq_no, seen_term):
                         return None
                     version += 1
                 elif expected is not None:
                     return None
             except SegmentDamaged as error:
-                raise core.damaged(error) from error
+                raise core.fail_as_corrupt(error) from error
             seq_no = core.max_seq_no + 1
             try:
                 size = core.log.append_row(
@@ -170,14 +175,14 @@ class ShardWriter:
                     operation=operation,
                 )
             except OSError as error:
-                raise self._unlogged(error) from error
+                raise self._on_append_error(error) from error
             if operation:
-                core.done.note(operation, 1, first_seq_no=seq_no, primary_term=primary_term, versions=version)
+                core.deduplicator.record(operation, 1, first_seq_no=seq_no, primary_term=primary_term, versions=version)
             if core.tombstones.by_id:
                 core.tombstones.forget((id,))
             state.active.add_row(id, row, (seq_no, primary_term, version), size)
-            if place is not None:
-                _mark_dead(state.active, place[0], place[1:])
+            if location is not None:
+                _mark_dead(state.active, location[0], location[1:])
             core.max_seq_no = seq_no
             return core.log.position, seq_no, version
 
@@ -187,26 +192,26 @@ class ShardWriter:
         Raise StaleRouting if it is outdated, or the copy is not the primary, sealed or being handed over.
         """
         core = self._core
-        if primary_term < core.primary_term or not core.is_leading:
+        if primary_term < core.primary_term or not core.is_primary:
             raise StaleRouting(f"primary term {primary_term} is over: {core} is at {core.primary_term}")
         if core.layout.is_sealed:
             raise StaleRouting(f"{core} is being replaced by shards of another number")
-        if core.held_until:
-            if core.clock.monotonic() < core.held_until:
+        if core.writes_blocked_until:
+            if core.clock.monotonic() < core.writes_blocked_until:
                 raise StaleRouting(f"{core} is being handed over to another node")
-            core.held_until = 0.0
+            core.writes_blocked_until = 0.0
         if primary_term != core.primary_term:
             core.primary_term = primary_term
-            core.note_term(core.max_seq_no + 1, primary_term)
+            core.record_term(core.max_seq_no + 1, primary_term)
 
-    def _unlogged(self, error: OSError) -> CrateError:
+    def _on_append_error(self, error: OSError) -> CrateError:
         """Return the error to raise for a failed translog append.
 
         Unless the disk is merely full, this also fails the copy.
         """
         core = self._core
         if is_disk_full(error):
-            return core.refused_write(error)
+            return core.on_write_disk_full(error)
         core.fail(error)
         return ShardFailed(str(core.failure))
 
@@ -216,25 +221,25 @@ class ShardWriter:
         if isinstance(ids, IdArray):
             return self._decide_many(batch, ids, first_seq_no)
         can_be_plain = batch.expected is None and batch.kind != "delete"
-        if can_be_plain and len(ids) >= _TOGETHER_IDS_MIN and are_all_new(state, ids, hashes):
+        if can_be_plain and len(ids) >= _BULK_CHECK_IDS_MIN and are_all_new(state, ids, hashes):
             return decide_all_new(len(ids))
         found = ((row_id, find_row(state, row_id)) for row_id in ids)
-        places = {row_id: place for row_id, place in found if place is not None}
-        is_plain = not places and (len(ids) == 1 or len(set(ids)) == len(ids))
+        locations = {row_id: location for row_id, location in found if location is not None}
+        is_plain = not locations and (len(ids) == 1 or len(set(ids)) == len(ids))
         if is_plain and can_be_plain:
             return decide_all_new(len(ids))
-        return decide(batch, places, first_seq_no)
+        return decide(batch, locations, first_seq_no)
 
     def _decide_many(self, batch: WriteBatch, ids: IdArray, first_seq_no: int) -> Decision:
-        places = find_rows(self._core.state, ids)
+        locations = find_rows(self._core.state, ids)
         if not ids.has_repeats:
-            if places.is_nowhere and batch.kind != "delete" and batch.expected is None:
+            if locations.is_empty and batch.kind != "delete" and batch.expected is None:
                 return decide_all_new(len(ids))
-            return decide_apart(batch, places)
-        known = ((row_id, places.at(position)) for position, row_id in enumerate(ids.texts))
-        return decide(batch, {row_id: place for row_id, place in known if place is not None}, first_seq_no)
+            return decide_distinct(batch, locations)
+        known = ((row_id, locations.at(position)) for position, row_id in enumerate(ids.texts))
+        return decide(batch, {row_id: location for row_id, location in known if location is not None}, first_seq_no)
 
-    def _accept(self, batch: WriteBatch, decision: Decision, first_seq_no: int, *, is_awaited: bool) -> int:
+    def _log_and_apply(self, batch: WriteBatch, decision: Decision, first_seq_no: int, *, is_awaited: bool) -> int:
         """Append the accepted rows to the translog and the buffer.
 
         Return the position that must be durable before replying.
@@ -251,7 +256,7 @@ class ShardWriter:
             else:
                 ids = [ids[row] for row in decision.accepted]
             versions = [decision.versions[row] for row in decision.accepted]
-            assert not isinstance(rows, PlainRow), "a single row is accepted or refused as a whole"
+            assert not isinstance(rows, TupleRow), "a single row is accepted or refused as a whole"
             rows = None if rows is None else rows.take(pa.array(decision.accepted, pa.int32()))
         if not isinstance(versions, int) and not batch.is_mirrored and versions.count(1) == len(versions):
             versions = 1  # Lets replay skip the lookups. Not for a mirror, which may overwrite a row with version 1.
@@ -268,9 +273,9 @@ class ShardWriter:
                 refused=decision.failures,
             )
         except OSError as error:
-            raise self._unlogged(error) from error
+            raise self._on_append_error(error) from error
         if batch.operation:
-            core.done.note(
+            core.deduplicator.record(
                 batch.operation,
                 len(ids),
                 first_seq_no=first_seq_no,
@@ -285,7 +290,7 @@ class ShardWriter:
         self,
         decision: Decision,
         ids: Sequence[str],
-        rows: pa.RecordBatch | PlainRow | None,
+        rows: pa.RecordBatch | TupleRow | None,
         first_seq_no: int,
         primary_term: int,
         versions: Sequence[int] | int,
@@ -349,16 +354,16 @@ class ShardWriter:
 
     # --- replay ------------------------------------------------------------------------------------------------------
 
-    def log_again(self, operation: LoggedOperation) -> None:
+    def log_replicated(self, operation: LoggedOperation) -> None:
         """Append an operation from the primary to the translog. Raises ShardFailed and DiskFull."""
         core = self._core
         try:
-            core.log.append_again(operation, is_awaited=core.layout.is_synchronous)
+            core.log.append_replicated(operation, is_awaited=core.layout.is_synchronous)
         except OSError as error:
-            raise self._unlogged(error) from error
+            raise self._on_append_error(error) from error
 
-    def write_again(
-        self, header: RecordHeader, ids: Sequence[str], rows: pa.RecordBatch | PlainRow | None, payload_bytes: int
+    def apply_logged(
+        self, header: RecordHeader, ids: Sequence[str], rows: pa.RecordBatch | TupleRow | None, payload_bytes: int
     ) -> None:
         """Apply an already logged operation to the write buffer, on replay or on a replica.
 
@@ -368,7 +373,7 @@ class ShardWriter:
         if header.first_seq_no <= core.max_seq_no:
             raise ShardFailed(f"{core.directory}: the translog repeats sequence number {header.first_seq_no}")
         core.primary_term = max(core.primary_term, header.primary_term)
-        core.note_term(header.first_seq_no, header.primary_term)
+        core.record_term(header.first_seq_no, header.primary_term)
         if len(ids) >= _ARRAY_IDS_MIN:
             ids = IdArray.of(ids)
         if header.versions == 1 and rows is not None:
@@ -378,14 +383,14 @@ class ShardWriter:
                 # Compute the hashes here, in parallel with the thread that builds segments and needs them.
                 ids.hashes  # noqa: B018
         else:
-            self.complete()
+            self.index_pending_rows()
             again = WriteBatch(
                 kind="delete" if rows is None else "index", ids=ids, rows=rows, primary_term=header.primary_term
             )
             decision = self._decide(again, header.first_seq_no)
             assert not decision.failures, "an operation of the translog is always possible"
         if header.operation:
-            core.done.note(
+            core.deduplicator.record(
                 header.operation,
                 len(ids),
                 first_seq_no=header.first_seq_no,
@@ -396,15 +401,15 @@ class ShardWriter:
         term, versions = header.primary_term, header.versions
         self._apply(decision, ids, rows, header.first_seq_no, term, versions, payload_bytes, is_looked_up=False)
 
-    def complete(self) -> None:
+    def index_pending_rows(self) -> None:
         """Index the replayed rows by id. Call before any lookup and at the end of a replay."""
         state = self._core.state
-        state.active.complete()
+        state.active.index_pending_rows()
         if state.frozen is not None:
-            state.frozen.complete()
+            state.frozen.index_pending_rows()
 
 
-def _mark_dead(active: WriteBuffer, holder: Holder, rows: Sequence[int]) -> None:
+def _mark_dead(active: WriteBuffer, holder: RowHolder, rows: Sequence[int]) -> None:
     """Record in the active buffer that rows of ``holder`` are deleted. Searches see this after the next refresh."""
     if holder is active:
         active.dead.update(rows)
@@ -414,18 +419,18 @@ def _mark_dead(active: WriteBuffer, holder: Holder, rows: Sequence[int]) -> None
         active.frozen_deletes.extend(rows)
 
 
-def _check_texts(rows: pa.RecordBatch) -> None:
+def _check_utf8(rows: pa.RecordBatch) -> None:
     """Raise NotUtf8 if any string in the batch is invalid.
 
     This is a last check; callers report bad rows to the client earlier.
     """
     for name, array in zip(rows.schema.names, rows.columns, strict=True):
         if not is_utf8(array):
-            row, why = next(iter(bad_texts(array).items()))
+            row, why = next(iter(find_invalid_utf8(array).items()))
             raise NotUtf8(f"Column {name} of row {row + 1} of the batch: {why}; nothing of the batch was written")
 
 
-def _half_a_character(error: UnicodeEncodeError) -> NotUtf8:
+def _lone_surrogate_error(error: UnicodeEncodeError) -> NotUtf8:
     """Return the error for a string with a lone surrogate, which has no UTF-8 encoding and so cannot be logged."""
     shown = error.object[error.start]
     return NotUtf8(f"Character {error.start + 1} of a text (U+{ord(shown):04X}) is half of a surrogate pair")

@@ -22,7 +22,7 @@ from typing import Final
 
 from tests.chaos.clients import Clients
 from tests.chaos.copies import differing_copies
-from tests.chaos.faults import KINDS, REPLICAS, Round, carry_out, first_ready, made_plan, wait_green
+from tests.chaos.faults import KINDS, REPLICAS, Round, first_ready, make_plan, run_round, wait_green
 from tests.chaos.history import Finding, History
 from tests.chaos.operations import CHECKS, Operations
 from tests.netns.network import Network, stop_on_signals, unavailable
@@ -51,7 +51,7 @@ def main() -> int:
         return 2
     stop_on_signals()
     directory = Path(tempfile.mkdtemp(prefix="cratepy-chaos-"))
-    plan = made_plan(options.seed, options.rounds, NODES, options.kinds)
+    plan = make_plan(options.seed, options.rounds, NODES, options.kinds)
     print(f"chaos: {options.rounds} rounds, seed {options.seed}, {directory}", flush=True)
     run = Run(directory, plan, options.seed)
     try:
@@ -69,12 +69,12 @@ def main() -> int:
             f"FAILED in round {run.rounds_done + 1}; again: make chaos ROUNDS={options.rounds} SEED={options.seed}{chosen}"
         )
         for number, one in enumerate(plan[: run.rounds_done + 1], 1):
-            print(f"  {number}: {_told(one)}")
+            print(f"  {number}: {_describe_round(one)}")
         print(f"history and logs: {directory}")
     return 1 if run.failures else 0
 
 
-def _told(one: Round) -> str:
+def _describe_round(one: Round) -> str:
     faults = ", then ".join(f"{fault.kind} {fault.order} for {fault.seconds} s" for fault in one.faults)
     return faults + (", no pause" if one.is_followed_at_once else "")
 
@@ -114,10 +114,10 @@ class Run:
     def _round(self, number: int, one: Round) -> None:
         began = time.monotonic()
         self._clients.wait_for_calls(CALLS_BETWEEN)
-        print(f"{time.strftime('%H:%M:%S')} {number + 1}: {_told(one)}", end="", flush=True)
+        print(f"{time.strftime('%H:%M:%S')} {number + 1}: {_describe_round(one)}", end="", flush=True)
         loses_disk = any(fault.kind == "wiped" for fault in one.faults)
         with self._operations.paused() if loses_disk else contextlib.nullcontext():
-            carry_out(self._network, one)
+            run_round(self._network, one)
         if not one.is_followed_at_once:
             self._recoveries.append(wait_green(self._network))
             print(f"; recovered in {self._recoveries[-1]:.1f} s", end="")
@@ -131,9 +131,9 @@ class Run:
             self._clients.epoch += 1
             if self._clients.epoch >= 2:
                 # No client uses these rows any more, not even one whose node has just been resumed.
-                self._found(self._history.wrong_rows(self._clients.rows_of(self._clients.epoch - 2)))
+                self._record_findings(self._history.wrong_rows(self._clients.rows_of(self._clients.epoch - 2)))
 
-    def _found(self, findings: list[Finding]) -> None:
+    def _record_findings(self, findings: list[Finding]) -> None:
         self._findings += findings
         if findings:
             self._history.write(self._directory / "history.jsonl", self._findings)
@@ -141,7 +141,7 @@ class Run:
 
     def _check_end(self) -> None:
         """Read all rows once more, and compare all shard copies."""
-        self._found(self._history.judged_at_the_end(first_ready(self._network), REPLICAS))
+        self._record_findings(self._history.check_final_state(first_ready(self._network), REPLICAS))
         self.failures += self._operations.failures
         self.failures += differing_copies(self._network, REPLICAS)
 

@@ -280,4 +280,4 @@ class _Client:
         if is_refreshed:
             self._ask(f"REFRESH TABLE {table}", [])
         answer, _, ended = self._ask(f"SELECT id FROM {table} WHERE epoch = ?", [epoch])
-        self._history.show(table, (key for (key,) in answer.rows), ended)
+        self._history.record_scan(table, (key for (key,) in answer.rows), ended)

@@ -46,7 +46,7 @@ class Round:
     is_followed_at_once: bool
 
 
-def made_plan(seed: int, rounds: int, nodes: int, kinds: Sequence[str]) -> list[Round]:
+def make_plan(seed: int, rounds: int, nodes: int, kinds: Sequence[str]) -> list[Round]:
     """Build a random plan of rounds in which all kinds of fault are about equally frequent."""
     chance = random.Random(seed)
     plan: list[Round] = []
@@ -301,7 +301,7 @@ IN_NETWORKS: Final[tuple[Kind, ...]] = (isolated, halves, deaf, mute, bridge, ri
 KINDS: Final = {kind.__name__: kind for kind in (*ANYWHERE, *IN_NETWORKS)}
 
 
-def carry_out(cluster: Cluster | Network, one: Round) -> None:
+def run_round(cluster: Cluster | Network, one: Round) -> None:
     """Inject a round's faults so that they overlap, then repair them all."""
     with contextlib.ExitStack() as stack:
         for fault in one.faults:

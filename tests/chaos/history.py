@@ -16,7 +16,7 @@ from dataclasses import asdict, dataclass, field
 from pathlib import Path
 
 from demo.processes import Node
-from tests.chaos.linearizability import NEVER, Add, Call, CompareAndSet, Read, Write, first_misfit
+from tests.chaos.linearizability import NEVER, Add, Call, CompareAndSet, Read, Write, find_violation
 
 #: A row: the table and the key.
 Row = tuple[str, int]
@@ -58,14 +58,14 @@ class History:
         with self.lock:
             self.refused[row].append((call, reason))
 
-    def show(self, table: str, keys: Iterable[int], at: float) -> None:
+    def record_scan(self, table: str, keys: Iterable[int], at: float) -> None:
         with self.lock:
             for key in keys:
                 self.shown.setdefault((table, key), at)
 
     # --- checking ---
 
-    def judged_at_the_end(self, node: Node, tables: Iterable[str]) -> list[Finding]:
+    def check_final_state(self, node: Node, tables: Iterable[str]) -> list[Finding]:
         """Read every row once more and return all findings.
 
         Writes must have stopped, and every shard must be available.
@@ -88,7 +88,7 @@ class History:
         found = []
         for row in [*self.calls] if rows is None else rows:
             calls = self.calls[row]
-            misfit = first_misfit(calls, self.initial.get(row))
+            misfit = find_violation(calls, self.initial.get(row))
             if misfit is not None:
                 found.append(Finding(self._kind(row, calls, misfit), row, f"impossible: {misfit}"))
         return found
@@ -108,7 +108,7 @@ class History:
         """Return "stale" if the history is linearizable without its reads, except a final one, and "lost" otherwise."""
         last = max(calls, key=lambda call: call.begun)
         writes = [call for call in calls if call is last or not isinstance(call.operation, Read)]
-        return "stale" if first_misfit(writes, self.initial.get(row)) is None else "lost"
+        return "stale" if find_violation(writes, self.initial.get(row)) is None else "lost"
 
     def _wrong_members(self, final: dict[str, list[int]]) -> list[Finding]:
         """Return the findings for insert-only rows. ``final`` has the keys of all members at the end, by table."""

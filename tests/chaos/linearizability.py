@@ -97,7 +97,7 @@ class _Impossible:
 _IMPOSSIBLE: Final = _Impossible()
 
 
-def _done(value: Value, operation: Operation) -> Value | _Impossible:
+def _apply(value: Value, operation: Operation) -> Value | _Impossible:
     """Return the row's value after the operation, or _IMPOSSIBLE if the recorded reply contradicts ``value``."""
     match operation:
         case Read(seen):
@@ -116,7 +116,7 @@ def _done(value: Value, operation: Operation) -> Value | _Impossible:
             assert_never(operation)
 
 
-def first_misfit(calls: Sequence[Call], initial: Value = None) -> Call | None:
+def find_violation(calls: Sequence[Call], initial: Value = None) -> Call | None:
     """Return None if the history is linearizable, or else the call that the longest attempt could not get past.
 
     Raise SearchTooLong if the search exceeds its limit.
@@ -208,11 +208,11 @@ def _next(configuration: _Configuration, known: Sequence[Call], unknown: _Unknow
         if call.begun > earliest_end:
             break
         earliest_end = min(earliest_end, call.ended)
-        after = _done(value, call.operation)
+        after = _apply(value, call.operation)
         if isinstance(after, _Impossible):
             misfits.append(number)
             continue
-        new = _Configuration(*_with(first, done, number), after, used)
+        new = _Configuration(*_mark_executed(first, done, number), after, used)
         if after == value:
             yield new
             return
@@ -220,9 +220,9 @@ def _next(configuration: _Configuration, known: Sequence[Call], unknown: _Unknow
     yield from changes
     for number in misfits:
         for before, used_before in _values_by_unknown(value, used, unknown, earliest_end):
-            after = _done(before, known[number].operation)
+            after = _apply(before, known[number].operation)
             if not isinstance(after, _Impossible):
-                yield _Configuration(*_with(first, done, number), after, used_before)
+                yield _Configuration(*_mark_executed(first, done, number), after, used_before)
 
 
 def _values_by_unknown(
@@ -234,7 +234,7 @@ def _values_by_unknown(
     for group, (operation, begun) in enumerate(unknown.groups):
         after = value
         for count in range(used[group], len(begun)):
-            changed = _done(after, operation)
+            changed = _apply(after, operation)
             assert not isinstance(changed, _Impossible), "only answers can be impossible"
             if begun[count] > latest or changed == after:
                 break
@@ -242,7 +242,7 @@ def _values_by_unknown(
             yield after, (*used[:group], count + 1, *used[group + 1 :]) if unknown.is_counted else used
 
 
-def _with(first: int, done: int, number: int) -> tuple[int, int]:
+def _mark_executed(first: int, done: int, number: int) -> tuple[int, int]:
     """Mark call ``number`` as executed, and return the new ``first`` and ``done``."""
     done |= 1 << (number - first)
     while done & 1:

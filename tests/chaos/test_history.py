@@ -42,7 +42,7 @@ def test_violations_on_registers_and_counters_are_classified(kind: str, calls: l
     history = History(initial={ROW: 0} if isinstance(calls[0].operation, Add) else {})
     for call in calls:
         history.add(ROW, call)
-    found = history.judged_at_the_end(FinalRows({1: final}, []), ["t"])  # type: ignore[arg-type]
+    found = history.check_final_state(FinalRows({1: final}, []), ["t"])  # type: ignore[arg-type]
     assert [finding.kind for finding in found] == [kind]
 
 
@@ -63,8 +63,8 @@ def test_violations_on_insert_only_rows_are_classified(
     kind: str | None, outcome: str, is_shown: bool, final: list[int]
 ) -> None:
     history = History(members={ROW: outcome})
-    history.show("t", [1] if is_shown else [], 5.0)
-    found = history.judged_at_the_end(FinalRows({}, final), ["t"])  # type: ignore[arg-type]
+    history.record_scan("t", [1] if is_shown else [], 5.0)
+    found = history.check_final_state(FinalRows({}, final), ["t"])  # type: ignore[arg-type]
     assert [finding.kind for finding in found] == ([kind] if kind else [])
 
 

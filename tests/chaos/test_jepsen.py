@@ -15,7 +15,7 @@ import pytest
 from demo.processes import Cluster
 from tests.chaos.clients import Clients
 from tests.chaos.copies import differing_copies
-from tests.chaos.faults import Fault, Round, carry_out, wait_green
+from tests.chaos.faults import Fault, Round, run_round, wait_green
 from tests.chaos.history import Finding, History
 from tests.chaos.operations import Operations
 
@@ -57,11 +57,11 @@ def outcome(tmp_path_factory: pytest.TempPathFactory) -> Outcome:
         with clients, operations:
             for one in PLAN:
                 clients.wait_for_calls(100)
-                carry_out(cluster, one)
+                run_round(cluster, one)
             operations.wait_for_all_checks()
         wait_green(cluster)
         assert clients.unexpected == []
-        findings = history.judged_at_the_end(cluster.nodes[0], TABLES)
+        findings = history.check_final_state(cluster.nodes[0], TABLES)
         return Outcome(findings, differing_copies(cluster, ["one"]), operations.failures)
 
 

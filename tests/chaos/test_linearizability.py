@@ -18,7 +18,7 @@ from tests.chaos.linearizability import (
     Read,
     SearchTooLong,
     Write,
-    first_misfit,
+    find_violation,
 )
 
 ACCEPTED = {
@@ -56,12 +56,12 @@ def history(rows):
 
 @pytest.mark.parametrize("name", ACCEPTED)
 def test_a_linearizable_history_is_accepted(name):
-    assert first_misfit(history(ACCEPTED[name])) is None
+    assert find_violation(history(ACCEPTED[name])) is None
 
 
 @pytest.mark.parametrize("name", REFUSED)
 def test_a_non_linearizable_history_is_rejected(name):
-    assert first_misfit(history(REFUSED[name])) is not None
+    assert find_violation(history(REFUSED[name])) is not None
 
 
 def linearizable(chance, length, *, clients=6):
@@ -97,11 +97,11 @@ def linearizable(chance, length, *, clients=6):
 
 def test_thousands_of_calls_are_accepted_and_a_single_stale_read_among_them_is_found():
     calls = linearizable(random.Random(1), 3000)
-    assert first_misfit(calls) is None
+    assert find_violation(calls) is None
     writes = [call for call in calls if isinstance(call.operation, Write) and call.ended != NEVER]
     first, second = writes[len(writes) // 2], writes[len(writes) // 2 + 20]
     old = Call(second.ended, second.ended + 1, Read(first.operation.value))
-    assert first_misfit([*calls, old]) is not None
+    assert find_violation([*calls, old]) is not None
 
 
 def is_linearizable_by_trial(calls):
@@ -115,7 +115,7 @@ def is_linearizable_by_trial(calls):
                     continue
                 value = None
                 for call in order:
-                    value = linearizability._done(value, call.operation)
+                    value = linearizability._apply(value, call.operation)
                     if isinstance(value, linearizability._Impossible):
                         break
                 else:
@@ -136,7 +136,7 @@ def test_verdicts_on_small_histories_agree_with_brute_force():
             elif call.ended != NEVER:
                 moment = chance.random() * 8
                 calls[number] = replace(call, begun=moment, ended=moment + 0.5)
-        verdicts.append(first_misfit(calls) is None)
+        verdicts.append(find_violation(calls) is None)
         assert verdicts[-1] == is_linearizable_by_trial(calls), seed
     assert 50 < verdicts.count(False) < 450, "both verdicts are tried"
 
@@ -145,4 +145,4 @@ def test_a_search_that_exceeds_its_limit_raises(monkeypatch):
     monkeypatch.setattr(linearizability, "CONFIGURATIONS_MAX", 100)
     writes = [Call(0, 9, Write(number)) for number in range(8)]
     with pytest.raises(SearchTooLong):
-        first_misfit([*writes, Call(10, 11, Read(99))])
+        find_violation([*writes, Call(10, 11, Read(99))])

@@ -11,7 +11,7 @@ import trio
 from cratepy import limits
 from cratepy.clock import FakeClock
 from cratepy.cluster import transport
-from cratepy.cluster.cluster_secret import EarlierNodes, from_secret, weakness
+from cratepy.cluster.cluster_secret import LegacyNodeTracker, find_weakness, from_secret
 from cratepy.cluster.security import SecureChannel, SecurityError, TransportSecurity, tls_context
 from cratepy.cluster.service import ClusterService
 from tests.cluster.test_service import _cluster
@@ -21,13 +21,13 @@ SECRET = "correct horse battery staple"
 EARLIER = Path(__file__).parent / "fixtures" / "earlier_secret.pem"
 
 
-class _Silent(EarlierNodes):
+class _Silent(LegacyNodeTracker):
     """Behaves like a legacy node, which neither reports nor tracks other legacy nodes."""
 
     age_s = None  # type: ignore[assignment]
     are_expected = False
 
-    def hear(self, age_s: float | None) -> None:
+    def record_sighting(self, age_s: float | None) -> None:
         pass
 
 
@@ -55,36 +55,36 @@ def _shake_hands(client: ssl.SSLContext, server: ssl.SSLContext) -> bool:
 
 def test_handshakes_succeed_only_between_compatible_keys_of_the_same_secret() -> None:
     new, earlier, other = from_secret(SECRET), _earlier(), from_secret(SECRET + "!")
-    assert new.earlier_server is not None
-    assert other.earlier_server is not None
+    assert new.legacy_server is not None
+    assert other.legacy_server is not None
     assert _shake_hands(new.client, new.server)
-    assert _shake_hands(new.client, new.earlier_server)
+    assert _shake_hands(new.client, new.legacy_server)
     assert _shake_hands(new.client, earlier.server)
-    assert _shake_hands(earlier.client, new.earlier_server)
+    assert _shake_hands(earlier.client, new.legacy_server)
     assert not _shake_hands(earlier.client, new.server), "without nodes of earlier versions nobody is shown their key"
-    for server in (new.server, new.earlier_server, earlier.server):
+    for server in (new.server, new.legacy_server, earlier.server):
         assert not _shake_hands(other.client, server)
     for client in (new.client, earlier.client):
         assert not _shake_hands(client, other.server)
-        assert not _shake_hands(client, other.earlier_server)
+        assert not _shake_hands(client, other.legacy_server)
 
 
 def test_legacy_nodes_are_expected_for_a_limited_time() -> None:
     clock = FakeClock()
-    nodes, others = EarlierNodes(clock), EarlierNodes(clock)
+    nodes, others = LegacyNodeTracker(clock), LegacyNodeTracker(clock)
     assert not nodes.are_expected
-    nodes.hear(others.age_s)
+    nodes.record_sighting(others.age_s)
     assert not nodes.are_expected
-    nodes.hear(None)
+    nodes.record_sighting(None)
     assert nodes.are_expected
     clock.advance(limits.EARLIER_NODES_S - 1)
-    others.hear(nodes.age_s)
-    nodes.hear(float("inf"))
+    others.record_sighting(nodes.age_s)
+    nodes.record_sighting(float("inf"))
     assert nodes.are_expected
     assert others.are_expected
     clock.advance(1)
-    others.hear(nodes.age_s)
-    nodes.hear(others.age_s)
+    others.record_sighting(nodes.age_s)
+    nodes.record_sighting(others.age_s)
     assert not nodes.are_expected
     assert not others.are_expected, "nodes do not keep each other from forgetting"
 
@@ -128,7 +128,7 @@ def test_a_cluster_is_upgraded_node_by_node(tmp_path: Path, monkeypatch: pytest.
     ],
 )
 def test_weak_secrets_are_detected_with_the_reason(secret: str, why: str) -> None:
-    found = weakness(secret)
+    found = find_weakness(secret)
     assert why in found
     assert bool(why) == bool(found)
 

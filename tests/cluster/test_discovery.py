@@ -33,20 +33,20 @@ def test_a_malformed_address_is_rejected(text: str) -> None:
 
 
 def test_bootstrapping_first_waits_for_all_named_nodes() -> None:
-    assert bootstrap_config(["a", "b", "c"], me=A, known=[B], is_patient=True) is None
-    assert bootstrap_config(["a", "b", "c"], me=A, known=[C, B], is_patient=True) == ("a", "b", "c")
+    assert bootstrap_config(["a", "b", "c"], me=A, known=[B], wait_for_all=True) is None
+    assert bootstrap_config(["a", "b", "c"], me=A, known=[C, B], wait_for_all=True) == ("a", "b", "c")
 
 
 def test_a_majority_eventually_suffices_and_missing_nodes_get_placeholders() -> None:
-    assert bootstrap_config(["a", "b", "c"], me=A, known=[], is_patient=False) is None
-    found = bootstrap_config(["a", "b", "c"], me=A, known=[B], is_patient=False)
+    assert bootstrap_config(["a", "b", "c"], me=A, known=[], wait_for_all=False) is None
+    found = bootstrap_config(["a", "b", "c"], me=A, known=[B], wait_for_all=False)
     assert found == ("a", "b", f"{PLACEHOLDER}c")
 
 
 def test_a_node_that_is_not_named_bootstraps_nothing() -> None:
-    assert bootstrap_config(["a", "b"], me=C, known=[A, B], is_patient=False) is None
+    assert bootstrap_config(["a", "b"], me=C, known=[A, B], wait_for_all=False) is None
 
 
 def test_nodes_may_be_named_by_address() -> None:
-    assert bootstrap_config(["127.0.0.1:4300"], me=A, known=[], is_patient=True) == ("a",)
-    assert bootstrap_config(["127.0.0.1:4301"], me=A, known=[], is_patient=True) is None
+    assert bootstrap_config(["127.0.0.1:4300"], me=A, known=[], wait_for_all=True) == ("a",)
+    assert bootstrap_config(["127.0.0.1:4301"], me=A, known=[], wait_for_all=True) is None

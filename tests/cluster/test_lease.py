@@ -14,8 +14,8 @@ def test_a_followers_lease_starts_at_the_check_minus_the_age_that_the_master_rep
     lease = Lease("b")
     lease.renew("a", THREE)
     assert lease.until == -math.inf
-    lease.ask("a", 10.0)
-    lease.hear("a", age_s=0.5)
+    lease.record_check("a", 10.0)
+    lease.record_reply("a", age_s=0.5)
     lease.renew("a", THREE)
     assert lease.until == 9.5 + LEASE_S
     lease.renew("c", THREE)
@@ -24,10 +24,10 @@ def test_a_followers_lease_starts_at_the_check_minus_the_age_that_the_master_rep
 
 def test_a_reply_is_attributed_to_the_oldest_unanswered_check() -> None:
     lease = Lease("b")
-    lease.ask("a", 10.0)
-    lease.ask("a", 11.0)
-    lease.hear("a")
-    lease.hear("a")  # a late reply that matches no outstanding check
+    lease.record_check("a", 10.0)
+    lease.record_check("a", 11.0)
+    lease.record_reply("a")
+    lease.record_reply("a")  # a late reply that matches no outstanding check
     lease.renew("a", THREE)
     assert lease.until == 10.0 + LEASE_S
 
@@ -36,13 +36,13 @@ def test_a_master_needs_a_majority_of_each_configuration() -> None:
     lease = Lease("a")
     lease.renew("a", THREE)
     assert lease.until == -math.inf
-    lease.ask("b", 10.0)
-    lease.hear("b")
+    lease.record_check("b", 10.0)
+    lease.record_reply("b")
     lease.renew("a", THREE)
     assert lease.until == 10.0 + LEASE_S
     lease.renew("a", (("a", "b", "c"), ("a", "d", "e")))
     assert lease.until == -math.inf
-    lease.lose("b")
+    lease.forget_node("b")
     lease.renew("a", THREE)
     assert lease.until == -math.inf
     lease.renew("a", (("a",), ("a",)))

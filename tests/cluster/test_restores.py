@@ -7,7 +7,7 @@ import pytest
 
 from cratepy import limits
 from cratepy.cluster.commands import apply
-from cratepy.cluster.restores import homeless_shard, restore_outcome
+from cratepy.cluster.restores import find_unassigned_shard, restore_outcome
 from cratepy.errors import (
     CrateError,
     PartitionAlreadyExists,
@@ -114,9 +114,9 @@ def test_dropping_its_tables_ends_a_restore(state: ClusterState) -> None:
 def test_a_restored_table_is_allocated_once_a_disk_has_space(state: ClusterState) -> None:
     full = apply(apply(state, DiskFilled("a", "high")), DiskFilled("b", "flood_stage"))
     begun = _begun(full, _restored("one"))
-    assert homeless_shard(begun, begun.restores["1"]) == "[doc.one][0]"
+    assert find_unassigned_shard(begun, begun.restores["1"]) == "[doc.one][0]"
     free = apply(begun, DiskFilled("b", ""))
-    assert homeless_shard(free, free.restores["1"]) is None
+    assert find_unassigned_shard(free, free.restores["1"]) is None
     assert {routing.copies[0].node_id for routing in free.tables["new-one"].routing} == {"b"}
 
 

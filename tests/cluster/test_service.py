@@ -520,7 +520,7 @@ def test_a_joining_node_is_not_forgotten_when_a_table_is_created(tmp_path: Path)
         (port,) = free_ports(1)
         newcomer = msgspec.structs.replace(node("newcomer"), transport_port=port)
         assert service._discovery is not None
-        service._discovery.learn(newcomer)
+        service._discovery.add_node(newcomer)
         await service.submit(CreateTable(definition=definition()))
         assert newcomer.id in service.transport.peers
 

@@ -15,9 +15,9 @@ from cratepy import limits
 from cratepy.cluster.diff import diff
 from cratepy.cluster.state_log import StateDamaged, StateLog, StateLogFull
 from cratepy.model.partitions import full_definition, partitions_of
-from cratepy.model.passwords import is_password, read_verifier
+from cratepy.model.passwords import parse_verifier, verify_password
 from cratepy.model.roles import Access, JwtIdentity
-from cratepy.model.state import ClusterState, Coordination, DoneChange
+from cratepy.model.state import AppliedChange, ClusterState, Coordination
 from tests.cluster.states import THREE, created, next_version, started
 from tests.storage.simulated_disk import PowerCut, SimulatedDisk
 
@@ -324,7 +324,7 @@ def test_a_state_without_done_changes_is_read_and_can_be_extended(tmp_path: Path
     state = log.state
     assert state.done == ()
     assert [str(table.definition.name) for table in state.tables.values()] == ["doc.kept"]
-    newer = replace(state, version=state.version + 1, done=(DoneChange("a", state.version + 1),))
+    newer = replace(state, version=state.version + 1, done=(AppliedChange("a", state.version + 1),))
     log.save(log.term, newer)
     log.close()
     again = StateLog(tmp_path / "_state", cluster_name=None)
@@ -355,7 +355,7 @@ def test_a_state_with_users_is_read(tmp_path: Path) -> None:
     log.close()
     ann, readers = state.roles["ann"], state.roles["readers"]
     assert ann.password is not None
-    assert is_password("pencil", read_verifier(ann.password))
+    assert verify_password("pencil", parse_verifier(ann.password))
     assert (ann.jwt, ann.settings) == (JwtIdentity(iss="https://i", username="a"), {"search_path": "hers"})
     assert Access(state.roles, "ann").may("DQL", "doc", "t")
     assert [(p.permission, p.on.ident, p.is_denied) for p in readers.privileges] == [

@@ -47,7 +47,7 @@ async def _pair() -> AsyncIterator[tuple[Transport, Transport, trio.Nursery]]:
         await nursery.start(a.run)
         port = await nursery.start(b.run)
         a.add_peer("b", ("127.0.0.1", port))
-        await _until(lambda: a.connected("b"))
+        await _until(lambda: a.is_connected("b"))
         yield a, b, nursery
         nursery.cancel_scope.cancel()
 
@@ -195,7 +195,7 @@ def test_everything_in_flight_fails_immediately_when_the_peer_dies() -> None:
                 await nursery.start(a.run)
                 async with trio.open_nursery() as life_of_b:
                     a.add_peer("b", ("127.0.0.1", await life_of_b.start(b.run)))
-                    await _until(lambda: a.connected("b"))
+                    await _until(lambda: a.is_connected("b"))
                     sender = await a.open_stream("b", "k")
                     receiver = b.accept_stream("k")
                     for _ in range(10):
@@ -277,10 +277,10 @@ def test_a_lost_peer_is_connected_again() -> None:
                     async with trio.open_nursery() as life_of_b:
                         port = await life_of_b.start(b.run)
                         a.add_peer("b", ("127.0.0.1", port))
-                        await _until(partial(a.connected, "b"))
+                        await _until(partial(a.is_connected, "b"))
                         assert await a.request("b", "echo", Text("x"), reply_type=Text) == Text("x")
                         life_of_b.cancel_scope.cancel()
-                    await _until(lambda: not a.connected("b"))
+                    await _until(lambda: not a.is_connected("b"))
                 a.forget_peer("b")
                 assert a.peers == {}
                 nursery.cancel_scope.cancel()
@@ -297,7 +297,7 @@ def test_a_foreign_or_duplicate_node_is_refused_with_the_reason(stranger: Transp
         await nursery.start(stranger.run)
         with pytest.raises(HandshakeRefused, match=reason):
             await stranger.connect(("127.0.0.1", b.port))
-        assert not stranger.connected("b") or stranger.node_id == "b"
+        assert not stranger.is_connected("b") or stranger.node_id == "b"
 
     _run(check)
 
@@ -457,7 +457,7 @@ def test_a_connected_peer_is_not_reported_as_lost_when_two_attempts_succeed_toge
             a.add_peer("b", address)
             assert await a.connect(address) == "b"
             await trio.testing.wait_all_tasks_blocked()
-            assert a.connected("b")
+            assert a.is_connected("b")
             assert told[-1] is True, told
             assert await a.request("b", "echo", Text("x"), reply_type=Text) == Text("x")
 

@@ -18,7 +18,7 @@ from demo.processes import Cluster
 from tests.corpus.executors import differences
 from tests.corpus.records import Record
 from tests.corpus.running import Group, Problems, Sessions, groups, run_group, schema_of
-from tests.corpus.ways import NODES, EveryWay, SomeWays
+from tests.corpus.ways import NODES, AllConfigurations, PairwiseConfigurations
 
 #: The number of setups that run concurrently. While one waits for the disk, others compute.
 THREADS = 4
@@ -52,7 +52,7 @@ def outcomes(
     """Run the records selected in this session, and yield a future of each one's group results, by record id."""
     calls = [getattr(item, "callspec", None) for item in request.session.items]
     found = [call.params["record"] for call in calls if call is not None and "record" in call.params]
-    ways = EveryWay() if request.config.getoption("--every-way", default=False) else SomeWays()
+    ways = AllConfigurations() if request.config.getoption("--every-way", default=False) else PairwiseConfigurations()
     free: SimpleQueue[dict[int, Sessions]] = SimpleQueue()
     for _ in range(THREADS):
         free.put({nodes: Sessions(cluster.nodes) for nodes, cluster in corpus_clusters.items()})

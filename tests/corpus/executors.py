@@ -46,15 +46,15 @@ class BothExecutors:
         self._report = report.open("a", encoding="utf-8", buffering=1)
         self._engine = Engine(memory_bytes=64 * MIB, spill_path=Path(tempfile.mkdtemp()), partitions=1)
         self._thread = ThreadPoolExecutor(1)
-        self._few_rows = executor.few_rows
+        self._few_rows = executor.try_run_in_python
         self._constant_row = constant_rows.constant_row
         self._evaluate = Engine.evaluate
 
     def begin(self) -> None:
         """Patch the replacements into the modules that call the original functions."""
         for holder, name in (
-            (running, "few_rows"),
-            (key_reads, "few_rows"),
+            (running, "try_run_in_python"),
+            (key_reads, "try_run_in_python"),
             (queries, "constant_row"),
             (fast_path, "constant_row"),
         ):
@@ -63,12 +63,12 @@ class BothExecutors:
         evaluate = self.evaluate
         Engine.evaluate = lambda *arguments: evaluate(*arguments)  # type: ignore[method-assign]
 
-    def few_rows(
+    def try_run_in_python(
         self, relation: Relation, inputs: Sequence[Input], context: StatementContext, **options: Any
     ) -> Rows | None:
         python = _outcome(lambda: self._few_rows(relation, inputs, context, values_max=VALUES_MAX))
         if python is not None:
-            given = [one.for_engine() if isinstance(one, RowInput) else one for one in inputs]
+            given = [one.to_fragment_input() if isinstance(one, RowInput) else one for one in inputs]
             self._compare(python, self._by_engine(relation, given, context), context)
         return self._few_rows(relation, inputs, context, **options)
 

@@ -14,13 +14,13 @@ from demo.processes import Node
 from tests.corpus.answers import Answer, Rows, problem
 from tests.corpus.clients import Client, connect
 from tests.corpus.records import Record
-from tests.corpus.setups import in_shards, written
-from tests.corpus.ways import Ask, Place, Ways
+from tests.corpus.setups import in_shards, rewrite_insert
+from tests.corpus.ways import Configurations, Deployment, SessionOptions
 
 _READS = re.compile(r"[(\s]*(select|with|values|table|show|explain)\b", re.IGNORECASE)
 _WRITES = re.compile(r"\s*(insert|update|delete|copy|create\s+table)\b", re.IGNORECASE)
 #: Statements that change session state. They are replayed on each session that is used, which is then discarded.
-_OF_SESSION = re.compile(
+_SESSION_STATEMENT = re.compile(
     r"\s*(set\s+(?!global)|reset\s+(?!global)|begin|start|commit|end|rollback|declare|fetch|move|close|prepare|deallocate|discard)\b",
     re.IGNORECASE,
 )
@@ -58,7 +58,7 @@ def groups(records: Iterable[Record]) -> list[Group]:
     found: dict[object, list[Numbered]] = {}
     same: Counter[tuple[str, ...]] = Counter()
     for number, record in enumerate(records):
-        if changes_something(record) or any(map(_OF_SESSION.match, (*record.setup, record.sql))):
+        if changes_something(record) or any(map(_SESSION_STATEMENT.match, (*record.setup, record.sql))):
             found[record.id] = [Numbered(number, record)]
         else:
             part = same[record.setup] // _GROUP_MAX
@@ -86,11 +86,11 @@ class Sessions:
 
     def __init__(self, nodes: Sequence[Node]) -> None:
         self._nodes = nodes
-        self._clients: dict[tuple[int, Ask], Client] = {}
+        self._clients: dict[tuple[int, SessionOptions], Client] = {}
         self._schemas: dict[int, str] = {}
 
     @contextmanager
-    def client(self, place: int, ask: Ask, schema: str, *, is_used_up: bool = False) -> Iterator[Client]:
+    def client(self, place: int, ask: SessionOptions, schema: str, *, is_used_up: bool = False) -> Iterator[Client]:
         """Yield a session on the node with this index, set to the schema.
 
         With ``is_used_up`` it is closed afterwards.
@@ -100,9 +100,9 @@ class Sessions:
         if client is None:
             client = connect(self._nodes[key[0]], ask.protocol)
             if ask.closed:
-                _done(client, f"SET {CLOSED_PATHS} = '{', '.join(ask.closed)}'")
+                _execute_or_fail(client, f"SET {CLOSED_PATHS} = '{', '.join(ask.closed)}'")
         if self._schemas.get(id(client)) != schema:
-            _done(client, f'SET search_path TO "{schema}"')
+            _execute_or_fail(client, f'SET search_path TO "{schema}"')
             self._schemas[id(client)] = schema
         try:
             yield client
@@ -126,7 +126,7 @@ class SetupFailed(Exception):
     """A statement of the setup was refused."""
 
 
-def run_group(group: Group, ways: Ways, sessions: Mapping[int, Sessions]) -> Problems:
+def run_group(group: Group, ways: Configurations, sessions: Mapping[int, Sessions]) -> Problems:
     """Run a group, and return the problems of each record. ``sessions`` is keyed by cluster size."""
     problems: Problems = {numbered.record.id: [] for numbered in group.records}
     for place in ways.places(group.number):
@@ -143,7 +143,7 @@ class _Run:
     """Runs a group's setup and records in one deployment."""
 
     def __init__(
-        self, place: Place, sessions: Sessions, group: Sequence[Numbered], problems: Problems, schema: str
+        self, place: Deployment, sessions: Sessions, group: Sequence[Numbered], problems: Problems, schema: str
     ) -> None:
         self._place = place
         self._sessions = sessions
@@ -152,10 +152,10 @@ class _Run:
         first = group[0].record
         self._setup = first.setup
         self._schema = schema
-        self._own = [sql for sql in first.setup if _OF_SESSION.match(sql)]
-        self._is_used_up = bool(self._own) or _OF_SESSION.match(first.sql) is not None
+        self._own = [sql for sql in first.setup if _SESSION_STATEMENT.match(sql)]
+        self._is_used_up = bool(self._own) or _SESSION_STATEMENT.match(first.sql) is not None
 
-    def ask_each(self, asks: Callable[[int], Iterable[Ask]]) -> None:
+    def ask_each(self, asks: Callable[[int], Iterable[SessionOptions]]) -> None:
         """Create the setup, check every record, and drop everything. Key lookups are checked before the refresh too."""
         with self._sessions.client(0, self._place.writer.ask, self._schema, is_used_up=bool(self._own)) as writer:
             try:
@@ -173,11 +173,11 @@ class _Run:
             finally:
                 self._drop(writer)
 
-    def _ask(self, record: Record, asks: Iterable[Ask], note: str = "") -> None:
+    def _ask(self, record: Record, asks: Iterable[SessionOptions], note: str = "") -> None:
         for place, ask in enumerate(asks, 1):
             with self._sessions.client(place, ask, self._schema, is_used_up=self._is_used_up) as client:
                 for sql in self._own:
-                    _done(client, sql)
+                    _execute_or_fail(client, sql)
                 wrong = problem(record, client.ask(record.sql, record.args))
                 if wrong is not None:
                     self._problems[record.id].append(f"[{self._place}] {ask}{note}: {wrong}")
@@ -189,7 +189,7 @@ class _Run:
         for sql in self._setup:
             if has_written:
                 _refresh(writer, self._schema)
-            for statement in written(
+            for statement in rewrite_insert(
                 in_shards(sql, self._place.shards), self._place.writer.form, is_dynamic=is_dynamic
             ):
                 answer = writer.write(statement.sql, statement.rows) if statement.rows else writer.ask(statement.sql)
@@ -216,15 +216,15 @@ def _reads_by_key(client: Client, record: Record) -> bool:
 
 def _refresh(client: Client, schema: str) -> None:
     if tables := _relations(client, schema, "BASE TABLE"):
-        _done(client, f"REFRESH TABLE {', '.join(tables)}")
+        _execute_or_fail(client, f"REFRESH TABLE {', '.join(tables)}")
 
 
 def _relations(client: Client, schema: str, kind: str) -> list[str]:
     sql = f"SELECT table_name FROM information_schema.tables WHERE table_schema = '{schema}' AND table_type = '{kind}'"
-    return [f'"{schema}"."{name}"' for (name,) in _done(client, sql)]
+    return [f'"{schema}"."{name}"' for (name,) in _execute_or_fail(client, sql)]
 
 
-def _done(client: Client, sql: str) -> list[list[object]]:
+def _execute_or_fail(client: Client, sql: str) -> list[list[object]]:
     answer: Answer = client.ask(sql)
     if not isinstance(answer, Rows):
         raise SetupFailed(f"{sql}: {answer.message}")

@@ -42,7 +42,7 @@ def in_shards(sql: str, shards: int) -> str:
     return sql
 
 
-def written(sql: str, form: str, *, is_dynamic: bool) -> Iterator[Statement]:
+def rewrite_insert(sql: str, form: str, *, is_dynamic: bool) -> Iterator[Statement]:
     """Yield an INSERT of literals in the requested form, and any other statement unchanged.
 
     ``long`` pads it with spaces so that it takes the fast path for long statements. ``rows`` executes it once per row,

@@ -14,7 +14,7 @@ from tests.corpus.broken import PLACES
 from tests.corpus.executors import differences
 from tests.corpus.records import read_all
 from tests.corpus.running import Sessions, groups, run_group, schema_of
-from tests.corpus.ways import WRITERS, Ask, Place
+from tests.corpus.ways import WRITERS, Deployment, SessionOptions
 
 #: For each path, a record that uses it.
 TAKEN_BY = {
@@ -30,11 +30,11 @@ class Without:
     def __init__(self, *closed: AccessPath) -> None:
         self._closed = closed
 
-    def places(self, number: int) -> Iterator[Place]:
-        yield Place(1, 1, WRITERS[-1])
+    def places(self, number: int) -> Iterator[Deployment]:
+        yield Deployment(1, 1, WRITERS[-1])
 
-    def reads(self, number: int, place: Place) -> Iterator[Ask]:
-        yield Ask("http", self._closed)
+    def reads(self, number: int, place: Deployment) -> Iterator[SessionOptions]:
+        yield SessionOptions("http", self._closed)
 
 
 @pytest.mark.processes

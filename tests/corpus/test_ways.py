@@ -8,12 +8,21 @@ from itertools import combinations, product
 from cratepy.model.access_paths import AccessPath
 from tests.corpus.records import Record, read_all
 from tests.corpus.running import groups
-from tests.corpus.ways import NODES, PROTOCOLS, READ_STEPS, SHARDS, WRITE_STEPS, WRITERS, EveryWay, SomeWays
+from tests.corpus.ways import (
+    NODES,
+    PROTOCOLS,
+    READ_STEPS,
+    SHARDS,
+    WRITE_STEPS,
+    WRITERS,
+    AllConfigurations,
+    PairwiseConfigurations,
+)
 
 
 def _choices(*, of_changes: bool) -> Iterator[tuple[tuple[str, object], ...]]:
     """Yield the choices that each query, or each write, is run with."""
-    ways = SomeWays()
+    ways = PairwiseConfigurations()
     for group in groups(read_all()):
         if group.changes is of_changes:
             for place in ways.places(group.number):
@@ -48,7 +57,7 @@ def test_writes_cover_every_pair_of_choices() -> None:
 
 
 def test_every_query_runs_with_all_paths_open_and_with_all_paths_closed() -> None:
-    ways = SomeWays()
+    ways = PairwiseConfigurations()
     for number in range(12):
         steps = {ask.closed for place in ways.places(number) for ask in ways.reads(number, place)}
         assert {READ_STEPS[0], READ_STEPS[-1]} < steps
@@ -56,7 +65,7 @@ def test_every_query_runs_with_all_paths_open_and_with_all_paths_closed() -> Non
 
 
 def test_the_full_run_covers_each_step_with_each_protocol_on_all_node_and_shard_counts() -> None:
-    ways = EveryWay()
+    ways = AllConfigurations()
     met = [(ask.protocol, ask.closed) for place in ways.places(0) for ask in ways.reads(0, place)]
     closed = {*READ_STEPS, *((path,) for path in AccessPath)}
     assert sorted(met) == sorted(product(PROTOCOLS, closed))

@@ -49,7 +49,7 @@ WRITE_STEPS: Final[tuple[Closed, ...]] = ((), (AccessPath.EVENT_LOOP,), _ALL)
 
 
 @dataclass(frozen=True)
-class Ask:
+class SessionOptions:
     """The protocol of a session and the access paths that are closed in it."""
 
     protocol: str
@@ -64,21 +64,21 @@ class Writer:
     """How the statements of a setup are sent, and how its INSERTs are written: see :mod:`tests.corpus.setups`."""
 
     form: str
-    ask: Ask
+    ask: SessionOptions
 
 
 WRITERS: Final = (
-    Writer("as-it-is", Ask("http")),
-    Writer("rows", Ask("prepared")),
-    Writer("long", Ask("simple")),
-    Writer("bulk", Ask("http")),
-    Writer("rows", Ask("extended", (AccessPath.EVENT_LOOP,))),
-    Writer("long", Ask("prepared", _ALL)),
+    Writer("as-it-is", SessionOptions("http")),
+    Writer("rows", SessionOptions("prepared")),
+    Writer("long", SessionOptions("simple")),
+    Writer("bulk", SessionOptions("http")),
+    Writer("rows", SessionOptions("extended", (AccessPath.EVENT_LOOP,))),
+    Writer("long", SessionOptions("prepared", _ALL)),
 )
 
 
 @dataclass(frozen=True)
-class Place:
+class Deployment:
     """The node count, shard count and writer with which a setup is created."""
 
     nodes: int
@@ -89,53 +89,53 @@ class Place:
         return f"{self.nodes} nodes, {self.shards} shards, {self.writer.form} written by {self.writer.ask}"
 
 
-class SomeWays:
+class PairwiseConfigurations:
     """A covering subset: two deployments per setup, and four steps per query, including the first and the last."""
 
-    def places(self, number: int) -> Iterator[Place]:
+    def places(self, number: int) -> Iterator[Deployment]:
         """Yield a one-node and a three-node deployment with different shard counts, for the group with this number."""
         for turn, nodes in enumerate(NODES):
             writer = WRITERS[(number // 2 + 3 * turn) % len(WRITERS)]
-            yield Place(nodes, SHARDS[(number + turn) % 2], writer)
+            yield Deployment(nodes, SHARDS[(number + turn) % 2], writer)
 
-    def reads(self, number: int, place: Place) -> Iterator[Ask]:
+    def reads(self, number: int, place: Deployment) -> Iterator[SessionOptions]:
         """Yield the session options for the query with this record number."""
         turn = NODES.index(place.nodes)
         outer, inner = (READ_STEPS[0], READ_STEPS[-1]), READ_STEPS[1:-1]
         protocol = number // len(inner) + 2 * turn
-        yield Ask(PROTOCOLS[protocol % len(PROTOCOLS)], outer[(number + turn) % 2])
-        yield Ask(PROTOCOLS[(protocol + 1) % len(PROTOCOLS)], inner[(number + 2 * turn) % len(inner)])
+        yield SessionOptions(PROTOCOLS[protocol % len(PROTOCOLS)], outer[(number + turn) % 2])
+        yield SessionOptions(PROTOCOLS[(protocol + 1) % len(PROTOCOLS)], inner[(number + 2 * turn) % len(inner)])
 
-    def writes(self, number: int, place: Place) -> Iterator[Ask]:
+    def writes(self, number: int, place: Deployment) -> Iterator[SessionOptions]:
         """Yield the session options for the write with this group number. Each needs a fresh setup."""
         turn = number + NODES.index(place.nodes)
-        yield Ask(PROTOCOLS[number % len(PROTOCOLS)], WRITE_STEPS[turn % len(WRITE_STEPS)])
+        yield SessionOptions(PROTOCOLS[number % len(PROTOCOLS)], WRITE_STEPS[turn % len(WRITE_STEPS)])
 
 
-class EveryWay:
+class AllConfigurations:
     """All combinations of nodes, shards and closed paths, including each path closed on its own.
 
     There are as many deployments as protocols, so each protocol runs every step of closed paths. The writers rotate.
     """
 
-    def places(self, number: int) -> Iterator[Place]:
+    def places(self, number: int) -> Iterator[Deployment]:
         for turn, (nodes, shards) in enumerate(_PLACES):
-            yield Place(nodes, shards, WRITERS[(number + turn) % len(WRITERS)])
+            yield Deployment(nodes, shards, WRITERS[(number + turn) % len(WRITERS)])
 
-    def reads(self, number: int, place: Place) -> Iterator[Ask]:
-        return _around(place, tuple(dict.fromkeys((*READ_STEPS, *((path,) for path in AccessPath)))))
+    def reads(self, number: int, place: Deployment) -> Iterator[SessionOptions]:
+        return _rotate_protocols(place, tuple(dict.fromkeys((*READ_STEPS, *((path,) for path in AccessPath)))))
 
-    def writes(self, number: int, place: Place) -> Iterator[Ask]:
-        return _around(place, WRITE_STEPS)
+    def writes(self, number: int, place: Deployment) -> Iterator[SessionOptions]:
+        return _rotate_protocols(place, WRITE_STEPS)
 
 
 _PLACES: Final = tuple(product(NODES, SHARDS))
 
 
-def _around(place: Place, steps: tuple[Closed, ...]) -> Iterator[Ask]:
+def _rotate_protocols(place: Deployment, steps: tuple[Closed, ...]) -> Iterator[SessionOptions]:
     first = _PLACES.index((place.nodes, place.shards))
     for i, closed in enumerate(steps, first):
-        yield Ask(PROTOCOLS[i % len(PROTOCOLS)], closed)
+        yield SessionOptions(PROTOCOLS[i % len(PROTOCOLS)], closed)
 
 
-Ways = SomeWays | EveryWay
+Configurations = PairwiseConfigurations | AllConfigurations

@@ -152,7 +152,7 @@ LISTS: Final[dict[str, Construct]] = {
 
 #: Statements whose meaning doubles at each level, with a part of the message that refuses them.
 INHERENTLY_EXPONENTIAL: Final[dict[str, tuple[Construct, str]]] = {
-    "with queries read twice": (_chain("SELECT * FROM @ UNION ALL SELECT * FROM @"), "stand for more than"),
+    "with queries read twice": (_chain("SELECT * FROM @ UNION ALL SELECT * FROM @"), "expand to more than"),
     "columns": (_chain("SELECT *, * FROM @", "SELECT 1 FROM @"), "compiling it takes more than"),
     "keys of objects": (_chain("SELECT id, {p = x, q = x} AS x FROM @", "SELECT id FROM @"), "keys"),
     "correlated scalars": (

@@ -13,8 +13,8 @@ from cratepy.execution.batches import batch_of_rows
 from cratepy.execution.engine.constants import fold
 from cratepy.execution.engine.engine import Engine
 from cratepy.execution.engine.inputs import FragmentInput
-from cratepy.execution.engine.kernels import Notes
-from cratepy.execution.engine.sessions import Way
+from cratepy.execution.engine.kernels import FragmentStatus
+from cratepy.execution.engine.sessions import ExecutionMode
 from cratepy.execution.engine.trees import nodes
 from cratepy.model.compile_budget import CompileBudget
 from cratepy.model.plan import QueryPlan, StatementContext
@@ -58,11 +58,13 @@ def measure(text: str, engine: Engine, *, nodes: int = 1, counts_calls: bool = T
         return results[0]
 
     def prepare(relation: Relation) -> Any:
-        return engine._prepared(relation, list(_inputs(relation)), CONTEXT, Notes(), Way.SPILLING)
+        return engine._prepare_fragment(
+            relation, list(_inputs(relation)), CONTEXT, FragmentStatus(), ExecutionMode.SPILLING
+        )
 
     plan = run("compiler", lambda: compile_query(text, nodes=nodes))
     fragments = run("renderer", lambda: list(map(prepare, _relations(plan))))
-    shown = [fragment.frame().execution_plan().display_indent() for fragment in fragments]
+    shown = [fragment.plan_data_frame().execution_plan().display_indent() for fragment in fragments]
     costs["plan bytes"] = len(msgspec.msgpack.encode(plan))
     costs["SQL characters"] = sum(len(fragment.sql) for fragment in fragments)
     costs["engine plan characters"] = sum(len(word) for one in shown for word in one.split())

@@ -20,10 +20,10 @@ from cratepy.errors import CircuitBreaking, CrateError
 from cratepy.execution.distributed.subqueries import _subquery_value
 from cratepy.execution.engine.engine import Engine
 from cratepy.execution.engine.inputs import FragmentInput, rows_input
-from cratepy.execution.engine.kernels import Notes
+from cratepy.execution.engine.kernels import FragmentStatus
 from cratepy.execution.engine.partitioning import take
 from cratepy.execution.results import Result
-from cratepy.execution.rows.executor import RowInput, few_rows
+from cratepy.execution.rows.executor import RowInput, try_run_in_python
 from cratepy.execution.writes.row_expressions import evaluate
 from cratepy.functions.growth import has_variable_size
 from cratepy.functions.registry import SCALARS
@@ -204,8 +204,8 @@ def test_a_row_that_repeats_a_long_string_is_refused() -> None:
     with pytest.raises(CircuitBreaking, match="a row of the result"):
         rows_per_slice(pa.record_batch([batch.column(0)] * 200, [str(place) for place in range(200)]), limits.MIB)
     repeated = Project(LEAF, tuple(item(10 + place, S) for place in range(50)))
-    assert few_rows(repeated, [RowInput(COLUMNS, [("a", 1)])], CONTEXT) == [("a",) * 50]
-    assert few_rows(repeated, [RowInput(COLUMNS, [("a" * 100_000, 1)])], CONTEXT) is None
+    assert try_run_in_python(repeated, [RowInput(COLUMNS, [("a", 1)])], CONTEXT) == [("a",) * 50]
+    assert try_run_in_python(repeated, [RowInput(COLUMNS, [("a" * 100_000, 1)])], CONTEXT) is None
 
 
 def test_a_cursor_and_a_subquery_keep_only_rows_that_fit() -> None:
@@ -243,7 +243,7 @@ def test_the_engine_does_not_repeat_a_sleep_that_the_statement_has_already_done(
     engine: Engine, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     waits: list[float] = []
-    monkeypatch.setattr(Notes, "wait", lambda _notes, seconds: waits.append(seconds))
+    monkeypatch.setattr(FragmentStatus, "wait", lambda _notes, seconds: waits.append(seconds))
     assert rows_of(engine, Project(ONE_ROW, (item(3, call("pg_sleep", lit(3.0, DOUBLE))),))) == [(None,)]
     assert not waits
     with pytest.raises(CrateError, match="negative"):

@@ -12,15 +12,15 @@ from typing import Final
 import pytest
 
 from cratepy.errors import SQLParseError, StatementTooComplex
-from cratepy.execution.distributed.unbinding import copy_bound_operands
+from cratepy.execution.distributed.unbinding import inline_bound_operands
 from cratepy.execution.engine.constants import fold
 from cratepy.execution.engine.engine import Engine
-from cratepy.functions.evaluate import NO_COLUMNS, subexpressions, value_of
+from cratepy.functions.evaluate import NO_COLUMNS, evaluate_expression, subexpressions
 from cratepy.model.expressions import BIND, Call, Expression, Literal
 from cratepy.model.plan import QueryPlan
 from cratepy.model.relations import Project
 from cratepy.model.types import INTEGER, TEXT
-from cratepy.sql.dialects.translation import translated
+from cratepy.sql.dialects.translation import translate_statements
 from tests.costs.constructs import INHERENTLY_EXPONENTIAL, LISTS, NESTED_EXPRESSIONS, NESTED_QUERIES, nest
 from tests.costs.measuring import CONTEXT, compile_query, count_calls, measure
 
@@ -115,19 +115,19 @@ def _nested_case_of_a_parameter(levels: int) -> QueryPlan:
 def test_the_python_evaluator_computes_an_operand_once() -> None:
     def calls(levels: int) -> int:
         expression = _selected(_nested_case_of_a_parameter(levels))
-        assert value_of(expression, NO_COLUMNS, CONTEXT) == 1
-        return count_calls(lambda: value_of(expression, NO_COLUMNS, CONTEXT))
+        assert evaluate_expression(expression, NO_COLUMNS, CONTEXT) == 1
+        return count_calls(lambda: evaluate_expression(expression, NO_COLUMNS, CONTEXT))
 
     assert calls(20) <= 2 * calls(10)
 
 
 def test_a_node_of_an_earlier_version_gets_copies_of_bound_operands() -> None:
     plan = _nested_case_of_a_parameter(7)
-    copied = copy_bound_operands(plan)
+    copied = inline_bound_operands(plan)
     assert (_is_bound(plan), _is_bound(copied)) == (True, False)
-    assert value_of(_selected(copied), NO_COLUMNS, CONTEXT) == 2
+    assert evaluate_expression(_selected(copied), NO_COLUMNS, CONTEXT) == 2
     with pytest.raises(StatementTooComplex, match="earlier version"):
-        copy_bound_operands(_nested_case_of_a_parameter(20))
+        inline_bound_operands(_nested_case_of_a_parameter(20))
 
 
 def test_folding_computes_a_value_only_once_even_if_it_is_too_large_for_the_plan() -> None:
@@ -137,7 +137,7 @@ def test_folding_computes_a_value_only_once_even_if_it_is_too_large_for_the_plan
             expression = Call("reverse", (expression,), TEXT)
         length = Call("char_length", (expression,), INTEGER)
         assert fold([length]) == [Literal(100_000, INTEGER)]
-        return count_calls(lambda: fold([length]), of=value_of)
+        return count_calls(lambda: fold([length]), of=evaluate_expression)
 
     assert calls(20) <= 2 * calls(10)
 
@@ -154,6 +154,6 @@ def test_folding_computes_a_value_only_once_even_if_it_is_too_large_for_the_plan
     ],
 )
 def test_a_translation_that_doubles_at_each_level_is_refused(dialect: str, template: str) -> None:
-    assert translated("SELECT " + nest(template, "a", 3), dialect)
+    assert translate_statements("SELECT " + nest(template, "a", 3), dialect)
     with pytest.raises(StatementTooComplex):
-        translated("SELECT " + nest(template, "a", 14), dialect)
+        translate_statements("SELECT " + nest(template, "a", 14), dialect)

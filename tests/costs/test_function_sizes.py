@@ -19,8 +19,8 @@ import pytest
 from cratepy import limits
 from cratepy.errors import CircuitBreaking, FunctionUnknown
 from cratepy.functions import growth
-from cratepy.functions.casts import convert, tried
-from cratepy.functions.evaluate import NO_COLUMNS, value_of
+from cratepy.functions.casts import convert, try_convert
+from cratepy.functions.evaluate import NO_COLUMNS, evaluate_expression
 from cratepy.functions.growth import has_variable_size, value_bytes
 from cratepy.functions.registry import SCALARS, can_cast, declaration_of, resolve
 from cratepy.functions.result_sizes import value_bytes_max
@@ -131,13 +131,13 @@ def count_steps(compute: Callable[[], Any]) -> int:
 
 
 def check_costs(expression: Call | Cast, values: tuple[Any, ...], *, counts_steps: bool) -> None:
-    outcome = measure(lambda: value_of(expression, NO_COLUMNS, CONTEXT))
+    outcome = measure(lambda: evaluate_expression(expression, NO_COLUMNS, CONTEXT))
     shown = (getattr(expression, "function", expression.type.name), [repr(value)[:20] for value in values[:4]])
     sizes = [value_bytes(value) for value in values]
     assert outcome.peak_bytes <= MEMORY_BYTES, shown
     assert value_bytes(outcome.result) <= max(value_bytes_max(), *sizes, 0), shown
     if counts_steps:
-        steps = count_steps(lambda: value_of(expression, NO_COLUMNS, CONTEXT))
+        steps = count_steps(lambda: evaluate_expression(expression, NO_COLUMNS, CONTEXT))
         assert steps <= STEPS_PER_BYTE_MAX * (sum(sizes) + SIZE), shown
 
 
@@ -158,7 +158,9 @@ def test_a_function_stays_within_the_memory_of_the_node(
         types, result = chance.choice(overloads)
         values = tuple(chance.choice(values_of(data_type)) for data_type in types)
         call = Call(declaration.name, tuple(map(Literal, values, types)), result)
-        check_costs(call, values, counts_steps=number % 10 == 9 or (number == 0 and declaration.name in growth.WORK))
+        check_costs(
+            call, values, counts_steps=number % 10 == 9 or (number == 0 and declaration.name in growth.WORK_PREDICTIONS)
+        )
 
 
 @pytest.mark.parametrize("name", sorted({*ENLARGING, *growth.PREDICTIONS}))
@@ -167,18 +169,23 @@ def test_a_result_that_is_too_large_is_refused_before_it_is_allocated(name: str)
     kinds = {str: JSONB if name == "jsonb_pretty" else TEXT, int: INTEGER, list: array_of(INTEGER)}
     found = resolve(name, [kinds[type(value)] for value in values])
     call = Call(name, tuple(map(Literal, values, found.argument_types)), found.result_type)
-    outcome = measure(lambda: value_of(call, NO_COLUMNS, CONTEXT))
+    outcome = measure(lambda: evaluate_expression(call, NO_COLUMNS, CONTEXT))
     assert isinstance(outcome.error, CircuitBreaking)
     assert outcome.peak_bytes < 2 * value_bytes_max()
 
 
 def test_a_power_with_an_exponent_beyond_floats_is_refused() -> None:
     call = Call("op_^", (Literal("2", NUMERIC), Literal("9" * 400, NUMERIC)), NUMERIC)
-    assert "more than the limit" in str(measure(lambda: value_of(call, NO_COLUMNS, CONTEXT)).error)
+    assert "more than the limit" in str(measure(lambda: evaluate_expression(call, NO_COLUMNS, CONTEXT)).error)
 
 
 def test_the_growth_tables_name_only_registered_functions() -> None:
-    for name in (*growth.PREDICTIONS, *growth.WORK, *growth.SELECTING, *growth.COPYING_IN_ENGINE):
+    for name in (
+        *growth.PREDICTIONS,
+        *growth.WORK_PREDICTIONS,
+        *growth.NON_GROWING_FUNCTIONS,
+        *growth.COPYING_IN_ENGINE,
+    ):
         assert declaration_of(name).name == name
 
 
@@ -205,9 +212,9 @@ def test_a_cast_stays_within_the_memory_of_the_node(target: DataType) -> None:
 def test_try_cast_does_not_turn_a_refusal_into_null() -> None:
     too_long = DataType("character", length=50_000_000)
     with pytest.raises(CircuitBreaking):
-        tried("1", TEXT, too_long)
+        try_convert("1", TEXT, too_long)
     with pytest.raises(CircuitBreaking):
-        value_of(Cast(Cast(Literal("1", TEXT), too_long), TEXT, is_try=True), NO_COLUMNS, CONTEXT)
+        evaluate_expression(Cast(Cast(Literal("1", TEXT), too_long), TEXT, is_try=True), NO_COLUMNS, CONTEXT)
 
 
 @pytest.mark.parametrize("name", ["op_||", "quote_literal", "to_json", "_array"])
@@ -217,7 +224,7 @@ def test_repeated_doubling_ends_at_the_limit_of_a_value(name: str) -> None:
         for _ in range(22):
             count = 2 if name in ("op_||", "_array") else 1
             result = resolve(name, [data_type] * count).result_type
-            value = value_of(Call(name, (Literal(value, data_type),) * count, result), NO_COLUMNS, CONTEXT)
+            value = evaluate_expression(Call(name, (Literal(value, data_type),) * count, result), NO_COLUMNS, CONTEXT)
             data_type = result if name == "_array" else TEXT
 
     outcome = measure(double)
@@ -234,4 +241,4 @@ def test_many_large_values_together_stay_within_the_memory_of_the_node() -> None
 
 def test_a_value_above_the_limit_can_still_be_processed() -> None:
     stored = "A" * 2 * value_bytes_max()
-    assert value_of(Call("lower", (Literal(stored, TEXT),), TEXT), NO_COLUMNS, CONTEXT) == stored.lower()
+    assert evaluate_expression(Call("lower", (Literal(stored, TEXT),), TEXT), NO_COLUMNS, CONTEXT) == stored.lower()

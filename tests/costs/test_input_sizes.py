@@ -14,7 +14,7 @@ from pyarrow import parquet as pq
 from cratepy import limits
 from cratepy.errors import BadCopyFileFormat, CircuitBreaking
 from cratepy.execution.files.chunks import read_chunks
-from cratepy.execution.files.options import copy_options
+from cratepy.execution.files.options import parse_copy_options
 from cratepy.execution.files.sources import SourceFile
 from cratepy.model.copy_format import CopyFormat
 from cratepy.model.types import OBJECT
@@ -36,7 +36,7 @@ def _small_limits(monkeypatch: pytest.MonkeyPatch) -> Iterator[None]:
 
 def count_bytes(data: bytes, file_format: str) -> int:
     file = SourceFile(uri="bomb", open=lambda: io.BufferedReader(io.BytesIO(data)), format=file_format)
-    return sum(len(chunk.data) for chunk in read_chunks(file, copy_options({}, file_format)))
+    return sum(len(chunk.data) for chunk in read_chunks(file, parse_copy_options({}, file_format)))
 
 
 @pytest.mark.parametrize("codec", ["gzip", "zstd"])
@@ -73,7 +73,7 @@ def test_a_small_parquet_file_of_long_strings_is_decoded_in_short_batches(
     column = pa.ListArray.from_arrays(list(range(501)), texts) if is_nested else texts
     pq.write_table(pa.table({"a": column}), path, compression="zstd", use_dictionary=uses_dictionary)
     file = SourceFile(uri="bomb", open=lambda: path.open("rb"), path=str(path), format="parquet")
-    batches = [chunk.data for chunk in read_chunks(file, copy_options({}, "parquet"))]
+    batches = [chunk.data for chunk in read_chunks(file, parse_copy_options({}, "parquet"))]
     assert sum(batch.num_rows for batch in batches) == 500
     assert max(batch.nbytes for batch in batches) < limits.MIB
 

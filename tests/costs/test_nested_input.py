@@ -7,8 +7,8 @@ import json
 import pytest
 
 from cratepy.errors import CrateError, StatementTooComplex
-from cratepy.execution.distributed.phases import client_error
-from cratepy.execution.engine.failures import translated
+from cratepy.execution.distributed.phases import to_client_error
+from cratepy.execution.engine.failures import translate_error
 from cratepy.functions.casts import convert
 from cratepy.model.relations import OutputColumn
 from cratepy.model.types import GEO_POINT, INTEGER, JSONB, OBJECT, TEXT, TYPE_NAMES, DataType, array_of
@@ -59,5 +59,5 @@ def test_a_nested_request_with_exact_numbers_is_refused() -> None:
 
 def test_an_exhausted_stack_is_reported_as_deep_nesting() -> None:
     from_engine = ValueError("Recursion level in ArrowSchema struct exceeded")
-    assert isinstance(translated(from_engine, noted=None, job_id="j", memory_bytes=1), StatementTooComplex)
-    assert isinstance(client_error(RecursionError(), job_id="j", name_of=str), StatementTooComplex)
+    assert isinstance(translate_error(from_engine, kernel_error=None, job_id="j", memory_bytes=1), StatementTooComplex)
+    assert isinstance(to_client_error(RecursionError(), job_id="j", name_of=str), StatementTooComplex)

@@ -7,9 +7,9 @@ import pytest
 
 from cratepy import limits
 from cratepy.functions import patterns
-from cratepy.functions.analysis.bounds import Expression
+from cratepy.functions.analysis.bounds import BoundedRegex
 from cratepy.functions.evaluate import row_function
-from cratepy.functions.pattern_kernels import matching
+from cratepy.functions.pattern_kernels import regex_match_kernel
 from cratepy.functions.pattern_sizes import ITEM_BYTES, compile_bounded
 from cratepy.functions.result_sizes import TooLargeForEventLoop, call_on_event_loop
 from cratepy.model.types import BOOLEAN, TEXT
@@ -31,16 +31,16 @@ EXPANDING = [
 @pytest.mark.parametrize("pattern", EXPANDING)
 def test_repetitions_are_counted_before_they_are_compiled(pattern: str) -> None:
     users = [
-        lambda: patterns.compiled(pattern),
+        lambda: patterns.compile_regex(pattern),
         lambda: patterns.regexp_replace("a", pattern, "b"),
         lambda: patterns.regexp_matches("a", pattern),
-        lambda: Expression(pattern),
+        lambda: BoundedRegex(pattern),
     ]
     for use in users:
         outcome = measure(use)
         assert "repetitions expand to more than" in str(outcome.error)
         assert outcome.peak_bytes < limits.MIB
-    assert matching(ignores_case=False)(pa.array(["a"]), pa.array([pattern])) is None
+    assert regex_match_kernel(ignores_case=False)(pa.array(["a"]), pa.array([pattern])) is None
 
 
 @pytest.mark.parametrize(
@@ -53,12 +53,12 @@ def test_the_item_count_bounds_the_memory_that_compiling_allocates(pattern: str)
 
 def test_consecutive_repetition_counts_do_not_multiply() -> None:
     pattern = "[0-9a-f]{8}-[0-9a-f]{4}-[0-9a-f]{4}-[0-9a-f]{4}-[0-9a-f]{12}x{1000}y{1000}"
-    assert patterns.compiled(pattern).fullmatch("12345678-1234-1234-1234-123456789abc" + "x" * 1000 + "y" * 1000)
+    assert patterns.compile_regex(pattern).fullmatch("12345678-1234-1234-1234-123456789abc" + "x" * 1000 + "y" * 1000)
 
 
 def test_the_cache_of_compiled_patterns_is_limited_by_their_size(monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.setattr(limits, "PATTERN_CACHE_ITEMS_MAX", 1_000)
-    outcome = measure(lambda: [patterns.compiled(f"a{{{count}}}") and None for count in range(500, 530)])
+    outcome = measure(lambda: [patterns.compile_regex(f"a{{{count}}}") and None for count in range(500, 530)])
     assert outcome.peak_bytes < 2_500 * ITEM_BYTES
 
 

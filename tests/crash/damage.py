@@ -135,7 +135,7 @@ def examine(specimen: Specimen, damage: Damage | None, root: Path) -> Verdict:
     session = Session(specimen.setup, RealFileSystem(), known, FakeClock(seed=2), root=root)
     try:
         session.open(create=False)
-        session.settle()
+        session.check_after_opening()
         session.check_more()
     except ShardFailed as failed:
         assert damage is not None, failed

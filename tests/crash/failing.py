@@ -24,7 +24,13 @@ _STEPS: Final = 14
 #: Calls that need space on the disk.
 _TAKING: Final = frozenset({"write", "create", "make_directory", "reserve", "link"})
 #: The fault kinds, each as (errno, number of consecutive calls that fail).
-_WAYS: Final = ((errno.EIO, 1), (errno.EIO, 1 << 30), (errno.ENOSPC, 1), (errno.ENOSPC, 6), (errno.ENOSPC, 1 << 30))
+_FAULT_KINDS: Final = (
+    (errno.EIO, 1),
+    (errno.EIO, 1 << 30),
+    (errno.ENOSPC, 1),
+    (errno.ENOSPC, 6),
+    (errno.ENOSPC, 1 << 30),
+)
 
 
 @dataclass(slots=True)
@@ -82,10 +88,10 @@ class FailingCalls:
         for _ in range(self.faults):
             if self.histories >= self.histories_max or len(self.failures) >= self.failures_max:
                 return
-            self._run_one(setup, steps, chance.randrange(counter.calls), chance.randrange(len(_WAYS)))
+            self._run_one(setup, steps, chance.randrange(counter.calls), chance.randrange(len(_FAULT_KINDS)))
 
     def _run_one(self, setup: Setup, steps: list[Step], first: int, way: int) -> None:
-        error, count = _WAYS[way]
+        error, count = _FAULT_KINDS[way]
         name = f"{self.seed}:e{first}.{way}"
         fault = Fault(first, error, count)
         disk = SimulatedDisk(faults=self.mutation.faults.copy())
@@ -96,7 +102,7 @@ class FailingCalls:
         try:
             self._work(session, steps, story)
             self._check_again(setup, disk.image(), ledger, name, "the process starts again", way=-1)
-            self._go_on(setup, disk.image(), ledger, name)
+            self._continue_after_restart(setup, disk.image(), ledger, name)
             chance = random.Random(zlib.crc32(name.encode()))
             for variant in (0, 1, FIRST_DRAWN):
                 settled = disk.image().settled(variant, chance)
@@ -128,14 +134,14 @@ class FailingCalls:
         if session.shard.failure is None:
             session.ledger.acknowledge()
 
-    def _go_on(self, setup: Setup, image: Image, ledger: Ledger, name: str) -> None:
+    def _continue_after_restart(self, setup: Setup, image: Image, ledger: Ledger, name: str) -> None:
         """Restart only the process, so that pages whose sync failed still look durable, then write more and check after
         power cuts.
         """
         disk = SimulatedDisk(image, faults=self.mutation.faults.copy())
         again = new_session(setup, disk, ledger.fork(ledger.count, ledger.acknowledged), f"{name} on", self.mutation)
         again.open(create=True)
-        again.settle()
+        again.check_after_opening()
         for step in (Write("index", zlib.crc32(name.encode()), 2, is_plain=False), "sync"):
             again.perform(step)  # type: ignore[arg-type]
         again_image = disk.image()
@@ -157,7 +163,7 @@ class FailingCalls:
         )
         try:
             again.open(create=True)
-            again.settle()
+            again.check_after_opening()
             if again.setup.has_text_index:
                 again.shard.close()
         except Exception as error:

@@ -231,7 +231,7 @@ class Explorer:
         try:
             session = self._session(disk, ledger, name)
             session.open(create=True)
-            session.settle()
+            session.check_after_opening()
             if draw > 0.95:
                 self._start_again(disk, session)
         except Exception as error:
@@ -239,7 +239,7 @@ class Explorer:
             return
         if recorder is not None:
             self._cut_some(recorder, name, "r", [*story, "opened again"], depth=depth + 1)
-            self._go_on(disk, session, name, story, chance, depth=depth)
+            self._continue_workload(disk, session, name, story, chance, depth=depth)
         if self._setup.has_text_index:
             # An open index holds files and a thread.
             disk.watcher = None
@@ -255,9 +255,9 @@ class Explorer:
             session.clock,
         )
         again.open(create=False)
-        again.settle()
+        again.check_after_opening()
 
-    def _go_on(
+    def _continue_workload(
         self,
         disk: SimulatedDisk,
         session: Session,

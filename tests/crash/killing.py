@@ -171,7 +171,7 @@ class Chain:
         session = Session(setup, RealFileSystem(), ledger, FakeClock())
         session.shard = shard  # type: ignore[assignment]
         shard.wait_ready()
-        session.settle()
+        session.check_after_opening()
         if not self.is_traced:
             threading.Timer(chance.expovariate(20), _kill, (process,)).start()
         while True:

@@ -26,7 +26,7 @@ from cratepy.model.search import IndexedSource, MatchQuery
 from cratepy.model.types import BIGINT, INTEGER, TEXT, DataType, Field, object_of
 from cratepy.storage.filesystem import FileSystem
 from cratepy.storage.operations import SearchRequest, WriteBatch
-from cratepy.storage.plain_rows import PlainRow
+from cratepy.storage.plain_rows import TupleRow
 from cratepy.storage.shard import Shard
 from cratepy.storage.store import ShardStore
 from tests.crash import ledger as ledgers
@@ -196,7 +196,7 @@ class Session:
                 shard.flush()
                 ledger.acknowledge()
             case "merge":
-                shard.merge(pause=self._work_beside)
+                shard.merge(pause=self._run_steps_during_merge)
             case "optimize":
                 shard.optimize(max_num_segments=1)
                 ledger.acknowledge()
@@ -208,7 +208,7 @@ class Session:
                     raise ShardFailed(shard.failure)
                 ledger.acknowledge()
                 self.open(create=False)
-                self.settle()
+                self.check_after_opening()
             case "term":
                 ledger.primary_term += 1
             case "get":
@@ -219,11 +219,11 @@ class Session:
         before = ledger.count
         plans = self._plans(step)
         expected = ledger.write(step.kind, plans)
-        rows: pa.RecordBatch | PlainRow | None = None
+        rows: pa.RecordBatch | TupleRow | None = None
         if step.kind != "delete":
             numbers = [plan.number for plan in plans if plan.number is not None]
             if step.is_plain and len(plans) == 1 and not self.setup.has_object:
-                rows = PlainRow(self.setup.schema(), self.setup.values(numbers[0]))
+                rows = TupleRow(self.setup.schema(), self.setup.values(numbers[0]))
             else:
                 schema = self.setup.schema()
                 columns = zip(*(self.setup.stored(number) for number in numbers), strict=True)
@@ -240,7 +240,7 @@ class Session:
         # An awaited record may stay buffered until the next sync.
         is_awaited = random.Random(step.seed).random() < 0.6
         try:
-            if isinstance(rows, PlainRow) and batch.expected is None:
+            if isinstance(rows, TupleRow) and batch.expected is None:
                 if self._write_row(batch.ids[0], rows, is_awaited=is_awaited):
                     assert (expected.failures, expected.versions) == ([], [1]), expected
                     return
@@ -256,7 +256,7 @@ class Session:
         if self.acknowledges_early:
             ledger.acknowledge()
 
-    def _write_row(self, row_id: str, row: PlainRow, *, is_awaited: bool) -> bool:
+    def _write_row(self, row_id: str, row: TupleRow, *, is_awaited: bool) -> bool:
         """Insert a row through the single-row fast path. Return False if its id already exists."""
         shard, ledger = self.shard, self.ledger
         written = shard.write_row(row_id, row, primary_term=ledger.primary_term, is_awaited=is_awaited)
@@ -298,7 +298,7 @@ class Session:
         )
         return ledgers.sized(number, _LEAST_TEXT + -end % SECTOR)
 
-    def _work_beside(self, written_bytes: int) -> None:
+    def _run_steps_during_merge(self, written_bytes: int) -> None:
         """Run random steps in the middle of a merge, so that rows being merged are deleted and refreshed."""
         chance = random.Random(self.ledger.next_number * 1_000 + written_bytes)
         beside: list[Step] = [
@@ -310,7 +310,7 @@ class Session:
 
     # --- checks ------------------------------------------------------------------------------------------------------
 
-    def settle(self) -> None:
+    def check_after_opening(self) -> None:
         """Check after opening that the shard holds a prefix of the started operations that includes all acknowledged
         ones.
         """
@@ -433,7 +433,7 @@ def _record_bytes() -> dict[tuple[bool, bool], int]:
             session.shard.flush()
         before = session.shard.stats().translog_bytes
         values = setup.values(ledgers.sized(1, _LEAST_TEXT))
-        row = PlainRow(setup.schema(), values)
+        row = TupleRow(setup.schema(), values)
         row_id = "k0" if replaces else f"n{len(found)}"
         session.shard.write(WriteBatch(kind="index", ids=["k0" if is_first else row_id], rows=row, primary_term=1))
         found[is_first, replaces] = session.shard.stats().translog_bytes - before - _LEAST_TEXT

@@ -19,7 +19,7 @@ import pyarrow as pa
 from cratepy.clock import FakeClock
 from cratepy.errors import ShardFailed
 from cratepy.storage.operations import WriteBatch
-from cratepy.storage.plain_rows import PlainRow
+from cratepy.storage.plain_rows import TupleRow
 from cratepy.storage.shard import Shard
 from cratepy.storage.store import ShardStore
 from tests.crash.disk import FIRST_DRAWN, Faults, Image, SimulatedDisk
@@ -73,7 +73,7 @@ class _Writer:
 
     @staticmethod
     def _write(shard: Shard, batch: WriteBatch, *, is_awaited: bool) -> int:
-        if isinstance(batch.rows, PlainRow):
+        if isinstance(batch.rows, TupleRow):
             written = shard.write_row(batch.ids[0], batch.rows, primary_term=1, is_awaited=is_awaited)
             if written is not None:
                 return written[0]
@@ -92,7 +92,7 @@ class _Writer:
         if number % 5 == 4:
             return WriteBatch(kind="delete", ids=ids, rows=None, primary_term=1)
         values = (number, "x" * (number * 37 % 700))
-        row: PlainRow | pa.RecordBatch = PlainRow(_SETUP.schema(), values)
+        row: TupleRow | pa.RecordBatch = TupleRow(_SETUP.schema(), values)
         if number % 2:
             row = row.batch()
         return WriteBatch(kind="index", ids=ids, rows=row, primary_term=1)

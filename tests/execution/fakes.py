@@ -23,9 +23,9 @@ from cratepy.cluster.service import ClusterService
 from cratepy.cluster.transport import Transport
 from cratepy.errors import RequestTimeout
 from cratepy.execution.cpu import Workers
-from cratepy.execution.distributed.phases import NodeParts
+from cratepy.execution.distributed.phases import NodeServices
 from cratepy.execution.distributed.queries import QueryRunner
-from cratepy.execution.distributed.runs import RunTable
+from cratepy.execution.distributed.runs import QueryRegistry
 from cratepy.execution.engine.inputs import FragmentInput
 from cratepy.execution.engine.partitioning import Partitioning
 from cratepy.execution.jobs import Job, JobRegistry
@@ -61,10 +61,10 @@ TABLE_UUID = "table-1"
 class FakeShard:
     """A shard with one bigint column, ``c1``."""
 
-    is_leading = True
-    replication = SimpleNamespace(was_complete=True)
-    is_following = False
-    confirmation = unsettled_seq_no = None
+    is_primary = True
+    replication = SimpleNamespace(was_fully_replicated=True)
+    is_replica = False
+    global_checkpoint = in_doubt_seq_no = None
 
     def __init__(self, table_uuid: str, shard: int, values: Sequence[int], *, batch_rows: int = 65_536) -> None:
         self.table_uuid = table_uuid
@@ -195,7 +195,7 @@ class FakeEngine:
         context: StatementContext,
         *,
         partitioning: Partitioning | None = None,
-        tells_of_groups: bool = False,
+        raise_on_group_overflow: bool = False,
     ) -> FakeFragment:
         self.opened.append(relation)
         partitioning = partitioning or Partitioning((), 1)
@@ -229,7 +229,7 @@ class FakeEngine:
 class FakeSystemTables:
     """A sys.jobs with one column: the session ids of the statements running on the node."""
 
-    def batch(
+    def read_table(
         self, table: RelationName, columns: Sequence[ScanColumn], context: StatementContext, local: LocalView
     ) -> pa.RecordBatch:
         values = [int(job.session_id) for job in local.jobs()]
@@ -244,7 +244,7 @@ class Node:
     store: FakeStore
     engine: FakeEngine
     jobs: JobRegistry
-    runs: RunTable
+    runs: QueryRegistry
     queries: QueryRunner
     scope: trio.CancelScope
     #: The scope of query tasks, which end before the transport does when a node is stopped.
@@ -324,7 +324,7 @@ async def nodes(count: int, tmp_path: Path, *, exchange_memory_bytes: int = 1_00
             node.transport.keep_peers({o.id: ("127.0.0.1", o.transport.port) for o in made if o is not node})
         for node in made:
             for other in made:
-                await wait_until(lambda node=node, other=other: node.transport.connected(other.id))
+                await wait_until(lambda node=node, other=other: node.transport.is_connected(other.id))
         yield made
         nursery.cancel_scope.cancel()
 
@@ -333,7 +333,7 @@ async def _start_node(node_id: str, nursery: trio.Nursery, tmp_path: Path, excha
     clock = SystemClock()
     transport = Transport(node_id=node_id, cluster_name="test", clock=clock)
     cluster = FakeCluster(node_id, transport)
-    store, engine, jobs, runs = FakeStore(), FakeEngine(), JobRegistry(clock=clock), RunTable()
+    store, engine, jobs, runs = FakeStore(), FakeEngine(), JobRegistry(clock=clock), QueryRegistry()
 
     def view() -> LocalView:
         return LocalView(
@@ -346,7 +346,7 @@ async def _start_node(node_id: str, nursery: trio.Nursery, tmp_path: Path, excha
             shards=store.shards,
         )
 
-    parts = NodeParts(
+    parts = NodeServices(
         external=None,
         node_id=node_id,
         engine=engine,
@@ -358,9 +358,9 @@ async def _start_node(node_id: str, nursery: trio.Nursery, tmp_path: Path, excha
         spill_path=tmp_path / node_id,
         name_of=lambda other: f"name-{other}",
         exchange_memory_bytes=exchange_memory_bytes,
-        phase_values_here_max=0,  # the tests are about what the engine does
+        phase_inline_values_max=0,  # the tests are about what the engine does
     )
-    queries = QueryRunner(cluster=cluster, store=store, parts=parts, runs=runs)
+    queries = QueryRunner(cluster=cluster, store=store, services=parts, runs=runs)
     scope, work = trio.CancelScope(), trio.CancelScope()
 
     async def run(*, task_status: trio.TaskStatus[None] = trio.TASK_STATUS_IGNORED) -> None:

@@ -8,7 +8,7 @@ import pyarrow as pa
 import pytest
 
 from cratepy import limits
-from cratepy.execution.batches import batch_bytes, batch_of, compact, renamed, slices
+from cratepy.execution.batches import batch_bytes, batch_of, compact, select_and_rename, split_batch
 
 
 def texts(rows: int, *, width: int = 40) -> pa.RecordBatch:
@@ -33,14 +33,14 @@ def ipc_bytes(batch: pa.RecordBatch) -> int:
 
 def test_slices_keep_all_rows_in_order_and_respect_the_row_limit() -> None:
     batch = texts(20_000)
-    pieces = list(slices(batch))
+    pieces = list(split_batch(batch))
     assert max(piece.num_rows for piece in pieces) <= limits.STREAM_BATCH_ROWS
     assert pa.Table.from_batches(pieces).column("c3").to_pylist() == list(range(20_000))
 
 
 def test_wide_rows_give_shorter_slices() -> None:
     batch = pa.record_batch([pa.array(["y" * limits.MIB] * 32, pa.string_view())], names=["c1"])
-    assert max(piece.num_rows for piece in slices(batch)) <= limits.STREAM_BATCH_BYTES // limits.MIB
+    assert max(piece.num_rows for piece in split_batch(batch)) <= limits.STREAM_BATCH_BYTES // limits.MIB
 
 
 def test_a_compacted_slice_has_the_same_rows_and_serializes_only_their_bytes() -> None:
@@ -65,11 +65,11 @@ def test_the_size_of_a_slice_counts_only_its_own_rows() -> None:
 @pytest.mark.parametrize("batch", [texts(0), texts(1), texts(8).slice(8)])
 def test_empty_and_single_row_batches_are_handled(batch: pa.RecordBatch) -> None:
     assert compact(batch).to_pylist() == batch.to_pylist()
-    assert sum(piece.num_rows for piece in slices(batch)) == batch.num_rows
+    assert sum(piece.num_rows for piece in split_batch(batch)) == batch.num_rows
     assert batch_bytes(batch) >= 0
 
 
 def test_a_batch_without_columns_keeps_its_rows() -> None:
     empty = batch_of(pa.schema([]), [], 5)
     assert empty.num_rows == 5
-    assert renamed(texts(4), [], []).num_rows == 4
+    assert select_and_rename(texts(4), [], []).num_rows == 4

@@ -20,7 +20,7 @@ class _Outcome:
     def __init__(self) -> None:
         self.failures: list[BaseException | None] = []
 
-    def arrive(self, failure: BaseException | None) -> None:
+    def complete(self, failure: BaseException | None) -> None:
         self.failures.append(failure)
 
 
@@ -43,7 +43,7 @@ def test_a_demoted_primary_acknowledges_nothing(tmp_path: Path, is_synced: bool)
     copy, position = _written(store)
     if is_synced:
         copy.sync()
-    copy.replication.resign()
+    copy.replication.demote()
     with pytest.raises(OutcomeUnknown):
         trio.run(durability.wait, [(copy, position)])
     outcome = _Outcome()

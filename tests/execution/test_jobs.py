@@ -117,8 +117,8 @@ def test_an_operation_is_listed_with_its_peak_memory_and_logged_with_its_error()
     async def test(jobs: JobRegistry) -> None:
         def work() -> None:
             with jobs.operation("job-1", "collect") as operation:
-                operation.uses(100)
-                operation.uses(50)
+                operation.record_memory_use(100)
+                operation.record_memory_use(50)
                 assert [(o.job_id, o.name, o.used_bytes) for o in jobs.operations()] == [("job-1", "collect", 100)]
                 raise JobKilled("stop")
 
@@ -152,10 +152,10 @@ def test_the_operations_log_hides_python_exception_messages() -> None:
 
 def test_a_pending_job_reports_and_logs_its_error() -> None:
     async def test(jobs: JobRegistry) -> None:
-        told: list[int | CrateError] = []
+        answers: list[int | CrateError] = []
         error = OutcomeUnknown("gone")
-        PendingJob(start(jobs), jobs, on_answer=told.append).arrive(error)
-        assert told == [error]
+        PendingJob(start(jobs), jobs, on_answer=answers.append).complete(error)
+        assert answers == [error]
         assert [e.error for e in jobs.jobs_log()] == ["gone"]
 
     run(test)
@@ -163,12 +163,12 @@ def test_a_pending_job_reports_and_logs_its_error() -> None:
 
 def test_a_pending_job_reports_its_outcome_only_once() -> None:
     async def test(jobs: JobRegistry) -> None:
-        told: list[int | CrateError] = []
+        answers: list[int | CrateError] = []
         job = start(jobs)
-        waiting = PendingJob(job, jobs, on_answer=told.append)
-        waiting.arrive(1)
+        waiting = PendingJob(job, jobs, on_answer=answers.append)
+        waiting.complete(1)
         waiting.cancel()
-        assert told == [1]
+        assert answers == [1]
         assert [(e.error, e.rowcount) for e in jobs.jobs_log()] == [(None, 1)]
 
     run(test)
@@ -176,11 +176,11 @@ def test_a_pending_job_reports_its_outcome_only_once() -> None:
 
 def test_a_pending_job_is_killed_immediately() -> None:
     async def test(jobs: JobRegistry) -> None:
-        told: list[int | CrateError] = []
-        waiting = PendingJob(start(jobs), jobs, on_answer=told.append)
+        answers: list[int | CrateError] = []
+        waiting = PendingJob(start(jobs), jobs, on_answer=answers.append)
         assert jobs.kill(None, user="crate", except_job_id="") == 1
-        waiting.arrive(1)
-        (error,) = told
+        waiting.complete(1)
+        (error,) = answers
         assert isinstance(error, JobKilled)
         assert jobs.jobs() == ()
 

@@ -21,19 +21,21 @@ from cratepy.clock import FakeClock
 from cratepy.errors import CrateError, MissingPrivilege, RemoteFailed
 from cratepy.execution import web
 from cratepy.execution.files.remote import Bucket, WebFile
-from cratepy.execution.outside import Outside
+from cratepy.execution.outside import ExternalAccessPolicy
 from cratepy.execution.snapshots.access import Repositories
-from cratepy.execution.snapshots.places import NO_PLACES
+from cratepy.execution.snapshots.places import NO_LOCATIONS
 from cratepy.model.repositories import Authority, Repository
 from cratepy.storage.repository.remote import RemoteStore
 
-FIRST_ONLY = Outside(allowed_networks=("127.0.0.1/32",))
+FIRST_ONLY = ExternalAccessPolicy(allowed_networks=("127.0.0.1/32",))
 KEYS = {"access_key": "dummy", "secret_key": "dummy", "key": "ZHVtbXk="}
 
 
-def open_store(repository: Repository, outside: Outside | None = None) -> RemoteStore:
+def open_store(repository: Repository, outside: ExternalAccessPolicy | None = None) -> RemoteStore:
     cluster: Any = None
-    repositories = Repositories(cluster=cluster, clock=FakeClock(), places=NO_PLACES, outside=outside or Outside())
+    repositories = Repositories(
+        cluster=cluster, clock=FakeClock(), places=NO_LOCATIONS, outside=outside or ExternalAccessPolicy()
+    )
     return repositories._open_remote(repository)
 
 
@@ -69,7 +71,9 @@ def _server(host: str = "127.0.0.1", redirect: str = "", pki: Path | None = None
             thread.join()
 
 
-def _read_repository(kind: str, url: str, outside: Outside, named_by: Authority = "user", **more: Any) -> None:
+def _read_repository(
+    kind: str, url: str, outside: ExternalAccessPolicy, named_by: Authority = "user", **more: Any
+) -> None:
     settings = {"bucket": "b", "access_key": "dummy", "secret_key": "dummy"} if kind == "s3" else {"account": "dummy"}
     settings |= {"endpoint": url, **({"key": KEYS["key"]} if kind == "azure" else {}), **more}
     open_store(Repository(name="r", type=kind, settings=dict(settings), named_by=named_by), outside).get(
@@ -77,11 +81,11 @@ def _read_repository(kind: str, url: str, outside: Outside, named_by: Authority 
     )
 
 
-READERS: dict[str, Callable[[str, Outside], Any]] = {
+READERS: dict[str, Callable[[str, ExternalAccessPolicy], Any]] = {
     "web file": lambda url, outside: WebFile(f"{url}/a.csv", outside),
-    "s3 file": lambda url, outside: list(Bucket("s3://b/a.csv", {"endpoint": url, **KEYS}, outside).matches()),
+    "s3 file": lambda url, outside: list(Bucket("s3://b/a.csv", {"endpoint": url, **KEYS}, outside).list_matches()),
     "az file": lambda url, outside: list(
-        Bucket(f"az://{url[7:]}/b/a", {"protocol": "http", **KEYS}, outside).matches()
+        Bucket(f"az://{url[7:]}/b/a", {"protocol": "http", **KEYS}, outside).list_matches()
     ),
     "s3 repository": lambda url, outside: _read_repository("s3", url, outside),
     "azure repository": lambda url, outside: _read_repository("azure", url, outside),
@@ -105,17 +109,19 @@ def test_the_reachable_addresses_depend_on_who_names_the_host(address: str, reac
     allowed = []
     for named_by in ("user", "administrator", "superuser"):
         with contextlib.suppress(MissingPrivilege):
-            Outside().resolve(address, protocol="http", named_by=named_by)
+            ExternalAccessPolicy().resolve(address, protocol="http", named_by=named_by)
             allowed.append(named_by)
     assert allowed == reached_by.split()
 
 
 def test_each_setting_allows_only_its_own_protocol() -> None:
-    assert Outside(allows_local_databases=True).resolve_database("127.0.0.1", "ann") == ["127.0.0.1"]
+    assert ExternalAccessPolicy(allows_local_databases=True).resolve_database("127.0.0.1", "ann") == ["127.0.0.1"]
     with pytest.raises(MissingPrivilege, match="allow_local"):
         FIRST_ONLY.resolve_database("127.0.0.1", "ann")
     with pytest.raises(MissingPrivilege, match="allowed_networks"):
-        Outside(allows_local_databases=True).resolve("127.0.0.1", protocol="http", named_by="administrator")
+        ExternalAccessPolicy(allows_local_databases=True).resolve(
+            "127.0.0.1", protocol="http", named_by="administrator"
+        )
 
 
 @pytest.mark.parametrize("reader", READERS)
@@ -127,14 +133,14 @@ def test_a_user_reaches_only_allowed_networks_even_after_a_redirect(reader: str)
         assert asked
         assert not seen
         with pytest.raises(CrateError, match="403"):
-            READERS[reader](url, Outside(allowed_networks=("127.0.0.0/24",)))
+            READERS[reader](url, ExternalAccessPolicy(allowed_networks=("127.0.0.0/24",)))
         assert "/moved" in seen[0]
 
 
 def test_the_authority_of_the_superuser_covers_an_endpoint_but_not_its_redirects() -> None:
     with _server() as (hidden, seen), _server(redirect=hidden) as (url, asked):
         with pytest.raises(CrateError, match="allowed_networks"):
-            _read_repository("s3", url, Outside(), "superuser")
+            _read_repository("s3", url, ExternalAccessPolicy(), "superuser")
         assert (len(asked), seen) == (1, [])
 
 
@@ -145,7 +151,7 @@ def test_tls_passes_through_the_proxy_and_is_checked(pki: Path, monkeypatch: pyt
         assert not seen
         monkeypatch.setenv("SSL_CERT_FILE", str(pki / "ca.pem"))
         with pytest.raises(CrateError, match="allowed_networks"):
-            _read_repository("s3", url, Outside(), max_retries=1)
+            _read_repository("s3", url, ExternalAccessPolicy(), max_retries=1)
         with pytest.raises(CrateError, match="403"):
             _read_repository("s3", url, FIRST_ONLY)
         assert [request.partition("\n")[0] for request in seen] == ["GET /b/a HTTP/1.1"]
@@ -188,7 +194,9 @@ def test_only_administrators_may_send_unresolvable_hosts_to_the_configured_proxy
         monkeypatch.setenv("https_proxy", proxy)
         monkeypatch.setenv("no_proxy", "")
         with pytest.raises(RemoteFailed, match="Cannot find host"):
-            web.connect("store.invalid", 443, outside=Outside(), named_by="user", is_secure=True, timeout_s=20)
+            web.connect(
+                "store.invalid", 443, outside=ExternalAccessPolicy(), named_by="user", is_secure=True, timeout_s=20
+            )
         with pytest.raises(CrateError, match="the proxy answers 403"):
-            _read_repository("s3", "https://store.invalid", Outside(), "administrator", max_retries=1)
+            _read_repository("s3", "https://store.invalid", ExternalAccessPolicy(), "administrator", max_retries=1)
         assert {request.partition("\n")[0] for request in seen} == {"CONNECT store.invalid:443 HTTP/1.1"}

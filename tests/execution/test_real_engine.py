@@ -199,7 +199,7 @@ def endless(join: str) -> Relation:
     return Aggregation(ENDLESS_JOINS[join], (), (count_item(20), largest))
 
 
-async def is_quiet(made: list[Server]) -> None:
+async def assert_idle(made: list[Server]) -> None:
     """Assert that no phase is left on any node and that the process uses less than half of one processor."""
     await wait_until(lambda: not any(server.execution.local_view().operations() for server in made))
     await trio.sleep(0.1)
@@ -214,7 +214,7 @@ def test_a_timeout_frees_the_processors_of_all_nodes(tmp_path: Path, join: str) 
         with pytest.raises(StatementTimeout, match=r"statement_timeout \(300ms\)"):
             await rows_of(await made[0].execute(gathered(made[0], endless(join)), timeout_s=0.3))
         assert made[0].execution.local_view().jobs() == ()
-        await is_quiet(made)
+        await assert_idle(made)
 
     run(test, tmp_path, count=2, rows=300_000)
 
@@ -229,7 +229,7 @@ def test_a_cancel_frees_the_processors_of_all_nodes(tmp_path: Path) -> None:
             nursery.start_soon(cancel)
             with pytest.raises(JobKilled):
                 await made[0].execute(gathered(made[0], endless("nested loop")))
-        await is_quiet(made)
+        await assert_idle(made)
 
     run(test, tmp_path, count=2, rows=300_000)
 
@@ -240,7 +240,7 @@ def test_a_client_that_closes_a_result_half_way_frees_all_nodes(tmp_path: Path) 
         assert await result.receive() is not None
         await result.aclose()
         assert made[0].execution.local_view().jobs() == ()
-        await is_quiet(made)
+        await assert_idle(made)
 
     run(test, tmp_path, count=2, rows=50_000)
 

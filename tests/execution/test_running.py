@@ -12,7 +12,7 @@ import trio
 from cratepy import limits
 from cratepy.execution.cpu import Workers
 from cratepy.execution.rows.constant_rows import constant_row
-from cratepy.execution.running import is_short, rows_touched
+from cratepy.execution.running import fits_single_engine_call, row_count_upper_bound
 from cratepy.model.expressions import Call, Literal, Parameter
 from cratepy.model.relations import Item, Join, Project, Relation, SetOperation, TableFunction, Values
 from cratepy.model.types import BIGINT, BOOLEAN, DOUBLE, INTEGER, REAL, TEXT, DataType, array_of
@@ -34,13 +34,13 @@ SLEEP = Call("pg_sleep", (Literal(100, BIGINT),), BOOLEAN)
     ],
 )
 def test_each_operator_has_an_upper_bound_on_its_rows(relation: Relation, inputs: list[int], rows: float) -> None:
-    assert rows_touched(relation, iter(inputs)) == rows
+    assert row_count_upper_bound(relation, iter(inputs)) == rows
 
 
 def test_many_rows_or_a_large_join_do_not_fit_a_single_engine_call() -> None:
-    assert is_short(scan(), [limits.SMALL_FRAGMENT_ROWS_MAX], statement("n1"))
-    assert not is_short(scan(), [limits.SMALL_FRAGMENT_ROWS_MAX + 1], statement("n1"))
-    assert not is_short(Join("inner", scan(), scan(), None), [1_000, 1_000], statement("n1"))
+    assert fits_single_engine_call(scan(), [limits.SMALL_FRAGMENT_ROWS_MAX], statement("n1"))
+    assert not fits_single_engine_call(scan(), [limits.SMALL_FRAGMENT_ROWS_MAX + 1], statement("n1"))
+    assert not fits_single_engine_call(Join("inner", scan(), scan(), None), [1_000, 1_000], statement("n1"))
 
 
 def test_a_row_of_constants_needs_no_engine() -> None:
@@ -79,10 +79,10 @@ async def work_on_many_items():
         done.append(item)
         return -item
 
-    assert await workers.each(slowly, range(3)) == [0, -1, -2]
+    assert await workers.compute_each(slowly, range(3)) == [0, -1, -2]
     has_begun.clear()
     async with trio.open_nursery() as nursery:
-        nursery.start_soon(workers.each, slowly, range(100_000))
+        nursery.start_soon(workers.compute_each, slowly, range(100_000))
         await trio.to_thread.run_sync(has_begun.wait)
         await workers.compute(done.append, "other")
         nursery.cancel_scope.cancel()

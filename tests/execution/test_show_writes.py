@@ -17,5 +17,5 @@ def test_errors_of_several_shards_are_only_logged(caplog):
 
     service = SimpleNamespace(_writes=SimpleNamespace(refresh=refresh))
     with caplog.at_level(logging.INFO, logger="cratepy.execution.service"):
-        trio.run(ExecutionService.show_writes, service, {"uuid"})
+        trio.run(ExecutionService.refresh_best_effort, service, {"uuid"})
     assert "a silent replica" in caplog.text

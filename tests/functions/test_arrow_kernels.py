@@ -7,7 +7,7 @@ import random
 import pyarrow as pa
 import pytest
 
-from cratepy.functions.arrow_kernels import truncated_timestamps
+from cratepy.functions.arrow_kernels import truncate_timestamps
 from cratepy.functions.evaluate import row_function
 from cratepy.model.types import TEXT, TIMESTAMP
 
@@ -21,7 +21,7 @@ def test_the_date_trunc_kernel_matches_the_row_function(unit: str, span_ms: int)
     rows = [chance.randrange(-span_ms, span_ms) for _ in range(2_000)]
     values = [-1, 0, 1, None, -86_400_000, *rows]
     truncate = row_function("date_trunc", (TEXT, TIMESTAMP), TIMESTAMP)
-    found = truncated_timestamps(pa.array([unit] * len(values)), pa.array(values, pa.timestamp("ms")))
+    found = truncate_timestamps(pa.array([unit] * len(values)), pa.array(values, pa.timestamp("ms")))
     assert found is not None
     wanted = [None if value is None else truncate(unit, value) for value in values]
     assert found.cast(pa.int64()).to_pylist() == wanted

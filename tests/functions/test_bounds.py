@@ -12,7 +12,7 @@ from cratepy.errors import CrateError, SQLParseError
 from cratepy.functions.casts import convert
 from cratepy.functions.evaluate import row_function
 from cratepy.functions.patterns import _matches, _matches_ignoring_case
-from cratepy.functions.text_kernels import replaced_parts
+from cratepy.functions.text_kernels import replace_kernel
 from cratepy.model.types import GEO_POINT, OBJECT, TEXT
 
 
@@ -51,7 +51,7 @@ def test_the_replace_kernel_matches_the_row_function(monkeypatch: pytest.MonkeyP
     monkeypatch.setattr(limits, "KERNEL_BATCH_BYTES_MAX", 10_000)
     texts = ["aab", "", "äaä", "xx", None, "abab" * 50]
     arrays = [pa.array(values, pa.string_view()) for values in (texts, [old] * 6, [new] * 6)]
-    found = replaced_parts(*arrays)
+    found = replace_kernel(*arrays)
     wanted = [None if text is None else text.replace(old, new) for text in texts]
     assert (found is None) == (old == "" or len(new) == 300)
     assert found is None or found.to_pylist() == wanted

@@ -7,7 +7,7 @@ from typing import Any
 import pytest
 
 from cratepy import errors
-from cratepy.functions.evaluate import NO_COLUMNS, value_of
+from cratepy.functions.evaluate import NO_COLUMNS, evaluate_expression
 from cratepy.functions.registry import resolve
 from cratepy.model.expressions import Call, Literal
 from cratepy.model.oids import procedure_oid
@@ -30,11 +30,11 @@ def test_a_call_gives_the_same_result_as_cratedb(
     call = call_of(name, types, arguments, result)
     if isinstance(answer, dict) and "error" in answer:
         with pytest.raises(errors.CrateError) as raised:
-            value_of(call, NO_COLUMNS, CONTEXT)
+            evaluate_expression(call, NO_COLUMNS, CONTEXT)
         assert type(raised.value).__name__ == answer["error"]
         assert raised.value.message == answer["message"]
     else:
-        assert same(value_of(call, NO_COLUMNS, CONTEXT), value_from(answer))
+        assert same(evaluate_expression(call, NO_COLUMNS, CONTEXT), value_from(answer))
 
 
 @pytest.mark.parametrize(("name", "types", "result"), sorted({(n, tuple(t), r) for n, t, _, r, _ in CALLS}))
@@ -76,10 +76,10 @@ def test_privilege_functions_reject_unknown_roles_and_objects(name: str, argumen
     types = ["text" if isinstance(argument, str) else "integer" for argument in arguments]
     call = call_of(name, types, arguments, "boolean")
     if answer is True:
-        assert value_of(call, NO_COLUMNS, CONTEXT) is True
+        assert evaluate_expression(call, NO_COLUMNS, CONTEXT) is True
     else:
         with pytest.raises(errors.CrateError) as raised:
-            value_of(call, NO_COLUMNS, CONTEXT)
+            evaluate_expression(call, NO_COLUMNS, CONTEXT)
         assert raised.value.message == answer
 
 
@@ -101,12 +101,12 @@ def test_catalog_functions_describe_arguments_and_result(function: str, argument
         ("pg_get_function_result", result),
         ("pg_function_is_visible", True),
     ):
-        assert value_of(call_of(name, ["integer"], [oid], "text"), NO_COLUMNS, CONTEXT) == answer
+        assert evaluate_expression(call_of(name, ["integer"], [oid], "text"), NO_COLUMNS, CONTEXT) == answer
 
 
 def test_an_unknown_function_oid_has_no_description() -> None:
     for name, answer in (("pg_get_function_result", None), ("pg_function_is_visible", False)):
-        assert value_of(call_of(name, ["integer"], [3], "text"), NO_COLUMNS, CONTEXT) is answer
+        assert evaluate_expression(call_of(name, ["integer"], [3], "text"), NO_COLUMNS, CONTEXT) is answer
 
 
 @pytest.mark.parametrize(
@@ -125,8 +125,8 @@ def test_domain_errors_describe_the_invalid_argument(
 ) -> None:
     call = call_of(name, types, arguments, types[0])
     if message is None:
-        assert value_of(call, NO_COLUMNS, CONTEXT) == "\\x69b7"
+        assert evaluate_expression(call, NO_COLUMNS, CONTEXT) == "\\x69b7"
         return
     with pytest.raises(errors.CrateError) as raised:
-        value_of(call, NO_COLUMNS, CONTEXT)
+        evaluate_expression(call, NO_COLUMNS, CONTEXT)
     assert raised.value.message == message

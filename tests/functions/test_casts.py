@@ -9,7 +9,7 @@ import pytest
 
 from cratepy.errors import ConversionError, CrateError, ValueConversionError
 from cratepy.execution.engine.constants import fold
-from cratepy.functions.casts import convert, json_value_as, text_of, to_json_value, tried
+from cratepy.functions.casts import cast_json_value, cast_to_text, convert, to_json_value, try_convert
 from cratepy.functions.conversions import can_cast
 from cratepy.model.expressions import Cast, Literal
 from cratepy.model.types import (
@@ -98,8 +98,8 @@ def test_arrays_are_parsed_from_postgresql_and_json_syntax() -> None:
 
 
 def test_try_cast_gives_null_element_by_element() -> None:
-    assert tried(["1", "x"], array_of(TEXT), array_of(INTEGER)) == [1, None]
-    assert tried("x", TEXT, INTEGER) is None
+    assert try_convert(["1", "x"], array_of(TEXT), array_of(INTEGER)) == [1, None]
+    assert try_convert("x", TEXT, INTEGER) is None
 
 
 @pytest.mark.parametrize(
@@ -107,7 +107,7 @@ def test_try_cast_gives_null_element_by_element() -> None:
     [(1e20, "1.0E20"), (1e-7, "1.0E-7"), (0.1, "0.1"), (123456.0, "123456.0"), (1e7, "1.0E7"), (-0.0, "-0.0")],
 )
 def test_floats_print_in_java_style(value: float, text: str) -> None:
-    assert text_of(value, DOUBLE) == text
+    assert cast_to_text(value, DOUBLE) == text
 
 
 @pytest.mark.parametrize(
@@ -133,9 +133,9 @@ def test_which_casts_are_allowed(source: DataType, target: DataType, explicit: b
 def test_an_untyped_json_value_is_unchanged() -> None:
     unknown = DataType("object", policy="ignored")
     for value in ("zz", 5, 1.5, True, [1, "a"], {"a": None}):
-        assert json_value_as(value, unknown) == value
+        assert cast_json_value(value, unknown) == value
     with pytest.raises(CrateError):
-        json_value_as("zz", DataType("object", policy="dynamic"))
+        cast_json_value("zz", DataType("object", policy="dynamic"))
 
 
 @pytest.mark.parametrize(
@@ -149,7 +149,7 @@ def test_an_untyped_json_value_is_unchanged() -> None:
 def test_time_with_time_zone_round_trips_through_text(text: str, shown: str) -> None:
     kind = DataType("time with time zone")
     value = convert(text, TEXT, kind)
-    assert text_of(value, kind) == shown
+    assert cast_to_text(value, kind) == shown
     assert convert(shown, TEXT, kind) == value
 
 
@@ -157,7 +157,7 @@ def test_an_interval_in_an_object_round_trips_as_text() -> None:
     value = [14, 3, -1_500]
     assert to_json_value(value, INTERVAL) == "1 year 2 mons 3 days -00:00:01.500"
     assert to_json_value([value, None], array_of(INTERVAL)) == ["1 year 2 mons 3 days -00:00:01.500", None]
-    assert json_value_as(to_json_value(value, INTERVAL), INTERVAL) == value
+    assert cast_json_value(to_json_value(value, INTERVAL), INTERVAL) == value
     assert to_json_value([1, 2, 3], array_of(INTEGER)) == [1, 2, 3]
 
 
@@ -165,7 +165,7 @@ def test_an_interval_in_an_object_round_trips_as_text() -> None:
 def test_a_function_name_round_trips_through_regproc(name: str) -> None:
     kind = DataType("regproc")
     plain = name.removeprefix("pg_catalog.").strip('"')
-    assert text_of(convert(name, TEXT, kind), kind) == plain
+    assert cast_to_text(convert(name, TEXT, kind), kind) == plain
 
 
 def test_an_unknown_function_name_cannot_be_cast_to_regproc() -> None:

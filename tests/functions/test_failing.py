@@ -9,7 +9,7 @@ from typing import Any
 import pytest
 
 from cratepy.functions.conversions import can_cast
-from cratepy.functions.evaluate import value_of
+from cratepy.functions.evaluate import evaluate_expression
 from cratepy.functions.failing import TOTAL_FUNCTIONS, may_fail
 from cratepy.functions.registry import SCALARS
 from cratepy.model.expressions import Call, Cast, Column, Expression, Literal
@@ -54,17 +54,17 @@ def calls() -> Iterator[Call]:
 TOTAL_CALLS = [call for call in calls() if not may_fail(call)]
 
 
-def refuse_errors(expression: Expression, types: list[DataType]) -> None:
+def evaluate_with_edge_values(expression: Expression, types: list[DataType]) -> None:
     rows = itertools.product(*(edge_values(kind) for kind in types))
     for row in itertools.islice(rows, ROWS_MAX):
-        value_of(expression, dict(enumerate(row, 1)), CONTEXT)
+        evaluate_expression(expression, dict(enumerate(row, 1)), CONTEXT)
 
 
 @pytest.mark.parametrize(
     "call", TOTAL_CALLS, ids=lambda call: f"{call.function}({','.join(a.type.name for a in call.arguments)})"
 )
 def test_a_total_function_never_raises(call: Call) -> None:
-    refuse_errors(call, [argument.type for argument in call.arguments])
+    evaluate_with_edge_values(call, [argument.type for argument in call.arguments])
 
 
 def test_every_listed_total_function_exists_and_is_exercised() -> None:
@@ -86,7 +86,7 @@ CASTS = [
     ids=lambda cast: f"{cast.argument.type.name} to {cast.type.name}",
 )
 def test_a_total_cast_never_raises(cast: Cast) -> None:
-    refuse_errors(cast, [cast.argument.type])
+    evaluate_with_edge_values(cast, [cast.argument.type])
 
 
 @pytest.mark.parametrize("kind", [INTEGER, BIGINT, NUMERIC])

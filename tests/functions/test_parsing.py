@@ -10,11 +10,11 @@ from hypothesis import strategies as st
 
 from cratepy.functions.parsing import (
     Unparsable,
-    any_timestamp,
+    parse_general_timestamp,
     parse_interval,
+    parse_iso_timestamp,
     parse_point,
     parse_timestamp,
-    plain_timestamp,
 )
 
 #: Strings that look like timestamps but are often invalid: hour 24, day 31, offsets beyond 18 hours.
@@ -40,12 +40,12 @@ WRITTEN = st.builds(
 @given(st.one_of(LOOK_ALIKES, WRITTEN), st.booleans())
 def test_the_fast_timestamp_parser_agrees_with_the_general_one(text: str, keeps_zone: bool) -> None:
     try:
-        expected = any_timestamp(text, keeps_zone=keeps_zone)
+        expected = parse_general_timestamp(text, keeps_zone=keeps_zone)
     except Unparsable:
-        assert plain_timestamp(text, keeps_zone=keeps_zone) is None
+        assert parse_iso_timestamp(text, keeps_zone=keeps_zone) is None
         return
     assert parse_timestamp(text, keeps_zone=keeps_zone) == expected
-    assert plain_timestamp(text, keeps_zone=keeps_zone) in (None, expected)
+    assert parse_iso_timestamp(text, keeps_zone=keeps_zone) in (None, expected)
 
 
 @pytest.mark.parametrize(
@@ -59,8 +59,8 @@ def test_the_fast_timestamp_parser_agrees_with_the_general_one(text: str, keeps_
     ],
 )
 def test_common_iso_timestamps_take_the_fast_path(text: str, ms: int) -> None:
-    assert plain_timestamp(text, keeps_zone=True) == ms
-    assert plain_timestamp("1970-01-01 00:00:00+18:01", keeps_zone=True) is None
+    assert parse_iso_timestamp(text, keeps_zone=True) == ms
+    assert parse_iso_timestamp("1970-01-01 00:00:00+18:01", keeps_zone=True) is None
 
 
 @pytest.mark.parametrize(

@@ -8,8 +8,8 @@ from typing import Any
 import pytest
 
 from cratepy.cluster.commands import apply
-from cratepy.functions.evaluate import value_of
-from cratepy.functions.partition_filters import names_partitions_only, remaining_partitions, whole_partitions
+from cratepy.functions.evaluate import evaluate_expression
+from cratepy.functions.partition_filters import filters_whole_partitions, remaining_partitions, whole_partitions
 from cratepy.model.commands import CreatePartitions, NewPartition
 from cratepy.model.plan import StatementContext
 from cratepy.model.relations import Relation, Scan, children
@@ -65,7 +65,7 @@ def _computed(expression: str, row: dict[str, Any]) -> Any:
     (scan,) = children(statement.relation)
     assert isinstance(scan, Scan)
     named = {column.id: row[column.source] for column in scan.columns}
-    return value_of(statement.relation.items[0].expression, named, CONTEXT)  # type: ignore[union-attr]
+    return evaluate_expression(statement.relation.items[0].expression, named, CONTEXT)  # type: ignore[union-attr]
 
 
 STATE, BY_VALUES = _with_rows()
@@ -77,7 +77,7 @@ def _needed(scan: Scan) -> set[str]:
     for number, rows in enumerate(BY_VALUES.values()):
         for row in rows:
             named = {column.id: row[column.source] for column in scan.columns}
-            if scan.filter is None or value_of(scan.filter, named, CONTEXT) is True:
+            if scan.filter is None or evaluate_expression(scan.filter, named, CONTEXT) is True:
                 found.add(f"part-{number}")
     return found
 
@@ -113,7 +113,7 @@ def test_a_pruned_partition_has_no_matching_row() -> None:
         assert wanted <= found, condition
         assert found <= _left(scan, None), condition
         left, needed = left + len(found), needed + len(wanted)
-        if names_partitions_only(scan):
+        if filters_whole_partitions(scan):
             assert set(whole_partitions(STATE, scan, CONTEXT)) == wanted, condition
     assert left < 1.5 * needed
 

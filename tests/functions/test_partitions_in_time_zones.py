@@ -5,7 +5,7 @@ import datetime
 import pytest
 
 from cratepy.cluster.commands import apply
-from cratepy.functions.evaluate import value_of
+from cratepy.functions.evaluate import evaluate_expression
 from cratepy.functions.partition_filters import partitions_before, remaining_partitions
 from cratepy.model.commands import CreatePartitions, NewPartition
 from cratepy.model.routing import key_text
@@ -33,7 +33,7 @@ def _partitioned(unit, zone, times):
         f"CREATE TABLE t (ts timestamptz, p timestamptz AS date_trunc('{unit}', '{zone}', ts)) PARTITIONED BY (p)"
     )
     (column,) = _scan(state, "ts > 0").partition_columns
-    uuids = {time: key_text(value_of(column.generated, {1: time}, CONTEXT), column.type) for time in times}
+    uuids = {time: key_text(evaluate_expression(column.generated, {1: time}, CONTEXT), column.type) for time in times}
     new = tuple(NewPartition(uuid, (uuid,)) for uuid in sorted(set(uuids.values())))
     return apply(state, CreatePartitions(table_uuid="table-0", partitions=new)), uuids
 

@@ -11,7 +11,7 @@ from hypothesis import strategies as st
 
 from cratepy import limits
 from cratepy.errors import SQLParseError
-from cratepy.functions.patterns import like_pattern, regexp_matches
+from cratepy.functions.patterns import compile_like, regexp_matches
 from cratepy.functions.registry import declaration_of
 from cratepy.sql.plan.volatility import is_foldable_function
 
@@ -63,11 +63,11 @@ def _is_like(text: str, pattern: str) -> bool:
 
 @given(st.text("ab\n", max_size=12), st.text("ab\n%_", max_size=10))
 def test_like_matches_the_reference_implementation(text: str, pattern: str) -> None:
-    assert (like_pattern(pattern, "\\", ignores_case=False).fullmatch(text) is not None) == _is_like(text, pattern)
+    assert (compile_like(pattern, "\\", ignores_case=False).fullmatch(text) is not None) == _is_like(text, pattern)
 
 
 def test_like_with_many_wildcards_terminates() -> None:
-    assert like_pattern("%a" * 50 + "%b", "\\", ignores_case=False).fullmatch("a" * 20_000) is None
+    assert compile_like("%a" * 50 + "%b", "\\", ignores_case=False).fullmatch("a" * 20_000) is None
 
 
 @pytest.mark.parametrize(

@@ -14,7 +14,7 @@ import pytest
 from cratepy import limits
 from cratepy.errors import SQLParseError
 from cratepy.functions.shape_kernels import points_within
-from cratepy.functions.shape_relations import Budget, area, covered_points, covers, intersects, planar
+from cratepy.functions.shape_relations import Budget, area, covered_points, covers, intersects, to_planar
 from cratepy.functions.shapes import parse_wkt
 
 SQUARE = "POLYGON ((0 0, 4 0, 4 4, 0 4, 0 0))"
@@ -69,7 +69,7 @@ def shape(text: str) -> dict[str, Any]:
 def test_intersects_and_covers_give_the_expected_results(
     inner: str, outer: str, do_meet: bool, is_covered: bool
 ) -> None:
-    left, right = planar(shape(inner)), planar(shape(outer))
+    left, right = to_planar(shape(inner)), to_planar(shape(outer))
     assert intersects(left, right) is do_meet
     assert intersects(right, left) is do_meet
     assert covers(right, left) is is_covered
@@ -77,7 +77,7 @@ def test_intersects_and_covers_give_the_expected_results(
 
 def test_polygons_with_a_gap_do_not_cover_a_shape_that_spans_it() -> None:
     apart = "MULTIPOLYGON (((0 0, 2 0, 2 4, 0 4, 0 0)), ((2.0000001 0, 4 0, 4 4, 2.0000001 4, 2.0000001 0)))"
-    assert not covers(planar(shape(apart)), planar(shape("POLYGON ((1 1, 3 1, 3 3, 1 3, 1 1))")))
+    assert not covers(to_planar(shape(apart)), to_planar(shape("POLYGON ((1 1, 3 1, 3 3, 1 3, 1 1))")))
 
 
 def rectangle(left: int, low: int, right: int, high: int) -> str:
@@ -96,7 +96,7 @@ def test_unions_of_rectangles_agree_with_a_raster_model() -> None:
                 boxes.append((x, y, x + chance.randint(1, 4), y + chance.randint(1, 4)))
             cells = {(x, y) for a, b, c, d in boxes for x in range(a, c) for y in range(b, d)}
             text = f"GEOMETRYCOLLECTION ({', '.join('POLYGON ' + rectangle(*box) for box in boxes)})"
-            unions.append((planar(shape(text)), cells))
+            unions.append((to_planar(shape(text)), cells))
         (left, left_cells), (right, right_cells) = unions
         near = {(x + i, y + j) for x, y in left_cells for i in (-1, 0, 1) for j in (-1, 0, 1)}
         assert intersects(left, right) is bool(near & right_cells)
@@ -110,14 +110,14 @@ def circle(count: int, radius: float) -> dict[str, Any]:
 
 
 def test_large_shapes_are_compared_within_the_budget() -> None:
-    assert covers(planar(circle(5_000, 20.0)), planar(circle(5_000, 19.9)))
-    assert not covers(planar(circle(5_000, 19.9)), planar(circle(5_000, 20.0)))
+    assert covers(to_planar(circle(5_000, 20.0)), to_planar(circle(5_000, 19.9)))
+    assert not covers(to_planar(circle(5_000, 19.9)), to_planar(circle(5_000, 20.0)))
 
 
 def test_a_comparison_that_exceeds_the_budget_is_rejected() -> None:
     fan = {"type": "LineString", "coordinates": [[(x % 2) * 80.0, (x % 2) * 80.0 - x / 100] for x in range(3_000)]}
     with pytest.raises(SQLParseError, match="too large to be compared"):
-        covers(planar(fan), planar(fan))
+        covers(to_planar(fan), to_planar(fan))
     budget = Budget()
     budget.spend(limits.SHAPE_CHECKS_MAX)
     with pytest.raises(SQLParseError, match=f"more than {limits.SHAPE_CHECKS_MAX} checks"):
@@ -148,11 +148,11 @@ def test_points_on_and_next_to_a_slanted_edge_are_classified_exactly() -> None:
     for _ in range(200):
         a, b = ([float(chance.randint(-90, 90)), float(chance.randint(-90, 90))] for _ in range(2))
         x, y = (a[0] + 3 * b[0]) / 4, (a[1] + 3 * b[1]) / 4
-        line = planar({"type": "LineString", "coordinates": [a, b]})
-        assert covers(line, planar({"type": "Point", "coordinates": [x, y]}))
-        assert intersects(line, planar({"type": "MultiPoint", "coordinates": [[x, y], [99.0, 0.0]]}))
+        line = to_planar({"type": "LineString", "coordinates": [a, b]})
+        assert covers(line, to_planar({"type": "Point", "coordinates": [x, y]}))
+        assert intersects(line, to_planar({"type": "MultiPoint", "coordinates": [[x, y], [99.0, 0.0]]}))
         beside = [x, y + 2.0**-40] if a[0] != b[0] else [x + 2.0**-40, y]
-        assert not intersects(line, planar({"type": "Point", "coordinates": beside}))
+        assert not intersects(line, to_planar({"type": "Point", "coordinates": beside}))
 
 
 def test_the_vectorized_point_test_matches_the_exact_one() -> None:
@@ -161,7 +161,7 @@ def test_the_vectorized_point_test_matches_the_exact_one() -> None:
     for _ in range(60):
         corners = [[float(chance.randint(-5, 5)), float(chance.randint(-5, 5))] for _ in range(chance.randint(3, 25))]
         ring = [*corners, corners[0]]
-        outer = planar({"type": "Polygon", "coordinates": [ring]})
+        outer = to_planar({"type": "Polygon", "coordinates": [ring]})
         points = [
             [a + (c - a) * part, b + (d - b) * part]
             for (a, b), (c, d) in itertools.pairwise(ring)
@@ -171,7 +171,7 @@ def test_the_vectorized_point_test_matches_the_exact_one() -> None:
         points += [[x + shift, y] for x, y in points[:20] for shift in (1e-16, -1e-16, 1e-300)]
         xs, ys = (numpy.array([point[axis] for point in points]) for axis in (0, 1))
         at_once = covered_points(outer, xs, ys)
-        assert at_once.tolist() == [covers(outer, planar({"type": "Point", "coordinates": p})) for p in points]
+        assert at_once.tolist() == [covers(outer, to_planar({"type": "Point", "coordinates": p})) for p in points]
 
 
 def test_the_within_kernel_falls_back_for_unsupported_shapes() -> None:

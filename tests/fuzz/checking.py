@@ -11,7 +11,7 @@ from dataclasses import dataclass
 from cratepy.model.access_paths import AccessPath
 from tests.corpus.ways import READ_STEPS
 from tests.fuzz.databases import Database, Refused, Rows, fill
-from tests.fuzz.differences import is_meant
+from tests.fuzz.differences import is_intended_refusal
 from tests.fuzz.marks import plain, smaller
 from tests.fuzz.nesting import NestedQueries
 from tests.fuzz.queries import SORTED, Queries
@@ -55,7 +55,7 @@ class Comparison:
             found = answer(self.other, self.form.replace(AS_IT_IS, statement))
         except Refused as error:
             counts["refused by cratepy"] += 1
-            return None if is_meant(str(error)) else f"{self.other.name}{_ERROR}{error}"
+            return None if is_intended_refusal(str(error)) else f"{self.other.name}{_ERROR}{error}"
         counts["answers compared" if wanted else "empty answers compared"] += 1
         if not statement.endswith(SORTED) or self.form != AS_IT_IS:
             wanted, found = sorted(wanted, key=repr), sorted(found, key=repr)

@@ -18,5 +18,5 @@ REFUSALS: Final = {
 _REFUSED: Final = re.compile("|".join(map(re.escape, REFUSALS)))
 
 
-def is_meant(message: str) -> bool:
+def is_intended_refusal(message: str) -> bool:
     return _REFUSED.search(message) is not None

@@ -7,7 +7,7 @@ from pathlib import Path
 import pytest
 
 from cratepy.errors import SQLParseError
-from cratepy.model.access_paths import CLOSED_PATHS, AccessPath, checked_paths, is_open
+from cratepy.model.access_paths import CLOSED_PATHS, AccessPath, is_open, normalize_closed_paths
 from cratepy.server.session_settings import SessionSettings
 
 
@@ -23,13 +23,13 @@ def test_all_paths_are_open_unless_the_session_names_them() -> None:
 
 
 def test_all_closes_every_path() -> None:
-    closed = {CLOSED_PATHS: checked_paths("ALL")}
+    closed = {CLOSED_PATHS: normalize_closed_paths("ALL")}
     assert not any(is_open(path, closed) for path in AccessPath)
 
 
 def test_an_unknown_name_is_refused_with_a_list_of_the_known_ones() -> None:
     with pytest.raises(SQLParseError, match=r'Unknown access path "few". Known are: all, event_loop, key_reads, .*'):
-        checked_paths("top_k, few")
+        normalize_closed_paths("top_k, few")
 
 
 def test_the_manual_lists_every_access_path() -> None:

@@ -46,7 +46,7 @@ ROUND_TRIPS: list[tuple[DataType, list[Any]]] = [
 @pytest.mark.parametrize(("data_type", "values"), ROUND_TRIPS, ids=lambda value: str(getattr(value, "name", "")))
 @pytest.mark.parametrize("at_rest", [False, True])
 def test_values_survive_a_round_trip_through_arrow(data_type: DataType, values: list[Any], at_rest: bool) -> None:
-    array = to_arrow(values, data_type, at_rest=at_rest)
+    array = to_arrow(values, data_type, for_storage=at_rest)
     assert from_arrow(array, data_type) == values
     for start in range(len(values) + 1):
         for count in range(len(values) - start + 1):

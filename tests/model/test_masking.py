@@ -3,7 +3,7 @@
 import pytest
 
 from cratepy import limits
-from cratepy.model.masking import masked, masked_error, split_secrets
+from cratepy.model.masking import mask_error, mask_secrets, split_secrets
 from cratepy.model.repositories import Repository
 
 
@@ -25,7 +25,7 @@ from cratepy.model.repositories import Repository
     ],
 )  # fmt: skip
 def test_secrets_are_masked(text: str, shown: str) -> None:
-    assert masked(text) == shown
+    assert mask_secrets(text) == shown
 
 
 PLACES = [
@@ -58,7 +58,7 @@ def test_every_spelling_of_a_value_is_masked_in_every_position(place: str) -> No
         text, secrets = split_secrets(place.format(value))
         assert "hush" not in text
         assert "shown" in text
-        assert masked_error("Column HUSH unknown", secrets) == "Column ******** unknown" or value == "12hush"
+        assert mask_error("Column HUSH unknown", secrets) == "Column ******** unknown" or value == "12hush"
 
 
 @pytest.mark.parametrize(
@@ -85,7 +85,7 @@ def test_every_spelling_of_a_value_is_masked_in_every_position(place: str) -> No
     ],
 )
 def test_secrets_are_masked_in_urls_and_in_invalid_statements(text: str) -> None:
-    assert "hush" not in masked(text)
+    assert "hush" not in mask_secrets(text)
 
 
 @pytest.mark.parametrize(
@@ -100,13 +100,13 @@ def test_secrets_are_masked_in_urls_and_in_invalid_statements(text: str) -> None
     ],
 )
 def test_statements_without_secrets_are_unchanged(text: str) -> None:
-    assert masked(text) == text
+    assert mask_secrets(text) == text
 
 
 def test_a_secret_is_masked_wherever_the_token_limit_falls() -> None:
     for before in range(limits.MASKED_TOKENS_MAX - 12, limits.MASKED_TOKENS_MAX + 1):
         for statement in ("CREATE USER u WITH (password /**/ = 'a' || 'hush')", "COPY t FROM 's3://a:hush@b/c'"):
-            assert "hush" not in masked("x " * before + statement)
+            assert "hush" not in mask_secrets("x " * before + statement)
 
 
 def test_the_url_of_a_repository_is_shown_without_its_credentials() -> None:

@@ -9,7 +9,7 @@ from decimal import Context, Decimal
 import pytest
 
 from cratepy.errors import NumericOverflow
-from cratepy.model.ordered_numbers import FRACTION_DIGITS_MAX, WHOLE_DIGITS_MAX, ordered, plain
+from cratepy.model.ordered_numbers import FRACTION_DIGITS_MAX, WHOLE_DIGITS_MAX, decode_sortable, encode_sortable
 
 EDGES = [
     *(
@@ -48,29 +48,29 @@ def texts() -> list[str]:
 
 def test_encodings_sort_in_numeric_order() -> None:
     exact = Context(prec=WHOLE_DIGITS_MAX + FRACTION_DIGITS_MAX)
-    by_text = sorted(texts(), key=ordered)
+    by_text = sorted(texts(), key=encode_sortable)
     for left, right in itertools.pairwise(by_text):
         assert exact.compare(Decimal(left), Decimal(right)) <= 0, (left[:50], right[:50])
 
 
 def test_a_number_survives_a_round_trip() -> None:
     for text in texts():
-        assert plain(ordered(text)) == text
+        assert decode_sortable(encode_sortable(text)) == text
 
 
 @pytest.mark.parametrize("text", ["0", "-0", "0.00", "-0.0", "000"])
 def test_zero_has_one_encoding(text: str) -> None:
-    assert ordered(text) == ordered("0")
+    assert encode_sortable(text) == encode_sortable("0")
 
 
 def test_equal_numbers_have_the_same_encoding() -> None:
-    assert ordered("1.50") == ordered("1.5") == ordered("01.500")
-    assert ordered("100") == ordered("100.0")
+    assert encode_sortable("1.50") == encode_sortable("1.5") == encode_sortable("01.500")
+    assert encode_sortable("100") == encode_sortable("100.0")
 
 
 def test_a_number_may_have_an_exponent() -> None:
-    assert plain(ordered("-1.5E+20")) == "-150000000000000000000"
-    assert plain(ordered("2e-7")) == "0.0000002"
+    assert decode_sortable(encode_sortable("-1.5E+20")) == "-150000000000000000000"
+    assert decode_sortable(encode_sortable("2e-7")) == "0.0000002"
 
 
 @pytest.mark.parametrize(
@@ -78,4 +78,4 @@ def test_a_number_may_have_an_exponent() -> None:
 )
 def test_too_many_digits_are_an_error(text: str) -> None:
     with pytest.raises(NumericOverflow, match=f"{WHOLE_DIGITS_MAX} digits before .* {FRACTION_DIGITS_MAX} after"):
-        ordered(text)
+        encode_sortable(text)

@@ -8,7 +8,7 @@ import pytest
 
 from cratepy.errors import CrateError
 from cratepy.execution.writes.values import column_of_raw_values
-from cratepy.model.parameter_columns import ParameterColumns, columns_of_rows, joined_columns, values_of_column
+from cratepy.model.parameter_columns import ParameterColumns, columns_of_rows, concat_column_chunks, values_of_column
 from cratepy.model.types import BIGINT, BOOLEAN, BYTE, DOUBLE, INTEGER, TEXT, TIMESTAMPTZ, DataType
 
 
@@ -26,11 +26,11 @@ def test_the_shortest_row_determines_the_number_of_columns() -> None:
 
 def test_concatenated_chunks_stay_a_numpy_array_unless_one_has_a_null() -> None:
     numbers = np.array([2, 3])
-    joined = joined_columns([[1], numbers])
+    joined = concat_column_chunks([[1], numbers])
     assert isinstance(joined, np.ndarray)
     assert joined.tolist() == [1, 2, 3]
-    assert joined_columns([[None], numbers]) == [None, 2, 3]
-    assert joined_columns([["a"], ("b",)]) == ["a", "b"]
+    assert concat_column_chunks([[None], numbers]) == [None, 2, 3]
+    assert concat_column_chunks([["a"], ("b",)]) == ["a", "b"]
 
 
 @pytest.mark.parametrize("data_type", [BYTE, INTEGER, BIGINT, DOUBLE, TIMESTAMPTZ, TEXT, BOOLEAN])
@@ -56,7 +56,7 @@ def test_a_numpy_array_converts_to_the_same_column_as_a_list_of_its_values(
 
 def test_concatenated_string_chunks_stay_an_arrow_array() -> None:
     texts = pa.array(["b", None], pa.string())
-    joined = joined_columns([["a"], texts, (None, "c")])
+    joined = concat_column_chunks([["a"], texts, (None, "c")])
     assert isinstance(joined, pa.StringArray)
     assert values_of_column(joined) == ["a", "b", None, None, "c"]
     assert ParameterColumns([joined, np.arange(5)], 5).rows[1:3] == [("b", 1), (None, 2)]

@@ -9,14 +9,14 @@ from cratepy.cluster.commands import apply
 from cratepy.errors import PartitionUnknown
 from cratepy.model.commands import CreatePartitions, DropPartitions, NewPartition
 from cratepy.model.partitions import (
-    NOWHERE,
-    all_places,
+    NO_SHARD,
+    all_shard_keys,
     full_definition,
-    locate,
+    parse_key_string,
     partition_ident,
-    place_of,
-    place_of_id,
-    value_of_text,
+    resolve_shard_key,
+    shard_key_of_id,
+    shard_key_of_row,
 )
 from cratepy.model.routing import document_id, key_text, shard_of
 from cratepy.model.state import ClusterState
@@ -56,7 +56,7 @@ def test_partition_identifiers_match_cratedb(values: tuple[str | None, ...], ide
 )
 def test_partition_values_survive_a_round_trip_through_key_strings(type_name: str, value: object) -> None:
     kind = TYPE_NAMES[type_name]
-    assert value_of_text(None if value is None else key_text(value, kind), kind) == value
+    assert parse_key_string(None if value is None else key_text(value, kind), kind) == value
 
 
 def _with_partitions(ddl: str, *values: tuple[str | None, ...]) -> ClusterState:
@@ -75,37 +75,37 @@ KEYED = _with_partitions(
 def test_a_row_id_determines_the_shard_key_of_its_row() -> None:
     table = KEYED.tables["table-0"].definition
     for name in map(str, range(20)):
-        place = place_of_id(KEYED, table, document_id((2, name), table))
-        entry, shard = locate(KEYED, table, place)
+        place = shard_key_of_id(KEYED, table, document_id((2, name), table))
+        entry, shard = resolve_shard_key(KEYED, table, place)
         assert (entry.uuid, shard) == ("part-1", shard_of(name, entry))
-        assert place == place_of(KEYED, table, ("2",), name)
+        assert place == shard_key_of_row(KEYED, table, ("2",), name)
 
 
 @pytest.mark.parametrize("row_id", ["", "no key", "AgE=", "AgExATEx", "//////8="])
 def test_a_malformed_id_or_one_of_an_unknown_partition_has_no_shard(row_id: str) -> None:
-    assert place_of_id(KEYED, KEYED.tables["table-0"].definition, row_id) == NOWHERE
+    assert shard_key_of_id(KEYED, KEYED.tables["table-0"].definition, row_id) == NO_SHARD
 
 
 def test_a_partition_that_does_not_exist_has_no_shard_key() -> None:
     table = KEYED.tables["table-0"].definition
-    assert place_of(KEYED, table, ("3",), "x") == NOWHERE
+    assert shard_key_of_row(KEYED, table, ("3",), "x") == NO_SHARD
     with pytest.raises(PartitionUnknown):
-        locate(KEYED, table, NOWHERE)
+        resolve_shard_key(KEYED, table, NO_SHARD)
 
 
 def test_a_shard_key_never_refers_to_a_later_partition_with_the_same_values() -> None:
     table = KEYED.tables["table-0"].definition
-    place = place_of(KEYED, table, ("2",), "x")
+    place = shard_key_of_row(KEYED, table, ("2",), "x")
     state = apply(KEYED, DropPartitions(table_uuid="table-0", partitions=("part-1",)))
     state = apply(state, CreatePartitions(table_uuid="table-0", partitions=(NewPartition("again", ("2",)),)))
     with pytest.raises(PartitionUnknown):
-        locate(state, table, place)
-    assert locate(state, table, place_of(state, table, ("2",), "x"))[0].uuid == "again"
+        resolve_shard_key(state, table, place)
+    assert resolve_shard_key(state, table, shard_key_of_row(state, table, ("2",), "x"))[0].uuid == "again"
 
 
 def test_every_shard_has_exactly_one_shard_key() -> None:
     table = KEYED.tables["table-0"].definition
-    places = [locate(KEYED, table, place) for place in all_places(KEYED, table)]
+    places = [resolve_shard_key(KEYED, table, place) for place in all_shard_keys(KEYED, table)]
     assert [(entry.uuid, shard) for entry, shard in places] == [(f"part-{n}", s) for n in range(2) for s in range(5)]
 
 

@@ -11,7 +11,7 @@ from cratepy.model.roles import PERMISSIONS, Access, GrantedRole, Permission, Pr
 SCHEMAS, RELATIONS = ("a", "b"), ("t", "u")
 
 
-def _word(role: Role, permission: Permission, schema: str, relation: str) -> str:
+def _own_decision(role: Role, permission: Permission, schema: str, relation: str) -> str:
     """Return ``grant``, ``deny`` or an empty string, from the role's own most specific privilege that covers the
     object.
     """
@@ -25,7 +25,7 @@ def _word(role: Role, permission: Permission, schema: str, relation: str) -> str
 
 
 def _model(roles: dict[str, Role], name: str, permission: Permission, schema: str, relation: str) -> str:
-    own = _word(roles[name], permission, schema, relation)
+    own = _own_decision(roles[name], permission, schema, relation)
     if own:
         return own
     words = {_model(roles, granted.name, permission, schema, relation) for granted in roles[name].granted}

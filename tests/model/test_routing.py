@@ -11,7 +11,7 @@ import pytest
 from cratepy.clock import FakeClock
 from cratepy.model.names import RelationName
 from cratepy.model.routing import (
-    IdMaker,
+    IdGenerator,
     composite_id,
     document_id,
     document_ids,
@@ -134,9 +134,9 @@ def test_a_long_key_value_has_a_multi_byte_length() -> None:
 
 
 def test_generated_ids_have_twenty_characters_and_never_repeat() -> None:
-    maker = IdMaker(FakeClock(seed=1))
+    maker = IdGenerator(FakeClock(seed=1))
     ids = maker.take(1) + maker.take(1000) + maker.take(1)
     assert len(set(ids)) == 1002
     assert {len(text) for text in ids} == {20}
-    other = IdMaker(FakeClock(seed=2))
+    other = IdGenerator(FakeClock(seed=2))
     assert not set(ids) & set(other.take(1000))

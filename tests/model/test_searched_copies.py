@@ -5,7 +5,7 @@ import random
 import pytest
 
 from cratepy.errors import ShardUnavailable
-from cratepy.model.searched_copies import searched_copies
+from cratepy.model.searched_copies import choose_copies_to_read
 from cratepy.model.state import ShardCopy, ShardRouting, TableState
 from tests.execution.fakes import table_definition
 
@@ -33,32 +33,35 @@ def table(*shards: str) -> TableState:
 
 def test_a_small_table_is_read_on_the_handler_node() -> None:
     spread = table("a b", "b a", "c a")
-    assert searched_copies(spread, "abc", near="a", is_large=False) == {"a": [0, 1, 2]}
-    assert searched_copies(spread, "abc", near="b", is_large=False) == {"b": [0, 1], "c": [2]}
+    assert choose_copies_to_read(spread, "abc", near="a", is_large=False) == {"a": [0, 1, 2]}
+    assert choose_copies_to_read(spread, "abc", near="b", is_large=False) == {"b": [0, 1], "c": [2]}
 
 
 def test_remote_shards_of_a_small_table_are_read_on_as_few_nodes_as_possible() -> None:
-    assert searched_copies(table("b c", "c b", "b c"), "abc", near="a", is_large=False) == {"b": [0, 1, 2]}
+    assert choose_copies_to_read(table("b c", "c b", "b c"), "abc", near="a", is_large=False) == {"b": [0, 1, 2]}
 
 
 def test_a_large_table_is_read_on_all_nodes() -> None:
-    assert searched_copies(table("a b", "a b", "a", "a b"), "ab", near="a", is_large=True) == {"a": [1, 2], "b": [0, 3]}
+    assert choose_copies_to_read(table("a b", "a b", "a", "a b"), "ab", near="a", is_large=True) == {
+        "a": [1, 2],
+        "b": [0, 3],
+    }
 
 
 def test_a_recovering_copy_or_one_on_a_departed_node_is_not_read() -> None:
-    assert searched_copies(table("a ~b c"), "abc", near="b", is_large=False) == {"a": [0]}
-    assert searched_copies(table("a b"), "bc", near="a", is_large=False) == {"b": [0]}
+    assert choose_copies_to_read(table("a ~b c"), "abc", near="b", is_large=False) == {"a": [0]}
+    assert choose_copies_to_read(table("a b"), "bc", near="a", is_large=False) == {"b": [0]}
 
 
 def test_primaries_only_excludes_replicas() -> None:
-    chosen = searched_copies(table("a b", "b a"), "ab", near="a", is_large=False, primaries_only=True)
+    chosen = choose_copies_to_read(table("a b", "b a"), "ab", near="a", is_large=False, primaries_only=True)
     assert chosen == {"a": [0], "b": [1]}
 
 
 def test_an_initializing_primary_is_chosen_and_an_unavailable_shard_is_named_in_the_error() -> None:
-    assert searched_copies(table("~a"), "ab", near="b", is_large=True) == {"a": [0]}
+    assert choose_copies_to_read(table("~a"), "ab", near="b", is_large=True) == {"a": [0]}
     with pytest.raises(ShardUnavailable, match=r"Shard 1 of table \[doc.t\]"):
-        searched_copies(table("a b", "b"), "a", near="a", is_large=False)
+        choose_copies_to_read(table("a b", "b"), "a", near="a", is_large=False)
 
 
 @pytest.mark.parametrize("seed", range(20))
@@ -66,7 +69,7 @@ def test_every_shard_is_read_once_and_the_work_is_even(seed: int) -> None:
     chance = random.Random(seed)
     shards = [" ".join(chance.sample("abcde", 3)) for _ in range(chance.randrange(1, 40))]
     for is_large in (False, True):
-        chosen = searched_copies(table(*shards), "abcde", near="a", is_large=is_large)
+        chosen = choose_copies_to_read(table(*shards), "abcde", near="a", is_large=is_large)
         assert sorted(shard for of_node in chosen.values() for shard in of_node) == list(range(len(shards)))
         assert all(node in shards[shard].split() for node, of_node in chosen.items() for shard in of_node)
     sizes = [len(chosen.get(node, ())) for node in "abcde"]
@@ -75,9 +78,9 @@ def test_every_shard_is_read_once_and_the_work_is_even(seed: int) -> None:
 
 def test_copies_on_busy_nodes_are_read_only_if_there_are_no_others() -> None:
     spread = table("a b", "a b", "a")
-    assert searched_copies(spread, "abc", near="a", is_large=True, busy={"a"}) == {"a": [2], "b": [0, 1]}
-    assert searched_copies(spread, "abc", near="c", is_large=False, busy={"a"}) == {"a": [2], "b": [0, 1]}
+    assert choose_copies_to_read(spread, "abc", near="a", is_large=True, busy={"a"}) == {"a": [2], "b": [0, 1]}
+    assert choose_copies_to_read(spread, "abc", near="c", is_large=False, busy={"a"}) == {"a": [2], "b": [0, 1]}
 
 
 def test_a_busy_node_reads_its_own_small_tables() -> None:
-    assert searched_copies(table("a b"), "ab", near="a", is_large=False, busy={"a"}) == {"a": [0]}
+    assert choose_copies_to_read(table("a b"), "ab", near="a", is_large=False, busy={"a"}) == {"a": [0]}

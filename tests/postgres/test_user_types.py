@@ -6,8 +6,8 @@ from hypothesis import given, settings
 from hypothesis import strategies as st
 from psycopg import errors
 
-from cratepy.functions.constructed import composite_parts, composite_text
-from cratepy.functions.constructed_functions import sort_text
+from cratepy.functions.constructed import format_composite, parse_composite
+from cratepy.functions.constructed_functions import encode_sort_key
 from cratepy.model.types import TEXT, array_of, row_of
 from demo.processes import SqlError
 from tests.processes.test_clients import with_asyncpg
@@ -19,14 +19,14 @@ KEYS = st.tuples(st.floats(allow_nan=False) | st.integers(), st.text(max_size=3)
 @settings(derandomize=True)
 @given(st.lists(KEYS))
 def test_sort_strings_order_like_their_keys(keys):
-    assert sorted(keys, key=sort_text) == sorted(keys)
+    assert sorted(keys, key=encode_sort_key) == sorted(keys)
 
 
 @settings(derandomize=True)
 @given(TEXTS, st.lists(TEXTS))
 def test_a_composite_value_round_trips_through_its_text_form(text, texts):
     kind = row_of([TEXT, array_of(TEXT)])
-    assert composite_parts(composite_text([text, texts], kind), kind) == [text, texts]
+    assert parse_composite(format_composite([text, texts], kind), kind) == [text, texts]
 
 
 def test_binary_values_work_and_a_label_added_later_is_accepted(cluster):

@@ -82,7 +82,7 @@ async def check_catalog_functions(node: LocalNode, user: User) -> list[str]:
 def _list_oids(state: ClusterState) -> list[tuple[str, int]]:
     """Return the oids of the protected objects, and of their keys and constraints."""
     tables = [table.definition for table in state.tables.values() if table.definition.is_relation]
-    relations = (*tables, *state.views.values(), *state.sequences.values(), *state.defined(ForeignTable))
+    relations = (*tables, *state.views.values(), *state.sequences.values(), *state.objects_of_kind(ForeignTable))
     oids = [("vault", schema_oid("vault")), *((str(one.name), one.oid) for one in relations)]
     oids += [(str(user_type(kind).name), type_oid(kind)) for kind in state.user_types()]
     oids += [(str(table.name), table.oid + PRIMARY_KEY_INDEX_OFFSET) for table in tables]

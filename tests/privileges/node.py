@@ -18,8 +18,8 @@ from cratepy.clock import SystemClock
 from cratepy.cluster.options import ClusterOptions
 from cratepy.cluster.service import ClusterService
 from cratepy.errors import CrateError
-from cratepy.execution.chains import all_rows
-from cratepy.execution.snapshots.places import RepositoryPlaces
+from cratepy.execution.chains import collect_rows
+from cratepy.execution.snapshots.places import RepositoryLocations
 from cratepy.model.names import SUPERUSER, quoted_name
 from cratepy.model.plan import CopyStreamPlan, ReadPublicationPlan
 from cratepy.model.state import ClusterState
@@ -45,7 +45,7 @@ class LocalNode:
             spill_path=directory,
             clock=clock,
             memory_bytes=1024 * limits.MIB,
-            places=RepositoryPlaces((self._files,)),
+            places=RepositoryLocations((self._files,)),
         )
 
     def open_session(self, user: str) -> Session:
@@ -80,25 +80,27 @@ class LocalNode:
     async def read_data(self) -> dict[str, list[str]]:
         """Return the rows of all open tables, and the names of the files that statements can write."""
         tables = [table.definition for table in self.cluster.state.tables.values()]
-        names = [quoted_name(one.name.schema, one.name.name) for one in tables if one.is_lasting and not one.is_closed]
+        names = [
+            quoted_name(one.name.schema, one.name.name) for one in tables if one.is_permanent and not one.is_closed
+        ]
         data = {"files": sorted(map(str, self._files.rglob("*")))}
         for name in names:
             data[name] = sorted(map(str, await self.run(f"REFRESH TABLE {name}; SELECT * FROM {name}")))
         return data
 
 
-async def _execute(session: Session, text: str, told: list[object]) -> list[tuple[Any, ...]]:
+async def _execute(session: Session, text: str, messages: list[object]) -> list[tuple[Any, ...]]:
     """Return a statement's rows, and append its column names and notices to ``messages``."""
     compiled, parameters = await session.compile(text), ()
     if isinstance(compiled.plan, CopyStreamPlan):  # A connection runs the inner statement in this way.
         parameters = (88,) * len(compiled.plan.columns)
         compiled = await session.compile(compiled.plan.statement)
     result = await session.execute(compiled, parameters)
-    rows = await all_rows(result)
+    rows = await collect_rows(result)
     session.finish()
     if isinstance(compiled.plan, ReadPublicationPlan):
-        told.append(base64.b64decode(rows[0][0]))
-    told += [*(column.name for column in result.columns or ()), *result.notices, *result.warnings]
+        messages.append(base64.b64decode(rows[0][0]))
+    messages += [*(column.name for column in result.columns or ()), *result.notices, *result.warnings]
     return rows
 
 

@@ -14,7 +14,7 @@ from cratepy.errors import CrateError, MissingPrivilege, SQLParseError, TypeUnkn
 from cratepy.model.commands import CreateSubscription
 from cratepy.model.publications import PublishedTables
 from cratepy.protocols.http.requests import Request
-from cratepy.server.blobs import answer_blob
+from cratepy.server.blobs import handle_blob_request
 from cratepy.server.uploads import upload
 from tests.privileges.node import LocalNode, start_node
 from tests.privileges.statements import WAIT
@@ -151,7 +151,9 @@ async def test_uploads_and_blob_requests_need_privileges(node: LocalNode) -> Non
         return Request(method=method, path=path, query="", headers={}, body=body, is_kept_alive=True, is_http_1_0=False)
 
     async def ask_blob(user: str, method: str) -> bytes:
-        return (await answer_blob(node.services.for_sessions, user, request(method, "/_blobs/scans/{}"), ""))[9:12]
+        return (await handle_blob_request(node.services.for_sessions, user, request(method, "/_blobs/scans/{}"), ""))[
+            9:12
+        ]
 
     assert await ask_blob("crate", "PUT") == b"201"
     await node.run("GRANT DQL ON TABLE vault.shifts TO ann")

@@ -74,7 +74,7 @@ def test_a_failed_export_leaves_the_files_of_the_previous_one_intact(cluster: Cl
     with pytest.raises(SqlError, match="by zero"):
         node.sql("COPY kept (id, 1 / d) TO DIRECTORY ? WITH (compression = 'gzip')", [str(tmp_path)])
     assert {path.name: gzip.decompress(path.read_bytes()) for path in tmp_path.iterdir()} == before
-    with pytest.raises(SqlError, match=r"Failed to open output: '.*/below .Not a directory.'") as told:
+    with pytest.raises(SqlError, match=r"Failed to open output: '.*/below .Not a directory.'") as raised:
         node.sql("COPY kept TO DIRECTORY ?", [f"{tmp_path}/{min(before)}/below"])
-    assert told.value.code == 5000
+    assert raised.value.code == 5000
     node.sql("DROP TABLE kept")

@@ -66,7 +66,7 @@ def cluster(tmp_path_factory: pytest.TempPathFactory) -> Iterator[Cluster]:
         yield running
 
 
-def drawn_rows(seed: int) -> list[list[Any]]:
+def make_rows(seed: int) -> list[list[Any]]:
     """Return rows with a key and a value for every column.
 
     The rows cycle through each column's values, and one value in eight is NULL.
@@ -190,7 +190,7 @@ def _columns() -> str:
     return ", ".join(["id INTEGER PRIMARY KEY", *(f"{name} {kind}" for name, (kind, _) in _VALUES.items())])
 
 
-WAYS: Final[dict[str, Callable[[Node, str, list[list[Any]], Path], None]]] = {
+WRITERS: Final[dict[str, Callable[[Node, str, list[list[Any]], Path], None]]] = {
     "arguments": by_arguments,
     "bulk": by_bulk,
     "upserts": by_upsert,
@@ -205,14 +205,14 @@ WAYS: Final[dict[str, Callable[[Node, str, list[list[Any]], Path], None]]] = {
 
 
 def test_every_written_value_is_unchanged_after_a_crash(cluster: Cluster, tmp_path: Path) -> None:
-    node, rows = cluster.nodes[0], drawn_rows(seed=1)
-    for way, write in WAYS.items():
+    node, rows = cluster.nodes[0], make_rows(seed=1)
+    for way, write in WRITERS.items():
         node.sql(f"CREATE TABLE {way} ({_columns()}) CLUSTERED INTO 2 SHARDS")
         write(node, way, rows, tmp_path)
     wanted = [json.dumps(row) for row in rows]
 
     def check(why: str) -> None:
-        for way in WAYS:
+        for way in WRITERS:
             names = ", ".join(("id", *_NAMES))
             by_key = [node.sql(f"SELECT {names} FROM {way} WHERE id = ?", [row[0]])["rows"][0] for row in rows]
             assert [json.dumps(row) for row in by_key] == wanted, f"{way} by key {why}"

@@ -76,7 +76,7 @@ def test_unneeded_row_groups_and_columns_are_not_read(node, tmp_path):
         node.sql(f"SELECT sum(a) FROM read_parquet('{path}')")
 
 
-def _both_ways(node, sql):
+def _query_with_both_readers(node, sql):
     """Check that the engine's decoder and the general reader give the same rows.
 
     Return the rows, and whether the engine decoded the files.
@@ -116,9 +116,9 @@ def test_the_engine_decodes_parquet_as_the_general_reader_does(node, tmp_path, n
         pq.write_table(pa.table({'A "b"': range(len(values)), "v": values}), tmp_path / file, row_group_size=2)
     for where in ("true", condition, f"NOT ({condition})"):
         sql = f'''SELECT "A ""b""", v::text FROM read_parquet('{tmp_path}/*') WHERE {where} ORDER BY 1'''
-        assert _both_ways(node, sql)[0] != "[]"
+        assert _query_with_both_readers(node, sql)[0] != "[]"
     joined = f"SELECT count(a.v) FROM read_parquet('{tmp_path}/*') a, generate_series(1, 10000)"
-    assert _both_ways(node, joined)[1] is is_for_engine
+    assert _query_with_both_readers(node, joined)[1] is is_for_engine
 
 
 def test_large_text_files_are_grouped_as_they_are_read(node, tmp_path):
@@ -126,7 +126,7 @@ def test_large_text_files_are_grouped_as_they_are_read(node, tmp_path):
     (tmp_path / "a.csv").write_text(f"n,site,more\n{lines}")
     sql = f"SELECT site, count(*), sum(n) FROM read_csv('{tmp_path}/*.csv') GROUP BY 1 ORDER BY 1 LIMIT 1"
     assert "Read block by block" in str(node.sql(f"EXPLAIN ANALYZE {sql}")["rows"])
-    assert _both_ways(node, sql)[0] == repr([("site 0", 28_572, sum(range(0, 200_000, 7)))])
+    assert _query_with_both_readers(node, sql)[0] == repr([("site 0", 28_572, sum(range(0, 200_000, 7)))])
     (tmp_path / "b.csv").write_text(f"n,site,more\n{lines}many,site 1,x\n")
     with pytest.raises(SqlError, match=r"b\.csv: line 200002.*many.*sample_size"):
         node.sql(sql)
@@ -145,8 +145,13 @@ def test_parquet_files_of_different_types_or_named_twice_are_read_whole(node, tm
     pq.write_table(pa.table({"v": [1, 2]}), tmp_path / "a")
     pq.write_table(pa.table({"v": [0.5]}), tmp_path / "b")
     pq.write_table(pa.table({"w": [7]}), tmp_path / "c")
-    assert _both_ways(node, f"SELECT count(*), sum(v) FROM read_parquet('{tmp_path}/*')")[0] == "[(4, 3.5)]"
-    assert _both_ways(node, f"SELECT sum(v) FROM read_parquet(['{tmp_path}/a', '{tmp_path}/a'])")[0] == "[(6,)]"
+    assert (
+        _query_with_both_readers(node, f"SELECT count(*), sum(v) FROM read_parquet('{tmp_path}/*')")[0] == "[(4, 3.5)]"
+    )
+    assert (
+        _query_with_both_readers(node, f"SELECT sum(v) FROM read_parquet(['{tmp_path}/a', '{tmp_path}/a'])")[0]
+        == "[(6,)]"
+    )
 
 
 @pytest.mark.parametrize("is_nested", [False, True])

@@ -63,7 +63,7 @@ def fill_up(node: Node) -> None:
                 break
 
 
-def stuff(path: Path) -> None:
+def fill_last_pages(path: Path) -> None:
     """Fill the last free pages, which are too few for any row."""
     with (path / "filler").open("ab", buffering=0) as filler, contextlib.suppress(OSError):
         while True:
@@ -81,9 +81,9 @@ def test_on_a_full_disk_settings_change_and_tables_can_be_dropped_to_free_it(sma
     node.sql("CREATE TABLE filled (id BIGINT PRIMARY KEY, t TEXT) CLUSTERED INTO 2 SHARDS")
     fill_up(node)
     for number in range(100):
-        stuff(node.data)  # repeated, because flushes free some space
+        fill_last_pages(node.data)  # repeated, because flushes free some space
         node.sql(f"SET GLOBAL PERSISTENT stats.jobs_log_size = {number}")
-    stuff(node.data)
+    fill_last_pages(node.data)
     node.sql("CREATE VIEW doc.v AS SELECT 1")
     query = "SELECT id FROM sys.node_checks WHERE NOT passed AND id <> 102 ORDER BY id"
     assert node.sql(query)["rows"] == [[5], [6], [7]]
@@ -155,7 +155,7 @@ def test_snapshots_and_restores_that_do_not_fit_fail_with_the_reason_and_leave_n
     node.sql("CREATE REPOSITORY beside TYPE fs WITH (location = 'r')")
     node.sql(f"CREATE REPOSITORY inside TYPE fs WITH (location = '{node.data / 'repos' / 'r'}')")
     node.sql(f"CREATE SNAPSHOT beside.s TABLE filled {waits}")
-    stuff(node.data)
+    fill_last_pages(node.data)
     with pytest.raises(SqlError, match="No space left"):
         node.sql(f"CREATE SNAPSHOT inside.s TABLE filled {waits}")
     node.sql("DROP TABLE filled")

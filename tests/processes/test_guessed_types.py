@@ -163,13 +163,13 @@ def by_csv_upload(to: Target, rows: Rows) -> None:
     upload(to, csv_file(to, rows), "csv")
 
 
-Way = Callable[[Target, Rows], None]
-WAYS: Final[tuple[Way, ...]] = (
+Writer = Callable[[Target, Rows], None]
+WRITERS: Final[tuple[Writer, ...]] = (
     by_literals, by_queries, by_arguments, by_bulk, by_unnest, by_updates, by_bulk_update, by_upserts,
     by_json_file, by_json_upload,
 )  # fmt: skip
 #: These paths carry no types, so they are used only on existing scalar columns.
-TEXT_WAYS: Final[tuple[Way, ...]] = (by_text_parameters, by_copy_from_stdin, by_csv_file, by_csv_upload)
+TEXT_WRITERS: Final[tuple[Writer, ...]] = (by_text_parameters, by_copy_from_stdin, by_csv_file, by_csv_upload)
 #: Each function wraps a value for a column of a different shape.
 SHAPES: Final[tuple[Callable[[Any], Any], ...]] = (
     lambda value: value,
@@ -219,19 +219,19 @@ def test_each_value_comes_back_equal_or_is_refused(
 ) -> None:
     chance, node, table = random.Random(seed), cluster.nodes[1], f"guessed_{seed}"
     node.sql(f"CREATE TABLE {table} (id INT PRIMARY KEY) CLUSTERED INTO 2 SHARDS WITH (column_policy = 'dynamic')")
-    keys, stored_by, refused = iter(range(10**6)), set[Way](), 0
+    keys, stored_by, refused = iter(range(10**6)), set[Writer](), 0
     for number in range(ROUNDS):
         to, shape = Target(node, connection, tmp_path, table, f"v{number}"), SHAPES[number % len(SHAPES)]
         pool = chance.choice((NUMBERS, NUMBERS, NUMBERS + OTHERS))
         first = next(keys), shape(chance.choice((7, 7, 7, 0.5, "word", True)))
         by_arguments(to, [first])
-        sent: dict[int, tuple[Way, list[Any]]] = {first[0]: (by_arguments, [first[1]])}
-        for way in chance.sample(WAYS, 3) + list(TEXT_WAYS if shape is SHAPES[0] else ()):
+        sent: dict[int, tuple[Writer, list[Any]]] = {first[0]: (by_arguments, [first[1]])}
+        for way in chance.sample(WRITERS, 3) + list(TEXT_WRITERS if shape is SHAPES[0] else ()):
             rows = [(next(keys), shape(chance.choice(pool))) for _ in range(chance.randint(1, 3))]
             way(to, rows)
             for key, value in rows:
                 # In SQL a column's value may be quoted.
-                is_text = way in TEXT_WAYS or (isinstance(value, str) and value in ("17", "true"))
+                is_text = way in TEXT_WRITERS or (isinstance(value, str) and value in ("17", "true"))
                 sent[key] = way, readings_of(cell(value)) if is_text else [value]
             if chance.random() < 0.3:
                 node.sql(f"REFRESH TABLE {table}")
@@ -247,7 +247,7 @@ def test_each_value_comes_back_equal_or_is_refused(
             leaves = node.sql(f"SELECT id, {to.column}['k'] FROM {table} WHERE {to.column} IS NOT NULL")["rows"]
             assert all(is_same(stored[key]["k"], leaf) for key, leaf in leaves), (stored, leaves)
         refused += len(sent) - len(stored)
-    assert stored_by == {*WAYS, *TEXT_WAYS}
+    assert stored_by == {*WRITERS, *TEXT_WRITERS}
     assert refused > 0
     node.sql(f"DROP TABLE {table}")
 

@@ -34,7 +34,7 @@ USERS = {"trust": "crate", "password": "pat", "password in the clear": "pat", "c
 
 
 @dataclass(frozen=True, slots=True)
-class Place:
+class Endpoint:
     """The node's ports, and the credentials that clients can present."""
 
     http: int
@@ -48,7 +48,7 @@ class Place:
 
 
 @pytest.fixture(scope="module")
-def place(pki: Path, tmp_path_factory: pytest.TempPathFactory) -> Iterator[Place]:
+def place(pki: Path, tmp_path_factory: pytest.TempPathFactory) -> Iterator[Endpoint]:
     key = rsa.generate_private_key(public_exponent=65537, key_size=2048)
     keys = json.dumps({"keys": [json.loads(jwt.algorithms.RSAAlgorithm.to_jwk(key.public_key())) | {"kid": "a"}]})
 
@@ -103,7 +103,7 @@ def place(pki: Path, tmp_path_factory: pytest.TempPathFactory) -> Iterator[Place
                     f"CREATE USER tim WITH (jwt = {{iss = '{address}', username = 'tim', aud = 'logins'}})"
                 )
             claims = {"iss": address, "username": "tim", "aud": "logins"}
-            yield Place(http, psql, pki, jwt.encode(claims, key, algorithm="RS256", headers={"kid": "a"}))
+            yield Endpoint(http, psql, pki, jwt.encode(claims, key, algorithm="RS256", headers={"kid": "a"}))
         finally:
             node.stop()
             issuer.shutdown()
@@ -122,7 +122,7 @@ def _run(*command: object, **environment: str) -> str:
     return done.stdout.strip() + done.stderr
 
 
-def _libpq(place: Place, method: str) -> dict[str, str]:
+def _libpq(place: Endpoint, method: str) -> dict[str, str]:
     options = {"host": "127.0.0.1", "port": str(place.psql), "user": USERS[method], "dbname": "doc"}
     if method == "password in the clear":
         return options | {"sslmode": "disable", "password": PASSWORD}
@@ -138,20 +138,20 @@ def _dsn(options: dict[str, str]) -> str:
     return " ".join(f"{name}='{value}'" for name, value in options.items())
 
 
-def by_psql(place: Place, method: str) -> str:
+def by_psql(place: Endpoint, method: str) -> str:
     return _run("psql", "-XAtc", "SELECT current_user", _dsn(_libpq(place, method)))
 
 
-def by_psycopg(place: Place, method: str) -> str:
+def by_psycopg(place: Endpoint, method: str) -> str:
     with psycopg.connect(_dsn(_libpq(place, method))) as connection:
         return str(connection.execute("SELECT current_user").fetchall()[0][0])
 
 
-def by_pgx(place: Place, method: str) -> str:
+def by_pgx(place: Endpoint, method: str) -> str:
     return _run(DRIVERS / "pgx", _dsn(_libpq(place, method)))
 
 
-def by_asyncpg(place: Place, method: str) -> str:
+def by_asyncpg(place: Endpoint, method: str) -> str:
     context = ssl.create_default_context(cafile=str(place.pki / "ca.pem"))
     if method == "certificate":
         context.load_cert_chain(place.pki / "ann.pem", place.pki / "ann.key")
@@ -173,7 +173,7 @@ def by_asyncpg(place: Place, method: str) -> str:
     return asyncio.run(ask())
 
 
-def by_pgjdbc(place: Place, method: str) -> str:
+def by_pgjdbc(place: Endpoint, method: str) -> str:
     options = _libpq(place, method)
     named = {"sslmode", "sslrootcert", "user", "password", "sslcert"}
     given = {name: value for name, value in options.items() if name in named}
@@ -186,7 +186,7 @@ def by_pgjdbc(place: Place, method: str) -> str:
     return _run("java", "-cp", DRIVERS / "postgresql.jar", PROGRAMS / "Login.java", address)
 
 
-def by_node_postgres(place: Place, method: str) -> str:
+def by_node_postgres(place: Endpoint, method: str) -> str:
     options: dict[str, Any] = {"host": "127.0.0.1", "port": place.psql, "user": USERS[method], "database": "doc"}
     if method != "password in the clear":
         options["ssl"] = {"ca": str(place.pki / "ca.pem")}
@@ -198,7 +198,7 @@ def by_node_postgres(place: Place, method: str) -> str:
     return _run("node", PROGRAMS / "login.js", json.dumps(options), NODE_PATH=str(DRIVERS / "node_modules"))
 
 
-def by_curl(place: Place, method: str) -> str:
+def by_curl(place: Endpoint, method: str) -> str:
     proof: list[object] = {
         "trust": [],
         "password": ["-u", f"pat:{PASSWORD}"],
@@ -210,7 +210,7 @@ def by_curl(place: Place, method: str) -> str:
     return str(json.loads(reply)["rows"][0][0])
 
 
-def by_crate_python(place: Place, method: str) -> str:
+def by_crate_python(place: Endpoint, method: str) -> str:
     proof: dict[str, Any] = {
         "trust": {},
         "password": {"username": "pat", "password": PASSWORD},
@@ -226,7 +226,7 @@ def by_crate_python(place: Place, method: str) -> str:
         connection.close()
 
 
-def by_crash(place: Place, method: str) -> str:
+def by_crash(place: Endpoint, method: str) -> str:
     command: list[object] = [
         CRASH,
         "--hosts",
@@ -246,7 +246,7 @@ def by_crash(place: Place, method: str) -> str:
 
 BY_POSTGRES = ("trust", "password", "password in the clear", "certificate")
 BY_HTTP = ("trust", "password", "certificate", "token")
-CLIENTS: list[tuple[Callable[[Place, str], str], tuple[str, ...], object]] = [
+CLIENTS: list[tuple[Callable[[Endpoint, str], str], tuple[str, ...], object]] = [
     (by_psql, BY_POSTGRES, shutil.which("psql")),
     (by_psycopg, BY_POSTGRES, True),
     (by_asyncpg, BY_POSTGRES, True),
@@ -274,5 +274,5 @@ CLIENTS: list[tuple[Callable[[Place, str], str], tuple[str, ...], object]] = [
         for method in methods
     ],
 )
-def test_a_client_logs_in(place: Place, client: Callable[[Place, str], str], method: str) -> None:
+def test_a_client_logs_in(place: Endpoint, client: Callable[[Endpoint, str], str], method: str) -> None:
     assert client(place, method) == USERS[method]

@@ -70,10 +70,10 @@ def test_sys_shards_and_sys_segments_reflect_flushes_and_refreshes(cluster: Clus
         f"seq_no_stats['max_seq_no'], retention_leases['primary_term'] {shards} ORDER BY id"
     )["rows"]
     assert sum(row[0] for row in rows) == 600
-    for docs, size, path, *told, flushes, has_flushed, has_refreshed, uncommitted, seq_no, term in rows:
+    for docs, size, path, *states, flushes, has_flushed, has_refreshed, uncommitted, seq_no, term in rows:
         assert size > 0
         assert path.startswith("/")
-        assert told == ["STARTED", "EMPTY_STORE", "DONE"]
+        assert states == ["STARTED", "EMPTY_STORE", "DONE"]
         assert flushes >= 1
         assert (has_flushed, has_refreshed, uncommitted) == (True, True, 0)
         assert (seq_no, term) == (docs - 1, 1)

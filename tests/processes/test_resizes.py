@@ -126,4 +126,4 @@ def test_a_split_and_a_shrink_continue_when_the_master_is_killed(tmp_path):
                 )
                 wait_until_green(node)
         assert clients.unexpected == []
-        assert clients.history.judged_at_the_end(node, ["t"]) == []
+        assert clients.history.check_final_state(node, ["t"]) == []

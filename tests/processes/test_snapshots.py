@@ -35,11 +35,11 @@ def node(running: Cluster) -> Node:
         node.sql(f'DROP TABLE "{schema}"."{name}"')
     for (name,) in _rows(node, "SELECT name FROM sys.repositories"):
         node.sql(f"DROP REPOSITORY {name}")
-    shutil.rmtree(_places(node), ignore_errors=True)
+    shutil.rmtree(_repository_root(node), ignore_errors=True)
     return node
 
 
-def _places(node: Node) -> Path:
+def _repository_root(node: Node) -> Path:
     """Return the directory that holds the node's repositories."""
     return node.data.parent / "repos"
 
@@ -213,7 +213,7 @@ def test_intact_tables_of_a_damaged_repository_are_restored_and_a_failed_restore
     node.sql(f"CREATE SNAPSHOT r.damaged ALL {WAIT}")
     ((path,),) = _rows(node, "SELECT path FROM sys.shards WHERE table_name = 'bad'")
     uuid = Path(str(path)).parts[-3]
-    (columns,) = (_places(node) / "backups" / "data" / uuid).rglob("columns-*")
+    (columns,) = (_repository_root(node) / "backups" / "data" / uuid).rglob("columns-*")
     data = bytearray(columns.read_bytes())
     data[len(data) // 2] ^= 1
     columns.write_bytes(data)
@@ -272,7 +272,7 @@ def test_a_running_snapshot_is_stopped_and_leaves_nothing(node: Node) -> None:
     assert "currently used" in _refusal(node, "ALTER REPOSITORY slow SET (compress = false)")
     node.sql("DROP SNAPSHOT slow.s")
     assert _rows(node, "SELECT count(*) FROM sys.snapshots") == [[0]]
-    left = [path for path in (_places(node) / "slow").rglob("*") if path.is_file()]
+    left = [path for path in (_repository_root(node) / "slow").rglob("*") if path.is_file()]
     assert [path.name for path in left if path.name != "index"] == []
     node.sql("DROP REPOSITORY slow")
 
@@ -283,7 +283,7 @@ def test_an_allowed_url_repository_is_read_and_others_are_refused(node: Node) ->
     node.sql("INSERT INTO t SELECT * FROM generate_series(1, 100)")
     node.sql(f"CREATE SNAPSHOT r.s TABLE t {WAIT}")
     node.sql("DROP TABLE t")
-    directory = _places(node) / "backups"
+    directory = _repository_root(node) / "backups"
     with S3Server(credential="") as server:
         for path in directory.rglob("*"):
             if path.is_file():

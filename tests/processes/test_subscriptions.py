@@ -165,7 +165,7 @@ def test_a_subscription_that_cannot_work_is_refused_and_leaves_nothing(nodes):
     assert "hush" not in str(subscriber.sql("SELECT stmt, error FROM sys.jobs_log"))
     assert subscriber.sql("SELECT * FROM pg_subscription")["rows"] == []
     assert subscriber.sql("SHOW TABLES")["rows"] == [["b"]]
-    with pytest.raises(SqlError, match="is for subscribers"):
+    with pytest.raises(SqlError, match="is used by subscribers"):
         publisher.sql("READ PUBLICATION 'x'")
 
 
@@ -190,7 +190,7 @@ def test_replication_resumes_when_nodes_of_either_cluster_die(nodes, tmp_path):
         subscribe(last, victim, *survivors)
         wait_until_green(victim)
         wait_for(last, STATES, [["t", "r"]])
-        before = last.log.read_text().count("copies all rows again")
+        before = last.log.read_text().count("will copy all rows again")
         write(100)
         victim.kill()
         write(200)
@@ -204,4 +204,4 @@ def test_replication_resumes_when_nodes_of_either_cluster_die(nodes, tmp_path):
         wait_until_green(origin)
         write(400)
         wait_same(origin, last, "t")
-        assert last.log.read_text().count("copies all rows again") == before
+        assert last.log.read_text().count("will copy all rows again") == before

@@ -47,15 +47,15 @@ def test_versions_without_the_key_or_an_equality_are_refused(cluster: Cluster, w
 def test_returning_gives_the_versions_for_every_kind_of_write(cluster: Cluster) -> None:
     node = cluster.nodes[2]
     node.sql("CREATE TABLE returned_versions (id INTEGER PRIMARY KEY, a TEXT) CLUSTERED INTO 1 SHARDS")
-    told = "RETURNING _id, _version, _seq_no, _primary_term, a"
-    assert _rows(node, f"INSERT INTO returned_versions VALUES (1, 'a') {told}") == [["1", 1, 0, 1, "a"]]
+    returning = "RETURNING _id, _version, _seq_no, _primary_term, a"
+    assert _rows(node, f"INSERT INTO returned_versions VALUES (1, 'a') {returning}") == [["1", 1, 0, 1, "a"]]
     upsert = "INSERT INTO returned_versions VALUES (1, 'b'), (2, 'c') ON CONFLICT (id) DO UPDATE SET a = excluded.a"
-    assert [row[:2] for row in _rows(node, f"{upsert} {told}")] == [["1", 2], ["2", 1]]
-    ((_, version, seq_no, *_),) = _rows(node, f"UPDATE returned_versions SET a = 'd' WHERE id = 1 {told}")
+    assert [row[:2] for row in _rows(node, f"{upsert} {returning}")] == [["1", 2], ["2", 1]]
+    ((_, version, seq_no, *_),) = _rows(node, f"UPDATE returned_versions SET a = 'd' WHERE id = 1 {returning}")
     assert (version, seq_no) == (3, 3)
     node.sql("REFRESH TABLE returned_versions")
-    assert _rows(node, f"DELETE FROM returned_versions WHERE id = 1 {told}") == [["1", 3, 3, 1, "d"]]
-    ((*versions, raw),) = _rows(node, f"DELETE FROM returned_versions WHERE a = 'c' {told}, _raw")
+    assert _rows(node, f"DELETE FROM returned_versions WHERE id = 1 {returning}") == [["1", 3, 3, 1, "d"]]
+    ((*versions, raw),) = _rows(node, f"DELETE FROM returned_versions WHERE a = 'c' {returning}, _raw")
     assert versions[:2] == ["2", 1]
     assert raw == '{"id":2,"a":"c"}'
 

@@ -23,7 +23,7 @@ VALUES: Final[list[Any]] = [
 ]  # fmt: skip
 #: For each write path, the statement that writes the value ``?`` to the row ``id``. ``other`` is another row. Rows that
 #: must exist are inserted first.
-WAYS: Final = {
+WRITE_PATHS: Final = {
     "alone": "INSERT INTO {table} (id, v) VALUES ({id}, ?)",
     "among others": "INSERT INTO {table} (id, v) VALUES ({id}, ?), ({other}, NULL)",
     "with RETURNING": "INSERT INTO {table} (id, v) VALUES ({id}, ?) RETURNING id",
@@ -39,7 +39,7 @@ def node(tmp_path_factory: pytest.TempPathFactory) -> Iterator[Node]:
         yield running.nodes[0]
 
 
-def _refused(node: Node, statement: str, value: Any, *, in_bulk: bool) -> bool:
+def _is_rejected(node: Node, statement: str, value: Any, *, in_bulk: bool) -> bool:
     """Return True if the value is rejected.
 
     Any error but an internal one counts, because each statement has its own message.
@@ -59,14 +59,14 @@ def _refused(node: Node, statement: str, value: Any, *, in_bulk: bool) -> bool:
 def test_a_value_means_the_same_on_every_write_path(node: Node, data_type: str) -> None:
     table = f"t{TYPES.index(data_type)}"
     node.sql(f"CREATE TABLE {table} (id INTEGER PRIMARY KEY, v {data_type}) CLUSTERED INTO 1 SHARDS")
-    cases = [(way, in_bulk) for way in WAYS for in_bulk in (False, True) if not (in_bulk and "RETURNING" in way)]
+    cases = [(way, in_bulk) for way in WRITE_PATHS for in_bulk in (False, True) if not (in_bulk and "RETURNING" in way)]
     ids = {key: 2 * number for number, key in enumerate(itertools.product(range(len(VALUES)), cases))}
     present = [row for (_, (way, _)), row in ids.items() if way in ("by an update", "by an upsert")]
     node.sql(f"INSERT INTO {table} (id) VALUES {', '.join(f'({row})' for row in present)}")
     refused = set()
     for (number, (way, in_bulk)), row in ids.items():
-        statement = WAYS[way].format(table=table, id=row, other=row + 1)
-        if _refused(node, statement, VALUES[number], in_bulk=in_bulk):
+        statement = WRITE_PATHS[way].format(table=table, id=row, other=row + 1)
+        if _is_rejected(node, statement, VALUES[number], in_bulk=in_bulk):
             refused.add(row)
     node.sql(f"REFRESH TABLE {table}")
     stored = dict(node.sql(f"SELECT id, v FROM {table}")["rows"])

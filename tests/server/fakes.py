@@ -174,10 +174,10 @@ class Fakes:
         rowcount = self.runs[compiled.text](context).rowcount
         self.disk.append(lambda error: on_answer(rowcount if error is None else error))
         if not self.is_disk_held:
-            trio.lowlevel.current_trio_token().run_sync_soon(self.let_disk_go)
+            trio.lowlevel.current_trio_token().run_sync_soon(self.complete_pending_inserts)
         return Unanswered.PENDING
 
-    def let_disk_go(self, error: CrateError | None = None) -> None:
+    def complete_pending_inserts(self, error: CrateError | None = None) -> None:
         """Complete all pending inserts, with ``error`` if one is given."""
         waiting, self.disk = self.disk, []
         for end in waiting:
@@ -221,7 +221,7 @@ class Fakes:
     def compile_job(self, context: StatementContext, *, timeout_s: float | None) -> AbstractContextManager[None]:
         return nullcontext()
 
-    def note_refused(self, context: StatementContext, error: CrateError) -> None:
+    def log_compile_failure(self, context: StatementContext, error: CrateError) -> None:
         self.refused.append((context.text, error.message))
 
     def cancel(self, job_id: str, reason: CrateError | None = None) -> bool:

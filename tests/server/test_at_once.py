@@ -9,7 +9,7 @@ import trio
 
 from cratepy.limits import KIB
 from cratepy.protocols.postgres.decoder import FrontendDecoder
-from cratepy.server.postgres_at_once import AtOnce
+from cratepy.server.postgres_at_once import ExtendedFastPath
 from cratepy.server.session import Session
 from cratepy.server.sockets import ClientPoll, ClientSocket
 from tests.server.fakes import Fakes
@@ -30,12 +30,14 @@ def test_unread_bytes_wake_the_task() -> None:
             theirs.setsockopt(socket.SOL_SOCKET, socket.SO_SNDBUF, 512 * KIB)
             client = ClientSocket(ours, ClientPoll())
             session = Session(Fakes().services(), user="crate", aborts_transactions=True)
-            at_once = AtOnce(client, FrontendDecoder(), session, statements={}, portals={}, is_free=lambda: True)
+            fast_path = ExtendedFastPath(
+                client, FrontendDecoder(), session, statements={}, portals={}, is_free=lambda: True
+            )
             frame = _query(100 * KIB)
             theirs.sendall(frame[: 10 * KIB])
-            assert at_once.take(), "half a message that came whole: the next bytes will be told of"
+            assert fast_path.on_readable(), "half a message that came whole: the next bytes will be told of"
             theirs.sendall(frame[10 * KIB :])
-            assert not at_once.take()
+            assert not fast_path.on_readable()
             client.close()
 
     trio.run(run)

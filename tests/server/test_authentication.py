@@ -23,7 +23,7 @@ import trio.testing
 from cratepy import limits
 from cratepy.clock import FakeClock
 from cratepy.errors import BadRequest, Unauthorized
-from cratepy.model.passwords import is_password, make_verifier, read_verifier
+from cratepy.model.passwords import make_verifier, parse_verifier, verify_password
 from cratepy.model.roles import Role
 from cratepy.protocols.postgres.scram import ScramServer
 from cratepy.server.authentication import Authenticator
@@ -170,12 +170,12 @@ def test_rules_decide_before_passwords() -> None:
     async def main() -> None:
         rules = (Rule(user="ann", address="10.0.0.0/8", method="trust"), Rule(user="bob", method="cert"))
         authenticator = Authenticator(roles=lambda: ROLES, clock=FakeClock(), rules=rules)
-        assert await authenticator.method(Client(user="ann", address="10.0.0.9", protocol="pg")) == "trust"
-        assert await authenticator.method(Client(user="bob", address="", protocol="pg")) == "cert"
+        assert await authenticator.select_method(Client(user="ann", address="10.0.0.9", protocol="pg")) == "trust"
+        assert await authenticator.select_method(Client(user="bob", address="", protocol="pg")) == "cert"
         with pytest.raises(Unauthorized, match="No rule of auth"):
-            await authenticator.method(Client(user="ann", address="11.0.0.9", protocol="pg"))
+            await authenticator.select_method(Client(user="ann", address="11.0.0.9", protocol="pg"))
         open_to_all = Authenticator(roles=lambda: ROLES, clock=FakeClock(), rules=None)
-        assert await open_to_all.method(Client(user="x", address="11.0.0.9", protocol="pg")) == "trust"
+        assert await open_to_all.select_method(Client(user="x", address="11.0.0.9", protocol="pg")) == "trust"
 
     trio.run(main)
 
@@ -190,10 +190,10 @@ def test_a_verifier_is_what_postgresql_makes() -> None:
         f"SCRAM-SHA-256$4096:{base64.b64encode(salt).decode()}$WG5d8oPm3OtcPnkdi4Uo7BkeZkBFzpcXkuLmtbsT4qY="
         ":wfPLwcE6nTWhTAmQ7tl2KeoiWGPlZqQxSrmfPwDl2dU="
     )
-    verifier = read_verifier(text)
+    verifier = parse_verifier(text)
     assert str(verifier) == text
-    assert is_password("pencil", verifier)
-    assert not is_password("Pencil", verifier)
+    assert verify_password("pencil", verifier)
+    assert not verify_password("Pencil", verifier)
     server = ScramServer(verifier, "%hvYDpWUa2RaTCAfuxFIlj)hNlF$k0")
     first = server.first("n,,n=user,r=rOprNGfwEbeRWgbNEkqO")
     assert first == "r=rOprNGfwEbeRWgbNEkqO%hvYDpWUa2RaTCAfuxFIlj)hNlF$k0,s=W22ZaJ0SNY7soEsUEjb6gQ==,i=4096"
@@ -205,13 +205,13 @@ def test_a_verifier_is_what_postgresql_makes() -> None:
 def test_empty_and_overlong_passwords_are_rejected(password: str) -> None:
     with pytest.raises(BadRequest):
         make_verifier(password)
-    assert not is_password(password, make_verifier("x" * limits.PASSWORD_CHARS_MAX))
+    assert not verify_password(password, make_verifier("x" * limits.PASSWORD_CHARS_MAX))
 
 
 @pytest.mark.parametrize(
     ("slow_part", "rule", "most_allowed"),
     [
-        ("cratepy.server.authentication.is_password", Rule(method="password"), limits.PASSWORD_CHECKS_MAX),
+        ("cratepy.server.authentication.verify_password", Rule(method="password"), limits.PASSWORD_CHECKS_MAX),
         ("cratepy.server.host_based._matches_host_name", Rule(address="a.example"), limits.RESOLVER_LOOKUPS_MAX),
     ],
 )
@@ -236,7 +236,7 @@ def test_logins_use_a_limited_number_of_threads(
 
     async def log_in(password: str) -> None:
         client = Client(user="ann", address="10.0.0.7", protocol="http")
-        if await authenticator.method(client) == "password":
+        if await authenticator.select_method(client) == "password":
             await authenticator.check_password(client, password)
 
     async def main() -> None:

@@ -50,7 +50,7 @@ def _log_in(*requests: dict[str, str]) -> str:
     )
     socket: Any = _Socket()
     login = HttpLogin(socket, Fakes().services(), authenticator, lambda: None)
-    return [trio.run(login.user, headers) for headers in requests][-1]
+    return [trio.run(login.authenticate, headers) for headers in requests][-1]
 
 
 def _basic(credentials: bytes) -> dict[str, str]:

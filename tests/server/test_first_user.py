@@ -7,21 +7,21 @@ from pathlib import Path
 import pytest
 
 from cratepy.errors import BadRequest
-from cratepy.model.passwords import is_password, read_verifier
-from cratepy.server.first_user import first_user
+from cratepy.model.passwords import parse_verifier, verify_password
+from cratepy.server.first_user import read_first_user
 
 
 def test_a_password_makes_a_user(tmp_path: Path) -> None:
     (tmp_path / "password").write_text("a b \r\n")
-    assert first_user({"CRATEPY_USER": "ann"}) is None
+    assert read_first_user({"CRATEPY_USER": "ann"}) is None
     for environment, name in (
         ({"CRATEPY_PASSWORD": "a b "}, "admin"),
         ({"CRATEPY_PASSWORD_FILE": str(tmp_path / "password"), "CRATEPY_USER": "ann"}, "ann"),
     ):
-        user = first_user(environment)
+        user = read_first_user(environment)
         assert user is not None
         assert user.name == name
-        assert is_password("a b ", read_verifier(str(user.password)))
+        assert verify_password("a b ", parse_verifier(str(user.password)))
 
 
 @pytest.mark.parametrize(
@@ -34,4 +34,4 @@ def test_a_password_makes_a_user(tmp_path: Path) -> None:
 )
 def test_a_user_who_could_never_log_in_is_rejected(environment: dict[str, str], error: str) -> None:
     with pytest.raises(BadRequest, match=error):
-        first_user(environment)
+        read_first_user(environment)

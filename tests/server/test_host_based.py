@@ -8,7 +8,7 @@ import itertools
 import pytest
 
 from cratepy.config import ConfigError, load_config
-from cratepy.server.host_based import DEFAULT_RULES, Client, Rule, is_local, read_rules, warning
+from cratepy.server.host_based import DEFAULT_RULES, Client, Rule, get_exposure_warning, is_local, read_rules
 
 
 def rules(*settings: str) -> tuple[Rule, ...] | None:
@@ -69,7 +69,7 @@ def test_an_invalid_rule_is_rejected(setting: str, error: str) -> None:
 def test_rules_that_admit_every_client_or_none_cause_a_warning(
     settings: list[str], has_passwords: bool, said: str
 ) -> None:
-    found = warning(rules(*settings), has_passwords=has_passwords)
+    found = get_exposure_warning(rules(*settings), has_passwords=has_passwords)
     assert said in found
     assert bool(said) == bool(found)
 
@@ -100,7 +100,7 @@ def test_every_combination_of_rule_and_client_matches_like_the_model() -> None:
         ("on", "off", "optional"),
     ):
         rule = Rule(user=user, address=address, protocol=protocol, ssl=ssl)
-        assert not rule.asks_resolver
+        assert not rule.needs_dns_lookup
         for who, where, how, is_encrypted in itertools.product(
             ("crate", "ann"),
             ("", "127.0.0.1", "::1", "::ffff:127.0.0.1", "10.1.2.3", "::ffff:10.1.2.3", "192.168.0.7", "fe80::1"),
@@ -115,7 +115,7 @@ def test_every_combination_of_rule_and_client_matches_like_the_model() -> None:
 
 def test_a_host_is_looked_up() -> None:
     rule = Rule(address="localhost")
-    assert rule.asks_resolver
+    assert rule.needs_dns_lookup
     assert rule.matches(Client(user="x", address="127.0.0.1", protocol="pg"))
     assert not rule.matches(Client(user="x", address="10.0.0.1", protocol="pg"))
     assert not Rule(address="no-such-host.invalid").matches(Client(user="x", address="127.0.0.1", protocol="pg"))

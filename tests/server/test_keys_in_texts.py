@@ -18,7 +18,7 @@ from cratepy.model.plan import CompiledStatement, key_read
 from cratepy.model.schema import ColumnDefinition, TableDefinition, ViewDefinition
 from cratepy.model.state import ClusterState, NodeInfo, ShardCopy, ShardRouting, TableState
 from cratepy.model.types import BIGINT, INTEGER, TEXT, TIMESTAMPTZ, DataType
-from cratepy.server.keys_in_texts import KeysInTexts
+from cratepy.server.keys_in_texts import KeyLookupCache
 from cratepy.sql.compiler import compile_text
 from cratepy.sql.session_view import SessionView
 
@@ -67,8 +67,8 @@ def compiled(text: str, state: ClusterState = STATE) -> CompiledStatement:
 
 
 def found_after(learned: str, text: str) -> CompiledStatement | None:
-    reads = KeysInTexts()
-    reads.learn(learned, compiled(learned), VIEW_KEY, STATE)
+    reads = KeyLookupCache()
+    reads.add(learned, compiled(learned), VIEW_KEY, STATE)
     return reads.find(text, VIEW_KEY)
 
 
@@ -109,8 +109,8 @@ def test_anything_else_is_compiled() -> None:
 
 
 def test_a_cached_plan_is_not_shared_between_session_views() -> None:
-    reads = KeysInTexts()
-    reads.learn(SEVEN, compiled(SEVEN), VIEW_KEY, STATE)
+    reads = KeyLookupCache()
+    reads.add(SEVEN, compiled(SEVEN), VIEW_KEY, STATE)
     assert reads.find("SELECT a FROM big WHERE id = 8", ("crate", "other")) is None
     reads.clear()
     assert reads.find("SELECT a FROM big WHERE id = 8", VIEW_KEY) is None
@@ -118,23 +118,23 @@ def test_a_cached_plan_is_not_shared_between_session_views() -> None:
 
 def test_a_table_with_the_name_of_a_view_is_compiled() -> None:
     view = msgspec.structs.replace(VIEW, name=RelationName("other", "big"))
-    reads = KeysInTexts()
-    reads.learn(SEVEN, compiled(SEVEN), VIEW_KEY, msgspec.structs.replace(STATE, views={"v": view}))
+    reads = KeyLookupCache()
+    reads.add(SEVEN, compiled(SEVEN), VIEW_KEY, msgspec.structs.replace(STATE, views={"v": view}))
     assert reads.find("SELECT a FROM big WHERE id = 8", VIEW_KEY) is None
 
 
 def test_the_number_of_templates_is_bounded() -> None:
-    reads = KeysInTexts(entries_max=2)
+    reads = KeyLookupCache(entries_max=2)
     for name in ("x", "y", "z"):
         text = f"SELECT a AS {name} FROM big WHERE id = 7"
-        reads.learn(text, compiled(text), VIEW_KEY, STATE)
+        reads.add(text, compiled(text), VIEW_KEY, STATE)
     assert reads.find("SELECT a AS x FROM big WHERE id = 8", VIEW_KEY) is None
     assert reads.find("SELECT a AS z FROM big WHERE id = 8", VIEW_KEY) is not None
 
 
 def test_matching_a_pathological_text_is_fast() -> None:
-    reads = KeysInTexts()
-    reads.learn(SEVEN, compiled(SEVEN), VIEW_KEY, STATE)
+    reads = KeyLookupCache()
+    reads.add(SEVEN, compiled(SEVEN), VIEW_KEY, STATE)
     started = time.process_time()
     for text in (
         "select" + " " * 1_000 + "x",
@@ -170,10 +170,10 @@ TEXTS = st.tuples(
 @settings(max_examples=300, deadline=None)
 def test_a_substituted_plan_equals_the_compiled_plan(form: tuple[str, str, str, str], learned: str, asked: str) -> None:
     columns, table, condition, rest = form
-    reads = KeysInTexts()
+    reads = KeyLookupCache()
     try:
         known = f"SELECT {columns} FROM {table} WHERE {condition}{learned}{rest}"
-        reads.learn(known, compiled(known), VIEW_KEY, STATE)
+        reads.add(known, compiled(known), VIEW_KEY, STATE)
     except CrateError:
         return
     text = f"SELECT {columns} FROM {table} WHERE {condition}{asked}{rest}"

@@ -7,13 +7,13 @@ from __future__ import annotations
 import pytest
 
 from cratepy.config import load_config
-from cratepy.server.node import StartError, _transport_host, _transport_security
+from cratepy.server.node import StartError, _choose_transport_host, _transport_security
 
 
 def test_on_loopback_nothing_is_needed() -> None:
     config = load_config(["discovery.seed_hosts=127.0.0.1:4301"])
     assert _transport_security(config) is None
-    assert _transport_host(config, None) == "127.0.0.1"
+    assert _choose_transport_host(config, None) == "127.0.0.1"
 
 
 def test_a_cluster_beyond_loopback_needs_a_secret_certificates_or_an_explicit_opt_out() -> None:
@@ -23,17 +23,17 @@ def test_a_cluster_beyond_loopback_needs_a_secret_certificates_or_an_explicit_op
     secured = load_config([*there, "cluster.secret=0123456789abcdef"])
     security = _transport_security(secured)
     assert security is not None
-    assert _transport_host(secured, security) == "10.1.2.3"
+    assert _choose_transport_host(secured, security) == "10.1.2.3"
     for word in ("transport.insecure=true", "ssl.transport.mode=off"):
         config = load_config([*there, word])
         assert _transport_security(config) is None
-        assert _transport_host(config, None) == "10.1.2.3"
+        assert _choose_transport_host(config, None) == "10.1.2.3"
 
 
 def test_a_standalone_node_keeps_its_transport_port_on_loopback() -> None:
     config = load_config(["network.host=0.0.0.0"])
     assert _transport_security(config) is None
-    assert _transport_host(config, None) == "127.0.0.1"
+    assert _choose_transport_host(config, None) == "127.0.0.1"
 
 
 def test_certificates_need_all_three_files() -> None:

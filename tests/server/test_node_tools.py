@@ -51,9 +51,9 @@ def _run(path: Path, *, settings: dict[str, Any] | None = None, **changes: Any) 
 def _shown(path: Path) -> dict[str, Any]:
     directory = NodeDirectory(path / "nodes" / "0", new_node_id="")
     try:
-        from cratepy.cluster.tools import shown_state
+        from cratepy.cluster.tools import describe_state
 
-        return shown_state(directory, directory.open_log(cluster_name=None))
+        return describe_state(directory, directory.open_log(cluster_name=None))
     finally:
         directory.close()
 

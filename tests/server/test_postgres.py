@@ -337,8 +337,8 @@ def test_a_newer_minor_protocol_version_is_negotiated_down(minor: int) -> None:
     def client(port: int) -> None:
         body = struct.pack(">i", (3 << 16) + minor) + b"user\0crate\0\0"
         wire = Wire(port, startup=struct.pack(">i", len(body) + 4) + body)
-        told = [payload for kind, payload in wire.greeting if kind == "v"]
-        assert told == ([struct.pack(">ii", 3 << 16, 0)] if minor else [])
+        versions = [payload for kind, payload in wire.greeting if kind == "v"]
+        assert versions == ([struct.pack(">ii", 3 << 16, 0)] if minor else [])
         assert wire.query("select 1 as a") == "T D C(SELECT 1) ZI"
 
     talk(client)
@@ -741,8 +741,8 @@ def test_a_disk_failure_of_an_insert_aborts_the_transaction() -> None:
 
     fakes = Fakes()
     fakes.begins_inserts = True
-    succeed = fakes.let_disk_go
-    fakes.let_disk_go = lambda error=None: succeed(DUPLICATE)  # type: ignore[method-assign]
+    succeed = fakes.complete_pending_inserts
+    fakes.complete_pending_inserts = lambda error=None: succeed(DUPLICATE)  # type: ignore[method-assign]
     talk(client, fakes)
 
 

@@ -24,7 +24,7 @@ from tests.simulation.mutants import MUTANTS, Mutant
 from tests.simulation.nodes.world import World
 from tests.simulation.runs import (
     CLUSTER_S,
-    Tally,
+    Summary,
     cause_of,
     explore_cluster,
     explore_kernel,
@@ -63,39 +63,39 @@ def main(arguments: Sequence[str]) -> int:
             | "nodes-mutants"
             | "determinism"
         ):
-            return _prove(command)
+            return _run_simulations(command)
         case _:
             print(__doc__)
             return 2
 
 
-def _prove(command: str) -> int:
+def _run_simulations(command: str) -> int:
     scale = float(os.environ.get("SCALE", "100"))
     started = time.perf_counter()
-    tallies: list[Tally] = []
+    tallies: list[Summary] = []
     if command in ("all", "kernel"):
-        tallies.append(_told(explore_kernel(round(1_000 * scale), is_told=True)))
+        tallies.append(_print_summary(explore_kernel(round(1_000 * scale), is_verbose=True)))
     if command in ("all", "cluster"):
-        tallies.append(_told(explore_cluster(round(200 * scale), is_told=True)))
+        tallies.append(_print_summary(explore_cluster(round(200 * scale), is_verbose=True)))
     if command in ("all", "trio"):
-        tallies.append(_told(explore_trio(max(1, round(4 * scale)), is_told=True)))
+        tallies.append(_print_summary(explore_trio(max(1, round(4 * scale)), is_verbose=True)))
     if command in ("all", "replication"):
-        tallies.append(_told(explore_replication(round(10_000 * scale), is_told=True)))
+        tallies.append(_print_summary(explore_replication(round(10_000 * scale), is_verbose=True)))
     if command in ("all", "nodes"):
-        tallies.append(_told(explore_nodes(max(1, round(6 * scale)), is_told=True)))
+        tallies.append(_print_summary(explore_nodes(max(1, round(6 * scale)), is_verbose=True)))
     if command in ("all", "mutants"):
-        tallies.append(_told(find_mutants()))
+        tallies.append(_print_summary(find_mutants()))
     if command in ("all", "nodes-mutants"):
-        tallies.append(_told(find_nodes_mutants()))
+        tallies.append(_print_summary(find_nodes_mutants()))
     if command in ("all", "determinism"):
-        tallies.append(_told(replay_elsewhere(50)))
+        tallies.append(_print_summary(replay_elsewhere(50)))
     passed, failed = sum(t.passed for t in tallies), sum(t.failed for t in tallies)
     print(f"coordination: {'; '.join(t.figures for t in tallies)}; {time.perf_counter() - started:.0f} s")
     print(f"{passed} passed, {failed} failed")
     return 1 if failed else 0
 
 
-def _told(tally: Tally) -> Tally:
+def _print_summary(tally: Summary) -> Summary:
     print(f"{tally.figures}: {tally.passed} passed, {tally.failed} failed", flush=True)
     for note in (*tally.notes, *tally.failures):
         print(f"  {note}")
@@ -119,7 +119,7 @@ def _replay(seed: int, mutant: Mutant) -> int:
             explore(seed, seconds=CLUSTER_S, cluster=cluster)
         except AssertionError as violation:
             error = violation
-    print("\n".join(cluster.checker.story))
+    print("\n".join(cluster.checker.event_log))
     print(f"seed {seed}, {nodes_of(seed)} nodes, digest {cluster.checker.digest}: {error or 'nothing is wrong'}")
     return 0 if error is None else 1
 
@@ -131,12 +131,12 @@ def _replay_nodes(seed: int, seconds: float, rule: str) -> int:
     error: BaseException | None = None
     with broken(rule) as disk_faults:
         world = World(seed, disk_faults=disk_faults, story_length=1_000_000)
-        world.log_to_story()
+        world.capture_logs()
         try:
             explore(world, seconds=seconds)
         except Exception as failure:
             error = cause_of(failure)
-    print("\n".join(world.story))
+    print("\n".join(world.event_log))
     print(f"seed {seed}, digest {world.digest}: {'nothing is wrong' if error is None else repr(error)}")
     return 0 if error is None else 1
 

@@ -46,16 +46,16 @@ class Checker:
         self.acknowledged: set[str] = set()
         self.refused: set[str] = set()
         self.events = 0
-        self.story: deque[str] = deque(maxlen=story_length)
+        self.event_log: deque[str] = deque(maxlen=story_length)
         self._digest = blake2b(digest_size=16)
         self._newest = 0
 
-    def tell(self, now: float, node_id: str, what: str) -> None:
+    def record_event(self, now: float, node_id: str, what: str) -> None:
         """Add an event to the digest and the event log."""
         line = f"{now:10.4f}  {node_id:<4} {what}"
         self.events += 1
         self._digest.update(line.encode())
-        self.story.append(line)
+        self.event_log.append(line)
 
     @property
     def digest(self) -> str:
@@ -141,7 +141,7 @@ class Checker:
                 raise Violation(f"{command} was refused and is in committed state {where}")
         self.refused.add(command)
 
-    def at_rest(self, states: dict[str, ClusterState]) -> None:
+    def check_converged(self, states: dict[str, ClusterState]) -> None:
         """Check, after all faults have ended, that every node has the same state and that it contains all acknowledged
         commands.
         """

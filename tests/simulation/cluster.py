@@ -39,7 +39,7 @@ from cratepy.cluster.coordination.settings import CoordinationSettings
 from cratepy.model.commands import Command, RetireNodes, SetClusterSettings
 from cratepy.model.state import ClusterState, NodeInfo
 from tests.simulation.checker import Checker, at
-from tests.simulation.loop import Chance, EventLoop
+from tests.simulation.loop import EventLoop, RandomStreams
 from tests.simulation.network import Network
 
 Disk = tuple[int, ClusterState]
@@ -75,7 +75,7 @@ class SimulatedCluster:
         story_length: int = 200,
     ) -> None:
         self.loop = EventLoop()
-        self.chance = Chance(seed)
+        self.chance = RandomStreams(seed)
         self.checker = Checker(story_length=story_length)
         self.settings = settings or CoordinationSettings()
         self.ids = [f"n{number}" for number in range(nodes)]
@@ -117,7 +117,7 @@ class SimulatedCluster:
         if self.is_up(node_id):
             return
         self._incarnation += 1
-        self.checker.tell(self.now, node_id, f"starts as incarnation {self._incarnation}")
+        self.checker.record_event(self.now, node_id, f"starts as incarnation {self._incarnation}")
         term, accepted = self.disks[node_id]
         core = Coordinator(
             me=self._info(node_id),
@@ -153,24 +153,24 @@ class SimulatedCluster:
         if not self.is_up(node_id):
             return
         self.crashes += 1
-        self.checker.tell(self.now, node_id, "crashes")
+        self.checker.record_event(self.now, node_id, "crashes")
         self.processes[node_id].is_alive = False
         self.crash_at_write.pop(node_id, None)
         if is_noticed:
-            self._tell_disconnected(node_id)
+            self._notify_disconnected(node_id)
 
     def stop(self, node_id: str) -> None:
         """Stop a node cleanly: it sends Leave, and then its connections break."""
         if not self.is_up(node_id):
             return
-        self.checker.tell(self.now, node_id, "stops")
+        self.checker.record_event(self.now, node_id, "stops")
         for other in self.ids:
             if other != node_id:
                 self.network.send(node_id, other, Received(node_id, Leave()))
         self.processes[node_id].is_alive = False
-        self.loop.schedule(0.01, self._tell_disconnected, node_id)
+        self.loop.schedule(0.01, self._notify_disconnected, node_id)
 
-    def _tell_disconnected(self, node_id: str) -> None:
+    def _notify_disconnected(self, node_id: str) -> None:
         for other in self.ids:
             if other != node_id and self.is_up(other):
                 delay_s = self._disk_chance.uniform(0, 0.01)
@@ -194,7 +194,7 @@ class SimulatedCluster:
         """Pause a node, as SIGSTOP does."""
         if self.is_up(node_id):
             self.processes[node_id].is_paused = True
-            self.checker.tell(self.now, node_id, "pauses")
+            self.checker.record_event(self.now, node_id, "pauses")
 
     def resume(self, node_id: str) -> None:
         process = self.processes.get(node_id)
@@ -202,7 +202,7 @@ class SimulatedCluster:
             return
         process.is_paused = False
         if process.is_alive:
-            self.checker.tell(self.now, node_id, "resumes")
+            self.checker.record_event(self.now, node_id, "resumes")
             held, process.held = process.held, deque()
             if not process.is_writing:
                 self._perform(node_id, process, held)
@@ -255,10 +255,10 @@ class SimulatedCluster:
                     if process.core.mode is Mode.LEADER:
                         checker.on_commit(at(state))
                     checker.on_apply(node_id, state)
-                    checker.tell(self.now, node_id, f"applies {at(state)}")
+                    checker.record_event(self.now, node_id, f"applies {at(state)}")
                 case ModeChanged(term, leader_id):
                     self.elections += leader_id == node_id
-                    checker.tell(self.now, node_id, f"term {term}, master {leader_id}")
+                    checker.record_event(self.now, node_id, f"term {term}, master {leader_id}")
                 case Answered(ticket, _, error):
                     self._answer(node_id, ticket, "ok" if error is None else "error")
                 case Refused(ticket):
@@ -266,7 +266,7 @@ class SimulatedCluster:
                 case OutcomeLost(ticket):
                     self._answer(node_id, ticket, "unknown")
                 case Report(text):
-                    checker.tell(self.now, node_id, text)
+                    checker.record_event(self.now, node_id, text)
 
     def _write(self, node_id: str, process: Process, contents: Disk, rest: deque[Effect]) -> None:
         how = self.crash_at_write.pop(node_id, "")
@@ -278,13 +278,13 @@ class SimulatedCluster:
         delay_s = self._disk_chance.uniform(longest_s / 100, longest_s)
         if how == "within":
             self.loop.schedule(delay_s / 2, self._crash_process, node_id, process)
-        self.loop.schedule(delay_s, self._written, node_id, process, contents, rest, how == "after")
+        self.loop.schedule(delay_s, self._finish_write, node_id, process, contents, rest, how == "after")
 
     def _crash_process(self, node_id: str, process: Process) -> None:
         if self.processes[node_id] is process:
             self.crash(node_id, is_noticed=True)
 
-    def _written(
+    def _finish_write(
         self, node_id: str, process: Process, contents: Disk, rest: deque[Effect], crashes_after: bool
     ) -> None:
         if not process.is_alive:
@@ -307,7 +307,7 @@ class SimulatedCluster:
 
     def _answer(self, node_id: str, ticket: int, answer: str) -> None:
         self.answers[ticket] = answer
-        self.checker.tell(self.now, node_id, f"command {ticket}: {answer}")
+        self.checker.record_event(self.now, node_id, f"command {ticket}: {answer}")
         mark = self._marks.get(ticket)
         if mark is None:
             return
@@ -328,7 +328,7 @@ class SimulatedCluster:
         self._marks[ticket] = mark = ticket if again is None else self._marks[again]
         if self.is_up(node_id):
             command = SetClusterSettings(settings={f"done.{mark}": ticket}, is_persistent=True)
-            kernel = self.processes[node_id].core.kernel
+            kernel = self.processes[node_id].core.coordination_state
             # Clients know the state that was committed when they began.
             since = self._since.setdefault(mark, self.checker.newest)
             change = Change(command, str(mark), term=kernel.term, since=since, is_repeated=again is not None)
@@ -352,11 +352,11 @@ class SimulatedCluster:
         return [n for n in self.ids if self.is_up(n) and self.processes[n].core.mode is Mode.LEADER]
 
     def accepted(self, node_id: str) -> ClusterState:
-        return self.processes[node_id].core.kernel.accepted
+        return self.processes[node_id].core.coordination_state.accepted
 
     def heal(self) -> None:
         """End all faults: start or resume every node, and repair every connection, disk and clock."""
-        self.checker.tell(self.now, "all", "healed")
+        self.checker.record_event(self.now, "all", "healed")
         self.network.heal()
         self.write_s.clear()
         self.clock_rate.clear()

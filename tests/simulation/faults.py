@@ -175,7 +175,7 @@ def faults_until(cluster: SimulatedCluster, end: float, *, every_s: float = 3.0)
         if cluster.now >= end:
             return
         fault = chance.choice(FAULTS)
-        cluster.checker.tell(cluster.now, "all", f"fault: {fault.__name__}")
+        cluster.checker.record_event(cluster.now, "all", f"fault: {fault.__name__}")
         fault(cluster, chance)
 
 

@@ -70,7 +70,7 @@ def _require_progress(cluster: SimulatedCluster) -> None:
     members = sorted(cluster.accepted(leaders[0]).nodes)
     if members != cluster.ids:
         raise Violation(f"the healed cluster has only the nodes {members}")
-    cluster.checker.at_rest({node_id: cluster.accepted(node_id) for node_id in cluster.ids})
+    cluster.checker.check_converged({node_id: cluster.accepted(node_id) for node_id in cluster.ids})
     ticket = cluster.submit(leaders[0])
     cluster.run_for(_PROGRESS_S)
     if cluster.answers.get(ticket) != "ok":

@@ -105,7 +105,7 @@ class KernelExplorer:
         before = candidate.accepted
         coordination = replace(before.coordination, term=term)
         state = replace(before, version=before.version + 1, master_id=group[0], coordination=coordination)
-        candidate.client_value(state)
+        candidate.begin_publication(state)
         is_committed = False
         for node_id in group:
             self.kernels[node_id].publish_request(state)
@@ -180,7 +180,7 @@ class KernelExplorer:
             settings_persistent={"value": self._values},
         )
         base = kernel.accepted_at
-        kernel.client_value(state)
+        kernel.begin_publication(state)
         self.checker.on_publish(node_id, state, base)
         self._send("publish", node_id, self.ids, state)
         kernel.check()

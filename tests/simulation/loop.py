@@ -44,7 +44,7 @@ class EventLoop:
         self.now = until
 
 
-class Chance:
+class RandomStreams:
     """Named random streams. They are seeded with strings, so they are the same in every process regardless of its hash
     seed.
     """

@@ -18,7 +18,7 @@ from cratepy.cluster.coordination import kernel as kernel_module
 from cratepy.cluster.coordination.kernel import CoordinationState, Rejected, Vote, is_quorum, replace
 from cratepy.cluster.coordination.leadership import Leadership
 from cratepy.cluster.coordination.messages import Answered, Apply, Refused
-from cratepy.cluster.coordination.once import DoneChanges
+from cratepy.cluster.coordination.once import ChangeDeduplicator
 from cratepy.model.state import ClusterState
 
 Disk = tuple[int, ClusterState]
@@ -199,7 +199,7 @@ def _lost_is_refused() -> Iterator[None]:
 
 @contextlib.contextmanager
 def _forgets_what_is_done() -> Iterator[None]:
-    with patch.object(DoneChanges, "_is_applied", lambda self, change: False):
+    with patch.object(ChangeDeduplicator, "_is_applied", lambda self, change: False):
         yield
 
 
@@ -209,7 +209,7 @@ def _applies_before_the_commit() -> Iterator[None]:
 
     def on_publish(self: Any, source: str, state: ClusterState) -> None:
         original(self, source, state)
-        if self.kernel.accepted is state:
+        if self.coordination_state.accepted is state:
             self._outbox.add(Apply(state))
 
     with patch.object(coordinator_module.Coordinator, "_on_publish", on_publish):

@@ -20,7 +20,7 @@ import msgspec
 
 from cratepy.cluster import allocation, commands
 from cratepy.errors import CrateError
-from cratepy.execution.replication.group import CopyGroup
+from cratepy.execution.replication.group import ReplicationGroup
 from cratepy.model.commands import (
     AllocateDelayed,
     AlterTableSettings,
@@ -35,7 +35,7 @@ from cratepy.model.commands import (
     StartedCopy,
 )
 from cratepy.model.state import ClusterState, NodeInfo, ShardRouting
-from cratepy.storage.confirmation import Confirmation
+from cratepy.storage.confirmation import GlobalCheckpoint
 from tests.cluster.states import definition, node
 
 UUID = "uuid-t"
@@ -58,9 +58,9 @@ class Copy:
         #: The (primary term, write) entries in order. The list belongs to the disk, so it outlives the process.
         self.log = log
         self.term = term
-        self.is_leading = False
-        self.confirmation: Confirmation | None = None
-        self.group: CopyGroup | None = None
+        self.is_primary = False
+        self.global_checkpoint: GlobalCheckpoint | None = None
+        self.group: ReplicationGroup | None = None
         #: The last seq_no at opening. Operations up to it may not have been replicated yet.
         self.opened = len(log) - 1
         #: This object also stands in for the shard's replication component.
@@ -72,10 +72,10 @@ class Copy:
 
     durable_seq_no = last_seq_no
 
-    def confirm_with(self, confirmation: Confirmation | None) -> None:
-        self.confirmation = confirmation
+    def set_global_checkpoint(self, confirmation: GlobalCheckpoint | None) -> None:
+        self.global_checkpoint = confirmation
 
-    def forget_history(self, seq_no: int) -> None:
+    def trim_feed(self, seq_no: int) -> None:
         """Do nothing: the model keeps the whole history."""
 
 
@@ -125,8 +125,8 @@ class World:
         self._actions: list[Callable[[], None]] = [
             action
             for action, weight in (
-                (self._write, 12), (self._read, 6), (self._replicate, 40), (self._see, 30), (self._command, 24), (self._report, 6),
-                (self._crash, 2), (self._restart, 4), (self._cut, 1), (self._expire, 3), (self._heal, 3), (self._member, 8),
+                (self._write, 12), (self._read, 6), (self._replicate, 40), (self._apply_newest_state, 30), (self._command, 24), (self._report, 6),
+                (self._crash, 2), (self._restart, 4), (self._cut, 1), (self._expire, 3), (self._heal, 3), (self._update_members, 8),
                 (self._move, 3), (self._resize, 1), (self._wipe, 3), (self._give_up, 2), (self._reroute, 1),
             )
             for _ in range(weight)
@@ -170,7 +170,7 @@ class World:
         if len(self.pending) < 20:
             self.pending.append(command)
 
-    def _member(self) -> None:
+    def _update_members(self) -> None:
         """Remove the silent nodes from the cluster and add the reachable ones."""
         here: dict[str, NodeInfo] = {}
         for known in self.nodes.values():
@@ -237,7 +237,7 @@ class World:
                     dead.disk.clear()
                     return
 
-    def _see(self) -> None:
+    def _apply_newest_state(self) -> None:
         """Let a node apply the newest state."""
         newest = self.state
         behind = [one for one in self._all_nodes if one.state is not newest or not one.has_lease]
@@ -247,10 +247,10 @@ class World:
         if viewer.is_alive and not viewer.is_cut and is_member:
             if viewer.state is not self.state:
                 viewer.state = self.state
-                self._look_at(viewer)
+                self._update_copy(viewer)
             viewer.has_lease = True
 
-    def _look_at(self, viewer: Node) -> None:
+    def _update_copy(self, viewer: Node) -> None:
         """Update the node's copy for a new state.
 
         This is a minimal model of the product's replication and shard lifecycle.
@@ -259,7 +259,7 @@ class World:
         copy = viewer.copy
         mine = next((c for c in routing.copies if c.node_id == viewer.id), None)
         if copy is not None and (
-            mine is None or mine.allocation_id != copy.name or (copy.is_leading and not mine.is_primary)
+            mine is None or mine.allocation_id != copy.name or (copy.is_primary and not mine.is_primary)
         ):
             if self.broken != "resign":
                 self._close(viewer)
@@ -282,13 +282,13 @@ class World:
         owner.following.clear()
 
     def _open_primary(self, owner: Node, name: str, routing: ShardRouting) -> None:
-        if owner.copy is None or owner.copy.name != name or not owner.copy.is_leading:
+        if owner.copy is None or owner.copy.name != name or not owner.copy.is_primary:
             self._close(owner)
             if name not in owner.disk and name in routing.in_sync and self.broken != "empty":
                 self._fail(owner, name, routing)
                 return
             owner.copy = Copy(name, owner.disk.setdefault(name, []), routing.primary_term)
-            owner.copy.is_leading = True
+            owner.copy.is_primary = True
         owner.copy.term = routing.primary_term
         started = StartedCopy(table_uuid=UUID, shard=0, allocation_id=name, primary_term=routing.primary_term)
         self._ask(ShardsStarted((started,)))
@@ -301,11 +301,11 @@ class World:
 
     def _lead(self, owner: Node, copy: Copy, routing: ShardRouting) -> None:
         confirmed = -1
-        if not copy.is_leading:
+        if not copy.is_primary:
             if routing.primary_term <= copy.term:
                 self._close(owner)
                 return
-            copy.term, copy.is_leading = routing.primary_term, True
+            copy.term, copy.is_primary = routing.primary_term, True
             self._check(copy, "a copy that leads")
         others = [
             c.allocation_id
@@ -323,12 +323,14 @@ class World:
                 return
             if not in_sync:
                 confirmed = copy.last_seq_no
-            group = copy.group = CopyGroup(copy, routing.primary_term, confirmed=confirmed, on_wanted=lambda: None)  # type: ignore[arg-type]
+            group = copy.group = ReplicationGroup(
+                copy, routing.primary_term, confirmed=confirmed, on_wanted=lambda: None
+            )  # type: ignore[arg-type]
         if self.broken == "strike":
             in_sync = [name for name in in_sync if name in others]
         attempts = {c.allocation_id: c.attempt for c in routing.copies}
         for name in [name for name in owner.attempts if owner.attempts[name] != attempts.get(name)]:
-            group.forget(name)
+            group.forget_replica(name)
             owner.following.pop(name, None)
         owner.attempts = attempts
         group.update(in_sync, others)
@@ -339,7 +341,7 @@ class World:
 
     def _leader(self) -> tuple[Node, Copy] | None:
         """Return a node that believes its copy to be the primary, rightly or not, together with that copy."""
-        leading = [(owner, copy) for owner in self._all_nodes if (copy := owner.copy) is not None and copy.is_leading]
+        leading = [(owner, copy) for owner in self._all_nodes if (copy := owner.copy) is not None and copy.is_primary]
         if not leading:
             return None
         found = leading[0] if len(leading) == 1 else self._choice(leading)
@@ -354,12 +356,12 @@ class World:
         self.written += 1
         written = self.written
         copy.log.append((copy.term, written))
-        if copy.confirmation is None:
+        if copy.global_checkpoint is None:
             self.known.add(written)
         else:
-            copy.confirmation.when_reached(copy.last_seq_no, lambda failure: self._tell(written, failure))
+            copy.global_checkpoint.when_reached(copy.last_seq_no, lambda failure: self._acknowledge(written, failure))
 
-    def _tell(self, written: int, failure: BaseException | None) -> None:
+    def _acknowledge(self, written: int, failure: BaseException | None) -> None:
         if failure is None:
             self.known.add(written)
 
@@ -371,7 +373,7 @@ class World:
         copy = found[1]
         shown = copy.last_seq_no
         if copy.group is not None and self.broken != "dirty":
-            shown = copy.group.confirmed
+            shown = copy.group.global_checkpoint
             if shown < copy.opened:
                 return
         self._check(copy, "a copy that is read")
@@ -423,7 +425,7 @@ class World:
                 return False
             self._close(replica)
             mine = replica.copy = Copy(name, replica.disk.setdefault(name, []), copy.term)
-        if (copy.term < mine.term or mine.is_leading) and self.broken != "fence":
+        if (copy.term < mine.term or mine.is_primary) and self.broken != "fence":
             return False
         mine.term = max(mine.term, copy.term)
         log, theirs = mine.log, copy.log
@@ -433,13 +435,13 @@ class World:
         if log != theirs[: len(log)] and self.broken in ("", "tail"):
             raise Violation(f"{name} and {copy.name} differ below an operation of one number and term")
         assert copy.group is not None
-        copy.group.reach(name, len(log) - 1)
+        copy.group.update_local_checkpoint(name, len(log) - 1)
         return True
 
     def _take(self, owner: Node, copy: Copy, replica: Node, name: str) -> None:
         mine, group = replica.copy, copy.group
         assert group is not None
-        is_lost = mine is None or mine.name != name or mine.is_leading or not self._is_obeyed(copy, replica, name)
+        is_lost = mine is None or mine.name != name or mine.is_primary or not self._is_obeyed(copy, replica, name)
         if is_lost or mine is None or (copy.term < mine.term and self.broken != "fence"):
             del owner.following[name]
             return
@@ -449,12 +451,12 @@ class World:
         if self.chance() < 0.1:
             del owner.following[name]  # The reply is lost, and the primary starts over.
             return
-        group.reach(name, len(mine.log) - (0 if self.broken == "early" else 1))
+        group.update_local_checkpoint(name, len(mine.log) - (0 if self.broken == "early" else 1))
         complete_at = owner.following[name]
         if complete_at is None:
             if len(mine.log) == len(copy.log):
-                owner.following[name] = copy.last_seq_no if self.broken == "join" else group.count(name)
-        elif group.reached(name) >= complete_at:
+                owner.following[name] = copy.last_seq_no if self.broken == "join" else group.start_tracking(name)
+        elif group.get_local_checkpoint(name) >= complete_at:
             attempt = None if self.broken == "attempt" else owner.attempts[name]
             started = StartedCopy(table_uuid=UUID, shard=0, allocation_id=name, primary_term=copy.term, attempt=attempt)
             self._ask(ShardsStarted((started,)))
@@ -467,7 +469,7 @@ class World:
         owner, copy = found
         group = found[1].group
         assert group is not None
-        for name in group.behind():
+        for name in group.find_lagging_replicas():
             there = next((c for c in owner.routing.copies if c.allocation_id == name and c.node_id is not None), None)
             # An unresponsive former primary is waited for until its lease has ended.
             if there is not None and there.state == "leaving" and self.nodes[str(there.node_id)].has_lease:

@@ -13,7 +13,7 @@ from unittest import mock
 import msgspec
 
 from cratepy.cluster import allocation, copies
-from cratepy.execution.replication.group import CopyGroup
+from cratepy.execution.replication.group import ReplicationGroup
 from cratepy.model.state import ShardCopy, ShardRouting
 from tests.simulation.replication import explore
 
@@ -21,7 +21,7 @@ SEEDS_MAX: Final = 4_000
 replace = msgspec.structs.replace
 
 #: The node bugs, by keyword.
-OF_NODES: Final = {
+NODE_MUTANTS: Final = {
     "lease": "a node is given up while it may still be read",
     "strike": "a lost copy is not waited for although the master has not marked it stale",
     "empty": "a missing in-sync copy is recreated empty",
@@ -58,19 +58,19 @@ def _lost_is_struck_off(routing: ShardRouting, gone: set[str], fresh: set[str]) 
     return replace(changed, in_sync=kept) if kept != changed.in_sync else changed
 
 
-def _forgets_who_joins(self: CopyGroup, in_sync: Any, others: Any) -> None:
+def _forgets_who_joins(self: ReplicationGroup, in_sync: Any, others: Any) -> None:
     self._joining.clear()
     _update(self, in_sync, others)
 
 
-_with_primary = copies._with_primary
-_with_place_taken = copies._with_place_taken
-_led_by = copies._led_by
-_update = CopyGroup.update
-_without_nodes = allocation._without_nodes
+_with_primary = copies._assign_primary
+_with_place_taken = copies._finish_relocation
+_led_by = copies._promote
+_update = ReplicationGroup.update
+_without_nodes = allocation._apply_membership_to_shard
 
 #: The bugs of the master or a primary, each as (object, attribute, replacement).
-OF_RULES: Final[dict[str, tuple[Any, str, Callable[..., Any]]]] = {
+RULE_MUTANTS: Final[dict[str, tuple[Any, str, Callable[..., Any]]]] = {
     "a copy that is not in sync is promoted": (copies, "_assign_primary", _any_copy_leads),
     "a relocated primary leaves the in-sync set immediately": (copies, "_finish_relocation", _without_fence),
     "a new primary has the term of the old one": (copies, "_promote", _same_term),
@@ -79,22 +79,22 @@ OF_RULES: Final[dict[str, tuple[Any, str, Callable[..., Any]]]] = {
         "_apply_membership_to_shard",
         _lost_is_struck_off,
     ),
-    "a copy that joins is forgotten with the next state": (CopyGroup, "update", _forgets_who_joins),
+    "a copy that joins is forgotten with the next state": (ReplicationGroup, "update", _forgets_who_joins),
 }
 
 
 @contextlib.contextmanager
 def broken(name: str) -> Iterator[str]:
     """Activate the mutant, and yield the keyword to pass to `World`."""
-    if name in OF_NODES:
+    if name in NODE_MUTANTS:
         yield name
         return
-    where, what, instead = OF_RULES[name]
+    where, what, instead = RULE_MUTANTS[name]
     with mock.patch.object(where, what, instead):
         yield ""
 
 
-def fate(name: str, steps: int) -> str | None:
+def find_violation(name: str, steps: int) -> str | None:
     """Return the violation that the explorer finds for the mutant, or None."""
     with broken(name) as word:
         return explore(range(SEEDS_MAX), steps, word)[1]

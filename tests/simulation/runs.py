@@ -39,7 +39,7 @@ _ROOT: Final = Path(__file__).parents[2]
 
 
 @dataclass(slots=True)
-class Tally:
+class Summary:
     """The result of a simulation run: the number of passes, the failure messages and a line of statistics."""
 
     figures: str = ""
@@ -81,7 +81,7 @@ def _cluster_seed(seed: int) -> tuple[History | None, str]:
     try:
         return explore(seed, seconds=CLUSTER_S, cluster=cluster), ""
     except AssertionError as error:
-        story = "\n    ".join(cluster.checker.story)
+        story = "\n    ".join(cluster.checker.event_log)
         return None, f"cluster seed {seed}: {error} (python -m tests.simulation replay {seed})\n    {story}"
 
 
@@ -98,7 +98,7 @@ def _nodes_seed(seed: int, seconds: float) -> tuple[nodes_history.History | None
     try:
         return nodes_history.explore(world, seconds=seconds), ""
     except Exception as error:  # the product must not raise anything
-        story = "\n    ".join(list(world.story)[-40:])
+        story = "\n    ".join(list(world.event_log)[-40:])
         return (
             None,
             f"nodes seed {seed}: {cause_of(error)!r} (python -m tests.simulation nodes-replay {seed} {seconds:g})\n    {story}",
@@ -112,7 +112,7 @@ def cause_of(error: BaseException) -> BaseException:
     return error
 
 
-def nodes_mutant_fate(name: str, seeds: int) -> tuple[int | None, str]:
+def detect_nodes_mutant(name: str, seeds: int) -> tuple[int | None, str]:
     """Return the first seed that detects a whole-node mutant and its error, or (None, "")."""
     logging.disable()
     with nodes_mutants.broken(name) as disk_faults:
@@ -124,7 +124,7 @@ def nodes_mutant_fate(name: str, seeds: int) -> tuple[int | None, str]:
     return None, ""
 
 
-def _mutant_fate(name: str, explorer: str) -> tuple[int | None, str]:
+def _detect_mutant(name: str, explorer: str) -> tuple[int | None, str]:
     """Return the first seed that detects a coordination mutant and its error, or (None, "")."""
     (mutant,) = (mutant for mutant in MUTANTS if mutant.name == name)
     with mutant.change():
@@ -143,7 +143,7 @@ def _mutant_fate(name: str, explorer: str) -> tuple[int | None, str]:
 
 
 def _on_all_cores(
-    function: Callable[..., Any], *arguments: Any, is_told: bool = False, what: str = ""
+    function: Callable[..., Any], *arguments: Any, is_verbose: bool = False, what: str = ""
 ) -> Iterator[Any]:
     total, done, told = len(arguments[0]), 0, time.perf_counter()
     # Spawn fresh processes: a mutant's patches must not be inherited, and threads do not survive a fork.
@@ -152,25 +152,25 @@ def _on_all_cores(
     ) as pool:
         for result in pool.map(function, *arguments, chunksize=max(1, min(50, total // 16))):
             done += 1
-            if is_told and time.perf_counter() - told > 10:
+            if is_verbose and time.perf_counter() - told > 10:
                 told = time.perf_counter()
                 print(f"  {what}: {done:,} of {total:,}", flush=True)
             yield result
 
 
-def explore_kernel(seeds: int, *, is_told: bool = False) -> Tally:
-    tally, commits = Tally(), 0
-    for committed, failure in _on_all_cores(_kernel_seed, range(seeds), is_told=is_told, what="kernel seeds"):
+def explore_kernel(seeds: int, *, is_verbose: bool = False) -> Summary:
+    tally, commits = Summary(), 0
+    for committed, failure in _on_all_cores(_kernel_seed, range(seeds), is_verbose=is_verbose, what="kernel seeds"):
         commits += committed
-        _count(tally, failure, is_told=is_told)
+        _count(tally, failure, is_verbose=is_verbose)
     tally.figures = f"kernel {seeds * KERNEL_STEPS:,} steps in {seeds:,} seeds, {commits:,} commits"
     return tally
 
 
-def explore_cluster(seeds: int, *, is_told: bool = False) -> Tally:
-    tally, histories = Tally(), []
-    for history, failure in _on_all_cores(_cluster_seed, range(seeds), is_told=is_told, what="cluster seeds"):
-        _count(tally, failure, is_told=is_told)
+def explore_cluster(seeds: int, *, is_verbose: bool = False) -> Summary:
+    tally, histories = Summary(), []
+    for history, failure in _on_all_cores(_cluster_seed, range(seeds), is_verbose=is_verbose, what="cluster seeds"):
+        _count(tally, failure, is_verbose=is_verbose)
         if history is not None:
             histories.append(history)
     hours = sum(h.simulated_s for h in histories) / 3600
@@ -182,18 +182,18 @@ def explore_cluster(seeds: int, *, is_told: bool = False) -> Tally:
     return tally
 
 
-def explore_replication(seeds: int, *, is_told: bool = False) -> Tally:
-    tally = Tally()
-    for failure in _on_all_cores(_replication_seed, range(seeds), is_told=is_told, what="replication seeds"):
-        _count(tally, failure, is_told=is_told)
+def explore_replication(seeds: int, *, is_verbose: bool = False) -> Summary:
+    tally = Summary()
+    for failure in _on_all_cores(_replication_seed, range(seeds), is_verbose=is_verbose, what="replication seeds"):
+        _count(tally, failure, is_verbose=is_verbose)
     tally.figures = f"replication {seeds * REPLICATION_STEPS:,} steps in {seeds:,} seeds"
     return tally
 
 
-def explore_trio(seeds: int, *, is_told: bool = False) -> Tally:
-    tally, histories = Tally(), []
-    for history, failure in _on_all_cores(_trio_seed, range(seeds), is_told=is_told, what="trio seeds"):
-        _count(tally, failure, is_told=is_told)
+def explore_trio(seeds: int, *, is_verbose: bool = False) -> Summary:
+    tally, histories = Summary(), []
+    for history, failure in _on_all_cores(_trio_seed, range(seeds), is_verbose=is_verbose, what="trio seeds"):
+        _count(tally, failure, is_verbose=is_verbose)
         if history is not None:
             histories.append(history)
     hours = sum(h.simulated_s for h in histories) / 3600
@@ -201,12 +201,12 @@ def explore_trio(seeds: int, *, is_told: bool = False) -> Tally:
     return tally
 
 
-def explore_nodes(seeds: int, *, seconds: float = NODES_S, is_told: bool = False) -> Tally:
+def explore_nodes(seeds: int, *, seconds: float = NODES_S, is_verbose: bool = False) -> Summary:
     """Simulate whole nodes, which include all of the product except its client ports."""
-    tally, histories = Tally(), []
+    tally, histories = Summary(), []
     every = range(seeds), [seconds] * seeds
-    for history, failure in _on_all_cores(_nodes_seed, *every, is_told=is_told, what="nodes seeds"):
-        _count(tally, failure, is_told=is_told)
+    for history, failure in _on_all_cores(_nodes_seed, *every, is_verbose=is_verbose, what="nodes seeds"):
+        _count(tally, failure, is_verbose=is_verbose)
         if history is not None:
             histories.append(history)
     tally.figures = (
@@ -221,11 +221,11 @@ def explore_nodes(seeds: int, *, seconds: float = NODES_S, is_told: bool = False
     return tally
 
 
-def find_nodes_mutants(names: Sequence[str] = (), *, seeds: int = MUTANT_SEEDS_MAX["nodes"]) -> Tally:
+def find_nodes_mutants(names: Sequence[str] = (), *, seeds: int = MUTANT_SEEDS_MAX["nodes"]) -> Summary:
     """Check that each whole-node mutant is detected within this many seeds."""
-    tally, worst = Tally(), 0
-    names = names or [*nodes_mutants.OF_CODE, *nodes_mutants.OF_DISKS]
-    fates = _on_all_cores(nodes_mutant_fate, names, [seeds] * len(names))
+    tally, worst = Summary(), 0
+    names = names or [*nodes_mutants.CODE_MUTANTS, *nodes_mutants.DISK_MUTANTS]
+    fates = _on_all_cores(detect_nodes_mutant, names, [seeds] * len(names))
     for name, (seed, what) in zip(names, fates, strict=True):
         _count(tally, "" if seed is not None else f"nothing finds: {name}")
         worst = max(worst, seed or 0)
@@ -235,11 +235,11 @@ def find_nodes_mutants(names: Sequence[str] = (), *, seeds: int = MUTANT_SEEDS_M
     return tally
 
 
-def find_mutants() -> Tally:
+def find_mutants() -> Summary:
     """Check that each coordination mutant is detected by the first explorer listed for it."""
-    tally = Tally()
+    tally = Summary()
     cases = [(mutant.name, explorer) for mutant in MUTANTS for explorer in mutant.explorers[:1]]
-    fates = _on_all_cores(_mutant_fate, [name for name, _ in cases], [explorer for _, explorer in cases])
+    fates = _on_all_cores(_detect_mutant, [name for name, _ in cases], [explorer for _, explorer in cases])
     worst = 0
     for (name, explorer), (seed, _) in zip(cases, fates, strict=True):
         _count(tally, "" if seed is not None else f"mutant {name} lives: {explorer} does not find it")
@@ -266,9 +266,9 @@ def run_digests(first: int, count: int) -> list[str]:
     return lines
 
 
-def replay_elsewhere(count: int) -> Tally:
+def replay_elsewhere(count: int) -> Summary:
     """Check that the same seeds produce exactly the same events in another process with another hash seed."""
-    tally = Tally()
+    tally = Summary()
     environment = {**os.environ, "PYTHONHASHSEED": "4711", "PYTHONPATH": str(_ROOT)}
     command = [sys.executable, "-m", "tests.simulation", "digests", "0", str(count)]
     with subprocess.Popen(command, env=environment, cwd=_ROOT, stdout=subprocess.PIPE, text=True) as other:
@@ -281,10 +281,10 @@ def replay_elsewhere(count: int) -> Tally:
     return tally
 
 
-def _count(tally: Tally, failure: str, *, is_told: bool = False) -> None:
+def _count(tally: Summary, failure: str, *, is_verbose: bool = False) -> None:
     if failure:
         tally.failures.append(failure)
-        if is_told:  # the run may take another half hour
+        if is_verbose:  # the run may take another half hour
             print(f"  FAILED {failure}", flush=True)
     else:
         tally.passed += 1

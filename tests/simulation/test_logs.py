@@ -13,7 +13,7 @@ import pytest
 import trio
 
 from cratepy.errors import ConversionError, InvalidColumnName, SQLParseError, UnsupportedFeature, ValueConversionError
-from cratepy.execution.chains import all_rows
+from cratepy.execution.chains import collect_rows
 from cratepy.server.session import Session
 from tests.simulation.nodes.scripts import LocalNode, fetch, run_local_script
 
@@ -173,9 +173,9 @@ def test_kept_keys_without_a_sub_column_are_counted_and_visible_only_with_privil
         await node.sql("CREATE USER reader")
         await node.sql("GRANT DQL ON SCHEMA sys TO reader")
         session = Session(node.statements.for_sessions, user="reader", aborts_transactions=False)
-        assert await all_rows(await session.execute(await session.compile(query))) == []
+        assert await collect_rows(await session.execute(await session.compile(query))) == []
         await node.sql("GRANT DQL ON TABLE t TO reader")
-        assert len(await all_rows(await session.execute(await session.compile(query)))) == 5
+        assert len(await collect_rows(await session.execute(await session.compile(query)))) == 5
 
     run_local_script(script, tmp_path)
 

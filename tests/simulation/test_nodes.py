@@ -4,7 +4,7 @@ from __future__ import annotations
 
 import pytest
 
-from tests.simulation.nodes.mutants import OF_CODE
+from tests.simulation.nodes.mutants import CODE_MUTANTS
 from tests.simulation.runs import explore_nodes, find_nodes_mutants
 
 
@@ -20,6 +20,6 @@ def test_a_mutant_is_detected() -> None:
     assert tally.failures == []
 
 
-@pytest.mark.parametrize("name", OF_CODE)
+@pytest.mark.parametrize("name", CODE_MUTANTS)
 def test_every_mutant_patches_code_that_exists(name: str) -> None:
-    assert all(hasattr(where, what) for where, what, _ in OF_CODE[name])
+    assert all(hasattr(where, what) for where, what, _ in CODE_MUTANTS[name])

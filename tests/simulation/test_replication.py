@@ -5,7 +5,7 @@ from __future__ import annotations
 import pytest
 
 from tests.simulation.replication import explore
-from tests.simulation.replication_mutants import OF_NODES, OF_RULES, fate
+from tests.simulation.replication_mutants import NODE_MUTANTS, RULE_MUTANTS, find_violation
 from tests.simulation.runs import REPLICATION_STEPS, explore_replication
 
 
@@ -14,9 +14,9 @@ def test_no_acknowledged_write_is_lost_and_no_read_is_stale() -> None:
     assert tally.failures == []
 
 
-@pytest.mark.parametrize("name", [*OF_NODES, *OF_RULES])
+@pytest.mark.parametrize("name", [*NODE_MUTANTS, *RULE_MUTANTS])
 def test_a_mutant_is_detected(name: str) -> None:
-    assert fate(name, REPLICATION_STEPS) is not None
+    assert find_violation(name, REPLICATION_STEPS) is not None
 
 
 @pytest.mark.parametrize("seed", [92462, 544359, 783793])

@@ -144,7 +144,7 @@ def test_a_snapshot_has_partitions_that_its_handler_node_does_not_know_yet(table
 
 def test_demoting_a_primary_during_its_upload_does_not_stop_its_node() -> None:
     refusals = [StaleRouting("the shard is not the primary any more")]
-    hold = ShardMaintainer.hold
+    hold = ShardMaintainer.pin_files
 
     def hold_after_refusals(maintainer: ShardMaintainer) -> Manifest:
         if refusals:
@@ -153,7 +153,7 @@ def test_demoting_a_primary_during_its_upload_does_not_stop_its_node() -> None:
 
     async def script(node: Process) -> None:
         await create_tables(node, "WITH (number_of_replicas = 0)")
-        with mock.patch.object(ShardMaintainer, "hold", hold_after_refusals):
+        with mock.patch.object(ShardMaintainer, "pin_files", hold_after_refusals):
             await node.sql("CREATE SNAPSHOT r.s ALL")
             assert (await wait_for_snapshot(node)).state == "SUCCESS"
         assert not refusals

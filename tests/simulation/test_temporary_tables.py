@@ -18,7 +18,7 @@ def test_a_session_ends_when_the_master_dropped_its_temporary_table() -> None:
         await node.sql("CREATE TEMPORARY TABLE t (id INT PRIMARY KEY)")
         session = node._session
         compiled = await session.compile("DELETE FROM t WHERE id = 1")
-        context = session.context(compiled, ())
+        context = session.make_context(compiled, ())
         isolate(world, node.name)
         await wait_until(lambda: len(master.cluster.state.nodes) == 2)
         # The simulation does not run the sweeper, which would send this command.

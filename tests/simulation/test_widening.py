@@ -12,7 +12,7 @@ import msgspec
 import pytest
 
 from cratepy.errors import ConversionError, StaleRouting
-from cratepy.execution.chains import all_rows
+from cratepy.execution.chains import collect_rows
 from cratepy.execution.mirroring.shard_mirror import ShardMirror
 from cratepy.model.commands import ChangeTable
 from cratepy.model.schema import ColumnDefinition
@@ -168,7 +168,7 @@ def test_statements_compiled_before_a_widening_do_not_truncate_fractions(tmp_pat
         with before_first_read(node, widen):
             await node.sql("UPDATE t SET o['k'] = o['k'] + 1 WHERE id = 1")
         await node.sql("REFRESH TABLE t")
-        assert [tuple(row) for row in await all_rows(await session.execute(query))] == [(3.5,)]
+        assert [tuple(row) for row in await collect_rows(await session.execute(query))] == [(3.5,)]
 
     run_local_script(script, tmp_path)
 
@@ -237,13 +237,13 @@ def test_a_mirror_rejects_rows_of_a_widened_key_until_it_has_the_new_type(tmp_pa
         (shard,) = node.statements.store.shards()
         before = shard.definition
         await node.sql("INSERT INTO t (id, o) VALUES (2, {k = 0.5})")
-        read, pages = ShardMirror._rows, []
+        read, pages = ShardMirror._decode_rows, []
 
         def record(mirror: ShardMirror, page: bytes) -> Any:
             pages.append(page)
             return read(mirror, page)
 
-        with mock.patch.object(ShardMirror, "_rows", record):
+        with mock.patch.object(ShardMirror, "_decode_rows", record):
             await node.sql("ALTER TABLE t SET (number_of_shards = 2)")
         with pytest.raises(StaleRouting):
             read(mock.Mock(copy=mock.Mock(definition=before)), pages[0])

@@ -31,7 +31,7 @@ async def make_snapshot(node: Process) -> None:
 @contextmanager
 def slow_second_partition(seconds: float, *, fails: bool) -> Iterator[None]:
     """Delay each attempt to restore partition 2 by this many seconds, and optionally make it fail."""
-    receive = ShardFetcher._receive
+    receive = ShardFetcher._download
 
     async def delayed(fetcher: ShardFetcher, *arguments: Any) -> None:
         definition = fetcher._cluster.state.tables[arguments[-1].table_uuid].definition
@@ -41,7 +41,7 @@ def slow_second_partition(seconds: float, *, fails: bool) -> Iterator[None]:
                 raise RepositoryFailed("damaged")
         await receive(fetcher, *arguments)
 
-    with mock.patch.object(ShardFetcher, "_receive", delayed):
+    with mock.patch.object(ShardFetcher, "_download", delayed):
         yield
 
 
@@ -109,7 +109,7 @@ def test_the_block_of_a_full_disk_is_not_restored_or_copied() -> None:
         await make_snapshot(node)
         await node.cluster.submit(DiskFilled(node.cluster.node_id, "flood_stage"))
         # Earlier versions saved the block.
-        with mock.patch.object(TableDefinition, "detached", lambda definition: definition):
+        with mock.patch.object(TableDefinition, "make_standalone", lambda definition: definition):
             await node.sql(f"CREATE SNAPSHOT r.full ALL {WAIT}")
         await node.sql("CREATE TABLE alike (LIKE plain INCLUDING ALL)")
         assert [table.definition.settings for table in node.cluster.state.tables.values()][-1] == {}

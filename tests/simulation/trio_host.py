@@ -40,7 +40,7 @@ from cratepy.model.commands import SetClusterSettings
 from cratepy.model.state import ClusterState, NodeInfo
 from tests.simulation.checker import Checker, Violation, at
 from tests.simulation.history import History
-from tests.simulation.loop import Chance
+from tests.simulation.loop import RandomStreams
 
 _WRITE_S = 0.01
 _SETTLE_S = 45.0
@@ -116,7 +116,7 @@ class _Transport:
     def on_disconnect(self, listener: Callable[[str], None]) -> None:
         self.disconnect_listeners.append(listener)
 
-    def connected(self, node_id: str) -> bool:
+    def is_connected(self, node_id: str) -> bool:
         return node_id in self._cluster.running
 
     def peer_ephemeral_id(self, node_id: str) -> str | None:
@@ -143,7 +143,7 @@ class TrioCluster:
     """A cluster whose nodes are trio tasks. All randomness comes from the seed."""
 
     def __init__(self, seed: int, nodes: int) -> None:
-        self.chance = Chance(seed)
+        self.chance = RandomStreams(seed)
         self.checker = Checker()
         self.ids = [f"n{number}" for number in range(nodes)]
         self.disks = {node_id: _Disk() for node_id in self.ids}
@@ -212,7 +212,7 @@ class TrioCluster:
         driver.observe = lambda effect: self._observe(node_id, core, effect)
         self.running[node_id], self.cores[node_id], self.drivers[node_id] = transport, core, driver
         self.checker.applied.pop(node_id, None)
-        self.checker.tell(trio.current_time(), node_id, f"starts as incarnation {self._incarnation}")
+        self.checker.record_event(trio.current_time(), node_id, f"starts as incarnation {self._incarnation}")
         for other in self.ids:
             if other != node_id and other in self.running:
                 for listener in transport.connect_listeners:
@@ -233,7 +233,7 @@ class TrioCluster:
         if node_id not in self.running:
             return
         self.crashes += 1
-        self.checker.tell(trio.current_time(), node_id, "crashes")
+        self.checker.record_event(trio.current_time(), node_id, "crashes")
         del self.running[node_id]
         self._savers[node_id].has_crashed = True
         self._scopes[node_id].cancel()
@@ -254,15 +254,15 @@ class TrioCluster:
                 if state.master_id == node_id and at(state) not in checker.states:
                     # A state whose only node is its master is not sent anywhere.
                     checker.on_publish(node_id, state, at(self.disks[node_id].state))
-                checker.tell(now, node_id, f"writes term {term}, state {at(state)}")
+                checker.record_event(now, node_id, f"writes term {term}, state {at(state)}")
             case Apply(state):
                 if core.mode is Mode.LEADER:
                     checker.on_commit(at(state))
                 checker.on_apply(node_id, state)
-                checker.tell(now, node_id, f"applies {at(state)}")
+                checker.record_event(now, node_id, f"applies {at(state)}")
             case ModeChanged(term, leader_id):
                 self.elections += leader_id == node_id
-                checker.tell(now, node_id, f"term {term}, master {leader_id}")
+                checker.record_event(now, node_id, f"term {term}, master {leader_id}")
             case _:
                 pass
 
@@ -286,7 +286,7 @@ class TrioCluster:
             case OutcomeLost(ticket):
                 text = "unknown"
         self.answers[ticket] = text
-        self.checker.tell(trio.current_time(), node_id, f"command {ticket}: {text}")
+        self.checker.record_event(trio.current_time(), node_id, f"command {ticket}: {text}")
         if text == "ok":
             self.checker.on_acknowledged(f"done.{ticket}")
         elif text == "refused":
@@ -341,12 +341,14 @@ class TrioCluster:
             await trio.sleep(_SETTLE_S)
             if len(self.leaders) != 1:
                 raise Violation(f"the healed cluster has {len(self.leaders)} masters")
-            self.checker.at_rest({node_id: self.cores[node_id].kernel.accepted for node_id in self.ids})
+            self.checker.check_converged(
+                {node_id: self.cores[node_id].coordination_state.accepted for node_id in self.ids}
+            )
             self.nursery.cancel_scope.cancel()
 
 
 @contextmanager
-def _deterministic(chance: Chance) -> Iterator[None]:
+def _deterministic(chance: RandomStreams) -> Iterator[None]:
     """Make trio's task order depend only on the seed."""
     from trio._core import _run
 

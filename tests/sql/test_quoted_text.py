@@ -12,15 +12,15 @@ from cratepy.errors import CrateError, UnsupportedFeature
 from cratepy.functions.catalog import check_definition
 from cratepy.model.schema import TableDefinition
 from cratepy.sql.analyze.shows import create_table_text
-from cratepy.sql.dialects.translation import translated
+from cratepy.sql.dialects.translation import translate_statements
 from cratepy.sql.parse.parser import parse
-from cratepy.sql.parse.tokens import cursors
+from cratepy.sql.parse.tokens import tokenize_statements
 from tests.sql.analyze.helpers import with_tables
 
 
 def _keys(text: str) -> set[str]:
     found = set()
-    for cursor in cursors(text):
+    for cursor in tokenize_statements(text):
         while cursor.key:
             found.add(cursor.key)
             cursor.advance()
@@ -34,7 +34,9 @@ def leaks(dialect: str, functions: list[str]) -> list[str]:
         for payload in ("'(SELECT leak)'", "'a'' || leak || ''b'", "'$.\"a'' || leak || ''b\"'"):
             for arguments in ("{}", "{}, a", "a, {}", "{}, a, b", "a, {}, b", "a, b, {}"):
                 with contextlib.suppress(CrateError):
-                    ((_, text),) = translated(f"SELECT {function}({arguments.format(payload)})", dialect) or ()
+                    ((_, text),) = (
+                        translate_statements(f"SELECT {function}({arguments.format(payload)})", dialect) or ()
+                    )
                     if "leak" in _keys(text):
                         found.append(text)
     return found
@@ -62,17 +64,17 @@ def test_no_string_argument_of_a_time_or_json_function_escapes_its_quotes(
     ],
 )
 def test_quoted_text_keeps_its_meaning(dialect: str, text: str, ours: str) -> None:
-    assert translated(text, dialect) == [(0, ours)]
+    assert translate_statements(text, dialect) == [(0, ours)]
 
 
 def test_the_query_of_a_driver_is_not_translated() -> None:
-    assert translated("SELECT * FROM pg_catalog.pg_class", "mysql") is None
-    assert translated("SELECT 'pg_catalog.pg_class'::regclass", "mysql") is None
+    assert translate_statements("SELECT * FROM pg_catalog.pg_class", "mysql") is None
+    assert translate_statements("SELECT 'pg_catalog.pg_class'::regclass", "mysql") is None
 
 
 def test_a_statement_that_is_not_translated_refuses_escapes_of_the_dialect() -> None:
     with pytest.raises(UnsupportedFeature, match="would be read as SQL"):
-        translated(r"DECLARE c CURSOR FOR SELECT 'a\' UNION SELECT user -- '", "mysql")
+        translate_statements(r"DECLARE c CURSOR FOR SELECT 'a\' UNION SELECT user -- '", "mysql")
 
 
 ANALYZER = """CREATE ANALYZER "a'); --" (TOKENIZER standard)"""

@@ -16,9 +16,9 @@ from cratepy.model.schema import ColumnDefinition, TableDefinition
 from cratepy.model.types import BIGINT, TEXT, DataType
 from cratepy.storage.columns import ColumnCache
 from cratepy.storage.filesystem import FileSystem, RealFileSystem
-from cratepy.storage.follower import Following
+from cratepy.storage.follower import PrimaryHistory
 from cratepy.storage.operations import WriteBatch
-from cratepy.storage.plain_rows import PlainRow
+from cratepy.storage.plain_rows import TupleRow
 from cratepy.storage.shard import Shard
 
 COLUMNS: tuple[tuple[str, DataType], ...] = (("n", BIGINT), ("t", TEXT))
@@ -53,9 +53,9 @@ def insert(
     expected: Sequence[tuple[int, int] | None] | None = None,
 ) -> WriteBatch:
     """Return a write batch. Half of all single rows, chosen by id, are tuple rows, so that tests cover both forms."""
-    written: pa.RecordBatch | PlainRow = rows(list(values.values()))
+    written: pa.RecordBatch | TupleRow = rows(list(values.values()))
     if len(values) == 1 and zlib.crc32(next(iter(values)).encode()) & 1:
-        written = PlainRow(_SCHEMA, next(iter(values.values())))
+        written = TupleRow(_SCHEMA, next(iter(values.values())))
     return WriteBatch(kind=kind, ids=list(values), rows=written, primary_term=primary_term, expected=expected)
 
 
@@ -72,7 +72,7 @@ def open_shard(
     seed: int = 0,
     clock: FakeClock | None = None,
     primary_term: int = 1,
-    following: Following | None = None,
+    following: PrimaryHistory | None = None,
     allocation_id: str = "copy-1",
 ) -> Shard:
     disk: FileSystem = RealFileSystem() if files is None else files

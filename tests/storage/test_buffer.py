@@ -45,7 +45,7 @@ def test_an_id_maps_to_its_newest_row_across_batches_of_any_size(seed: int) -> N
         seq_no += len(ids)
         for row_id in names:
             assert buffer.find(row_id) == model.get(row_id)
-            assert buffer.change_of(row_id) == changes.get(row_id)
+            assert buffer.last_seq_no_of(row_id) == changes.get(row_id)
         expected = [model.get(row_id, UNKNOWN) for row_id in names]
         assert buffer.find_many(IdArray.of(names)).tolist() == expected
     assert [buffer.id_of(row) for row in range(buffer.row_count)] == all_ids

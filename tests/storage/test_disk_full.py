@@ -46,7 +46,7 @@ def test_a_write_to_a_full_disk_is_refused_without_side_effects() -> None:
             shard.write(insert({"b": (2, "x" * size)}))
     assert shard.failure is None
     assert shard.wants_space
-    assert not shard.is_put_off, "clients that try again do not keep maintenance from freeing space"
+    assert not shard.is_maintenance_deferred, "clients that try again do not keep maintenance from freeing space"
     assert shard.position == position
     assert (shard.stats().max_seq_no, shard.stats().buffered_rows) == (stats.max_seq_no, 1)
     assert shard.get(["a", "b"], ["c1"]) == [(1,), None]
@@ -85,7 +85,7 @@ def test_scans_and_gets_keep_working_while_a_refresh_finds_the_disk_full() -> No
         with pytest.raises(DiskFull):
             shard.refresh()
         assert shard.failure is None
-        assert shard.is_put_off
+        assert shard.is_maintenance_deferred
         assert disk.names(DIRECTORY) == names, "half-written files are removed"
         assert shard.row_count() == 50
         assert shard.get(["new", "k0", "k1"], ["c1"]) == [(50,), None, (1,)]
@@ -113,7 +113,7 @@ def test_a_write_is_not_refused_because_its_refresh_finds_no_space() -> None:
     shard.buffer_bytes_max = 1_000
     disk.quota = disk.used() + 1_000
     shard.write(insert({"b": (2, "")}))
-    assert shard.is_put_off
+    assert shard.is_maintenance_deferred
     shard.write(insert({"c": (3, "")}))
     assert shard.get(["a", "b", "c"], ["c1"]) == [(1,), (2,), (3,)]
 
@@ -150,7 +150,7 @@ def test_a_merge_leaves_the_space_that_a_refresh_needs() -> None:
     with pytest.raises(DiskFull, match=r"merging the segments of shard 0 .* more bytes of free disk"):
         shard.optimize(max_num_segments=1, flush=False)
     assert shard.failure is None
-    assert not shard.is_put_off
+    assert not shard.is_maintenance_deferred
     assert shard.row_count() == limits.MERGE_SEGMENTS + 1, "the refresh before it found space"
     shard.flush()
     assert shard.wants_merge

@@ -13,7 +13,7 @@ import pytest
 
 from cratepy.clock import FakeClock
 from cratepy.model.arrow import from_arrow, stored_type, to_arrow
-from cratepy.model.routing import IdMaker
+from cratepy.model.routing import IdGenerator
 from cratepy.model.types import (
     BIGINT,
     BOOLEAN,
@@ -32,20 +32,20 @@ from cratepy.model.types import (
     numeric,
 )
 from cratepy.storage.cells import cell_reader
-from cratepy.storage.decoding import decode, decode_views, piece_reader
-from cratepy.storage.encoding import Encoding, Piece, encode
+from cratepy.storage.decoding import chunk_reader, decode, decode_views
+from cratepy.storage.encoding import ColumnChunk, Encoding, encode
 from cratepy.storage.statistics import value_bounds
 
 ROWS = 200
 
 
-def encoded(array: pa.Array, **how: Any) -> tuple[Piece, bytes]:
+def encoded(array: pa.Array, **how: Any) -> tuple[ColumnChunk, bytes]:
     piece, data = encode(array, *value_bounds(array), **how)
     assert len(data) % 8 == 0 or piece.encoding is Encoding.ARROW
     return piece, data
 
 
-def check(array: pa.Array, data_type: DataType, **how: Any) -> tuple[Piece, bytes]:
+def check(array: pa.Array, data_type: DataType, **how: Any) -> tuple[ColumnChunk, bytes]:
     """Encode an array and check that every way of reading it returns the original values."""
     piece, data = encoded(array, **how)
     buffer, rows = pa.py_buffer(data), len(array)
@@ -57,7 +57,7 @@ def check(array: pa.Array, data_type: DataType, **how: Any) -> tuple[Piece, byte
         views, _ = decode_views(piece, buffer, rows)
         views.validate(full=True)
         assert views.to_pylist() == array.to_pylist()
-    read = piece_reader(piece, buffer, rows, array.type, data_type) or cell_reader(back, data_type)
+    read = chunk_reader(piece, buffer, rows, array.type, data_type) or cell_reader(back, data_type)
     expected = from_arrow(array, data_type)
     assert [repr(read(row)) for row in range(rows)] == list(map(repr, expected))
     return piece, data
@@ -203,18 +203,18 @@ def test_sliced_arrays_round_trip() -> None:
 )
 @pytest.mark.parametrize("times", [1, 40])
 def test_other_types_round_trip(data_type: DataType, values: list[Any], times: int) -> None:
-    check(to_arrow(values * times, data_type, at_rest=True), data_type)
+    check(to_arrow(values * times, data_type, for_storage=True), data_type)
 
 
 def test_generated_ids_take_two_bytes() -> None:
-    ids = IdMaker(FakeClock()).take(5000)
+    ids = IdGenerator(FakeClock()).take(5000)
     piece, data = check(pa.array(ids[::3]), TEXT, is_id=True)
     assert piece.encoding is Encoding.KEYS
     assert len(data) < 2 * len(ids[::3])
 
 
 def test_generated_ids_from_several_processes_round_trip() -> None:
-    makers = [IdMaker(FakeClock(seed=seed)) for seed in range(3)]
+    makers = [IdGenerator(FakeClock(seed=seed)) for seed in range(3)]
     ids = [made for _ in range(20) for maker in makers for made in maker.take(50)]
     piece, _ = check(pa.array(ids), TEXT, is_id=True)
     assert (piece.encoding, piece.count) == (Encoding.KEYS, 3)
@@ -222,7 +222,7 @@ def test_generated_ids_from_several_processes_round_trip() -> None:
 
 @pytest.mark.parametrize("last", ["", "x" * 20, "ä" * 10, "a" * 19 + "=", "a" * 21])
 def test_generated_ids_mixed_with_another_kind_of_id_round_trip(last: str) -> None:
-    check(pa.array([*IdMaker(FakeClock()).take(10), last]), TEXT, is_id=True)
+    check(pa.array([*IdGenerator(FakeClock()).take(10), last]), TEXT, is_id=True)
 
 
 @pytest.mark.parametrize(

@@ -10,22 +10,22 @@ import pytest
 
 from cratepy.clock import FakeClock
 from cratepy.errors import CopiesBehind, StaleRouting
-from cratepy.storage.confirmation import Confirmation
-from cratepy.storage.follower import Diverged, Following, OutOfOrder
+from cratepy.storage.confirmation import GlobalCheckpoint
+from cratepy.storage.follower import Diverged, OutOfOrder, PrimaryHistory
 from cratepy.storage.frames import HistoryTrimmed
 from cratepy.storage.history import LogCursor, LogReader
-from cratepy.storage.lineage import Lineage, term_of
+from cratepy.storage.lineage import TermHistory, term_of
 from cratepy.storage.shard import Shard
 from tests.storage.shards import delete, insert, open_shard
 
 SOURCES = ("_id", "c1", "c2", "_seq_no", "_primary_term", "_version")
 #: A primary that has not written anything.
-NEW = Following(Lineage((), -1), -1)
+NEW = PrimaryHistory(TermHistory((), -1), -1)
 
 
 def _primary(path: Path) -> Shard:
     shard = open_shard(path)
-    shard.replication.confirm_with(Confirmation(on_wanted=lambda: None))
+    shard.replication.set_global_checkpoint(GlobalCheckpoint(on_wanted=lambda: None))
     return shard
 
 
@@ -55,7 +55,7 @@ def _write(shard: Shard, chance: random.Random, term: int = 1) -> None:
 def _next(reader: LogReader, size: int):
     """Read as the replication driver does: from memory, or else from the translog files."""
     try:
-        return reader.read_now(size)
+        return reader.read_nowait(size)
     except HistoryTrimmed:
         return reader.read(size)
 
@@ -63,7 +63,7 @@ def _next(reader: LogReader, size: int):
 def test_a_demoted_primary_refuses_to_create_a_log_reader(tmp_path: Path) -> None:
     """A caller that has just asked for the replica's checkpoint does not know about the demotion yet."""
     primary = _primary(tmp_path)
-    primary.replication.confirm_with(None)
+    primary.replication.set_global_checkpoint(None)
     with pytest.raises(StaleRouting):
         primary.replication.log_reader(after=-1)
 
@@ -76,18 +76,18 @@ def test_a_replica_has_the_rows_of_its_primary(tmp_path: Path, seed: int) -> Non
     for _ in range(40):
         _write(primary, chance)
         if chance.random() < 0.2:
-            primary.replication.forget_history(primary.last_seq_no)
+            primary.replication.trim_feed(primary.last_seq_no)
         if chance.random() < 0.5:
             continue
         while (frame := _next(reader, chance.choice((1, 500, 10**6)))) is not None:
             confirmed = chance.choice((frame.first_seq_no - 1, frame.last_seq_no))
-            replica.replication.take(frame, primary_term=1, confirmed=confirmed)
+            replica.replication.replicate(frame, primary_term=1, global_checkpoint=confirmed)
             if chance.random() < 0.1:
                 replica.flush()
         assert replica.replication.logged_seq_no == primary.last_seq_no
     while (frame := _next(reader, 10**6)) is not None:
-        replica.replication.take(frame, primary_term=1, confirmed=-1)
-    replica.replication.lead(2)
+        replica.replication.replicate(frame, primary_term=1, global_checkpoint=-1)
+    replica.replication.promote(2)
     assert _rows(replica) == _rows(primary)
     for shard in (primary, replica):
         shard.close()
@@ -113,8 +113,8 @@ class _Copies:
     def primary(self) -> Shard:
         return self.open[self.leader]
 
-    def following(self) -> Following:
-        return Following(self.primary.replication.lineage(), len(self.confirmed) - 1)
+    def following(self) -> PrimaryHistory:
+        return PrimaryHistory(self.primary.replication.term_history(), len(self.confirmed) - 1)
 
     def join(self, number: int) -> None:
         if number in self.open:
@@ -130,7 +130,9 @@ class _Copies:
     def send(self, number: int) -> None:
         reader = self.primary.replication.log_reader(after=self.acked[number])
         frame = _next(reader, self.chance.choice((1, 300, 10**6)))
-        self.open[number].replication.take(frame, primary_term=self.term, confirmed=len(self.confirmed) - 1)
+        self.open[number].replication.replicate(
+            frame, primary_term=self.term, global_checkpoint=len(self.confirmed) - 1
+        )
         if frame is not None:
             self.open[number].sync()
             self.acked[number] = frame.last_seq_no
@@ -138,11 +140,11 @@ class _Copies:
     def confirm(self) -> None:
         self.primary.sync()
         reached = min([self.primary.durable_seq_no, *self.acked.values()])
-        terms = self.primary.replication.lineage().terms
+        terms = self.primary.replication.term_history().terms
         self.confirmed += [term_of(terms, seq_no) for seq_no in range(len(self.confirmed), reached + 1)]
-        confirmation = self.primary.confirmation
+        confirmation = self.primary.global_checkpoint
         assert confirmation is not None
-        confirmation.begin(reached)
+        confirmation.start_tracking(reached)
         confirmation.advance(reached)
 
     def fail_over(self) -> None:
@@ -151,8 +153,8 @@ class _Copies:
         before, self.leader = self.leader, self.chance.choice(list(self.open))
         self.term += 1
         del self.acked[self.leader]
-        self.primary.replication.lead(self.term)
-        self.primary.replication.confirm_with(Confirmation(on_wanted=lambda: None))
+        self.primary.replication.promote(self.term)
+        self.primary.replication.set_global_checkpoint(GlobalCheckpoint(on_wanted=lambda: None))
         for number in {0, 1, 2} - {self.leader, before}:
             self.join(number)
         self.join(before)
@@ -175,7 +177,7 @@ def test_no_replicated_operation_is_lost_in_a_failover(tmp_path: Path, seed: int
                 copies.open[number].flush()
             case "fail" if chance.random() < 0.5:
                 copies.fail_over()
-        terms = copies.primary.replication.lineage().terms
+        terms = copies.primary.replication.term_history().terms
         assert [term_of(terms, seq_no) for seq_no in range(len(copies.confirmed))] == copies.confirmed
     while any(acked < copies.primary.last_seq_no for acked in copies.acked.values()):
         for number in copies.acked:
@@ -191,9 +193,9 @@ def test_a_replica_hides_operations_above_the_global_checkpoint(tmp_path: Path) 
     reader = primary.replication.log_reader(after=-1)
     primary.write(insert({"a": (1, "x")}))
     primary.write(insert({"b": (2, "y")}))
-    replica.replication.take(reader.read_now(10**6), primary_term=1, confirmed=0)
+    replica.replication.replicate(reader.read_nowait(10**6), primary_term=1, global_checkpoint=0)
     assert [row[0] for row in _rows(replica)] == ["a"]
-    replica.replication.take(None, primary_term=1, confirmed=1)
+    replica.replication.replicate(None, primary_term=1, global_checkpoint=1)
     assert _rows(replica) == _rows(primary)
 
 
@@ -201,18 +203,18 @@ def test_a_primary_hides_operations_that_its_replicas_lack(tmp_path: Path) -> No
     primary = _primary(tmp_path)
     primary.write(insert({"a": (1, "x")}))
     primary.sync()
-    assert primary.position_before(["a"]) is None
-    assert primary.confirmation is not None
-    primary.confirmation.begin(0)
+    assert primary.position_to_await(["a"]) is None
+    assert primary.global_checkpoint is not None
+    primary.global_checkpoint.start_tracking(0)
     primary.write(insert({"b": (1, "x")}))
     primary.sync()
-    assert primary.position_before(["a"]) is None
-    assert primary.position_before(["b"]) is not None
+    assert primary.position_to_await(["a"]) is None
+    assert primary.position_to_await(["b"]) is not None
     with pytest.raises(CopiesBehind, match="up to 0, not 1"):
         primary.refresh()
     assert primary.get(["b"], ["c1"]) == [(1,)]
-    primary.confirmation.advance(1)
-    assert primary.position_before(["b"]) is None
+    primary.global_checkpoint.advance(1)
+    assert primary.position_to_await(["b"]) is None
     assert [row[0] for row in _rows(primary)] == ["a", "b"]
 
 
@@ -221,25 +223,25 @@ def test_log_batches_from_an_old_primary_or_out_of_order_are_refused(tmp_path: P
     reader = primary.replication.log_reader(after=-1)
     for name in "abc":
         primary.write(insert({name: (1, "x")}))
-    first, second = reader.read_now(1), reader.read_now(1)
+    first, second = reader.read_nowait(1), reader.read_nowait(1)
     with pytest.raises(OutOfOrder, match="waits for operation 0"):
-        replica.replication.take(second, primary_term=1, confirmed=-1)
-    replica.replication.take(first, primary_term=3, confirmed=-1)
+        replica.replication.replicate(second, primary_term=1, global_checkpoint=-1)
+    replica.replication.replicate(first, primary_term=3, global_checkpoint=-1)
     with pytest.raises(StaleRouting, match="is over"):
-        replica.replication.take(second, primary_term=2, confirmed=-1)
+        replica.replication.replicate(second, primary_term=2, global_checkpoint=-1)
     with pytest.raises(OutOfOrder, match="waits for operation 1"):
-        replica.replication.take(first, primary_term=3, confirmed=-1)
+        replica.replication.replicate(first, primary_term=3, global_checkpoint=-1)
 
 
 def test_only_a_primary_accepts_writes(tmp_path: Path) -> None:
     replica = _replica(tmp_path)
     with pytest.raises(StaleRouting):
         replica.write(insert({"a": (1, "x")}, primary_term=2))
-    replica.replication.lead(2)
+    replica.replication.promote(2)
     replica.write(insert({"a": (1, "x")}, primary_term=2))
     with pytest.raises(StaleRouting):
-        replica.replication.take(None, primary_term=3, confirmed=-1)
-    replica.replication.resign()
+        replica.replication.replicate(None, primary_term=3, global_checkpoint=-1)
+    replica.replication.demote()
     with pytest.raises(StaleRouting):
         replica.write(insert({"b": (1, "x")}, primary_term=2))
 
@@ -248,7 +250,9 @@ def test_a_flush_on_a_replica_keeps_the_unapplied_operations(tmp_path: Path) -> 
     primary, replica = _primary(tmp_path / "1"), _replica(tmp_path / "2")
     for name in "abc":
         primary.write(insert({name: (1, "x")}))
-    replica.replication.take(primary.replication.log_reader(after=-1).read_now(10**6), primary_term=1, confirmed=0)
+    replica.replication.replicate(
+        primary.replication.log_reader(after=-1).read_nowait(10**6), primary_term=1, global_checkpoint=0
+    )
     replica.flush()
     replica.close()
     assert _rows(open_shard(tmp_path / "2", create=False)) == _rows(primary)
@@ -263,12 +267,12 @@ def test_flushed_operations_stay_readable_only_while_files_are_pinned(tmp_path: 
 
     for name in "abc":
         primary.write(insert({name: (1, "x")}))
-    primary.replication.hold()
+    primary.replication.pin_files()
     primary.flush()
     frame = cursor(-1).read(10**6)
     assert frame is not None
     assert frame.last_seq_no == 2
-    primary.replication.release()
+    primary.replication.unpin_files()
     primary.write(insert({"d": (1, "x")}))
     primary.sync()
     with pytest.raises(HistoryTrimmed):
@@ -285,8 +289,8 @@ def test_a_copy_that_applied_operations_its_primary_lacks_has_diverged(tmp_path:
     shard.flush()
     shard.close()
     with pytest.raises(Diverged):
-        open_shard(tmp_path, following=Following(Lineage(((0, 1), (1, 2)), 5), 5), primary_term=2)
-    open_shard(tmp_path, following=Following(Lineage(((0, 1), (2, 2)), 5), 5), primary_term=2)
+        open_shard(tmp_path, following=PrimaryHistory(TermHistory(((0, 1), (1, 2)), 5), 5), primary_term=2)
+    open_shard(tmp_path, following=PrimaryHistory(TermHistory(((0, 1), (2, 2)), 5), 5), primary_term=2)
 
 
 def test_a_retried_write_is_applied_once_across_a_failover(tmp_path: Path) -> None:
@@ -296,8 +300,10 @@ def test_a_retried_write_is_applied_once_across_a_failover(tmp_path: Path) -> No
     first = primary.write(named)
     assert first.failures == [(0, "duplicate")]
     assert primary.write(named).versions == first.versions == [0, 1, 1]
-    replica.replication.take(primary.replication.log_reader(after=-1).read_now(10**6), primary_term=1, confirmed=0)
-    replica.replication.lead(2)
+    replica.replication.replicate(
+        primary.replication.log_reader(after=-1).read_nowait(10**6), primary_term=1, global_checkpoint=0
+    )
+    replica.replication.promote(2)
     again = replica.write(replace(named, primary_term=2))
     assert (again.failures, again.first_seq_no, again.versions, again.primary_term) == (
         first.failures, first.first_seq_no, first.versions, 1
@@ -325,24 +331,27 @@ def test_a_search_on_a_replica_sees_what_a_search_on_the_primary_has_seen(tmp_pa
     reader = primary.replication.log_reader(after=-1)
 
     def send() -> None:
-        replica.replication.take(
-            reader.read_now(10**6), primary_term=1, confirmed=primary.last_seq_no, shown=primary.shown_seq_no
+        replica.replication.replicate(
+            reader.read_nowait(10**6),
+            primary_term=1,
+            global_checkpoint=primary.last_seq_no,
+            visible_seq_no=primary.visible_seq_no,
         )
 
     primary.write(insert({"a": (1, "x")}))
     send()
-    replica.wake()
-    assert (replica.is_behind, replica.row_count()) == (False, 0), "the primary was not refreshed"
+    replica.prepare_for_search()
+    assert (replica.needs_refresh, replica.row_count()) == (False, 0), "the primary was not refreshed"
     primary.refresh()
     send()
-    assert replica.is_behind
+    assert replica.needs_refresh
     assert len(replica.scan(["c1"])) == 1
-    assert not replica.is_behind
+    assert not replica.needs_refresh
     primary.write(delete("nothing"))
     primary.refresh()
     send()
-    replica.wake()
-    assert not replica.is_behind, "there was nothing to show"
+    replica.prepare_for_search()
+    assert not replica.needs_refresh, "there was nothing to show"
 
 
 def test_operations_replayed_by_a_primary_are_in_doubt_until_replicated(tmp_path: Path) -> None:
@@ -350,21 +359,23 @@ def test_operations_replayed_by_a_primary_are_in_doubt_until_replicated(tmp_path
     primary.write(insert({"a": (1, "x")}))
     primary.close()
     again = open_shard(tmp_path, create=False, primary_term=2)
-    assert not again.replication.was_complete
-    assert again.unsettled_seq_no is None, "it is alone"
-    confirmation = Confirmation(on_wanted=lambda: None)
-    again.replication.confirm_with(confirmation)
-    confirmation.begin(again.replication.certain_seq_no)
-    assert again.unsettled_seq_no == 0
+    assert not again.replication.was_fully_replicated
+    assert again.in_doubt_seq_no is None, "it is alone"
+    confirmation = GlobalCheckpoint(on_wanted=lambda: None)
+    again.replication.set_global_checkpoint(confirmation)
+    confirmation.start_tracking(again.replication.checkpoint_at_open)
+    assert again.in_doubt_seq_no == 0
     confirmation.advance(0)
-    assert again.unsettled_seq_no is None
+    assert again.in_doubt_seq_no is None
     again.close()
     again = open_shard(tmp_path, create=False, primary_term=3)
-    assert not again.replication.was_complete, "the flush at the end of an opening knows nothing of other copies"
-    again.replication.confirm_with(confirmation)
+    assert not again.replication.was_fully_replicated, (
+        "the flush at the end of an opening knows nothing of other copies"
+    )
+    again.replication.set_global_checkpoint(confirmation)
     again.flush()
     again.close()
-    assert open_shard(tmp_path, create=False, primary_term=4).replication.was_complete
+    assert open_shard(tmp_path, create=False, primary_term=4).replication.was_fully_replicated
 
 
 def test_a_copy_recovered_from_files_knows_which_operations_are_not_replicated(tmp_path: Path) -> None:
@@ -373,16 +384,16 @@ def test_a_copy_recovered_from_files_knows_which_operations_are_not_replicated(t
     primary.write(insert({"a": (1, "x")}))
     primary.write(insert({"b": (1, "x")}))
     primary.flush()
-    lineage = primary.replication.lineage()
+    lineage = primary.replication.term_history()
     primary.close()
-    replica = open_shard(tmp_path, following=Following(lineage, 0))
-    assert (replica.last_seq_no, replica.replication.is_certain) == (1, False)
+    replica = open_shard(tmp_path, following=PrimaryHistory(lineage, 0))
+    assert (replica.last_seq_no, replica.replication.is_fully_replicated) == (1, False)
     replica.flush()
     replica.close()
-    replica = open_shard(tmp_path, following=Following(lineage, 0))
-    assert replica.replication.lead(2) == 0
+    replica = open_shard(tmp_path, following=PrimaryHistory(lineage, 0))
+    assert replica.replication.promote(2) == 0
     replica.close()
-    replica = open_shard(tmp_path, following=Following(lineage, 0), primary_term=2)
-    replica.replication.take(None, primary_term=2, confirmed=1)
-    assert replica.replication.is_certain
-    assert replica.replication.lead(3) == 1
+    replica = open_shard(tmp_path, following=PrimaryHistory(lineage, 0), primary_term=2)
+    replica.replication.replicate(None, primary_term=2, global_checkpoint=1)
+    assert replica.replication.is_fully_replicated
+    assert replica.replication.promote(3) == 1

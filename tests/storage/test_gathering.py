@@ -65,7 +65,7 @@ def test_bulk_reads_equal_single_row_reads(tmp_path: Path, codec: str, nulls: fl
     for first in range(0, ROWS, 1_000):
         ids = [f"k{row}" for row in range(first, first + 1_000)]
         some = made[first : first + 1_000]
-        arrays = [to_arrow([row[place] for row in some], kind, at_rest=True) for place, kind in enumerate(kinds)]
+        arrays = [to_arrow([row[place] for row in some], kind, for_storage=True) for place, kind in enumerate(kinds)]
         batch = pa.RecordBatch.from_arrays(arrays, names=[f"c{place + 1}" for place in range(len(kinds))])
         assert not shard.write(WriteBatch(kind="insert", ids=ids, rows=batch, primary_term=1)).failures
         if first:

@@ -24,23 +24,23 @@ def _source(path: Path) -> Shard:
 
 
 def _incoming(shard: Shard, directory: Path) -> IncomingCopy:
-    return IncomingCopy(RealFileSystem(), directory, shard.replication.hold(), allocation_id="copy-1")
+    return IncomingCopy(RealFileSystem(), directory, shard.replication.pin_files(), allocation_id="copy-1")
 
 
 def _send(shard: Shard, incoming: IncomingCopy, name: str) -> None:
-    for piece in shard.replication.pieces(name, 700):
+    for piece in shard.replication.file_chunks(name, 700):
         incoming.add(name, piece)
 
 
 def test_a_received_copy_has_all_rows_and_intact_files_are_not_requested_again(tmp_path: Path) -> None:
     source, directory = _source(tmp_path / "1"), tmp_path / "2" / "copy-1"
     incoming = _incoming(source, directory)
-    first, second, *rest = incoming.wanted()
+    first, second, *rest = incoming.missing_files()
     _send(source, incoming, first)
-    incoming.add(second, next(source.replication.pieces(second, 64)))
+    incoming.add(second, next(source.replication.file_chunks(second, 64)))
     incoming.close()
     again = _incoming(source, directory)
-    assert again.wanted() == [second, *rest]
+    assert again.missing_files() == [second, *rest]
     for name in (second, *rest):
         _send(source, again, name)
     again.finish(file_id=bytes(16))
@@ -50,17 +50,17 @@ def test_a_received_copy_has_all_rows_and_intact_files_are_not_requested_again(t
 def test_a_file_corrupted_in_transit_is_refused(tmp_path: Path) -> None:
     source = _source(tmp_path / "1")
     incoming = _incoming(source, tmp_path / "2" / "copy-1")
-    (name, *_) = incoming.wanted()
-    data = bytearray(b"".join(source.replication.pieces(name, 1 << 20)))
+    (name, *_) = incoming.missing_files()
+    data = bytearray(b"".join(source.replication.file_chunks(name, 1 << 20)))
     data[len(data) // 2] ^= 1
     with pytest.raises(ShardFailed, match="differs from the checksum at its source"):
         incoming.add(name, bytes(data))
-    assert name in _incoming(source, tmp_path / "2" / "copy-1").wanted()
+    assert name in _incoming(source, tmp_path / "2" / "copy-1").missing_files()
 
 
 def test_file_names_cannot_escape_the_directory(tmp_path: Path) -> None:
     source = _source(tmp_path / "1")
-    manifest = source.replication.hold()
+    manifest = source.replication.pin_files()
     (segment, *_) = manifest.segments
     bad = type(segment.files[0])(name="../../x", size=1, checksum=0)
     wrong = type(segment)(number=1, rows=1, files=(bad,))

@@ -11,7 +11,7 @@ import pytest
 from cratepy.model.arrow import from_arrow, stored_type, to_arrow
 from cratepy.model.types import BIGINT, BOOLEAN, DATE, DOUBLE, INTEGER, REAL, TEXT, TIMESTAMPTZ, DataType, array_of
 from cratepy.storage.operations import WriteBatch
-from cratepy.storage.plain_rows import PlainRow, decode_plain_row, plain_batch
+from cratepy.storage.plain_rows import TupleRow, decode_tuple_row, tuples_to_batch
 from tests.storage.shards import open_shard, table
 
 NUMERIC = DataType("numeric", precision=10, scale=3)
@@ -29,19 +29,19 @@ SOURCES = SCHEMA.names
 
 
 def test_tuple_rows_convert_to_the_same_batch_as_their_columns() -> None:
-    batch = plain_batch(SCHEMA, ROWS)
+    batch = tuples_to_batch(SCHEMA, ROWS)
     for place, (_, data_type) in enumerate(COLUMNS):
         values = [row[place] for row in ROWS]
-        assert batch.column(place).equals(to_arrow(values, data_type, at_rest=True))
+        assert batch.column(place).equals(to_arrow(values, data_type, for_storage=True))
         assert from_arrow(batch.column(place), data_type) == values
 
 
 def test_a_tuple_row_round_trips_through_its_translog_encoding() -> None:
     for row in ROWS:
-        body = memoryview(PlainRow(SCHEMA, row).serialized())
-        assert tuple(decode_plain_row(body, SCHEMA).values) == row
+        body = memoryview(TupleRow(SCHEMA, row).serialize())
+        assert tuple(decode_tuple_row(body, SCHEMA).values) == row
     with pytest.raises(IndexError):
-        decode_plain_row(body, pa.schema([SCHEMA.field(0)]))
+        decode_tuple_row(body, pa.schema([SCHEMA.field(0)]))
 
 
 def test_tuple_rows_mixed_with_batches_read_the_same_after_refresh_and_replay(tmp_path: Path) -> None:
@@ -49,8 +49,8 @@ def test_tuple_rows_mixed_with_batches_read_the_same_after_refresh_and_replay(tm
     wanted: dict[str, tuple[Any, ...]] = {}
     for number in range(100):
         row, row_id = ROWS[number % 3], f"r{number}"
-        plain = PlainRow(SCHEMA, row)
-        rows: pa.RecordBatch | PlainRow = plain.batch() if number % 7 == 0 else plain
+        plain = TupleRow(SCHEMA, row)
+        rows: pa.RecordBatch | TupleRow = plain.batch() if number % 7 == 0 else plain
         result = shard.write(WriteBatch(kind="insert", ids=[row_id], rows=rows, primary_term=1))
         assert not result.failures
         wanted[row_id] = row

@@ -101,7 +101,7 @@ def test_a_full_disk_in_the_background_refresh_does_not_prevent_opening(
     monkeypatch.setattr(limits, "SHARD_BUFFER_BYTES_MAX", 20_000)
     failing(monkeypatch, errno.ENOSPC, 1_000)
     shard = opened(tmp_path / "s")
-    assert shard.is_put_off
+    assert shard.is_maintenance_deferred
     ids = sorted(rows)
     assert shard.get(ids, ["c1", "c2"]) == [rows[row_id] for row_id in ids]
     monkeypatch.undo()

@@ -60,7 +60,7 @@ def small_blocks(monkeypatch: pytest.MonkeyPatch) -> None:
 
 
 def column(values: list[Any], data_type: DataType) -> pa.Array:
-    return to_arrow(values, data_type, at_rest=True)
+    return to_arrow(values, data_type, for_storage=True)
 
 
 def write(shard: Shard, first: int, arrays: list[pa.Array]) -> list[str]:
@@ -193,7 +193,7 @@ def test_ids_that_are_the_key_are_stored_once(tmp_path: Path) -> None:
     shard.flush()
     (live,) = shard._core.state.segments
     place = live.segment.schema.names.index("_id")
-    assert live.segment.blocks[0].pieces[place].encoding is Encoding.SAME
+    assert live.segment.blocks[0].chunks[place].encoding is Encoding.SAME
     assert [value for batch in shard.scan(["_id"]) for value in batch.column(0).to_pylist()] == ids
     assert shard.get(["17"], ["_id", "c1"]) == [("17", 17)]
     assert shard.get([*ids, "no"], ["_id"]) == [*((row_id,) for row_id in ids), None]

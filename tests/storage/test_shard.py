@@ -206,7 +206,7 @@ def test_a_value_of_every_type_is_the_same_from_buffer_segment_and_scan(tmp_path
 
     _, first, second = next(entry for entry in EVERY_TYPE if entry[0] == data_type)
     values = [first, second, None] * 20
-    column = to_arrow(values, data_type, at_rest=True)
+    column = to_arrow(values, data_type, for_storage=True)
     ids = [f"k{i}" for i in range(60)]
     shard = open_shard(tmp_path / "s", definition=table((("v", data_type),)))
     shard.write(

@@ -5,8 +5,8 @@ import numpy as np
 import pyarrow as pa
 import pytest
 
-from cratepy.storage.encoding import Piece, encode
-from cratepy.storage.sketches import distinct_count, sketch_of
+from cratepy.storage.encoding import ColumnChunk, encode
+from cratepy.storage.sketches import build_sketch, distinct_count
 
 KINDS = {
     "dense": lambda n: pa.array(n + 1000),
@@ -19,7 +19,7 @@ KINDS = {
 
 
 def sketch(array):
-    return sketch_of(array, *encode(array, None, None))
+    return build_sketch(array, *encode(array, None, None))
 
 
 @pytest.mark.parametrize("kind", KINDS)
@@ -38,6 +38,6 @@ def test_a_string_hashes_the_same_regardless_of_its_neighbours(texts):
 
 
 def test_earlier_versions_ignore_the_sketch_field():
-    earlier = msgspec.defstruct("Earlier", Piece.__struct_fields__[:-1], array_like=True)
+    earlier = msgspec.defstruct("Earlier", ColumnChunk.__struct_fields__[:-1], array_like=True)
     piece = msgspec.structs.replace(encode(pa.array([1, 5, 2]), 1, 5)[0], sketch=bytes(256))
     assert msgspec.msgpack.decode(msgspec.msgpack.encode(piece), type=earlier).maximum == 5

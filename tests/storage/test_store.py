@@ -243,7 +243,7 @@ def test_the_parent_directories_of_new_copies_are_always_durable(monkeypatch: py
         raise OSError(5, "Input/output error")
 
     with monkeypatch.context() as patch:
-        patch.setattr(ShardStore, "_sync_names", fail)
+        patch.setattr(ShardStore, "_sync_parent_directories", fail)
         with pytest.raises(OSError, match="Input/output"):
             store.open_shard(table(), 1, "b", primary_term=1, create=True)
     assert store.open_shard(table(), 1, "b", primary_term=1, create=True).was_created

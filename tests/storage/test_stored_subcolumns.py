@@ -11,7 +11,7 @@ import pytest
 from hypothesis import given, settings
 from hypothesis import strategies as st
 
-from cratepy.functions.casts import json_value_as
+from cratepy.functions.casts import cast_json_value
 from cratepy.model.arrow import from_arrow
 from cratepy.model.schema import ColumnDefinition, TableDefinition
 from cratepy.model.subcolumns import Subcolumn, subcolumn_at, subcolumns_of
@@ -31,7 +31,7 @@ from cratepy.model.types import (
     object_of,
 )
 from cratepy.storage.operations import ColumnRange, WriteBatch
-from cratepy.storage.stored_subcolumns import WAYS, shred
+from cratepy.storage.stored_subcolumns import IMPLEMENTATIONS, shred
 from tests.storage.shards import open_shard, scanned, table
 
 ITEM = object_of((Field("x", INTEGER), Field("y", TEXT)))
@@ -69,7 +69,7 @@ def subscript(value: Any, leaf: Subcolumn) -> Any:
             value = [None if item is None else item.get(key) for item in value]
         else:
             value = None if value is None else value.get(key)
-    return json_value_as(value, leaf.type)
+    return cast_json_value(value, leaf.type)
 
 
 def test_the_subcolumns_of_a_column_are_its_scalars_and_arrays_outside_ignored_objects() -> None:
@@ -125,7 +125,7 @@ def test_shredding_gives_what_the_subscript_gives(values: list[Any]) -> None:
         # Compare reprs, so that NaN equals NaN.
         assert repr(from_arrow(array, leaf.type)) == repr([subscript(value, leaf) for value in values])
     if not any(value and "NaN" in value.values() for value in values):
-        one, *others = (make(column, leaves) for make in WAYS.values())
+        one, *others = (make(column, leaves) for make in IMPLEMENTATIONS.values())
         for other in others:
             assert all(left.equals(right) for left, right in zip(one, other, strict=True))
 

@@ -14,7 +14,7 @@ from cratepy.errors import NotUtf8
 from cratepy.model.arrow import stored_type
 from cratepy.model.types import TEXT, array_of
 from cratepy.storage.operations import WriteBatch
-from cratepy.storage.plain_rows import PlainRow
+from cratepy.storage.plain_rows import TupleRow
 from tests.storage.shards import COLUMNS, insert, open_shard, rows, scanned, table
 
 #: Written by the last version that did not validate strings. For each codec there is a shard with two segments and a
@@ -89,14 +89,14 @@ def test_half_of_a_surrogate_pair_is_refused_in_values_and_in_ids(tmp_path: Path
     shard.refresh()
     schema = rows([], COLUMNS).schema
     writes = [
-        ("a", PlainRow(schema, (1, "x\ud800"))),
-        ("\udc00", PlainRow(schema, (1, "x"))),
+        ("a", TupleRow(schema, (1, "x\ud800"))),
+        ("\udc00", TupleRow(schema, (1, "x"))),
         ("\udc00", rows([(1, "x")])),
     ]
     for row_id, row in writes:
         with pytest.raises(NotUtf8, match="half of a surrogate pair"):
             shard.write(WriteBatch(kind="insert", ids=[row_id], rows=row, primary_term=1))
-        if isinstance(row, PlainRow):
+        if isinstance(row, TupleRow):
             with pytest.raises(NotUtf8, match="half of a surrogate pair"):
                 shard.write_row(row_id, row, primary_term=1, is_awaited=True)
     assert shard.write(insert({"b": (2, "\0")})).first_seq_no == 1

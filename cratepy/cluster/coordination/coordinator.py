@@ -78,7 +78,7 @@ class Coordinator:
         new_id: Callable[[], str],
     ) -> None:
         self.me = me
-        self.kernel = CoordinationState(term=term, accepted=accepted)
+        self.coordination_state = CoordinationState(term=term, accepted=accepted)
         self.mode = Mode.CANDIDATE
         self.leader_id: str | None = None
         self._settings = settings
@@ -129,8 +129,8 @@ class Coordinator:
             self._handle(event)
         except Rejected:
             pass  # A late or duplicate message failed a guard and is ignored.
-        self._settle()
-        self.kernel.check()
+        self._run_leader_work()
+        self.coordination_state.check()
         return self._outbox.take()
 
     def _handle(self, event: Event) -> None:
@@ -139,22 +139,22 @@ class Coordinator:
                 assert source != self.me.id
                 self._on_message(source, message)
             case TimerFired(name, generation):
-                if self._outbox.is_due(name, generation):
+                if self._outbox.consume_timer(name, generation):
                     self._on_timer(name)
             case Submitted(ticket, change):
-                if self._leadership is None or change.term not in (0, self.kernel.term):
+                if self._leadership is None or change.term not in (0, self.coordination_state.term):
                     self._outbox.add(Refused(ticket))
                 else:
                     self._leadership.submit(ticket, change)
             case Connected(node_id):
                 self._connected[node_id] = None
                 if self.mode is Mode.CANDIDATE and self._round:
-                    self._outbox.send(node_id, PreVote(self.kernel.term, self._round))
+                    self._outbox.send(node_id, PreVote(self.coordination_state.term, self._round))
             case Disconnected(node_id):
                 self._on_disconnected(node_id)
             case Bootstrapped(config):
-                self.kernel.set_initial(config)
-                self._outbox.add(Persist(self.kernel.term, self.kernel.accepted))
+                self.coordination_state.set_initial_config(config)
+                self._outbox.add(Persist(self.coordination_state.term, self.coordination_state.accepted))
                 self._outbox.add(Report(f"bootstrapped the cluster with voting configuration {', '.join(config)}"))
                 self._attempt = 0
                 self._schedule_election()
@@ -191,11 +191,11 @@ class Coordinator:
                     self._leadership.on_rejected(source, message)
             case Commit(term, version):
                 self._on_commit(source, term, version)
-            case Applied(term, version) if self._leadership is not None and term == self.kernel.term:
+            case Applied(term, version) if self._leadership is not None and term == self.coordination_state.term:
                 self._leadership.on_applied(source, version)
             case LeaderCheck(term):
-                is_ok = self._leadership is not None and self._leadership.keeps(source)
-                self._outbox.send(source, LeaderCheckAnswer(is_ok and term == self.kernel.term))
+                is_ok = self._leadership is not None and self._leadership.is_active_member(source)
+                self._outbox.send(source, LeaderCheckAnswer(is_ok and term == self.coordination_state.term))
             case LeaderCheckAnswer(is_ok):
                 self._on_leader_answer(source, is_ok)
             case FollowerCheck(term):
@@ -220,7 +220,7 @@ class Coordinator:
                 case "apply_grace":
                     self._leadership.on_grace_over()
                 case "gather":
-                    self._leadership.on_gathered()
+                    self._leadership.on_batch_timeout()
                 case "follower_check":
                     self._leadership.on_follower_check_due(node_id)
                 case "follower_timeout":
@@ -234,7 +234,7 @@ class Coordinator:
         elif kind == "leader_timeout":
             self._on_leader_check_failed()
 
-    def _settle(self) -> None:
+    def _run_leader_work(self) -> None:
         """As master, carry out pending work (publishing, re-election, stepping down) until it has to wait or nothing is
         left.
         """
@@ -243,14 +243,14 @@ class Coordinator:
                 self._become_candidate("publication failed")
             elif leadership.publication is not None:
                 return
-            elif self._max_term > self.kernel.term:
+            elif self._max_term > self.coordination_state.term:
                 # Some node is in a later term, and only an election in a newer term regains its vote.
                 self._start_election()
             elif self._step_down is not None:
-                self._abdicate(leadership, self._step_down.heir)
+                self._abdicate(leadership, self._step_down.successor)
             elif self._is_voted_out:
                 self._abdicate(leadership, None)
-            elif not leadership.pump():
+            elif not leadership.process_queue():
                 return
 
     @property
@@ -260,8 +260,8 @@ class Coordinator:
         Until that commit it has to stay master to complete it. A master that took over without being a voter becomes
         one with its first state.
         """
-        now = self.kernel.accepted.coordination
-        is_settled = now.term == self.kernel.term and now.committed_config == now.accepted_config
+        now = self.coordination_state.accepted.coordination
+        is_settled = now.term == self.coordination_state.term and now.committed_config == now.accepted_config
         return is_settled and self.me.id not in now.accepted_config
 
     # --- modes -------------------------------------------------------------------------------------------------------
@@ -272,11 +272,11 @@ class Coordinator:
             self._leadership = None
         if self.mode is not Mode.CANDIDATE:
             self._outbox.add(Report(f"no master: {reason}"))
-        self._enter(Mode.CANDIDATE)
+        self._set_mode(Mode.CANDIDATE)
         self.leader_id, self._pre_votes, self._attempt = None, None, 0
         self._step_down = None
         self._outbox.cancel_all_timers()
-        self._outbox.add(ModeChanged(self.kernel.term, None))
+        self._outbox.add(ModeChanged(self.coordination_state.term, None))
         self._schedule_election()
 
     def _become_follower(self, leader_id: str) -> None:
@@ -285,21 +285,21 @@ class Coordinator:
         if self._leadership is not None:
             self._leadership.abandon()
             self._leadership = None
-        self._enter(Mode.FOLLOWER)
+        self._set_mode(Mode.FOLLOWER)
         self.leader_id, self._pre_votes, self._lost_leader = leader_id, None, None
         self._check_failures = 0
         self._outbox.cancel_all_timers()
-        self._outbox.add(ModeChanged(self.kernel.term, leader_id))
+        self._outbox.add(ModeChanged(self.coordination_state.term, leader_id))
         self._outbox.set_timer("leader_check", self._settings.leader_check_interval_s)
 
     def _become_leader(self) -> None:
-        self._enter(Mode.LEADER)
+        self._set_mode(Mode.LEADER)
         self.leader_id, self._pre_votes = self.me.id, None
         self._outbox.cancel_all_timers()
-        self._outbox.add(ModeChanged(self.kernel.term, self.me.id))
+        self._outbox.add(ModeChanged(self.coordination_state.term, self.me.id))
         self._leadership = Leadership(
             me=self.me,
-            kernel=self.kernel,
+            kernel=self.coordination_state,
             outbox=self._outbox,
             settings=self._settings,
             new_id=self._new_id,
@@ -310,7 +310,7 @@ class Coordinator:
         self._leadership.enqueue(BecomeLeader(reachable, voters))
         self._lost_leader = None
 
-    def _enter(self, mode: Mode) -> None:
+    def _set_mode(self, mode: Mode) -> None:
         assert mode is self.mode or is_allowed(self.mode, mode), f"invalid mode transition from {self.mode} to {mode}"
         self.mode = mode
 
@@ -324,11 +324,11 @@ class Coordinator:
         Otherwise return None.
         """
         self._see_term(term)
-        if term <= self.kernel.term:
+        if term <= self.coordination_state.term:
             return None
-        vote = self.kernel.start_join(term)
+        vote = self.coordination_state.start_join(term)
         self._vote, self._voters = (source, vote), {}
-        self._outbox.add(Persist(self.kernel.term, self.kernel.accepted))
+        self._outbox.add(Persist(self.coordination_state.term, self.coordination_state.accepted))
         if self.mode is not Mode.CANDIDATE:
             self._become_candidate(f"term {term} of node {source}")
         return vote
@@ -358,18 +358,18 @@ class Coordinator:
         self._round += 1
         self._pre_votes = set()
         for node_id in self._connected:
-            self._outbox.send(node_id, PreVote(self.kernel.term, self._round))
+            self._outbox.send(node_id, PreVote(self.coordination_state.term, self._round))
         self._schedule_election()
         self._count_pre_vote(self.me.id)
 
     def _on_pre_vote(self, source: str, message: PreVote) -> None:
         self._see_term(message.term)
-        last_term, last_version = self.kernel.accepted_at
+        last_term, last_version = self.coordination_state.accepted_at
         leader_id = self.leader_id if self.leader_id != source else None
         is_willing = self._problem is None
         self._outbox.send(
             source,
-            PreVoteAnswer(self.kernel.term, last_term, last_version, leader_id, message.round, is_willing),
+            PreVoteAnswer(self.coordination_state.term, last_term, last_version, leader_id, message.round, is_willing),
         )
 
     def _on_pre_vote_answer(self, source: str, message: PreVoteAnswer) -> None:
@@ -379,7 +379,7 @@ class Coordinator:
         if message.leader_id is not None:
             self._ask_to_join(message.leader_id)
         elif message.is_willing and message.round == self._round and self._pre_votes is not None:
-            if (message.last_term, message.last_version) <= self.kernel.accepted_at:
+            if (message.last_term, message.last_version) <= self.coordination_state.accepted_at:
                 self._count_pre_vote(source)
 
     def _ask_to_join(self, leader_id: str) -> None:
@@ -389,94 +389,98 @@ class Coordinator:
         """
         if self._problem is not None:
             return
-        coordination = self.kernel.accepted.coordination
+        coordination = self.coordination_state.accepted.coordination
         vote = None
-        if self._vote is not None and self._vote[0] == leader_id and self._vote[1].term == self.kernel.term:
+        if self._vote is not None and self._vote[0] == leader_id and self._vote[1].term == self.coordination_state.term:
             vote = self._vote[1]
         uuid = coordination.cluster_uuid if coordination.is_cluster_uuid_committed else ""
-        self._outbox.send(leader_id, JoinRequest(self.kernel.term, self.me, uuid, vote))
+        self._outbox.send(leader_id, JoinRequest(self.coordination_state.term, self.me, uuid, vote))
 
     def _count_pre_vote(self, source: str) -> None:
         assert self._pre_votes is not None
         self._pre_votes.add(source)
-        if self.me.is_master_eligible and self._problem is None and self.kernel.is_election_quorum(self._pre_votes):
+        if (
+            self.me.is_master_eligible
+            and self._problem is None
+            and self.coordination_state.is_election_quorum(self._pre_votes)
+        ):
             self._pre_votes = None
             self._start_election()
 
     def _start_election(self) -> None:
-        coordination = self.kernel.accepted.coordination
+        coordination = self.coordination_state.accepted.coordination
         if self.me.id not in coordination.accepted_config and self.me.id not in coordination.committed_config:
             if self._leadership is not None:
                 self._become_candidate("not in the voting configuration")
             return
-        term = max(self.kernel.term, self._max_term) + 1
+        term = max(self.coordination_state.term, self._max_term) + 1
         for node_id in self._connected:
             self._outbox.send(node_id, StartJoin(term))
         vote = self._ensure_term_at_least(self.me.id, term)
         assert vote is not None
         self._on_join(self.me.id, vote, self.me)
 
-    def _abdicate(self, leadership: Leadership, heir: str | None) -> None:
+    def _abdicate(self, leadership: Leadership, successor: str | None) -> None:
         """Step down by asking all nodes to vote for a successor in a new term, or simply become a candidate if there is
         none.
 
         If ``successor`` is given and cannot take over now, this node stays master.
         """
         self._step_down = None
-        if heir is not None and not self._can_take_over(heir):
-            self._outbox.add(Report(f"the master does not step down: node {heir} cannot take over"))
+        if successor is not None and not self._can_take_over(successor):
+            self._outbox.add(Report(f"the master does not step down: node {successor} cannot take over"))
             return
-        chosen = heir or leadership.heir()
+        chosen = successor or leadership.choose_successor()
         if chosen is None or chosen not in self._connected:
             self._become_candidate("stepped down, and no other node can take over")
             return
-        term = max(self.kernel.term, self._max_term) + 1
+        term = max(self.coordination_state.term, self._max_term) + 1
         self._outbox.add(Report(f"steps down in favour of node {chosen} in term {term}"))
         for node_id in self._connected:
             self._outbox.send(node_id, StartJoin(term, chosen))
         vote = self._ensure_term_at_least(chosen, term)
         assert vote is not None
         self._outbox.send(chosen, Join(vote, self.me))
-        self._leave_it_to_the_heir()
+        self._defer_to_successor()
 
     def _can_take_over(self, node_id: str) -> bool:
-        node = self.kernel.accepted.nodes.get(node_id)
+        node = self.coordination_state.accepted.nodes.get(node_id)
         return node is not None and node.is_master_eligible and node_id in self._connected
 
-    def _leave_it_to_the_heir(self) -> None:
+    def _defer_to_successor(self) -> None:
         """Postpone this node's own candidacy by one election's duration, so that the successor it voted for can win."""
         self._attempt = max(self._attempt, 1)
         self._schedule_election()
 
     def _on_start_join(self, source: str, message: StartJoin) -> None:
-        candidate = message.heir or source
+        candidate = message.successor or source
         vote = self._ensure_term_at_least(candidate, message.term)
         if vote is None:
-            self._on_rival(candidate, message.term)
+            self._on_rival_candidate(candidate, message.term)
             return
         if candidate == self.me.id:
             self._on_join(self.me.id, vote, self.me)
         else:
             self._outbox.send(candidate, Join(vote, self.me))
             self._pre_votes = None  # Its own election would only take the vote away again.
-            if message.heir is not None:
-                self._leave_it_to_the_heir()
+            if message.successor is not None:
+                self._defer_to_successor()
             else:
-                self._try_again_soon()
+                self._schedule_early_election()
 
-    def _on_rival(self, candidate: str, term: int) -> None:
+    def _on_rival_candidate(self, candidate: str, term: int) -> None:
         """Bring the next election forward, once per term, if another candidate runs in the term in which this node
         voted for itself.
 
         The vote may be split, so there is no point in waiting for this attempt to time out.
         """
-        is_rival = self.mode is Mode.CANDIDATE and term == self.kernel.term and candidate != self.me.id
+        is_rival = self.mode is Mode.CANDIDATE and term == self.coordination_state.term and candidate != self.me.id
         if not is_rival or self._vote is None or self._vote[0] != self.me.id or self._split_term == term:
             return
         self._split_term = term
-        self._try_again_soon()
+        self._schedule_early_election()
 
-    def _try_again_soon(self) -> None:
+    def _schedule_early_election(self) -> None:
         """Schedule the next election after a short random delay, because the current term may have no winner.
 
         If it does have one, this node learns of it within a round trip or two.
@@ -502,11 +506,11 @@ class Coordinator:
     def _on_join(self, source: str, vote: Vote, node: NodeInfo) -> None:
         self._see_term(vote.term)
         if self._leadership is not None:
-            if vote.term == self.kernel.term:
+            if vote.term == self.coordination_state.term:
                 self._leadership.enqueue(NodeJoin(node))
-                self.kernel.join(source, vote)
+                self.coordination_state.join(source, vote)
             return
-        has_won = self.kernel.join(source, vote)
+        has_won = self.coordination_state.join(source, vote)
         self._voters[source] = node
         if has_won:
             self._become_leader()
@@ -515,14 +519,14 @@ class Coordinator:
         self._see_term(message.term)
         if self._leadership is None:
             return
-        coordination = self.kernel.accepted.coordination
+        coordination = self.coordination_state.accepted.coordination
         if message.cluster_uuid and message.cluster_uuid != coordination.cluster_uuid:
             reason = f"its data is of cluster {message.cluster_uuid}, this one is {coordination.cluster_uuid}"
             self._leadership.refuse_join(message.node, reason)
             return
         self._leadership.enqueue(NodeJoin(message.node))
         if message.vote is not None:
-            self.kernel.join(source, message.vote)
+            self.coordination_state.join(source, message.vote)
 
     # --- publications of the master ----------------------------------------------------------------------------------
 
@@ -530,11 +534,11 @@ class Coordinator:
         term, version = state.coordination.term, state.version
         self._ensure_term_at_least(source, term)
         try:
-            self.kernel.publish_request(state)
+            self.coordination_state.publish_request(state)
         except Rejected:
-            self._outbox.send(source, PublishRejected(term, version, self.kernel.term))
+            self._outbox.send(source, PublishRejected(term, version, self.coordination_state.term))
             return
-        self._outbox.add(Persist(self.kernel.term, state))
+        self._outbox.add(Persist(self.coordination_state.term, state))
         self._become_follower(source)
         join = None
         if self._vote is not None and self._vote[0] == source and self._vote[1].term == term:
@@ -547,23 +551,23 @@ class Coordinator:
         If a master-eligible follower has not voted for this node, its vote went elsewhere, and a new election is
         triggered to gain it.
         """
-        if answer.join is not None and answer.join.vote.term == self.kernel.term:
-            if self._leadership is not None and self.kernel.accepted.nodes.get(source) != answer.join.node:
+        if answer.join is not None and answer.join.vote.term == self.coordination_state.term:
+            if self._leadership is not None and self.coordination_state.accepted.nodes.get(source) != answer.join.node:
                 # The node has restarted since it joined, so its shards are no longer open.
                 self._leadership.enqueue(NodeJoin(answer.join.node))
             try:
-                self.kernel.join(source, answer.join.vote)
+                self.coordination_state.join(source, answer.join.vote)
             except Rejected:
                 return
-        elif source not in self.kernel.join_votes:
-            node = self.kernel.accepted.nodes.get(source)
+        elif source not in self.coordination_state.join_votes:
+            node = self.coordination_state.accepted.nodes.get(source)
             if node is not None and node.is_master_eligible:
-                self._max_term = max(self._max_term, self.kernel.term + 1)
+                self._max_term = max(self._max_term, self.coordination_state.term + 1)
 
     def _on_commit(self, source: str, term: int, version: int) -> None:
-        if self.kernel.commit(term=term, version=version):
-            self._outbox.add(Persist(self.kernel.term, self.kernel.accepted))
-        self._outbox.add(Apply(self.kernel.accepted))
+        if self.coordination_state.commit(term=term, version=version):
+            self._outbox.add(Persist(self.coordination_state.term, self.coordination_state.accepted))
+        self._outbox.add(Apply(self.coordination_state.accepted))
         self._outbox.send(source, Applied(term, version))
 
     # --- checks ------------------------------------------------------------------------------------------------------
@@ -571,7 +575,7 @@ class Coordinator:
     def _check_leader(self) -> None:
         if self.mode is Mode.FOLLOWER:
             assert self.leader_id is not None
-            self._outbox.send(self.leader_id, LeaderCheck(self.kernel.term))
+            self._outbox.send(self.leader_id, LeaderCheck(self.coordination_state.term))
             self._outbox.set_timer("leader_timeout", self._settings.leader_check_timeout_s)
 
     def _on_leader_answer(self, source: str, is_ok: bool) -> None:
@@ -594,12 +598,12 @@ class Coordinator:
 
     def _on_follower_check(self, source: str, term: int) -> None:
         self._ensure_term_at_least(source, term)
-        is_ok = term == self.kernel.term and self._problem is None
+        is_ok = term == self.coordination_state.term and self._problem is None
         if is_ok and self.mode is not Mode.FOLLOWER:
             # Only one node can be master in this term, and the sender claims to be. But a candidate that has already
             # accepted a state of this term has left the cluster and must rejoin.
-            if self.mode is Mode.CANDIDATE and self.kernel.accepted_at[0] < self.kernel.term:
+            if self.mode is Mode.CANDIDATE and self.coordination_state.accepted_at[0] < self.coordination_state.term:
                 self._become_follower(source)
             else:
                 is_ok = False
-        self._outbox.send(source, FollowerCheckAnswer(self.kernel.term, is_ok))
+        self._outbox.send(source, FollowerCheckAnswer(self.coordination_state.term, is_ok))

@@ -12,21 +12,21 @@ from cratepy.model.commands import Command, ShardsStarted
 from cratepy.model.state import TableState
 
 
-def is_worth_gathering(commands: Iterable[Command | None], tables: Mapping[str, TableState]) -> bool:
+def is_worth_batching(commands: Iterable[Command | None], tables: Mapping[str, TableState]) -> bool:
     """Return True if all queued commands are ``ShardsStarted`` and other primaries of their tables are still
     initializing.
 
     None in ``commands`` stands for a task that is not a command. Like any other kind of command, it is never delayed.
     """
-    told: dict[str, set[int]] = {}
+    reported: dict[str, set[int]] = {}
     for command in commands:
         if not isinstance(command, ShardsStarted):
             return False
         for copy in command.copies:
-            told.setdefault(copy.table_uuid, set()).add(copy.shard)
+            reported.setdefault(copy.table_uuid, set()).add(copy.shard)
     return any(
         copy.is_primary and copy.state == "initializing" and routing.shard not in shards
-        for uuid, shards in told.items()
+        for uuid, shards in reported.items()
         if uuid in tables
         for routing in tables[uuid].routing
         for copy in routing.copies

@@ -79,7 +79,7 @@ class CoordinationState:
         committed = self.accepted.coordination.committed_config
         return is_quorum(votes, committed) and is_quorum(votes, self.published_config)
 
-    def set_initial(self, config: tuple[str, ...]) -> None:
+    def set_initial_config(self, config: tuple[str, ...]) -> None:
         """Set the first voting configuration when bootstrapping. Raise Rejected if there has ever been one."""
         coordination = self.accepted.coordination
         if coordination.accepted_config or coordination.committed_config or self.accepted.version or not config:
@@ -117,7 +117,7 @@ class CoordinationState:
             self.published_version = self.accepted.version
         return self.has_won and not had_won
 
-    def client_value(self, state: ClusterState) -> None:
+    def begin_publication(self, state: ClusterState) -> None:
         """Begin to publish a state that this node, as election winner, derived from its accepted state.
 
         Raise Rejected if it may not.
@@ -178,7 +178,7 @@ class CoordinationState:
         assert not self.publish_votes or self.has_won
 
 
-def reconfigured(
+def choose_voting_config(
     *,
     live: Collection[str],
     master_id: str,

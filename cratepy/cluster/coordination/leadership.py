@@ -27,8 +27,8 @@ import msgspec
 from cratepy import limits
 from cratepy.cluster.allocation import change_nodes
 from cratepy.cluster.commands import apply
-from cratepy.cluster.coordination.gathering import is_worth_gathering
-from cratepy.cluster.coordination.kernel import CoordinationState, Rejected, reconfigured
+from cratepy.cluster.coordination.gathering import is_worth_batching
+from cratepy.cluster.coordination.kernel import CoordinationState, Rejected, choose_voting_config
 from cratepy.cluster.coordination.messages import (
     Answered,
     Apply,
@@ -45,7 +45,7 @@ from cratepy.cluster.coordination.messages import (
     Refused,
     Report,
 )
-from cratepy.cluster.coordination.once import DoneChanges
+from cratepy.cluster.coordination.once import ChangeDeduplicator
 from cratepy.cluster.coordination.outbox import Outbox
 from cratepy.cluster.coordination.settings import CoordinationSettings
 from cratepy.errors import CrateError, TooManyRequests
@@ -125,9 +125,9 @@ class Leadership:
         self._queue: deque[Task] = deque()
         self._may_reconfigure = False
         #: The number of tasks being held back for batching, and whether the batching delay has passed.
-        self._gathering = 0
-        self._has_gathered = False
-        self._done = DoneChanges()
+        self._batched_tasks = 0
+        self._is_batch_due = False
+        self._deduplicator = ChangeDeduplicator()
         self._failures: dict[str, int] = {}
         self._applied: dict[str, int] = {}
         self._lagging: dict[str, int] = {}
@@ -144,7 +144,7 @@ class Leadership:
     def pending(self) -> int:
         return len(self._queue)
 
-    def keeps(self, node_id: str) -> bool:
+    def is_active_member(self, node_id: str) -> bool:
         """Return True if the node is a cluster member and is not about to be removed."""
         return node_id in self._kernel.accepted.nodes and node_id not in self._leaving
 
@@ -160,7 +160,7 @@ class Leadership:
             return
         self._queue.append(CommandTask(ticket, change))
 
-    def pump(self) -> bool:
+    def process_queue(self) -> bool:
         """Process a batch of queued tasks and publish the resulting state, unless a publication is in flight or is
         being delayed.
 
@@ -168,10 +168,10 @@ class Leadership:
         """
         if self.publication is not None or not (self._queue or self._may_reconfigure):
             return False
-        if self._must_gather():
+        if self._should_delay_publication():
             return False
         self._outbox.cancel_timer("gather")
-        self._has_gathered = False
+        self._is_batch_due = False
         self._may_reconfigure = False
         tasks = [self._queue.popleft() for _ in range(min(len(self._queue), limits.MASTER_BATCH_MAX))]
         base = self._kernel.accepted
@@ -183,26 +183,26 @@ class Leadership:
         self._publish(base, state, answers)
         return True
 
-    def _must_gather(self) -> bool:
+    def _should_delay_publication(self) -> bool:
         """Return True if the next publication should wait for more shard-started reports, and start the batching timer
         if so.
         """
-        if self._has_gathered or not self._queue:
+        if self._is_batch_due or not self._queue:
             return False
         is_waiting = self._outbox.is_pending("gather")
-        if is_waiting and len(self._queue) == self._gathering:
+        if is_waiting and len(self._queue) == self._batched_tasks:
             return True
         commands = (task.change.command if isinstance(task, CommandTask) else None for task in self._queue)
-        if not is_worth_gathering(commands, self._kernel.accepted.tables):
+        if not is_worth_batching(commands, self._kernel.accepted.tables):
             return False
-        self._gathering = len(self._queue)
+        self._batched_tasks = len(self._queue)
         if not is_waiting:
             self._outbox.set_timer("gather", limits.STARTED_SHARDS_GATHER_S)
         return True
 
-    def on_gathered(self) -> None:
+    def on_batch_timeout(self) -> None:
         """End the wait for more shard-started reports when the batching timer fires."""
-        self._has_gathered = True
+        self._is_batch_due = True
 
     def _next_state(
         self, base: ClusterState, tasks: Iterable[Task]
@@ -237,19 +237,21 @@ class Leadership:
                 case _:
                     assert_never(task)
         nodes[self._me.id] = self._me
-        silent = self._silent()
+        silent = self._unresponsive_nodes()
         state = base if nodes == base.nodes else change_nodes(base, nodes, silent)
         if has_restarted and state.settings_transient:
             state = replace(state, settings_transient={})
         answers: list[tuple[int, CrateError | None]] = []
-        self._done.begin(base)
+        self._deduplicator.begin(base)
         for task in commands:
             try:
-                state = self._done.make(state, task.change, lambda before, command: apply(before, command, silent))
+                state = self._deduplicator.apply_once(
+                    state, task.change, lambda before, command: apply(before, command, silent)
+                )
                 answers.append((task.ticket, None))
             except CrateError as error:
                 answers.append((task.ticket, error))
-        state = self._done.remembered_in(state)
+        state = self._deduplicator.record_applied(state)
         coordination = base.coordination
         if coordination.committed_config == coordination.accepted_config:
             config = self._wanted_config(state, coordination.accepted_config)
@@ -257,7 +259,7 @@ class Leadership:
                 state = replace(state, coordination=replace(state.coordination, accepted_config=config))
         return state, answers, is_forced
 
-    def _silent(self) -> frozenset[str]:
+    def _unresponsive_nodes(self) -> frozenset[str]:
         """Return the followers that may be gone, because they lag behind in applying states or have failed a check."""
         return frozenset(self._lagging.keys() | {node_id for node_id, count in self._failures.items() if count})
 
@@ -268,7 +270,7 @@ class Leadership:
     def _wanted_config(self, state: ClusterState, current: tuple[str, ...]) -> tuple[str, ...]:
         voters = self._kernel.join_votes
         live = [node.id for node in state.nodes.values() if node.is_master_eligible and node.id in voters]
-        return reconfigured(
+        return choose_voting_config(
             live=live,
             master_id=self._me.id,
             current=current,
@@ -276,7 +278,7 @@ class Leadership:
             may_shrink=self._may_shrink(state),
         )
 
-    def heir(self) -> str | None:
+    def choose_successor(self) -> str | None:
         """Return the best node to be the next master: the voter that has applied the newest state.
 
         Return None if there is none.
@@ -300,9 +302,9 @@ class Leadership:
             ),
         )
         try:
-            self._kernel.client_value(state)
+            self._kernel.begin_publication(state)
         except Rejected:
-            self._lose(answers)
+            self._report_unknown_outcomes(answers)
             self.has_failed = True
             return
         publication = self.publication = Publication(state, answers)
@@ -409,7 +411,7 @@ class Leadership:
     def _fail_publication(self, why: str) -> None:
         assert self.publication is not None
         self._outbox.add(Report(f"publication of state {self.publication.state.version} failed: {why}"))
-        self._lose(self.publication.answers)
+        self._report_unknown_outcomes(self.publication.answers)
         self.publication = None
         self.has_failed = True
 
@@ -439,7 +441,7 @@ class Leadership:
         elif self._lagging.pop(node_id, None) is not None:
             self._queue.append(NodeLeave(node_id, "lagging"))
 
-    def _lose(self, answers: Iterable[tuple[int, CrateError | None]]) -> None:
+    def _report_unknown_outcomes(self, answers: Iterable[tuple[int, CrateError | None]]) -> None:
         """Report the outcome of each of these commands as unknown."""
         for ticket, _ in answers:
             self._outbox.add(OutcomeLost(ticket))
@@ -449,7 +451,7 @@ class Leadership:
         attempted.
         """
         if self.publication is not None:
-            self._lose(self.publication.answers)
+            self._report_unknown_outcomes(self.publication.answers)
             self.publication = None
         for task in self._queue:
             if isinstance(task, CommandTask):

@@ -36,11 +36,11 @@ class PreVoteAnswer(msgspec.Struct, frozen=True, tag_field="$", tag="pre_vote_an
     is_willing: bool = True
 
 
-class StartJoin(msgspec.Struct, frozen=True, tag_field="$", tag="start_join"):
+class StartJoin(msgspec.Struct, frozen=True, tag_field="$", tag="start_join", rename={"successor": "heir"}):
     """Asks for a vote in this term: for the sender, or for the ``successor`` that a master names when it steps down."""
 
     term: int
-    heir: str | None = None
+    successor: str | None = None
 
 
 class Join(msgspec.Struct, frozen=True, tag_field="$", tag="join"):
@@ -224,7 +224,7 @@ class StepDown:
     that is None.
     """
 
-    heir: str | None = None
+    successor: str | None = None
 
 
 @dataclass(frozen=True, slots=True)

@@ -18,10 +18,10 @@ from cratepy import limits
 from cratepy.cluster.coordination.messages import Change
 from cratepy.errors import CrateError, PublicationTimeout
 from cratepy.model.commands import Command
-from cratepy.model.state import ClusterState, DoneChange
+from cratepy.model.state import AppliedChange, ClusterState
 
 
-class DoneChanges:
+class ChangeDeduplicator:
     """Deduplicates submitted changes by id, during one term as master."""
 
     def __init__(self) -> None:
@@ -29,13 +29,13 @@ class DoneChanges:
         self._new: dict[str, None] = {}
         #: The outcomes of resubmitted changes that left no trace in the state. The original request may still arrive
         #: and must get the same outcome.
-        self._settled: dict[str, CrateError | None] = {}
+        self._outcomes: dict[str, CrateError | None] = {}
 
     def begin(self, base: ClusterState) -> None:
         """Start a new batch of changes on top of the state ``base``."""
         self._base, self._new = base, {}
 
-    def make(
+    def apply_once(
         self, state: ClusterState, change: Change, apply: Callable[[ClusterState, Command], ClusterState]
     ) -> ClusterState:
         """Apply the change unless it was already applied, and return the resulting state.
@@ -43,24 +43,24 @@ class DoneChanges:
         Raise the CrateError that the change is rejected with, or PublicationTimeout if it is too old to know whether it
         was applied.
         """
-        if change.id in self._settled:
-            if (refusal := self._settled[change.id]) is not None:
+        if change.id in self._outcomes:
+            if (refusal := self._outcomes[change.id]) is not None:
                 raise refusal
             return state
-        if self._contains(change):
+        if self._is_applied(change):
             return state
         try:
             new = apply(state, change.command)
         except CrateError as refusal:
-            self._settle(change, refusal)
+            self._remember_outcome(change, refusal)
             raise
         if new is state:
-            self._settle(change, None)
+            self._remember_outcome(change, None)
         elif change.id:
             self._new[change.id] = None
         return new
 
-    def _contains(self, change: Change) -> bool:
+    def _is_applied(self, change: Change) -> bool:
         """Return True if the change was already applied.
 
         Raise PublicationTimeout if it is a resubmission too old to know that.
@@ -81,20 +81,20 @@ class DoneChanges:
             )
         return False
 
-    def _settle(self, change: Change, refusal: CrateError | None) -> None:
+    def _remember_outcome(self, change: Change, refusal: CrateError | None) -> None:
         """Remember the outcome of a resubmitted change that was rejected or changed nothing."""
         if change.is_repeated:
-            self._settled[change.id] = refusal
-            if len(self._settled) > limits.DONE_CHANGES_MAX:
-                del self._settled[next(iter(self._settled))]
+            self._outcomes[change.id] = refusal
+            if len(self._outcomes) > limits.DONE_CHANGES_MAX:
+                del self._outcomes[next(iter(self._outcomes))]
 
-    def remembered_in(self, state: ClusterState) -> ClusterState:
+    def record_applied(self, state: ClusterState) -> ClusterState:
         """Return the state with the ids of this batch's changes recorded in ``done``, under the next version."""
         done = self._base.done
         if done and not self._new:
             return state
         if not done:
-            done = (DoneChange("", self._base.version),)
+            done = (AppliedChange("", self._base.version),)
         version = self._base.version + 1
-        done = (*done, *(DoneChange(change_id, version) for change_id in self._new))
+        done = (*done, *(AppliedChange(change_id, version) for change_id in self._new))
         return msgspec.structs.replace(state, done=done[-limits.DONE_CHANGES_MAX :])

@@ -37,7 +37,7 @@ class Outbox:
     def is_pending(self, name: str) -> bool:
         return name in self._timers
 
-    def is_due(self, name: str, generation: int) -> bool:
+    def consume_timer(self, name: str, generation: int) -> bool:
         """Return True if the firing belongs to the timer's current generation, and clear the timer if so."""
         if self._timers.get(name) != generation:
             return False

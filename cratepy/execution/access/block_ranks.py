@@ -14,7 +14,7 @@ from cratepy.model.expressions import Aggregate, Column, SortKey
 from cratepy.model.relations import Aggregation
 
 
-def has_bounds(key: SortKey) -> bool:
+def can_rank_blocks(key: SortKey) -> bool:
     """Return True if the sort key is a column whose min/max statistics can be used to rank blocks."""
     kind = key.expression.type
     return isinstance(key.expression, Column) and (
@@ -29,16 +29,21 @@ def rank(value: Any, key: SortKey) -> float:
     return math.inf if value != value else -value if key.is_descending else value
 
 
-def best_rank(part: BlockRows, key: SortKey) -> float:
+def best_rank(block: BlockRows, key: SortKey) -> float:
     """Return a lower bound on the rank of the block's rows. The key must satisfy :func:`can_rank_blocks`."""
     assert isinstance(key.expression, Column)
-    known = part.statistics(part.source_of(key.expression.id))
-    if known is None or known.minimum is None or known.maximum is None or (known.null_count and key.nulls_first):
+    statistics = block.statistics(block.source_of(key.expression.id))
+    if (
+        statistics is None
+        or statistics.minimum is None
+        or statistics.maximum is None
+        or (statistics.null_count and key.nulls_first)
+    ):
         return -math.inf
-    return rank(known.maximum if key.is_descending else known.minimum, key)
+    return rank(statistics.maximum if key.is_descending else statistics.minimum, key)
 
 
-def orders_of_extremes(step: Aggregation) -> list[SortKey]:
+def min_max_sort_keys(step: Aggregation) -> list[SortKey]:
     """Return, for each ``min`` or ``max`` aggregate, the sort key whose first value is the aggregate's result.
 
     Return an empty list unless all aggregates are an unfiltered, ungrouped ``min`` or ``max`` of a rankable column.
@@ -50,10 +55,10 @@ def orders_of_extremes(step: Aggregation) -> list[SortKey]:
                 keys.append(SortKey(argument, is_descending=function == "max", nulls_first=False))
             case _:
                 return []
-    return keys if not step.keys and all(map(has_bounds, keys)) else []
+    return keys if not step.keys and all(map(can_rank_blocks, keys)) else []
 
 
-def holders_of_extremes(parts: Sequence[BlockRows], keys: Sequence[SortKey]) -> list[BlockRows]:
+def prune_for_min_max(blocks: Sequence[BlockRows], keys: Sequence[SortKey]) -> list[BlockRows]:
     """Return a subset of the blocks that contains the first value in each of the sort orders.
 
     A block's minimum or maximum is the value of one of its rows, but that row may have been deleted. Only a block that
@@ -61,12 +66,14 @@ def holders_of_extremes(parts: Sequence[BlockRows], keys: Sequence[SortKey]) -> 
     """
     wanted: set[int] = set()
     for key in keys:
-        ranks = [best_rank(part, key) for part in parts]
-        sure = [(one, place) for place, one in enumerate(ranks) if one > -math.inf and parts[place].is_whole]
-        if not sure:
-            return list(parts)
-        best, holder = min(sure)
+        ranks = [best_rank(block, key) for block in blocks]
+        exact_ranks = [
+            (one, index) for index, one in enumerate(ranks) if one > -math.inf and blocks[index].has_all_rows
+        ]
+        if not exact_ranks:
+            return list(blocks)
+        best, holder = min(exact_ranks)
         # Min/max statistics do not distinguish 0.0 from -0.0.
         is_zero = best == 0 and isinstance(best, float)
-        wanted |= {holder, *(place for place, one in enumerate(ranks) if one < best or (is_zero and one == 0))}
-    return [parts[place] for place in sorted(wanted)]
+        wanted |= {holder, *(index for index, one in enumerate(ranks) if one < best or (is_zero and one == 0))}
+    return [blocks[index] for index in sorted(wanted)]

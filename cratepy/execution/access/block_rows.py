@@ -19,7 +19,7 @@ from cratepy.records import dataclass
 from cratepy.storage.codes import Codes
 from cratepy.storage.column_index import IndexSearch
 from cratepy.storage.columns import VIEW_BYTES
-from cratepy.storage.encoding import Piece
+from cratepy.storage.encoding import ColumnChunk
 from cratepy.storage.operations import ColumnRange
 from cratepy.storage.scanning import LiveBlock
 from cratepy.storage.shard import Shard
@@ -28,7 +28,7 @@ from cratepy.storage.text.matches import Matches
 #: The source name of a virtual column that numbers a scan's rows: the block's number in the high bits, and the row's
 #: index in the low bits.
 ROW_NUMBER: Final = "_row_number"
-PLACE_BITS: Final = 16
+POSITION_BITS: Final = 16
 #: Up to this many rows from several blocks are read value by value into one batch. Building an Arrow array costs as
 #: much as reading thirty values.
 CELL_ROWS_MAX: Final = 128
@@ -45,14 +45,14 @@ class BlockRows:
     #: The block's number, which forms the high bits of ROW_NUMBER.
     number: int
     #: The positions of the selected rows in ascending order, or None for all live rows.
-    places: np.ndarray | None = None
+    positions: np.ndarray | None = None
 
     @property
     def row_count(self) -> int:
-        return self.block.row_count if self.places is None else len(self.places)
+        return self.block.row_count if self.positions is None else len(self.positions)
 
     @property
-    def is_whole(self) -> bool:
+    def has_all_rows(self) -> bool:
         """Return True if every row stored in the block is selected, so none was deleted or filtered out."""
         return self.row_count == self.block.stored.row_count
 
@@ -69,7 +69,7 @@ class BlockRows:
         stored, total = self.block.stored, 0
         for column, field in zip(self.columns, self.schema, strict=True):
             width = field.type.bit_width // 8 if pa.types.is_primitive(field.type) else VIEW_BYTES
-            piece = stored.described(column.source)
+            piece = stored.chunk_metadata(column.source)
             made = 4 * stored.raw_bytes if column.source in ("_doc", "_raw") else 0
             total += self.row_count * width + (made if piece is None else piece.raw_size)
         return total
@@ -82,31 +82,31 @@ class BlockRows:
         if source.startswith(MATCH_SOURCE_PREFIX):
             return pa.repeat(True, self.row_count)  # A MATCH column is only requested for matching rows.
         if source != ROW_NUMBER:
-            return self.block.column(source, self.places)
-        first = self.number << PLACE_BITS
+            return self.block.column(source, self.positions)
+        first = self.number << POSITION_BITS
         return pa.array(np.arange(first, first + self.row_count))
 
     def codes(self, source: str) -> Codes | None:
         """Return the dictionary codes of a column for the selected rows, or None if it is not stored as codes."""
         codes = self.block.codes(source)
-        return codes if codes is None or self.places is None else codes.of_rows(self.places)
+        return codes if codes is None or self.positions is None else codes.take(self.positions)
 
     def with_columns(self, columns: tuple[ScanColumn, ...], schema: pa.Schema) -> BlockRows:
-        return BlockRows(self.block, columns, schema, self.number, self.places)
+        return BlockRows(self.block, columns, schema, self.number, self.positions)
 
     def values(self, column: ScanColumn) -> list[Any]:
         """Return a column of the selected rows as Python values."""
-        cells = None if self.places is None else self.block.cells(column.source, self.places)
+        cells = None if self.positions is None else self.block.cells(column.source, self.positions)
         return from_arrow(self.column(column.source), column.type) if cells is None else cells
 
-    def only(self, rows: np.ndarray) -> BlockRows:
+    def take(self, rows: np.ndarray) -> BlockRows:
         """Return a narrower selection. ``rows`` are indexes into the current selection."""
-        places = rows.astype(np.uint16) if self.places is None else self.places[rows]
-        return BlockRows(self.block, self.columns, self.schema, self.number, places)
+        positions = rows.astype(np.uint16) if self.positions is None else self.positions[rows]
+        return BlockRows(self.block, self.columns, self.schema, self.number, positions)
 
-    def statistics(self, source: str) -> Piece | None:
+    def statistics(self, source: str) -> ColumnChunk | None:
         """Return the block's metadata (min, max, NULL count) for a column, or None if it is not stored."""
-        return self.block.stored.described(source)
+        return self.block.stored.chunk_metadata(source)
 
     def may_match(self, wanted: ColumnRange) -> bool:
         """Return False if the block's statistics prove that no row is in the range."""
@@ -118,40 +118,40 @@ class UnsearchedRows:
     """The rows of a block that match a full-text query, before the index has been asked which rows those are."""
 
     #: All rows of the block.
-    whole: BlockRows
+    all_rows: BlockRows
     matches: Matches
 
     @property
     def row_count(self) -> int:
         """Return an upper bound on the number of matching rows."""
-        return self.whole.row_count
+        return self.all_rows.row_count
 
     def memory_bytes(self) -> int:
-        return self.whole.memory_bytes()
+        return self.all_rows.memory_bytes()
 
-    def searched(self) -> BlockRows:
+    def search(self) -> BlockRows:
         """Ask the full-text index for the block's matching rows and return them as a selection."""
-        places = self.matches.places(self.whole.block)
-        return self.whole if places is None else self.whole.only(places)
+        positions = self.matches.positions(self.all_rows.block)
+        return self.all_rows if positions is None else self.all_rows.take(positions)
 
     def read(self) -> pa.RecordBatch:
-        return self.searched().read()
+        return self.search().read()
 
 
-def row_count(parts: Sequence[BlockRows]) -> int:
-    return sum(part.row_count for part in parts)
+def row_count(blocks: Sequence[BlockRows]) -> int:
+    return sum(block.row_count for block in blocks)
 
 
-def read_all(parts: Sequence[BlockRows]) -> list[pa.RecordBatch]:
+def read_all(blocks: Sequence[BlockRows]) -> list[pa.RecordBatch]:
     """Read the selected rows: one batch for each block, or a single batch if there are only a few rows."""
-    rows = row_count(parts)
-    if len(parts) < 2 or rows > CELL_ROWS_MAX or any(part.places is None for part in parts):
-        return [part.read() for part in parts]
-    arrays = [to_arrow([value for part in parts for value in part.values(c)], c.type) for c in parts[0].columns]
-    return [batch_of(parts[0].schema, arrays, rows)]
+    rows = row_count(blocks)
+    if len(blocks) < 2 or rows > CELL_ROWS_MAX or any(block.positions is None for block in blocks):
+        return [block.read() for block in blocks]
+    arrays = [to_arrow([value for block in blocks for value in block.values(c)], c.type) for c in blocks[0].columns]
+    return [batch_of(blocks[0].schema, arrays, rows)]
 
 
-def takes_all_ways(context: StatementContext) -> bool:
+def forces_optimizations(context: StatementContext) -> bool:
     """Return True if scan optimizations apply whatever the input size.
 
     Tests use this to reach them with small tables.
@@ -159,7 +159,7 @@ def takes_all_ways(context: StatementContext) -> bool:
     return not is_open(AccessPath.SHORT_FRAGMENTS, context.settings)
 
 
-def block_rows(
+def select_block_rows(
     scan: Scan, shards: Sequence[Shard], ranges: Sequence[ColumnRange], context: StatementContext
 ) -> list[BlockRows]:
     """Return the blocks and rows of a scan that remain after pruning by statistics and column indexes.
@@ -168,18 +168,20 @@ def block_rows(
     """
     indexed = ranges if is_open(AccessPath.COLUMN_INDEX, context.settings) else ()
     of_shards, schema = [shard.blocks(ranges) for shard in shards], arrow_schema(output_columns(scan))
-    search = IndexSearch(indexed, is_forced=takes_all_ways(context))
+    search = IndexSearch(indexed, is_forced=forces_optimizations(context))
     found: list[BlockRows] = []
     for blocks in of_shards:
         _check_columns(scan, blocks)
         for block in blocks:
-            places = search.places(block)
-            if places is None or len(places):
-                found.append(BlockRows(block, scan.columns, schema, len(found), places))
+            positions = search.candidate_rows(block)
+            if positions is None or len(positions):
+                found.append(BlockRows(block, scan.columns, schema, len(found), positions))
     return found
 
 
-def unsearched_rows(scan: Scan, shard: Shard, matches: Matches, ranges: Sequence[ColumnRange]) -> list[UnsearchedRows]:
+def select_unsearched_rows(
+    scan: Scan, shard: Shard, matches: Matches, ranges: Sequence[ColumnRange]
+) -> list[UnsearchedRows]:
     """Return a shard's blocks that remain after pruning by statistics, with their full-text search deferred.
 
     Raise StaleRouting as :func:`select_block_rows` does.
@@ -195,9 +197,9 @@ def _check_columns(scan: Scan, blocks: Sequence[LiveBlock]) -> None:
         if not column.source.startswith("_"):
             stored = blocks[0].layout.type_of(column.source)
             if stored != column.type and (find_widened(column.type, stored) or find_widened(stored, column.type)):
-                raise widened_meanwhile(column)
+                raise column_widened_error(column)
 
 
-def widened_meanwhile(column: ScanColumn) -> StaleRouting:
+def column_widened_error(column: ScanColumn) -> StaleRouting:
     """Return the error that makes a statement recompile because its plan and a shard disagree about a column's type."""
     return StaleRouting(f"column {column.name} was widened after the statement had been planned")

@@ -16,89 +16,96 @@ import numpy as np
 import pyarrow as pa
 
 from cratepy.execution.access.block_rows import BlockRows
-from cratepy.execution.access.dictionaries import ScanDictionary, scan_dictionary
-from cratepy.execution.access.early_steps import EarlySteps, only_column, tried
+from cratepy.execution.access.dictionaries import ScanDictionary, build_scan_dictionary
+from cratepy.execution.access.early_steps import PreExecution, only_column, take_sample
 from cratepy.execution.engine.trees import conjunction
 from cratepy.functions.evaluate import has_columns, subexpressions
 from cratepy.model.arrow import MS_PER_DAY
 from cratepy.model.expressions import Call, Column, Expression, InList, Literal, conjuncts
 from cratepy.model.relations import ExchangeInput, Filter, Relation
 from cratepy.model.types import DataType
-from cratepy.storage.encoding import is_fixed
+from cratepy.storage.encoding import is_fixed_width
 from cratepy.storage.operations import ColumnRange
 
 #: The most intervals of passing codes that are tested by comparison, which is twenty times as fast as a table lookup.
 _INTERVALS_MAX: Final = 8
 #: The least condition cost for which filtering here pays. If the columns fit in the cache, the engine evaluates simpler
 #: conditions faster, because it uses all threads.
-_WEIGHT_MIN: Final = 5
-_COMPARISON_WEIGHTS: Final = {"text": 3, "real": 2, "double precision": 2}
+_COST_MIN: Final = 5
+_COMPARISON_COSTS: Final = {"text": 3, "real": 2, "double precision": 2}
 _COMPARISONS: Final = frozenset(f"op_{symbol}" for symbol in ("=", "<>", "<", "<=", ">", ">="))
 _CONNECTIVES: Final = frozenset({"op_and", "op_or", "op_not", "op_isnull"})
 
 #: Maps a block's index to a mask of its rows that pass, or to None if all pass.
-Test = Callable[[int], np.ndarray | None]
+RowTest = Callable[[int], np.ndarray | None]
 
 
-async def filtered_by_codes(step: Filter, ranges: Sequence[ColumnRange], steps: EarlySteps) -> Relation:
+async def filter_by_codes(step: Filter, ranges: Sequence[ColumnRange], steps: PreExecution) -> Relation:
     """Apply a filter's conditions to the dictionary codes of the scan directly below it, if that is worthwhile.
 
     Return the filter without the conditions that were fully applied, or only its child if none remain.
     """
     leaf = step.child
     assert isinstance(leaf, ExchangeInput)
-    parts, conditions = steps.parts(leaf.phase), conjuncts(step.predicate)
-    by_column = _by_column(conditions, steps)
-    is_costly = sum(_weight(one) for own in by_column.values() for one in own) >= _WEIGHT_MIN
+    blocks, conditions = steps.blocks(leaf.phase), conjuncts(step.predicate)
+    by_column = _group_by_column(conditions, steps)
+    is_costly = sum(_estimate_cost(one) for own in by_column.values() for one in own) >= _COST_MIN
     if not (is_costly or steps.is_forced or steps.is_large(leaf.phase)):
         return step
-    tests: list[Test] = []
-    sources = {column.id: column.source for column in parts[0].columns}
+    tests: list[RowTest] = []
+    sources = {column.id: column.source for column in blocks[0].columns}
     for column, own in by_column.items():
         source = sources[column.id]
-        dictionary = await steps.workers.compute(partial(scan_dictionary, parts, source, is_forced=steps.is_forced))
-        if dictionary and (passing := await steps.of_values(conjunction(own), column, dictionary.values)) is not None:
-            tests.append(partial(by_codes, dictionary, passing.fill_null(False).to_numpy(zero_copy_only=False)))
+        dictionary = await steps.workers.compute(
+            partial(build_scan_dictionary, blocks, source, is_forced=steps.is_forced)
+        )
+        if (
+            dictionary
+            and (passing := await steps.evaluate_for_values(conjunction(own), column, dictionary.values)) is not None
+        ):
+            tests.append(partial(mask_by_codes, dictionary, passing.fill_null(False).to_numpy(zero_copy_only=False)))
             conditions = [one for one in conditions if not any(one is other for other in own)]
             ranges = [one for one in ranges if one.source != source]
-    tests += [partial(_by_range, parts, one) for one in ranges if (one.minimum, one.maximum) != (None, None)]
-    if not tests or not await keep_passing(leaf.phase, tests, steps):
+    tests += [partial(_mask_by_range, blocks, one) for one in ranges if (one.minimum, one.maximum) != (None, None)]
+    if not tests or not await apply_row_tests(leaf.phase, tests, steps):
         return step
     return Filter(leaf, conjunction(conditions)) if conditions else leaf
 
 
-async def keep_passing(number: int, tests: Sequence[Test], steps: EarlySteps) -> bool:
+async def apply_row_tests(number: int, tests: Sequence[RowTest], steps: PreExecution) -> bool:
     """Reduce input ``number`` to the rows that pass all tests, and return True.
 
     Return False without changing it if a sample of its blocks shows that too many rows pass.
     """
-    parts = steps.parts(number)
+    blocks = steps.blocks(number)
 
-    def passing(place: int) -> BlockRows:
+    def passing(block_index: int) -> BlockRows:
         flags = None
         for test in tests:
-            if (more := test(place)) is not None:
+            if (more := test(block_index)) is not None:
                 flags = more if flags is None else np.logical_and(flags, more, out=flags)
-        return parts[place] if flags is None else parts[place].only(flags.nonzero()[0])
+        return blocks[block_index] if flags is None else blocks[block_index].take(flags.nonzero()[0])
 
-    if not steps.pays(await steps.workers.each(passing, tried(range(len(parts)))), tried(parts)):
+    if not steps.is_selective(
+        await steps.workers.compute_each(passing, take_sample(range(len(blocks)))), take_sample(blocks)
+    ):
         return False
-    steps.keep(number, await steps.workers.each(passing, range(len(parts))))
+    steps.replace_blocks(number, await steps.workers.compute_each(passing, range(len(blocks))))
     return True
 
 
-def has_dictionary(kind: DataType) -> bool:
+def may_have_dictionary(kind: DataType) -> bool:
     """Return True if columns of this type may be stored as dictionary codes."""
     return kind.is_integer or kind.is_timestamp or kind.kind in ("text", "date", "real", "double precision")
 
 
-def by_codes(dictionary: ScanDictionary, passing: np.ndarray, part: int) -> np.ndarray | None:
+def mask_by_codes(dictionary: ScanDictionary, passing: np.ndarray, block_index: int) -> np.ndarray | None:
     """Return a mask of one block's rows whose dictionary value passes, or None if all do.
 
     ``passing`` has a flag for each value of the dictionary.
     """
-    table, numbers = dictionary.looked_up(passing, part), dictionary.codes[part].numbers
-    intervals = list(islice(_intervals(table.tobytes()), _INTERVALS_MAX + 1))
+    table, numbers = dictionary.remap(passing, block_index), dictionary.codes[block_index].numbers
+    intervals = list(islice(_true_intervals(table.tobytes()), _INTERVALS_MAX + 1))
     if intervals == [(0, len(table))]:
         return None
     if len(intervals) > _INTERVALS_MAX:
@@ -110,7 +117,7 @@ def by_codes(dictionary: ScanDictionary, passing: np.ndarray, part: int) -> np.n
     return np.zeros(len(numbers), bool) if flags is None else flags
 
 
-def _intervals(flags: bytes) -> Iterator[tuple[int, int]]:
+def _true_intervals(flags: bytes) -> Iterator[tuple[int, int]]:
     """Yield the start and exclusive end of each run of true flags."""
     end, flags = 0, flags + b"\0"
     while (start := flags.find(1, end)) >= 0:
@@ -118,7 +125,7 @@ def _intervals(flags: bytes) -> Iterator[tuple[int, int]]:
         yield start, end
 
 
-def _weight(condition: Expression) -> int:
+def _estimate_cost(condition: Expression) -> int:
     """Estimate the engine's cost of a condition, in nanoseconds per row beyond that of comparing integers."""
     total = 0
     for part in subexpressions(condition):
@@ -126,34 +133,34 @@ def _weight(condition: Expression) -> int:
             continue
         if isinstance(part, Call) and part.function in _COMPARISONS:
             is_empty = any(isinstance(one, Literal) and one.value == "" for one in part.arguments)
-            total += 0 if is_empty else _COMPARISON_WEIGHTS.get(part.arguments[0].type.kind, 0)
+            total += 0 if is_empty else _COMPARISON_COSTS.get(part.arguments[0].type.kind, 0)
         elif not isinstance(part, Call) or part.function not in _CONNECTIVES:
-            total += _WEIGHT_MIN
+            total += _COST_MIN
     return total
 
 
-def _by_column(conditions: Sequence[Expression], steps: EarlySteps) -> dict[Column, list[Expression]]:
+def _group_by_column(conditions: Sequence[Expression], steps: PreExecution) -> dict[Column, list[Expression]]:
     """Group the deterministic single-column conditions by column, for columns that may have a dictionary."""
     found: dict[int, tuple[Column, list[Expression]]] = {}
     for condition in conditions:
         column = only_column(condition)
-        if column is not None and has_dictionary(column.type) and steps.is_repeatable(condition):
+        if column is not None and may_have_dictionary(column.type) and steps.is_repeatable(condition):
             found.setdefault(column.id, (column, []))[1].append(condition)
     return dict(found.values())
 
 
-def _by_range(parts: Sequence[BlockRows], wanted: ColumnRange, place: int) -> np.ndarray | None:
+def _mask_by_range(blocks: Sequence[BlockRows], wanted: ColumnRange, block_index: int) -> np.ndarray | None:
     """Return a mask of one block's rows that are within the range, or None if all rows should be kept.
 
     NULLs may pass. A block without min/max statistics is not tested: it contains NaN, which NumPy compares differently
     from the engine.
     """
-    known = parts[place].statistics(wanted.source)
+    known = blocks[block_index].statistics(wanted.source)
     if known is None or not isinstance(known.minimum, int | float) or not isinstance(known.maximum, int | float):
         return None
     low = wanted.minimum if isinstance(wanted.minimum, int | float) and wanted.minimum > known.minimum else None
     high = wanted.maximum if isinstance(wanted.maximum, int | float) and wanted.maximum < known.maximum else None
-    if (low is None and high is None) or not is_fixed((column := parts[place].column(wanted.source)).type):
+    if (low is None and high is None) or not is_fixed_width((column := blocks[block_index].column(wanted.source)).type):
         return None
     width, is_float = column.type.byte_width, pa.types.is_floating(column.type)
     values = np.frombuffer(

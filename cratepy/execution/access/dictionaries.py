@@ -16,7 +16,7 @@ from cratepy.records import dataclass
 from cratepy.storage.codes import Codes
 
 #: A dictionary is worthwhile if the scan has at least this many rows per value.
-_ROWS_A_VALUE: Final = 8
+_ROWS_PER_VALUE_MIN: Final = 8
 
 
 @dataclass(frozen=True, slots=True)
@@ -27,36 +27,38 @@ class ScanDictionary:
     values: pa.Array
     #: For each block: the codes of its rows, and the indexes in ``values`` that those codes stand for.
     codes: Sequence[Codes]
-    places: Sequence[np.ndarray | slice]
+    value_indexes: Sequence[np.ndarray | slice]
 
-    def looked_up(self, table: np.ndarray, part: int) -> np.ndarray:
+    def remap(self, table: np.ndarray, block_index: int) -> np.ndarray:
         """Convert an array indexed by the scan's dictionary into one indexed by the codes of one block."""
-        return table[self.places[part]]
+        return table[self.value_indexes[block_index]]
 
 
-def scan_dictionary(parts: Sequence[BlockRows], source: str, *, is_forced: bool = False) -> ScanDictionary | None:
+def build_scan_dictionary(
+    blocks: Sequence[BlockRows], source: str, *, is_forced: bool = False
+) -> ScanDictionary | None:
     """Merge the blocks' dictionaries of a column into one. Return None if there are too many values.
 
     In a block that has no codes, such as a small new one, each row counts as a value.
     """
-    room = limits.DICTIONARY_VALUES_MAX
+    values_left = limits.DICTIONARY_VALUES_MAX
     if not is_forced:
-        room = min(room, row_count(parts) // _ROWS_A_VALUE)
+        values_left = min(values_left, row_count(blocks) // _ROWS_PER_VALUE_MIN)
     all_codes: list[Codes] = []
     listed: list[int] = []
-    for part in parts:
-        codes = part.codes(source)
-        listed.append(part.row_count if codes is None else 0 if codes.dictionary is None else codes.count)
-        if (room := room - listed[-1]) < 0:
+    for block in blocks:
+        codes = block.codes(source)
+        listed.append(block.row_count if codes is None else 0 if codes.dictionary is None else codes.count)
+        if (values_left := values_left - listed[-1]) < 0:
             return None
-        all_codes.append(codes or _each_row(part.column(source)))
+        all_codes.append(codes or _identity_codes(block.column(source)))
     frames = [codes for codes in all_codes if codes.dictionary is None]
     least = min((codes.base for codes in frames), default=0)
     span = max((codes.base + codes.count for codes in frames), default=0) - least
-    if span > room:
+    if span > values_left:
         return None
     kind = all_codes[0].type
-    values = [Codes(np.arange(span), span, kind, base=least).decoded()] if frames else []
+    values = [Codes(np.arange(span), span, kind, base=least).decode()] if frames else []
     numbers: np.ndarray = np.empty(0, np.int32)
     if dictionaries := [codes.dictionary for codes in all_codes if codes.dictionary is not None]:
         distinct, numbers = distinct_values(pa.concat_arrays(dictionaries))
@@ -85,6 +87,6 @@ def distinct_values(values: pa.Array) -> tuple[pa.Array, np.ndarray]:
     return distinct, encoded.indices.to_numpy()
 
 
-def _each_row(column: pa.Array) -> Codes:
+def _identity_codes(column: pa.Array) -> Codes:
     """Dictionary-encode a column trivially, with a separate code for every row."""
     return Codes(np.arange(len(column), dtype=np.uint32), len(column), column.type, column)

@@ -19,39 +19,39 @@ from cratepy.execution.access.block_rows import (
     CELL_ROWS_MAX,
     BlockRows,
     UnsearchedRows,
+    forces_optimizations,
     read_all,
     row_count,
-    takes_all_ways,
 )
 from cratepy.execution.batches import batch_bytes, batch_of, batch_of_rows
 from cratepy.execution.cpu import Workers
 from cratepy.execution.engine.engine import Engine
-from cratepy.execution.engine.inputs import FragmentInput, Unread, unread_bytes
+from cratepy.execution.engine.inputs import FragmentInput, LazyRows, unread_bytes
 from cratepy.execution.engine.trees import nodes
-from cratepy.execution.running import run
-from cratepy.functions.evaluate import has_effect, is_volatile, subexpressions
+from cratepy.execution.running import run_operators
+from cratepy.functions.evaluate import has_side_effect, is_volatile, subexpressions
 from cratepy.model.access_paths import AccessPath, is_open
 from cratepy.model.arrow import arrow_schema
 from cratepy.model.expressions import Column, Expression
 from cratepy.model.plan import StatementContext
 from cratepy.model.relations import ExchangeInput, Item, OutputColumn, Project, Relation, output_columns
 from cratepy.model.types import INTEGER
-from cratepy.storage.columns import taken
+from cratepy.storage.columns import take_rows
 
 _T = TypeVar("_T")
 
 #: Selecting rows early is worthwhile if at most this fraction of them remains.
-_SHARE_MAX: Final = 0.3
+_SELECTIVITY_MAX: Final = 0.3
 #: The number of blocks sampled to estimate selectivity.
-_TRIED: Final = 3
+_SAMPLE_BLOCKS: Final = 3
 #: The number of blocks whose selected rows are read into one batch.
-_BLOCKS_AT_ONCE: Final = 16
+_BLOCKS_PER_BATCH: Final = 16
 #: Batches with fewer rows on average are concatenated: the engine's overhead per batch equals the work for a few
 #: thousand rows.
 _SHORT_BATCH_ROWS: Final = 8_192
 
 
-class EarlySteps:
+class PreExecution:
     """The pre-execution state of one fragment.
 
     The fragment's leaves are replaced by ExchangeInputs whose ``phase`` is an index into ``inputs``.
@@ -60,48 +60,50 @@ class EarlySteps:
     def __init__(self, context: StatementContext, engine: Engine, workers: Workers, *, first_id: int) -> None:
         self.context, self.workers, self._engine = context, workers, engine
         #: True if optimizations are applied without checking that they are worthwhile.
-        self.is_forced = takes_all_ways(context)
+        self.is_forced = forces_optimizations(context)
         self.held_bytes_max = engine.held_bytes_max(context)
         #: Returns an unused column id on each call.
         self.new_id = itertools.count(first_id).__next__
         self.inputs: list[FragmentInput] = []
         self._bytes_left = self.held_bytes_max // 2
 
-    def leaf(self, given: FragmentInput) -> ExchangeInput:
+    def add_input(self, fragment_input: FragmentInput) -> ExchangeInput:
         """Register an input and return a plan leaf that reads it."""
-        self.inputs.append(given)
-        return ExchangeInput(len(self.inputs) - 1, given.columns)
+        self.inputs.append(fragment_input)
+        return ExchangeInput(len(self.inputs) - 1, fragment_input.columns)
 
-    def parts(self, number: int) -> list[BlockRows]:
+    def blocks(self, number: int) -> list[BlockRows]:
         """Return the unread blocks of input ``number``.
 
         The list is empty unless the input is a scan that is still unread.
         """
         return [part for part in self.inputs[number].unread if isinstance(part, BlockRows)]
 
-    def unsearched(self, number: int) -> list[UnsearchedRows]:
+    def unsearched_blocks(self, number: int) -> list[UnsearchedRows]:
         """Return the blocks of input ``number`` whose full-text search has been deferred."""
         return [part for part in self.inputs[number].unread if isinstance(part, UnsearchedRows)]
 
-    async def searched(self, parts: Sequence[BlockRows | UnsearchedRows]) -> list[BlockRows]:
+    async def search_blocks(self, blocks: Sequence[BlockRows | UnsearchedRows]) -> list[BlockRows]:
         """Run the deferred full-text search of these blocks, and return the blocks that have rows."""
-        found = [part for part in parts if isinstance(part, BlockRows)]
-        found += await self.workers.each(UnsearchedRows.searched, [p for p in parts if isinstance(p, UnsearchedRows)])
+        found = [part for part in blocks if isinstance(part, BlockRows)]
+        found += await self.workers.compute_each(
+            UnsearchedRows.search, [p for p in blocks if isinstance(p, UnsearchedRows)]
+        )
         return [part for part in found if part.row_count]
 
-    def takes(self, path: AccessPath, leaf: ExchangeInput) -> bool:
+    def can_apply(self, path: AccessPath, leaf: ExchangeInput) -> bool:
         """Return True if the access path is enabled and the leaf has unread blocks to apply it to."""
-        return bool(self.parts(leaf.phase)) and is_open(path, self.context.settings)
+        return bool(self.blocks(leaf.phase)) and is_open(path, self.context.settings)
 
-    def keep(self, number: int, parts: Sequence[Unread]) -> None:
+    def replace_blocks(self, number: int, blocks: Sequence[LazyRows]) -> None:
         """Replace the contents of input ``number`` with these blocks, dropping empty ones."""
-        self.inputs[number] = FragmentInput(self.inputs[number].columns, [], [p for p in parts if p.row_count])
+        self.inputs[number] = FragmentInput(self.inputs[number].columns, [], [p for p in blocks if p.row_count])
 
-    def pays(self, left: Sequence[BlockRows], of: Sequence[BlockRows]) -> bool:
+    def is_selective(self, remaining: Sequence[BlockRows], original: Sequence[BlockRows]) -> bool:
         """Return True if the remaining rows are a small enough fraction of the original ones to justify selecting them
         early.
         """
-        return self.is_forced or row_count(left) <= _SHARE_MAX * row_count(of)
+        return self.is_forced or row_count(remaining) <= _SELECTIVITY_MAX * row_count(original)
 
     def is_large(self, number: int) -> bool:
         """Return True if the input is too large for the column cache, so that every statement decodes what it reads."""
@@ -111,34 +113,44 @@ class EarlySteps:
         """Return True if the expression is deterministic and has no side effects, so it may be evaluated any number of
         times.
         """
-        return not (self.context.calls_user_functions or is_volatile(expression) or has_effect(expression))
+        return not (self.context.calls_user_functions or is_volatile(expression) or has_side_effect(expression))
 
-    async def inputs_of(self, relation: Relation) -> list[FragmentInput]:
+    async def prepare_inputs(self, relation: Relation) -> list[FragmentInput]:
         """Return the inputs for the relation's leaves, in the engine's order.
 
         Scans that are tiny, or were reduced to selected rows that fit in memory, are read now.
         """
         found = []
-        room = self.held_bytes_max // 2
+        bytes_left = self.held_bytes_max // 2
         for leaf in (node for node in nodes(relation) if isinstance(node, ExchangeInput)):
-            given, parts = self.inputs[leaf.phase], self.parts(leaf.phase)
-            if parts and given.row_count <= CELL_ROWS_MAX and not self.is_forced:
-                given = FragmentInput(given.columns, [await self.workers.compute(read_all, parts)])
-            elif any(part.places is not None for part in parts) and (size := unread_bytes(given)) <= room:
-                given, room = FragmentInput(given.columns, [await self._read(parts)]), room - size
-            found.append(given)
+            fragment_input, blocks = self.inputs[leaf.phase], self.blocks(leaf.phase)
+            if blocks and fragment_input.row_count <= CELL_ROWS_MAX and not self.is_forced:
+                fragment_input = FragmentInput(fragment_input.columns, [await self.workers.compute(read_all, blocks)])
+            elif (
+                any(part.positions is not None for part in blocks)
+                and (size := unread_bytes(fragment_input)) <= bytes_left
+            ):
+                fragment_input, bytes_left = (
+                    FragmentInput(fragment_input.columns, [await self._read(blocks)]),
+                    bytes_left - size,
+                )
+            found.append(fragment_input)
         return found
 
-    async def rows(self, relation: Relation) -> list[pa.RecordBatch] | None:
+    async def execute(self, relation: Relation) -> list[pa.RecordBatch] | None:
         """Execute the relation and return its batches, or None if the result is too large to keep."""
         if (
             isinstance(relation, ExchangeInput)
-            and not (given := self.inputs[relation.phase]).unread
-            and not given.files
+            and not (fragment_input := self.inputs[relation.phase]).unread
+            and not fragment_input.files
         ):
-            return [*itertools.chain(*given.partitions)] if given.row_count <= limits.EARLY_ROWS_MAX else None
-        inputs, columns = await self.inputs_of(relation), output_columns(relation)
-        ran = await run(relation, lambda: inputs, self.context, engine=self._engine, workers=self.workers)
+            return (
+                [*itertools.chain(*fragment_input.partitions)]
+                if fragment_input.row_count <= limits.EARLY_ROWS_MAX
+                else None
+            )
+        inputs, columns = await self.prepare_inputs(relation), output_columns(relation)
+        ran = await run_operators(relation, lambda: inputs, self.context, engine=self._engine, workers=self.workers)
         batches = ran.batches if ran.rows is None else [batch_of_rows(ran.rows, columns)]
         if batches is None:
             batches, rows, size = [], 0, 0
@@ -151,7 +163,7 @@ class EarlySteps:
             self._bytes_left -= size
         return batches
 
-    async def of_values(self, expression: Expression, column: Column, values: pa.Array) -> pa.Array | None:
+    async def evaluate_for_values(self, expression: Expression, column: Column, values: pa.Array) -> pa.Array | None:
         """Evaluate a single-column expression for each of ``values``.
 
         Return None if it fails for any of them: the value may not occur in any row, so the error must not be raised.
@@ -161,22 +173,22 @@ class EarlySteps:
         batch = batch_of(arrow_schema(columns), [values, pa.array(np.arange(len(values), dtype=np.int32))], len(values))
         items = Item(place, "", Column(place, "", INTEGER)), Item(result, "", expression)
         try:
-            batches = await self.rows(Project(self.leaf(FragmentInput(columns, [[batch]])), items))
+            batches = await self.execute(Project(self.add_input(FragmentInput(columns, [[batch]])), items))
         except CrateError:
             return None
         if batches is None:
             return None
-        return batches[0].column(1) if len(batches) == 1 else await self.workers.compute(_in_order, batches)
+        return batches[0].column(1) if len(batches) == 1 else await self.workers.compute(_sort_results, batches)
 
-    async def _read(self, parts: Sequence[BlockRows]) -> list[pa.RecordBatch]:
+    async def _read(self, blocks: Sequence[BlockRows]) -> list[pa.RecordBatch]:
         """Read the blocks' selected rows on worker threads."""
-        runs = [parts[start : start + _BLOCKS_AT_ONCE] for start in range(0, len(parts), _BLOCKS_AT_ONCE)]
-        return [*itertools.chain(*await self.workers.each(_read_together, runs))]
+        runs = [blocks[start : start + _BLOCKS_PER_BATCH] for start in range(0, len(blocks), _BLOCKS_PER_BATCH)]
+        return [*itertools.chain(*await self.workers.compute_each(_read_together, runs))]
 
 
-def tried(parts: Sequence[_T]) -> Sequence[_T]:
+def take_sample(blocks: Sequence[_T]) -> Sequence[_T]:
     """Return a few evenly spaced items as a sample."""
-    return parts[:: len(parts) // _TRIED + 1]
+    return blocks[:: len(blocks) // _SAMPLE_BLOCKS + 1]
 
 
 def only_column(expression: Expression) -> Column | None:
@@ -185,17 +197,17 @@ def only_column(expression: Expression) -> Column | None:
     return named.popitem()[1] if len(named) == 1 else None
 
 
-def _read_together(parts: Sequence[BlockRows]) -> list[pa.RecordBatch]:
+def _read_together(blocks: Sequence[BlockRows]) -> list[pa.RecordBatch]:
     """Read the blocks, and concatenate their batches if those are short on average."""
-    batches = [part.read() for part in parts]
+    batches = [part.read() for part in blocks]
     return (
         [pa.concat_batches(batches)]
-        if row_count(parts) < _SHORT_BATCH_ROWS * len(parts) and parts[0].columns
+        if row_count(blocks) < _SHORT_BATCH_ROWS * len(blocks) and blocks[0].columns
         else batches
     )
 
 
-def _in_order(batches: Sequence[pa.RecordBatch]) -> pa.Array:
+def _sort_results(batches: Sequence[pa.RecordBatch]) -> pa.Array:
     """Return the results from batches of (index, result), sorted by index."""
     places, results = pa.concat_batches(batches).columns
-    return taken(results, np.argsort(places.to_numpy(), kind="stable"))
+    return take_rows(results, np.argsort(places.to_numpy(), kind="stable"))

@@ -20,9 +20,9 @@ import pyarrow as pa
 
 from cratepy import limits
 from cratepy.errors import BadRequest, CrateError
-from cratepy.execution.engine.constants import constant_values
+from cratepy.execution.engine.constants import compute_constants
 from cratepy.functions.analysis.match_options import match_options
-from cratepy.functions.evaluate import has_columns, subexpressions, value_of
+from cratepy.functions.evaluate import evaluate_expression, has_columns, subexpressions
 from cratepy.model import compute as pc
 from cratepy.model.access_paths import AccessPath, is_open
 from cratepy.model.arrow import arrow_type, from_arrow
@@ -42,7 +42,7 @@ _TIES_EXPECTED: Final = 32
 #: A shorter prefix matches too many terms to be worth an index lookup.
 _PREFIX_MIN: Final = 1
 #: The index is used if it finds at most one row in this many. Otherwise a column scan is as fast.
-_SELECTIVE: Final = 16
+_ROWS_PER_HIT_MIN: Final = 16
 
 
 Read = Callable[["Shard"], list[pa.RecordBatch]]
@@ -53,36 +53,36 @@ class ScanReader:
     """Describes how to read one scan's rows from a shard.
 
     ``read`` returns a shard's batches. Column i of the scan is their column ``sources[i]``, or true in every row if
-    that is None. ``best`` is the request that ``read`` makes, if it asks for the top k rows; ``Shard.best`` can answer
+    that is None. ``best`` is the request that ``read`` makes, if it asks for the top k rows; ``Shard.search_top_k`` can answer
     it without Arrow.
     """
 
     read: Read
     sources: tuple[str | None, ...]
-    best: SearchRequest | None = None
+    top_k_request: SearchRequest | None = None
     #: Returns True if no text index is used for a shard, so that its blocks may be read directly.
-    is_plain: Callable[[Shard], bool] = lambda shard: False
+    bypasses_index: Callable[[Shard], bool] = lambda shard: False
     #: The request that ``read`` makes, if the index only has to say which rows match. ``Shard.matches`` answers it and
     #: defers reading the rows.
-    matched: SearchRequest | None = None
+    match_request: SearchRequest | None = None
 
 
-def scan_reader(scan: Scan, context: StatementContext, ranges: Sequence[ColumnRange] = ()) -> ScanReader:
+def build_scan_reader(scan: Scan, context: StatementContext, ranges: Sequence[ColumnRange] = ()) -> ScanReader:
     """Build the reader for a scan.
 
     Raise BadRequest if a MATCH string is NULL, or the error from evaluating that string.
     """
     if scan.matches:
-        return _matching(scan, context, tuple(ranges))
+        return _build_match_reader(scan, context, tuple(ranges))
     sources = tuple(column.source for column in scan.columns)
     # A scan without columns still has rows. Read the cheapest column to count them.
     names = sources or ("_seq_no",)
-    queries = _exact_queries(scan, context)
+    queries = _exact_index_queries(scan, context)
 
     def selective_in(shard: Shard) -> tuple[TextQuery, ...]:
         if not queries or (rows := shard.row_count()) < limits.INDEXED_SCAN_ROWS_MIN:
             return ()
-        return tuple(query for query in queries if shard.estimate_hits(query) * _SELECTIVE <= rows)
+        return tuple(query for query in queries if shard.estimate_hits(query) * _ROWS_PER_HIT_MIN <= rows)
 
     def read(shard: Shard) -> list[pa.RecordBatch]:
         selective = selective_in(shard)
@@ -92,42 +92,44 @@ def scan_reader(scan: Scan, context: StatementContext, ranges: Sequence[ColumnRa
             SearchRequest(queries=selective, required=len(selective), sources=names, ranges=tuple(ranges), scored=())
         )
 
-    return ScanReader(read, sources, is_plain=lambda shard: not selective_in(shard))
+    return ScanReader(read, sources, bypasses_index=lambda shard: not selective_in(shard))
 
 
 # --- MATCH -----------------------------------------------------------------------------------------------------------
 
 
-def _matching(scan: Scan, context: StatementContext, ranges: tuple[ColumnRange, ...]) -> ScanReader:
+def _build_match_reader(scan: Scan, context: StatementContext, ranges: tuple[ColumnRange, ...]) -> ScanReader:
     """Build the reader for a scan that has MATCH predicates."""
-    texts = constant_values([match.text for match in scan.matches], context)
+    texts = compute_constants([match.text for match in scan.matches], context)
     if None in texts:
         raise BadRequest("cannot use NULL as query term in match predicate")
-    queries = {match.source: _query(match, text, context) for match, text in zip(scan.matches, texts, strict=True)}
+    queries = {
+        match.source: _build_match_query(match, text, context) for match, text in zip(scan.matches, texts, strict=True)
+    }
     wanted = None
     if scan.best is not None:
-        (wanted,) = constant_values([scan.best.count], context)
+        (wanted,) = compute_constants([scan.best.count], context)
     if scan.any_of:
-        return _any_of(scan, queries, wanted, ranges)
+        return _build_any_of_reader(scan, queries, wanted, ranges)
     required = tuple(match.source for match in scan.matches if match.is_required)
-    request, sources = _request(scan, queries, required, ranges)
+    request, sources = _build_request(scan, queries, required, ranges)
     if scan.best is not None and scan.best.tests_filter:
-        return ScanReader(_passing(scan, request, sources, wanted, context), sources)
-    best = None if scan.best is None or scan.best.with_ties else _best_request(scan, request, wanted)
+        return ScanReader(_build_filtered_top_k_search(scan, request, sources, wanted, context), sources)
+    best = None if scan.best is None or scan.best.with_ties else _top_k_request(scan, request, wanted)
     # The deferred path builds documents for a whole block, whereas ``search`` builds them only for matching rows.
     are_stored = not any(source.startswith((SCORE, MATCH_SOURCE_PREFIX, "_doc", "_raw")) for source in request.sources)
     matched = request if scan.best is None and required and are_stored else None
-    return ScanReader(_search(scan, request, wanted), sources, best, matched=matched)
+    return ScanReader(_build_search(scan, request, wanted), sources, best, match_request=matched)
 
 
-def _query(match: TextMatch, text: str, context: StatementContext) -> MatchQuery:
+def _build_match_query(match: TextMatch, text: str, context: StatementContext) -> MatchQuery:
     """Build the query for a MATCH, evaluating options and boosts given as parameters.
 
     Raise BadRequest for invalid ones.
     """
     columns, options = match.columns, match.options
     if match.late_options:
-        values = constant_values([value for _, value in match.late_options], context)
+        values = compute_constants([value for _, value in match.late_options], context)
         for (name, _), value in zip(match.late_options, values, strict=True):
             if value is None:
                 raise BadRequest(f"invalid value for option '{name}': null")
@@ -135,7 +137,7 @@ def _query(match: TextMatch, text: str, context: StatementContext) -> MatchQuery
         match_options(match.kind, options)
     if match.late_boosts:
         factors = [
-            column.boost if boost is None else constant_values([boost], context)[0]
+            column.boost if boost is None else compute_constants([boost], context)[0]
             for column, boost in zip(columns, match.late_boosts, strict=True)
         ]
         # A NULL boost counts as no boost.
@@ -146,7 +148,7 @@ def _query(match: TextMatch, text: str, context: StatementContext) -> MatchQuery
     return MatchQuery(sources=columns, text=text, kind=match.kind, options=options)
 
 
-def _request(
+def _build_request(
     scan: Scan, queries: Mapping[str, MatchQuery], required: Sequence[str], ranges: tuple[ColumnRange, ...]
 ) -> tuple[SearchRequest, tuple[str | None, ...]]:
     """Build the request for rows that match all ``required`` queries.
@@ -166,19 +168,19 @@ def _request(
     return request, sources
 
 
-def _search(scan: Scan, request: SearchRequest, wanted: int | None) -> Read:
+def _build_search(scan: Scan, request: SearchRequest, wanted: int | None) -> Read:
     """Return a function that searches a shard for all matching rows, or for the top ``wanted`` if the
     scan allows that.
     """
-    best = _best_request(scan, request, wanted)
+    best = _top_k_request(scan, request, wanted)
     if best is None or wanted is None or scan.best is None:
         return lambda shard: shard.search(request)
     if not scan.best.with_ties:
         return lambda shard: shard.search(best)
-    return lambda shard: _with_ties(shard, best, wanted)
+    return lambda shard: _search_with_ties(shard, best, wanted)
 
 
-def _best_request(scan: Scan, request: SearchRequest, wanted: int | None) -> SearchRequest | None:
+def _top_k_request(scan: Scan, request: SearchRequest, wanted: int | None) -> SearchRequest | None:
     """Return the request limited to the top ``wanted`` rows, or None if the scan needs all matching rows."""
     if scan.best is None or not request.required or wanted is None or not 0 < wanted <= limits.BEST_ROWS_MAX:
         # A count of zero or less is left to the LIMIT operator, which validates it.
@@ -189,7 +191,7 @@ def _best_request(scan: Scan, request: SearchRequest, wanted: int | None) -> Sea
     )
 
 
-def _passing(
+def _build_filtered_top_k_search(
     scan: Scan, request: SearchRequest, sources: Sequence[str | None], wanted: int | None, context: StatementContext
 ) -> Read:
     """Return a function that searches a shard for the top rows that also pass the scan's filter.
@@ -213,10 +215,13 @@ def _passing(
             values.append(from_arrow(array if array.type == wanted_type else array.cast(wanted_type), kind))
         ids = [column.id for column, _ in columns]
         rows = (dict(zip(ids, row, strict=True)) for row in zip(*values, strict=True))
-        return sum(value_of(condition, row, context) is True for row in rows)
+        return sum(evaluate_expression(condition, row, context) is True for row in rows)
 
     def read(shard: Shard) -> list[pa.RecordBatch]:
-        if min(shard.estimate_hits(query) for query in request.queries[: request.required]) < attempt * _SELECTIVE:
+        if (
+            min(shard.estimate_hits(query) for query in request.queries[: request.required])
+            < attempt * _ROWS_PER_HIT_MIN
+        ):
             return shard.search(request)
         batches = shard.search(best)
         if sum(batch.num_rows for batch in batches) < attempt:
@@ -230,7 +235,7 @@ def _passing(
     return read
 
 
-def _any_of(
+def _build_any_of_reader(
     scan: Scan, queries: Mapping[str, MatchQuery], wanted: int | None, ranges: tuple[ColumnRange, ...]
 ) -> ScanReader:
     """Build the reader for an OR of MATCH predicates, which concatenates the results of one search for each.
@@ -239,8 +244,8 @@ def _any_of(
     """
     parts: list[tuple[str, Read, tuple[str | None, ...]]] = []
     for source in scan.any_of:
-        request, sources = _request(scan, queries, (source,), ranges)
-        parts.append((source, _search(scan, request, wanted), sources))
+        request, sources = _build_request(scan, queries, (source,), ranges)
+        parts.append((source, _build_search(scan, request, wanted), sources))
 
     def read(shard: Shard) -> list[pa.RecordBatch]:
         found: list[pa.RecordBatch] = []
@@ -262,7 +267,7 @@ def _any_of(
     return ScanReader(read, tuple(column.source for column in scan.columns))
 
 
-def _with_ties(shard: Shard, best: SearchRequest, wanted: int) -> list[pa.RecordBatch]:
+def _search_with_ties(shard: Shard, best: SearchRequest, wanted: int) -> list[pa.RecordBatch]:
     """Return the top ``wanted`` rows, including all that tie with the last one.
 
     The statement's other sort keys break those ties.
@@ -282,7 +287,7 @@ def _with_ties(shard: Shard, best: SearchRequest, wanted: int) -> list[pa.Record
 # --- filters ---------------------------------------------------------------------------------------------------------
 
 
-def _exact_queries(scan: Scan, context: StatementContext) -> list[TextQuery]:
+def _exact_index_queries(scan: Scan, context: StatementContext) -> list[TextQuery]:
     """Return index queries for the filter's conjuncts that an exact index of the table can answer."""
     if not scan.exact_indexes or scan.filter is None or not is_open(AccessPath.TEXT_INDEX, context.settings):
         return []
@@ -293,13 +298,13 @@ def _exact_queries(scan: Scan, context: StatementContext) -> list[TextQuery]:
     for predicate in conjuncts(scan.filter):
         match predicate:
             case Call(function="op_=", arguments=(Column(id=known), value)) if known in indexes:
-                query = _terms(indexes[known], [value], context)
+                query = _build_terms_query(indexes[known], [value], context)
             case Call(function="op_=", arguments=(value, Column(id=known))) if known in indexes:
-                query = _terms(indexes[known], [value], context)
+                query = _build_terms_query(indexes[known], [value], context)
             case InList(operand=Column(id=known), items=items) if known in indexes:
-                query = _terms(indexes[known], list(items), context)
+                query = _build_terms_query(indexes[known], list(items), context)
             case Call(function="op_like", arguments=(Column(id=known), pattern)) if known in indexes:
-                query = _prefix(indexes[known], pattern, context)
+                query = _build_prefix_query(indexes[known], pattern, context)
             case _:
                 query = None
         if query is not None:
@@ -307,39 +312,39 @@ def _exact_queries(scan: Scan, context: StatementContext) -> list[TextQuery]:
     return found
 
 
-def _terms(index: str, values: Sequence[Expression], context: StatementContext) -> TermsQuery | None:
+def _build_terms_query(index: str, values: Sequence[Expression], context: StatementContext) -> TermsQuery | None:
     """Build an index query for a list of values, or return None unless they are short constant strings.
 
     NULLs are skipped, because they match no row.
     """
     if len(values) > limits.INDEXED_TERMS_MAX or any(has_columns(value) for value in values):
         return None
-    texts = [text for text in _tried(values, context) if text is not None]
+    texts = [text for text in _try_evaluate(values, context) if text is not None]
     if not texts or not all(isinstance(text, str) and _is_term(text) for text in texts):
         return None
     return TermsQuery(source=index, values=tuple(dict.fromkeys(texts)))
 
 
-def _prefix(index: str, pattern: Expression, context: StatementContext) -> PrefixQuery | None:
+def _build_prefix_query(index: str, pattern: Expression, context: StatementContext) -> PrefixQuery | None:
     """Build an index query for the part of a LIKE pattern before its first wildcard or escape, or return None if there
     is no usable prefix.
     """
     if has_columns(pattern):
         return None
-    (text,) = _tried([pattern], context)
+    (text,) = _try_evaluate([pattern], context)
     if not isinstance(text, str):
         return None
     end = min((i for i in map(text.find, "%_\\") if i >= 0), default=len(text))
     return PrefixQuery(source=index, prefix=text[:end]) if end >= _PREFIX_MIN and _is_term(text[:end]) else None
 
 
-def _tried(values: Sequence[Expression], context: StatementContext) -> Sequence[Any]:
+def _try_evaluate(values: Sequence[Expression], context: StatementContext) -> Sequence[Any]:
     """Evaluate constant expressions, or return all NULLs if one fails.
 
     The filter raises the error later if it sees a row.
     """
     try:
-        return constant_values(values, context)
+        return compute_constants(values, context)
     except CrateError:
         return [None] * len(values)
 

@@ -17,8 +17,8 @@ import pyarrow as pa
 
 from cratepy import limits
 from cratepy.execution.access.block_rows import BlockRows
-from cratepy.execution.access.code_filters import Test, by_codes
-from cratepy.execution.access.dictionaries import scan_dictionary
+from cratepy.execution.access.code_filters import RowTest, mask_by_codes
+from cratepy.execution.access.dictionaries import build_scan_dictionary
 from cratepy.functions.failing import may_fail
 from cratepy.model import compute as pc
 from cratepy.model.expressions import Call, Cast, Column, Expression, conjuncts
@@ -41,7 +41,7 @@ _DROPS_LEFT: Final = frozenset({"inner", "right", "semi"})
 _DROPS_RIGHT: Final = frozenset({"inner", "left", "semi", "anti"})
 
 
-def filtered_columns(join: Join, *, by_right: bool) -> Iterator[tuple[int, int, int]]:
+def runtime_filter_targets(join: Join, *, by_right: bool) -> Iterator[tuple[int, int, int]]:
     """Yield the scan columns that the keys of one side of the join can filter.
 
     Each item is (id of the key column, number of an input below the other side, id of that input's column that must
@@ -50,30 +50,30 @@ def filtered_columns(join: Join, *, by_right: bool) -> Iterator[tuple[int, int, 
     one, other = (join.right, join.left) if by_right else (join.left, join.right)
     if join.kind in (_DROPS_LEFT if by_right else _DROPS_RIGHT):
         for key, partner in _equal_columns(join, one, other):
-            yield from ((key, *found) for found in _below(other, {partner}))
+            yield from ((key, *found) for found in _trace_to_inputs(other, {partner}))
 
 
-def _below(relation: Relation, ids: set[int]) -> Iterator[tuple[int, int]]:
+def _trace_to_inputs(relation: Relation, ids: set[int]) -> Iterator[tuple[int, int]]:
     """Trace key columns down the plan, and yield (input number, column id) for each input that a filter on them can be
     pushed to.
     """
-    ids = ids & _ids(relation)
+    ids = ids & _output_ids(relation)
     match relation:
         case _ if not ids:
             return
         case ExchangeInput():
             yield from ((relation.phase, one) for one in sorted(ids))
         case Filter() | Sort():
-            yield from _below(relation.child, ids)
+            yield from _trace_to_inputs(relation.child, ids)
         case Project(items=items) | Aggregation(keys=items):
             passed = [_key_column(item.expression) for item in items if item.id in ids]
-            yield from _below(relation.child, {one for one in passed if one is not None})
+            yield from _trace_to_inputs(relation.child, {one for one in passed if one is not None})
         case Join(kind=kind, left=left, right=right) if kind in _DROPS_RIGHT:
             # In an outer join, a row whose partner was filtered out would remain, padded with NULLs.
-            ids = ids if kind == "inner" else ids & _ids(left)
+            ids = ids if kind == "inner" else ids & _output_ids(left)
             ids = ids.union(*(pair for pair in _equal_columns(relation, left, right) if ids.intersection(pair)))
-            yield from _below(left, ids)
-            yield from _below(right, ids)
+            yield from _trace_to_inputs(left, ids)
+            yield from _trace_to_inputs(right, ids)
 
 
 def _equal_columns(join: Join, one: Relation, other: Relation) -> Iterator[tuple[int, int]]:
@@ -81,7 +81,7 @@ def _equal_columns(join: Join, one: Relation, other: Relation) -> Iterator[tuple
     for part in conjuncts(join.condition):
         if isinstance(part, Call) and part.function == "op_=":
             for first, second in itertools.permutations(map(_key_column, part.arguments)):
-                if first in _ids(one) and second in _ids(other):
+                if first in _output_ids(one) and second in _output_ids(other):
                     yield first, second
 
 
@@ -104,22 +104,22 @@ def _key_column(expression: Expression) -> int | None:
     )
 
 
-def _ids(relation: Relation) -> set[int]:
+def _output_ids(relation: Relation) -> set[int]:
     return {column.id for column in output_columns(relation)}
 
 
-def partner_test(
-    keys: Sequence[pa.Array], parts: Sequence[BlockRows], column: ScanColumn, *, is_forced: bool
-) -> Test | None:
+def build_key_test(
+    keys: Sequence[pa.Array], blocks: Sequence[BlockRows], column: ScanColumn, *, is_forced: bool
+) -> RowTest | None:
     """Build a test for which rows of the blocks have one of the join keys. Return None if there is no fast test."""
     if column.type != TEXT:
-        return partial(_IntegerKeys(keys).found_in, parts, column.source)
-    dictionary = scan_dictionary(parts, column.source, is_forced=is_forced)
+        return partial(_IntegerKeys(keys).mask_block, blocks, column.source)
+    dictionary = build_scan_dictionary(blocks, column.source, is_forced=is_forced)
     if dictionary is None:
         return None
     texts = pa.chunked_array([array.cast(pa.large_string()) for array in keys], pa.large_string())
     found = pc.is_in(dictionary.values.cast(pa.large_string()), texts, skip_nulls=True)
-    return partial(by_codes, dictionary, found.to_numpy(zero_copy_only=False))
+    return partial(mask_by_codes, dictionary, found.to_numpy(zero_copy_only=False))
 
 
 class _IntegerKeys:
@@ -138,12 +138,12 @@ class _IntegerKeys:
         else:
             self._keys.sort()
 
-    def found_in(self, parts: Sequence[BlockRows], source: str, place: int) -> np.ndarray:
+    def mask_block(self, blocks: Sequence[BlockRows], source: str, block_index: int) -> np.ndarray:
         """Return a mask of the rows of one block whose column value is one of the keys."""
-        part = parts[place]
-        if not len(self._keys) or not part.may_match(ColumnRange(source, *self._bounds)):
-            return np.zeros(part.row_count, bool)
-        column = part.column(source)
+        block = blocks[block_index]
+        if not len(self._keys) or not block.may_match(ColumnRange(source, *self._bounds)):
+            return np.zeros(block.row_count, bool)
+        column = block.column(source)
         values = (column.fill_null(0) if column.null_count else column).to_numpy().astype(np.int64, copy=False)
         if self._table is None:
             return self._keys.take(self._keys.searchsorted(values), mode="clip") == values

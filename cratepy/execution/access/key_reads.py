@@ -19,18 +19,18 @@ from cratepy.execution.access.row_reader import Row, RowReader
 from cratepy.execution.cpu import Workers
 from cratepy.execution.durability import Durability
 from cratepy.execution.engine.engine import Engine
-from cratepy.execution.rows.executor import RowInput, few_rows
-from cratepy.execution.running import run
+from cratepy.execution.rows.executor import RowInput, try_run_in_python
+from cratepy.execution.running import run_operators
 from cratepy.execution.writes.requests import ShardRows
-from cratepy.execution.writes.values import all_exact, values_of
+from cratepy.execution.writes.values import all_exact, evaluate_constants
 from cratepy.model.expressions import Expression, Parameter
 from cratepy.model.parameter_columns import columns_of_rows, values_of_column
-from cratepy.model.partitions import all_places, place_of_id
+from cratepy.model.partitions import all_shard_keys, shard_key_of_id
 from cratepy.model.plan import QueryPlan, StatementContext, key_read
 from cratepy.model.relations import KeyRead, Relation, output_columns
 from cratepy.model.routing import document_id, key_text, shard_router, shards_of
 from cratepy.model.schema import TableDefinition
-from cratepy.model.subcolumns import known_key_part
+from cratepy.model.subcolumns import get_key_column
 from cratepy.records import dataclass
 from cratepy.storage.store import ShardStore
 
@@ -39,7 +39,7 @@ _ID_TYPES: Final = frozenset({int, str, type(None)})
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)
-class _Prepared:
+class _PreparedLookup:
     """A key lookup plan prepared for one version of its table.
 
     It references ``plan`` so that ``id(plan)`` is not reused.
@@ -54,7 +54,7 @@ class _Prepared:
     routing_position: int | None
     shard_of: Callable[[str], int]
     #: The expressions of all keys, flattened.
-    parts: tuple[Expression, ...]
+    key_expressions: tuple[Expression, ...]
     #: True if there is one single-column key, whose string form is both the id and the routing value.
     is_single: bool
     #: True if the id does not determine the shard: ``WHERE _id = x`` on a table that is routed by another column, or
@@ -70,7 +70,7 @@ class _Keys:
     shards: list[int]
 
 
-class BegunRead:
+class PendingRead:
     """A single-row key lookup that was sent to another node and awaits its reply."""
 
     __slots__ = ("_finish", "_reply")
@@ -106,7 +106,7 @@ class KeyReads:
         self._engine = engine
         self._workers = workers
         self._reader = RowReader(cluster=cluster, store=store, durability=Durability(store))
-        self._prepared: OrderedDict[int, _Prepared] = OrderedDict()
+        self._prepared: OrderedDict[int, _PreparedLookup] = OrderedDict()
 
     def register(self) -> None:
         """Register the transport handler for other nodes' key lookups."""
@@ -118,19 +118,19 @@ class KeyReads:
         Otherwise return None; use :meth:`read`.
         """
         prepared = self._prepare(plan)
-        text = self._one_id(prepared, context)
+        text = self._single_id(prepared, context)
         if text is not None:  # one key that is also the routing value: nearly every read
-            found = self._reader.read_now(prepared.definition, prepared.shard_of(text), (text,), prepared.sources)
+            found = self._reader.read_nowait(prepared.definition, prepared.shard_of(text), (text,), prepared.sources)
             if found is None:
                 return None
             rows = [] if found[0] is None else [found[0]]
-            return rows if prepared.relation is None else self._operated(prepared, rows, context)
-        if _count_at_least(prepared, context) > limits.GET_INLINE_KEYS:
+            return rows if prepared.relation is None else self._apply_operators(prepared, rows, context)
+        if _min_key_count(prepared, context) > limits.GET_INLINE_KEYS:
             return None  # too much work for the event loop
-        keys = self._keys(prepared, context)
+        keys = self._evaluate_keys(prepared, context)
         ids, shards = keys.ids, keys.shards
         if len(ids) == 1:
-            found = self._reader.read_now(prepared.definition, shards[0], ids, prepared.sources)
+            found = self._reader.read_nowait(prepared.definition, shards[0], ids, prepared.sources)
             if found is None:
                 return None
             rows = [row for row in found if row is not None]
@@ -140,59 +140,63 @@ class KeyReads:
                 by_shard.setdefault(shard, []).append(position)
             slots: list[Row | None] = [None] * len(ids)
             for shard, positions in by_shard.items():
-                found = self._reader.read_now(prepared.definition, shard, [ids[i] for i in positions], prepared.sources)
+                found = self._reader.read_nowait(
+                    prepared.definition, shard, [ids[i] for i in positions], prepared.sources
+                )
                 if found is None:
                     return None
                 for position, row in zip(positions, found, strict=True):
                     slots[position] = row
             rows = [row for row in slots if row is not None]
-        return rows if prepared.relation is None else self._operated(prepared, rows, context)
+        return rows if prepared.relation is None else self._apply_operators(prepared, rows, context)
 
-    def begin(self, plan: QueryPlan, context: StatementContext) -> BegunRead | None:
+    def start_remote_read(self, plan: QueryPlan, context: StatementContext) -> PendingRead | None:
         """Send a single-key lookup to another node without using a task. Return None if no request was sent."""
         prepared = self._prepare(plan)
-        text = self._one_id(prepared, context)
+        text = self._single_id(prepared, context)
         if text is None:
             return None
-        reply = self._reader.begin(prepared.definition, prepared.shard_of(text), [text], prepared.sources)
+        reply = self._reader.start_remote_read(prepared.definition, prepared.shard_of(text), [text], prepared.sources)
         if reply is None:
             return None
 
         def finish(found: ShardRows) -> list[Row] | None:
             rows = [tuple(row) for row in found.rows if row is not None]
-            return rows if prepared.relation is None else self._operated(prepared, rows, context)
+            return rows if prepared.relation is None else self._apply_operators(prepared, rows, context)
 
-        return BegunRead(reply, finish)
+        return PendingRead(reply, finish)
 
-    def _operated(self, prepared: _Prepared, rows: list[Row], context: StatementContext) -> list[Row] | None:
+    def _apply_operators(
+        self, prepared: _PreparedLookup, rows: list[Row], context: StatementContext
+    ) -> list[Row] | None:
         """Apply the plan's operators to the rows in Python, or return None if the row executor cannot run them."""
         assert prepared.relation is not None
-        return few_rows(prepared.relation, (RowInput(output_columns(prepared.leaf), rows),), context)
+        return try_run_in_python(prepared.relation, (RowInput(output_columns(prepared.leaf), rows),), context)
 
     async def read(self, plan: QueryPlan, context: StatementContext) -> list[Row]:
         """Return the plan's rows, in key order unless the plan sorts them. A key without a row is skipped."""
         prepared = self._prepare(plan)
-        return await self._read(prepared, self._keys(prepared, context), context, for_change=False)
+        return await self._read(prepared, self._evaluate_keys(prepared, context), context, for_change=False)
 
-    async def find(self, plan: QueryPlan, context: StatementContext) -> list[Row]:
+    async def read_for_update(self, plan: QueryPlan, context: StatementContext) -> list[Row]:
         """Read rows by key for an UPDATE or DELETE.
 
         The returned rows may not be durable yet; see :meth:`RowReader.read`.
         """
         prepared = self._prepare(plan)
-        keys = self._keys(prepared, context)
+        keys = self._evaluate_keys(prepared, context)
         try:
             rows = await self._read(prepared, keys, context, for_change=True)
         except Exception:
             # The error message may reveal a value that is not durable yet.
-            await self._reader.settle(prepared.definition, keys.ids, keys.shards)
+            await self._reader.wait_durable(prepared.definition, keys.ids, keys.shards)
             raise
         if len(rows) < len(keys.ids):
-            await self._reader.settle(prepared.definition, keys.ids, keys.shards)
+            await self._reader.wait_durable(prepared.definition, keys.ids, keys.shards)
         return rows
 
     async def _read(
-        self, prepared: _Prepared, keys: _Keys, context: StatementContext, *, for_change: bool
+        self, prepared: _PreparedLookup, keys: _Keys, context: StatementContext, *, for_change: bool
     ) -> list[Row]:
         found = await self._reader.read(
             prepared.definition, keys.ids, keys.shards, prepared.sources, for_change=for_change
@@ -203,7 +207,7 @@ class KeyReads:
         if relation is None:
             return rows
         given = (RowInput(output_columns(prepared.leaf), rows),)
-        ran = await run(
+        ran = await run_operators(
             relation,
             given if len(rows) <= limits.GET_INLINE_KEYS else lambda: given,
             context,
@@ -213,18 +217,18 @@ class KeyReads:
         )
         return ran.as_rows(output_columns(relation))
 
-    def one_id(self, plan: QueryPlan, context: StatementContext) -> str | None:
+    def single_id(self, plan: QueryPlan, context: StatementContext) -> str | None:
         """Return the row id that the plan looks up, if it has one single-column key that is an integer or string.
 
         Otherwise return None.
         """
-        return self._one_id(self._prepare(plan), context)
+        return self._single_id(self._prepare(plan), context)
 
     @staticmethod
-    def _one_id(prepared: _Prepared, context: StatementContext) -> str | None:
+    def _single_id(prepared: _PreparedLookup, context: StatementContext) -> str | None:
         if not prepared.is_single:
             return None
-        (value,) = values_of(prepared.parts, context)
+        (value,) = evaluate_constants(prepared.key_expressions, context)
         return str(value) if type(value) is int or type(value) is str else None
 
     def keys_of_rows(
@@ -235,7 +239,7 @@ class KeyReads:
         A key that contains NULL gets the empty id, which matches no row.
         """
         prepared = self._prepare(plan)
-        part = prepared.parts[0]
+        part = prepared.key_expressions[0]
         if prepared.is_single and isinstance(part, Parameter):
             given = columns_of_rows(rows)
             values = values_of_column(given[part.index]) if part.index < len(given) else ()
@@ -246,10 +250,10 @@ class KeyReads:
             ):
                 ids = ["" if value is None else str(value) for value in values]
                 return ids, shards_of(ids, prepared.definition).tolist()
-        keys = [self._keys(prepared, context.with_parameters(parameters)) for parameters in rows]
+        keys = [self._evaluate_keys(prepared, context.with_parameters(parameters)) for parameters in rows]
         return [key.ids[0] if key.ids else "" for key in keys], [key.shards[0] if key.shards else 0 for key in keys]
 
-    def _prepare(self, plan: QueryPlan) -> _Prepared:
+    def _prepare(self, plan: QueryPlan) -> _PreparedLookup:
         """Return the cached preparation of the plan, rebuilding it if the table's definition has changed."""
         known = self._prepared.get(id(plan))
         tables = self._cluster.state.tables
@@ -262,36 +266,42 @@ class KeyReads:
         table = self._cluster.state.current(leaf.table_uuid)
         if table is None:
             raise RelationUnknown(f"Relation '{leaf.table}' unknown")
-        prepared = self._prepared[id(plan)] = _prepared(plan, leaf, table.definition)
+        prepared = self._prepared[id(plan)] = _prepare_lookup(plan, leaf, table.definition)
         if len(self._prepared) > limits.PLAN_CACHE_ENTRIES_MAX:
             self._prepared.popitem(last=False)
         return prepared
 
-    def _keys(self, prepared: _Prepared, context: StatementContext) -> _Keys:
+    def _evaluate_keys(self, prepared: _PreparedLookup, context: StatementContext) -> _Keys:
         """Evaluate the plan's keys into row ids and their shards, skipping duplicates and keys that contain NULL."""
         leaf, definition = prepared.leaf, prepared.definition
-        values = values_of(prepared.parts, context) if leaf.key_list is None else _listed_values(leaf.key_list, context)
+        values = (
+            evaluate_constants(prepared.key_expressions, context)
+            if leaf.key_list is None
+            else _evaluate_key_list(leaf.key_list, context)
+        )
         width = len(leaf.keys[0]) if leaf.keys and leaf.key_list is None else 1
         if width == 1 and _ID_TYPES.issuperset(map(type, values)):
             routings = {text: text for text in [str(value) for value in values if value is not None]}
         else:
-            routings = _routings(prepared, [values[start : start + width] for start in range(0, len(values), width)])
+            routings = _routing_by_id(
+                prepared, [values[start : start + width] for start in range(0, len(values), width)]
+            )
         ids = list(routings)
         if prepared.asks_all_shards:
-            places = all_places(self._cluster.state, definition)
+            places = all_shard_keys(self._cluster.state, definition)
             return _Keys([document for document in ids for _ in places], places * len(ids))
         if definition.partitioned_by:
             state = self._cluster.state
-            return _Keys(ids, [place_of_id(state, definition, document) for document in ids])
+            return _Keys(ids, [shard_key_of_id(state, definition, document) for document in ids])
         if len(ids) == 1:
             return _Keys(ids, [prepared.shard_of(routings[ids[0]])])
         return _Keys(ids, shards_of(list(routings.values()), definition).tolist())
 
 
-def _routings(prepared: _Prepared, keys: list[list[Any]]) -> dict[str, str]:
+def _routing_by_id(prepared: _PreparedLookup, keys: list[list[Any]]) -> dict[str, str]:
     """Map the row id of each key to its routing string, skipping keys that contain NULL."""
     definition, position = prepared.definition, prepared.routing_position
-    part = None if position is None else known_key_part(definition, definition.primary_key[position])
+    part = None if position is None else get_key_column(definition, definition.primary_key[position])
     routings = {}
     for key in keys:
         if None not in key:
@@ -300,7 +310,7 @@ def _routings(prepared: _Prepared, keys: list[list[Any]]) -> dict[str, str]:
     return routings
 
 
-def _prepared(plan: QueryPlan, leaf: KeyRead, definition: TableDefinition) -> _Prepared:
+def _prepare_lookup(plan: QueryPlan, leaf: KeyRead, definition: TableDefinition) -> _PreparedLookup:
     routing_position = None
     clustered = definition.clustered_by
     if not leaf.is_by_id and clustered in definition.primary_key and len(definition.primary_key) > 1:
@@ -311,7 +321,7 @@ def _prepared(plan: QueryPlan, leaf: KeyRead, definition: TableDefinition) -> _P
     else:
         asks_all = leaf.is_by_id and clustered not in (None, "_id") and definition.primary_key != (clustered,)
     relation = plan.phases[0].relation
-    return _Prepared(
+    return _PreparedLookup(
         plan=plan,
         leaf=leaf,
         relation=None if relation is leaf and leaf.filter is None else relation,
@@ -319,22 +329,22 @@ def _prepared(plan: QueryPlan, leaf: KeyRead, definition: TableDefinition) -> _P
         sources=tuple([column.source for column in leaf.columns]),
         routing_position=routing_position,
         shard_of=shard_router(definition),
-        parts=parts,
+        key_expressions=parts,
         is_single=len(parts) == 1 and not asks_all and not definition.partitioned_by,
         asks_all_shards=asks_all,
     )
 
 
-def _count_at_least(prepared: _Prepared, context: StatementContext) -> int:
+def _min_key_count(prepared: _PreparedLookup, context: StatementContext) -> int:
     """Return a lower bound on the number of key values, without evaluating any."""
     key_list = prepared.leaf.key_list
     if isinstance(key_list, Parameter):
         given = context.parameters[key_list.index]
         return len(given) if isinstance(given, list) else 0
-    return len(prepared.parts)
+    return len(prepared.key_expressions)
 
 
-def _listed_values(key_list: Expression, context: StatementContext) -> list[Any]:
+def _evaluate_key_list(key_list: Expression, context: StatementContext) -> list[Any]:
     """Evaluate an array of keys and return its elements, or an empty list if it is NULL."""
     element = key_list.type.element
     assert element is not None
@@ -342,5 +352,5 @@ def _listed_values(key_list: Expression, context: StatementContext) -> list[Any]
         given = context.parameters[key_list.index]
         if isinstance(given, list) and all_exact(given, element.kind):
             return given
-    (values,) = values_of((key_list,), context)
+    (values,) = evaluate_constants((key_list,), context)
     return [] if values is None else list(values)

@@ -1,7 +1,7 @@
-"""Reads scans with ``knn_match``: in each shard, finds the k nearest rows among those that pass the table's other
+"""Reads scans with ``analyze_knn_match``: in each shard, finds the k nearest rows among those that pass the table's other
 conditions.
 
-A ``knn_match`` on its own returns just those rows. Below an OR, or combined with MATCH, the scan is read without it and
+A ``analyze_knn_match`` on its own returns just those rows. Below an OR, or combined with MATCH, the scan is read without it and
 the nearest rows are flagged in the result.
 """
 
@@ -16,8 +16,8 @@ from msgspec.structs import replace
 
 from cratepy import limits
 from cratepy.errors import BadRequest
-from cratepy.execution.access.index_scans import SCORE, ScanReader, scan_reader
-from cratepy.execution.engine.constants import constant_values
+from cratepy.execution.access.index_scans import SCORE, ScanReader, build_scan_reader
+from cratepy.execution.engine.constants import compute_constants
 from cratepy.execution.engine.engine import Engine
 from cratepy.execution.engine.trees import conjunction
 from cratepy.functions.evaluate import subexpressions
@@ -27,37 +27,41 @@ from cratepy.model.expressions import Column, Expression, conjuncts
 from cratepy.model.plan import StatementContext
 from cratepy.model.relations import MATCH_SOURCE_PREFIX, NEAREST, Item, Scan, ScanColumn, TextMatch
 from cratepy.model.types import TEXT
-from cratepy.storage.columns import taken
+from cratepy.storage.columns import take_rows
 from cratepy.storage.operations import ColumnRange
 from cratepy.storage.scanning import LiveBlock
 from cratepy.storage.shard import Shard
-from cratepy.storage.vectors import nearest
+from cratepy.storage.vectors import find_nearest
 
 
-def nearest_reader(scan: Scan, context: StatementContext, ranges: Sequence[ColumnRange], engine: Engine) -> ScanReader:
-    """Build the reader for a scan that has a ``knn_match`` predicate."""
-    search = _Search(scan, context, ranges, engine)
+def build_knn_reader(
+    scan: Scan, context: StatementContext, ranges: Sequence[ColumnRange], engine: Engine
+) -> ScanReader:
+    """Build the reader for a scan that has a ``analyze_knn_match`` predicate."""
+    search = _KnnSearch(scan, context, ranges, engine)
     is_alone = len(scan.matches) == 1 and scan.matches[0].is_required
-    return ScanReader(search.alone if is_alone else search.marked, tuple(column.source for column in scan.columns))
+    return ScanReader(
+        search.read_nearest if is_alone else search.read_and_flag, tuple(column.source for column in scan.columns)
+    )
 
 
-class _Search:
+class _KnnSearch:
     """The k-nearest-neighbour search of one scan."""
 
     def __init__(self, scan: Scan, context: StatementContext, ranges: Sequence[ColumnRange], engine: Engine) -> None:
         self._scan, self._context, self._ranges, self._engine = scan, context, ranges, engine
         self._stored = {c.id: c.source for c in scan.columns if not c.source.startswith((MATCH_SOURCE_PREFIX, SCORE))}
-        own = [one for one in conjuncts(scan.filter) if _ids(one) <= self._stored.keys()]
+        own = [one for one in conjuncts(scan.filter) if _column_ids(one) <= self._stored.keys()]
         self._condition = conjunction(own) if own else None
 
-    def alone(self, shard: Shard) -> list[pa.RecordBatch]:
-        """Return only the shard's nearest rows, for a scan whose sole match predicate is a required ``knn_match``."""
+    def read_nearest(self, shard: Shard) -> list[pa.RecordBatch]:
+        """Return only the shard's nearest rows, for a scan whose sole match predicate is a required ``analyze_knn_match``."""
         (match,) = self._scan.matches
-        found = self._found(shard, match, list(self._stored.values()))
+        found = self._find_nearest(shard, match, list(self._stored.values()))
         return [pa.concat_batches(found)] if found else []
 
-    def marked(self, shard: Shard) -> list[pa.RecordBatch]:
-        """Read the shard's rows without the ``knn_match`` predicates, then flag the nearest rows and add to their
+    def read_and_flag(self, shard: Shard) -> list[pa.RecordBatch]:
+        """Read the shard's rows without the ``analyze_knn_match`` predicates, then flag the nearest rows and add to their
         scores.
         """
         scan = self._scan
@@ -67,8 +71,10 @@ class _Search:
             *(c for c in scan.columns if c.source not in near and c.source != "_id"),
             ScanColumn(0, "_id", TEXT, "_id"),
         )
-        reader = scan_reader(replace(scan, matches=texts, columns=columns, any_of=()), self._context, self._ranges)
-        found = {source: self._found(shard, match, ["_id"]) for source, match in near.items()}
+        reader = build_scan_reader(
+            replace(scan, matches=texts, columns=columns, any_of=()), self._context, self._ranges
+        )
+        found = {source: self._find_nearest(shard, match, ["_id"]) for source, match in near.items()}
         batches = []
         for batch in reader.read(shard):
             everywhere = pa.repeat(True, batch.num_rows)
@@ -87,13 +93,13 @@ class _Search:
                     kept &= arrays[source].to_numpy(zero_copy_only=False)
             arrays[SCORE] = pa.array(scores)
             if not kept.all():
-                arrays = {source: taken(array, np.flatnonzero(kept)) for source, array in arrays.items()}
+                arrays = {source: take_rows(array, np.flatnonzero(kept)) for source, array in arrays.items()}
             batches.append(pa.record_batch(arrays))
         return batches
 
-    def _found(self, shard: Shard, match: TextMatch, sources: Sequence[str]) -> list[pa.RecordBatch]:
+    def _find_nearest(self, shard: Shard, match: TextMatch, sources: Sequence[str]) -> list[pa.RecordBatch]:
         """Search the shard and return the nearest rows with the ``sources`` columns, the match flag and the score."""
-        vector, count = constant_values([match.text, match.late_options[0][1]], self._context)
+        vector, count = compute_constants([match.text, match.late_options[0][1]], self._context)
         if count is None or not 0 < count <= limits.NEAREST_ROWS_MAX:
             raise BadRequest(f"knn_match finds 1 to {limits.NEAREST_ROWS_MAX} neighbours, not {count}")
         blocks, source = shard.blocks(self._ranges), match.columns[0].source
@@ -103,7 +109,7 @@ class _Search:
         if len(target) != length or not np.isfinite(target).all():
             raise BadRequest(f"knn_match needs a vector of {length} finite numbers, as its column has")
         uses_index = is_open(AccessPath.VECTOR_INDEX, self._context.settings)
-        near = nearest(blocks, list(map(self._allowed, blocks)), source, target, count, uses_index=uses_index)
+        near = find_nearest(blocks, list(map(self._prefilter, blocks)), source, target, count, uses_index=uses_index)
         batches = []
         for number, group in itertools.groupby(sorted(near, key=lambda one: one.block), lambda one: one.block):
             distances, _, places = map(np.array, zip(*group, strict=True))
@@ -112,11 +118,11 @@ class _Search:
             batches.append(pa.record_batch(arrays))
         return batches
 
-    def _allowed(self, block: LiveBlock) -> np.ndarray | None:
+    def _prefilter(self, block: LiveBlock) -> np.ndarray | None:
         """Return a mask of the block's rows that pass the scan's other conditions, or None if there are no such
         conditions.
         """
-        if self._condition is None or not (ids := _ids(self._condition)):
+        if self._condition is None or not (ids := _column_ids(self._condition)):
             return None
         batch = pa.record_batch({f"c{one}": block.column(self._stored[one]) for one in ids})
         passes = self._engine.evaluate((Item(0, "", self._condition),), batch, self._context).column(0)
@@ -131,5 +137,5 @@ def _similarities(ids: pa.Array, found: Sequence[pa.RecordBatch]) -> pa.Array:
     return rows[SCORE].take(pc.index_in(ids.cast(pa.string()), rows["_id"].cast(pa.string())))
 
 
-def _ids(expression: Expression) -> set[int]:
+def _column_ids(expression: Expression) -> set[int]:
     return {part.id for part in subexpressions(expression) if isinstance(part, Column)}

@@ -19,7 +19,7 @@ if TYPE_CHECKING:
     from cratepy.storage.store import ShardStore
 
 
-def primary_now(
+def primary_nowait(
     cluster: ClusterService, store: ShardStore, table_uuid: str, shard: int, allocation_id: str
 ) -> Shard | None:
     """Return the open shard copy with this allocation id if the applied cluster state lists it as the primary, or else
@@ -41,10 +41,10 @@ def may_decide_writes(cluster: ClusterService, copy: Shard) -> bool:
     Replicas refuse the operations of a demoted primary. But a write that finds no row, a duplicate key or another
     version logs no operation, and would be answered from outdated rows.
     """
-    return copy.confirmation is None or cluster.has_lease
+    return copy.global_checkpoint is None or cluster.has_lease
 
 
-async def started_primary(
+async def wait_for_primary(
     cluster: ClusterService, store: ShardStore, table_uuid: str, shard: int, allocation_id: str
 ) -> Shard | None:
     """Return the open shard copy with this allocation id once the applied cluster state lists it as the primary.

@@ -36,7 +36,7 @@ def any_opening(state: ClusterState, shards: Iterable[tuple[str, int]]) -> bool:
     return False
 
 
-def settled_after(state: ClusterState, shards: Sequence[tuple[str, int]]) -> Callable[[ClusterState], bool]:
+def newer_and_opened(state: ClusterState, shards: Sequence[tuple[str, int]]) -> Callable[[ClusterState], bool]:
     """Return a predicate for cluster states that are newer than ``state`` and in which none of these shards is being
     opened.
     """

@@ -26,8 +26,8 @@ from itertools import pairwise
 from typing import Any, Final
 
 from cratepy.errors import CrateError
-from cratepy.execution.writes.values import values_of
-from cratepy.functions.evaluate import has_columns, has_effect, is_volatile
+from cratepy.execution.writes.values import evaluate_constants
+from cratepy.functions.evaluate import has_columns, has_side_effect, is_volatile
 from cratepy.model.access_paths import AccessPath, is_open
 from cratepy.model.expressions import Call, Cast, Column, Expression, InList, Literal, Parameter, operands
 from cratepy.model.plan import StatementContext
@@ -62,37 +62,37 @@ class _Interval:
 
     minimum: Scalar = None
     maximum: Scalar = None
-    takes_null: bool = False
-    takes_values: bool = True
+    allows_null: bool = False
+    allows_values: bool = True
     #: The listed values, if the interval comes from an IN.
     values: frozenset[Scalar] = frozenset()
 
-    def both(self, other: _Interval) -> _Interval:
+    def intersect(self, other: _Interval) -> _Interval:
         """Return an interval that contains every value allowed by both intervals."""
         return _Interval(
-            _of_bounds(max, self.minimum, other.minimum),
-            _of_bounds(min, self.maximum, other.maximum),
-            self.takes_null and other.takes_null,
-            self.takes_values and other.takes_values,
+            _choose_bound(max, self.minimum, other.minimum),
+            _choose_bound(min, self.maximum, other.maximum),
+            self.allows_null and other.allows_null,
+            self.allows_values and other.allows_values,
             self.values or other.values,
         )
 
-    def either(self, other: _Interval) -> _Interval:
+    def union(self, other: _Interval) -> _Interval:
         """Return an interval that encloses both intervals."""
-        takes_null = self.takes_null or other.takes_null
-        if not (self.takes_values and other.takes_values):
-            bounds = self if self.takes_values else other
-            return _Interval(bounds.minimum, bounds.maximum, takes_null, bounds.takes_values)
+        takes_null = self.allows_null or other.allows_null
+        if not (self.allows_values and other.allows_values):
+            bounds = self if self.allows_values else other
+            return _Interval(bounds.minimum, bounds.maximum, takes_null, bounds.allows_values)
         return _Interval(
-            None if self.minimum is None or other.minimum is None else _of_bounds(min, self.minimum, other.minimum),
-            None if self.maximum is None or other.maximum is None else _of_bounds(max, self.maximum, other.maximum),
+            None if self.minimum is None or other.minimum is None else _choose_bound(min, self.minimum, other.minimum),
+            None if self.maximum is None or other.maximum is None else _choose_bound(max, self.maximum, other.maximum),
             takes_null,
         )
 
 
 #: The interval that each source column must be in, or None if no row can match. A source that is absent is
 #: unconstrained.
-_Demands = dict[str, _Interval] | None
+_Constraints = dict[str, _Interval] | None
 
 _NOT_NULL: Final = _Interval()
 
@@ -104,20 +104,20 @@ def column_ranges(scan: Scan | ExternalScan, context: StatementContext) -> tuple
     """
     if scan.filter is None or not is_open(AccessPath.BLOCK_STATISTICS, context.settings):
         return ()
-    demands = _Reader(scan, context).demands(scan.filter, is_negated=False)
+    demands = _ConstraintBuilder(scan, context).constraints(scan.filter, is_negated=False)
     if demands is None:
         # No row can match. Express that as contradictory ranges on an arbitrary column.
         source = next((column.source for column in scan.columns if _has_statistics(column.source)), "_seq_no")
         return ColumnRange(source, is_null=True), ColumnRange(source, is_null=False)
-    return tuple(found for source, interval in demands.items() for found in _ranges(source, interval))
+    return tuple(found for source, interval in demands.items() for found in _to_ranges(source, interval))
 
 
-def _ranges(source: str, interval: _Interval) -> list[ColumnRange]:
+def _to_ranges(source: str, interval: _Interval) -> list[ColumnRange]:
     """Convert a column's interval into the ColumnRanges that storage understands."""
-    if not interval.takes_values:
+    if not interval.allows_values:
         found = [ColumnRange(source, is_null=True)]
-        return found if interval.takes_null else [*found, ColumnRange(source, is_null=False)]
-    if interval.takes_null:
+        return found if interval.allows_null else [*found, ColumnRange(source, is_null=False)]
+    if interval.allows_null:
         return []
     return [ColumnRange(source, interval.minimum, interval.maximum, is_null=False, values=interval.values)]
 
@@ -126,7 +126,7 @@ def _has_statistics(source: str) -> bool:
     return not source.startswith("_") or source in _SYSTEM
 
 
-def _of_bounds(choose: Callable[..., Any], one: Scalar, other: Scalar) -> Scalar:
+def _choose_bound(choose: Callable[..., Any], one: Scalar, other: Scalar) -> Scalar:
     """Pick one of two bounds with ``choose`` (min or max). If one is None, return the other."""
     if one is None or other is None:
         return one if other is None else other
@@ -146,7 +146,7 @@ class _Operand:
     compared: str
 
 
-class _Reader:
+class _ConstraintBuilder:
     """Derives column constraints from one scan's filter."""
 
     def __init__(self, scan: Scan | ExternalScan, context: StatementContext) -> None:
@@ -159,30 +159,32 @@ class _Reader:
         #: IS NULL can be tested on any stored column.
         self._stored = {column.id: column.source for column in scan.columns if _has_statistics(column.source)}
 
-    def demands(self, expression: Expression, *, is_negated: bool) -> _Demands:
+    def constraints(self, expression: Expression, *, is_negated: bool) -> _Constraints:
         """Return the column constraints that hold for every row where the expression is true (or false, if
         ``is_negated``).
         """
         match expression:
             case Call(function="op_and" | "op_or" as function):
-                parts = [self.demands(part, is_negated=is_negated) for part in operands(expression, function)]
-                return reduce(_all if (function == "op_and") is not is_negated else _any, parts)
+                parts = [self.constraints(part, is_negated=is_negated) for part in operands(expression, function)]
+                return reduce(_combine_and if (function == "op_and") is not is_negated else _combine_or, parts)
             case Call(function="op_not", arguments=(argument,)):
-                return self.demands(argument, is_negated=not is_negated)
+                return self.constraints(argument, is_negated=not is_negated)
             case Call(function="op_is_true" | "ignore3vl", arguments=(argument,)) if not is_negated:
-                return self.demands(argument, is_negated=False)
+                return self.constraints(argument, is_negated=False)
             case Call(function="op_is_false", arguments=(argument,)) if not is_negated:
-                return self.demands(argument, is_negated=True)
+                return self.constraints(argument, is_negated=True)
             case Call(function="op_isnull", arguments=(Column(id=key),)) if key in self._stored:
-                return {self._stored[key]: _NOT_NULL if is_negated else _Interval(takes_null=True, takes_values=False)}
+                return {
+                    self._stored[key]: _NOT_NULL if is_negated else _Interval(allows_null=True, allows_values=False)
+                }
             case Call(function=function, arguments=(one, other)) if function in _NEGATED:
-                return self._comparison(_NEGATED[function] if is_negated else function, one, other)
+                return self._from_comparison(_NEGATED[function] if is_negated else function, one, other)
             case Call(function="op_like", arguments=(Column() as column, pattern, *escape)) if not is_negated:
-                return self._like(column, pattern, escape)
+                return self._from_like(column, pattern, escape)
             case Call(function="op_any_=", arguments=(operand, array)):
-                return self._among(operand, self._elements(array), is_negated=is_negated)
+                return self._from_in_list(operand, self._elements(array), is_negated=is_negated)
             case InList(operand=operand, items=items):
-                return self._among(operand, self._values(items), is_negated=is_negated)
+                return self._from_in_list(operand, self._try_evaluate(items), is_negated=is_negated)
             case Column(id=key, type=DataType(kind="boolean")) if key in self._sources:
                 return {self._sources[key]: _Interval(not is_negated, not is_negated)}
             case Literal(value=value):
@@ -190,24 +192,24 @@ class _Reader:
             case _:
                 return {}
 
-    def _comparison(self, operator: str, one: Expression, other: Expression) -> _Demands:
+    def _from_comparison(self, operator: str, one: Expression, other: Expression) -> _Constraints:
         """Return the constraints implied by comparing a column with a constant, on either side."""
         operand = self._operand(one)
         if operand is None:
             operand, other, operator = self._operand(other), one, _MIRRORED[operator]
         if operand is None:
             return {}
-        values = self._values([other])
+        values = self._try_evaluate([other])
         if values is None:
             return {}
         if values[0] is None:
             return None
-        bound = _bound(values[0], operand, other.type)
+        bound = _to_bounds(values[0], operand, other.type)
         minimum = None if bound is None or operator not in ("op_=", "op_>", "op_>=") else bound[0]
         maximum = None if bound is None or operator not in ("op_=", "op_<", "op_<=") else bound[1]
         return {operand.source: _Interval(minimum, maximum)}
 
-    def _among(self, one: Expression, values: Sequence[Any] | None, *, is_negated: bool) -> _Demands:
+    def _from_in_list(self, one: Expression, values: Sequence[Any] | None, *, is_negated: bool) -> _Constraints:
         """Return the constraints implied by ``one IN (values)``, or by NOT IN if ``is_negated``."""
         operand = self._operand(one)
         if operand is None or values is None:
@@ -218,24 +220,24 @@ class _Reader:
             return ({operand.source: _NOT_NULL} if values else {}) if len(known) == len(values) else None
         if not known:
             return None
-        bounds = [_bound(value, operand, DataType(operand.compared)) for value in known]
+        bounds = [_to_bounds(value, operand, DataType(operand.compared)) for value in known]
         if any(bound is None for bound in bounds):
             return {operand.source: _NOT_NULL}
         lows, highs = zip(*(bound for bound in bounds if bound is not None), strict=True)
         return {operand.source: _Interval(min(lows), max(highs), values=frozenset(lows))}
 
-    def _like(self, column: Column, pattern: Expression, escape: Sequence[Expression]) -> _Demands:
+    def _from_like(self, column: Column, pattern: Expression, escape: Sequence[Expression]) -> _Constraints:
         """Return the constraints implied by the fixed prefix of a LIKE pattern."""
         operand = self._operand(column)
-        values = self._values([pattern, *escape])
+        values = self._try_evaluate([pattern, *escape])
         if operand is None or operand.kind != "text" or values is None:
             return {}
         if None in values:
             return None
-        prefix, is_whole = _fixed_start(values[0], values[1] if escape else "\\")
+        prefix, is_whole = _literal_prefix(values[0], values[1] if escape else "\\")
         if is_whole:
             return {operand.source: _Interval(prefix, prefix)}
-        return {operand.source: _Interval(prefix or None, _after(prefix))}
+        return {operand.source: _Interval(prefix or None, _prefix_upper_bound(prefix))}
 
     def _operand(self, expression: Expression) -> _Operand | None:
         """Return the prunable column that the expression is, looking through casts that preserve order and value, or
@@ -254,46 +256,46 @@ class _Reader:
             return None
         return _Operand(self._sources[expression.id], expression.type.kind, compared)
 
-    def _values(self, expressions: Sequence[Expression]) -> list[Any] | None:
+    def _try_evaluate(self, expressions: Sequence[Expression]) -> list[Any] | None:
         """Evaluate the expressions, or return None if one is not constant or fails.
 
         Raising the error is left to the filter.
         """
         try:
-            if not all(_is_known(expression) for expression in expressions):
+            if not all(_is_constant(expression) for expression in expressions):
                 return None
-            return values_of(expressions, self._context)
+            return evaluate_constants(expressions, self._context)
         except CrateError:
             return None
 
     def _elements(self, array: Expression) -> list[Any] | None:
         """Evaluate a constant one-dimensional array and return its elements, or None if that is not possible."""
-        values = self._values([array])
+        values = self._try_evaluate([array])
         if values is None or array.type.element is None or array.type.element.kind == "array":
             return None
         elements = values[0]
         return elements if isinstance(elements, list) else None
 
 
-def _is_known(expression: Expression) -> bool:
+def _is_constant(expression: Expression) -> bool:
     """Return True if the expression has the same value for all rows and has no side effects."""
     if isinstance(expression, Literal | Parameter):
         return True
-    return not has_effect(expression) and not has_columns(expression) and not is_volatile(expression)
+    return not has_side_effect(expression) and not has_columns(expression) and not is_volatile(expression)
 
 
-def _all(one: _Demands, other: _Demands) -> _Demands:
+def _combine_and(one: _Constraints, other: _Constraints) -> _Constraints:
     """Combine the constraints of two conditions joined by AND."""
     if one is None or other is None:
         return None
-    return one | {source: demand.both(one.get(source, demand)) for source, demand in other.items()}
+    return one | {source: demand.intersect(one.get(source, demand)) for source, demand in other.items()}
 
 
-def _any(one: _Demands, other: _Demands) -> _Demands:
+def _combine_or(one: _Constraints, other: _Constraints) -> _Constraints:
     """Combine the constraints of two conditions joined by OR."""
     if one is None or other is None:
         return one if other is None else other
-    return {source: demand.either(other[source]) for source, demand in one.items() if source in other}
+    return {source: demand.union(other[source]) for source, demand in one.items() if source in other}
 
 
 def _keeps_order(source: str, target: str) -> bool:
@@ -311,7 +313,7 @@ def _keeps_order(source: str, target: str) -> bool:
     return target in _TIMESTAMPS and source in (*_TIMESTAMPS, "date")
 
 
-def _bound(value: Any, operand: _Operand, value_type: DataType) -> tuple[Scalar, Scalar] | None:
+def _to_bounds(value: Any, operand: _Operand, value_type: DataType) -> tuple[Scalar, Scalar] | None:
     """Convert a compared value into (lower, upper) bounds in the column's own type, or return None if it gives no
     bounds.
     """
@@ -336,7 +338,7 @@ def _bound(value: Any, operand: _Operand, value_type: DataType) -> tuple[Scalar,
     return value, value
 
 
-def _fixed_start(pattern: str, escape: str) -> tuple[str, bool]:
+def _literal_prefix(pattern: str, escape: str) -> tuple[str, bool]:
     """Return the literal prefix of a LIKE pattern, and whether that prefix is the entire pattern."""
     start: list[str] = []
     position = 0
@@ -352,7 +354,7 @@ def _fixed_start(pattern: str, escape: str) -> tuple[str, bool]:
     return "".join(start), False
 
 
-def _after(prefix: str) -> str | None:
+def _prefix_upper_bound(prefix: str) -> str | None:
     """Return a string greater than every string that starts with ``prefix``, or None if there is none."""
     while prefix:
         last = ord(prefix[-1])

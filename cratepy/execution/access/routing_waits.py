@@ -12,7 +12,9 @@ if TYPE_CHECKING:
     from cratepy.cluster.service import ClusterService
 
 
-async def wait_routing(cluster: ClusterService, is_wanted: Callable[[ClusterState], bool], *, timeout_s: float) -> bool:
+async def wait_for_routing(
+    cluster: ClusterService, is_wanted: Callable[[ClusterState], bool], *, timeout_s: float
+) -> bool:
     """Wait for a cluster state that satisfies ``is_wanted`` and return True.
 
     Return False on timeout, or as soon as this node is cut off.

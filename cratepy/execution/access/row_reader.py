@@ -24,12 +24,12 @@ from cratepy.errors import (
     ShardUnavailable,
     StaleRouting,
 )
-from cratepy.execution.access.primaries import primary_now, started_primary
-from cratepy.execution.access.primary_routing import any_opening, primary_of, settled_after
-from cratepy.execution.access.routing_waits import wait_routing
+from cratepy.execution.access.primaries import primary_nowait, wait_for_primary
+from cratepy.execution.access.primary_routing import any_opening, newer_and_opened, primary_of
+from cratepy.execution.access.routing_waits import wait_for_routing
 from cratepy.execution.durability import Durability
 from cratepy.execution.writes.requests import GET, ShardGet, ShardRows
-from cratepy.model.partitions import full_definition, locate, successor
+from cratepy.model.partitions import find_resize_successor, full_definition, resolve_shard_key
 from cratepy.model.routing import possible_shards
 from cratepy.model.schema import TableDefinition
 from cratepy.model.state import ClusterState, ShardCopy
@@ -41,7 +41,7 @@ Row = tuple[Any, ...]
 
 
 @dataclass(frozen=True, slots=True)
-class WantedRows:
+class ShardRead:
     """The ids and columns to read from one shard. For ``for_change``, see :meth:`RowReader.read`."""
 
     definition: TableDefinition
@@ -56,10 +56,10 @@ class WantedRows:
         Also return the translog positions that must be durable before a client may see them.
         """
         rows = copy.get(self.ids, self.sources)
-        position = None if self.for_change else copy.position_before(self.ids)
+        position = None if self.for_change else copy.position_to_await(self.ids)
         return rows, [] if position is None else [(copy, position)]
 
-    def request(self, primary: ShardCopy) -> ShardGet:
+    def to_request(self, primary: ShardCopy) -> ShardGet:
         """Build the request that asks the primary's node for these rows."""
         return ShardGet(
             table_uuid=self.definition.uuid,
@@ -84,8 +84,8 @@ class RowReader:
         """Register the transport handler for other nodes' reads by id."""
         self._cluster.transport.register(GET, ShardGet, self._on_get)
 
-    def read_now(
-        self, definition: TableDefinition, place: int, ids: Sequence[str], sources: Sequence[str]
+    def read_nowait(
+        self, definition: TableDefinition, shard_key: int, ids: Sequence[str], sources: Sequence[str]
     ) -> list[Row | None] | None:
         """Return the rows (None for a missing one) without waiting, if the primary is open on this node and they are
         durable.
@@ -93,17 +93,17 @@ class RowReader:
         Otherwise return None; use :meth:`read`. Raise ShardUnavailable if the shard has no primary.
         """
         try:
-            definition, shard = locate(self._cluster.state, definition, place)
+            definition, shard = resolve_shard_key(self._cluster.state, definition, shard_key)
         except PartitionUnknown:
             return [None] * len(ids)
-        copy = self._local(definition, shard)
+        copy = self._local_primary(definition, shard)
         if copy is None:
             return None
         rows = copy.get(ids, sources)
-        return rows if copy.position_before(ids) is None else None
+        return rows if copy.position_to_await(ids) is None else None
 
-    def begin(
-        self, definition: TableDefinition, place: int, ids: list[str], sources: Sequence[str]
+    def start_remote_read(
+        self, definition: TableDefinition, shard_key: int, ids: list[str], sources: Sequence[str]
     ) -> PendingReply | None:
         """Send a read to the primary's node without using a task. The pending reply is a :class:`ShardRows`.
 
@@ -111,17 +111,19 @@ class RowReader:
         those cases.
         """
         try:
-            definition, shard = locate(self._cluster.state, definition, place)
+            definition, shard = resolve_shard_key(self._cluster.state, definition, shard_key)
         except PartitionUnknown:
             return None
         table = self._cluster.state.tables.get(definition.uuid)
         primary = None if table is None else table.routing[shard].primary
         if primary is None or primary.node_id is None or primary.node_id == self._cluster.node_id:
             return None
-        wanted = WantedRows(definition, shard, ids, sources, for_change=False)
-        return self._cluster.transport.begin(primary.node_id, GET, wanted.request(primary), reply_type=ShardRows)
+        wanted = ShardRead(definition, shard, ids, sources, for_change=False)
+        return self._cluster.transport.request_nowait(
+            primary.node_id, GET, wanted.to_request(primary), reply_type=ShardRows
+        )
 
-    def _local(self, definition: TableDefinition, shard: int) -> Shard | None:
+    def _local_primary(self, definition: TableDefinition, shard: int) -> Shard | None:
         """Return the shard's primary if it is open on this node and may be read, or else None.
 
         Raise ShardUnavailable if the shard has no primary.
@@ -134,7 +136,7 @@ class RowReader:
                 return None
             raise
         except RelationUnknown:
-            if successor(state, definition.uuid) is not None:
+            if find_resize_successor(state, definition.uuid) is not None:
                 return None
             raise
         if primary.node_id != self._cluster.node_id:
@@ -142,22 +144,22 @@ class RowReader:
         copy = self._store.shard(definition.uuid, shard)
         if copy is None or copy.allocation_id != primary.allocation_id or copy.is_sealed:
             return None
-        if copy.confirmation is not None and not self._cluster.may_read_by_key:
+        if copy.global_checkpoint is not None and not self._cluster.may_read_by_key:
             return None  # A replica may have been promoted: ``_read_shard`` waits to find out.
         return copy
 
-    async def settle(self, definition: TableDefinition, ids: Sequence[str], places: Sequence[int]) -> None:
+    async def wait_durable(self, definition: TableDefinition, ids: Sequence[str], shard_keys: Sequence[int]) -> None:
         """Wait until these rows, read earlier with ``for_change``, are durable.
 
         Call this before reporting anything about rows that were read but not written.
         """
-        await self.read(definition, ids, places, ())
+        await self.read(definition, ids, shard_keys, ())
 
     async def read(
         self,
         definition: TableDefinition,
         ids: Sequence[str],
-        places: Sequence[int],
+        shard_keys: Sequence[int],
         sources: Sequence[str],
         *,
         for_change: bool = False,
@@ -173,21 +175,21 @@ class RowReader:
         caller can check whether ``sources`` was complete.
         """
         by_shard: dict[int, list[int]] = {}
-        for position, place in enumerate(places):
-            by_shard.setdefault(place, []).append(position)
+        for position, shard_key in enumerate(shard_keys):
+            by_shard.setdefault(shard_key, []).append(position)
         state = self._cluster.state
         found: list[Row | None] = [None] * len(ids)
-        remote: list[tuple[WantedRows, list[int]]] = []
+        remote: list[tuple[ShardRead, list[int]]] = []
         unsynced: list[tuple[Shard, int]] = []
 
         def read_here() -> None:
-            for place, positions in by_shard.items():
+            for shard_key, positions in by_shard.items():
                 try:
-                    entry, shard = locate(state, definition, place)
+                    entry, shard = resolve_shard_key(state, definition, shard_key)
                 except PartitionUnknown:
                     continue
-                wanted = WantedRows(entry, shard, [ids[i] for i in positions], sources, for_change)
-                copy = self._local(entry, shard)
+                wanted = ShardRead(entry, shard, [ids[i] for i in positions], sources, for_change)
+                copy = self._local_primary(entry, shard)
                 if copy is None:
                     remote.append((wanted, positions))
                     continue
@@ -204,15 +206,15 @@ class RowReader:
             async with trio.open_nursery() as nursery:
                 failures: list[Exception] = []
                 for wanted, positions in remote:
-                    nursery.start_soon(self._fill, wanted, positions, found, failures, nursery.cancel_scope)
+                    nursery.start_soon(self._read_shard_into, wanted, positions, found, failures, nursery.cancel_scope)
             if failures:
                 raise failures[0]
         await self._durability.wait(unsynced)
         return found
 
-    async def _fill(
+    async def _read_shard_into(
         self,
-        wanted: WantedRows,
+        wanted: ShardRead,
         positions: list[int],
         found: list[Row | None],
         failures: list[Exception],
@@ -231,7 +233,7 @@ class RowReader:
         for position, row in zip(positions, rows, strict=True):
             found[position] = row
 
-    async def _read_shard(self, wanted: WantedRows) -> list[Row | None]:
+    async def _read_shard(self, wanted: ShardRead) -> list[Row | None]:
         """Read one shard's rows, retrying if the routing was stale, the node is gone, or the shard is being opened.
 
         Raise ShardUnavailable immediately if the shard is lost.
@@ -241,13 +243,13 @@ class RowReader:
         pending = [(definition.uuid, shard)]
         for _ in range(limits.ROUTING_RETRIES_MAX):
             state = await self._wait_unsealed(definition)
-            resized = successor(state, definition.uuid)
+            resized = find_resize_successor(state, definition.uuid)
             if resized is not None:
                 return await self._read_resized(wanted, resized)
             try:
-                copy = self._local(definition, shard)
+                copy = self._local_primary(definition, shard)
                 if copy is None:
-                    return await self._ask(primary_of(state, definition.uuid, shard, definition.name), wanted)
+                    return await self._read_remote(primary_of(state, definition.uuid, shard, definition.name), wanted)
                 rows, unsynced = wanted.read(copy)
                 await self._durability.wait(unsynced)
                 return rows
@@ -257,7 +259,7 @@ class RowReader:
                 if not any_opening(state, pending):
                     raise
                 last = error
-            await wait_routing(self._cluster, settled_after(state, pending), timeout_s=limits.WRITE_RETRY_MAX_S)
+            await wait_for_routing(self._cluster, newer_and_opened(state, pending), timeout_s=limits.WRITE_RETRY_MAX_S)
             if self._cluster.is_cut_off:
                 raise NoMaster(f"{NO_MASTER}, but not by key from [{definition.name}][{shard}]: {last}") from last
         raise ShardUnavailable(f"[{definition.name}][{shard}] cannot be read: {last}") from last
@@ -272,11 +274,11 @@ class RowReader:
             table = state.tables.get(definition.uuid)
             return table is None or not table.definition.is_sealed
 
-        if not await wait_routing(self._cluster, is_open, timeout_s=limits.REQUEST_TIMEOUT_S):
+        if not await wait_for_routing(self._cluster, is_open, timeout_s=limits.REQUEST_TIMEOUT_S):
             raise ShardUnavailable(f"[{definition.name}] is being resized, and no master has finished that")
         return self._cluster.state
 
-    async def _read_resized(self, wanted: WantedRows, resized: TableDefinition) -> list[Row | None]:
+    async def _read_resized(self, wanted: ShardRead, resized: TableDefinition) -> list[Row | None]:
         """Read rows that were addressed to a shard from before a resize from the new shards that now hold them."""
         by_shard: dict[int, list[int]] = {}
         for position, shard in zip(*possible_shards(wanted.ids, resized), strict=True):
@@ -284,13 +286,13 @@ class RowReader:
         found: list[Row | None] = [None] * len(wanted.ids)
         for shard, positions in by_shard.items():
             ids = [wanted.ids[position] for position in positions]
-            rows = await self._read_shard(WantedRows(resized, shard, ids, wanted.sources, wanted.for_change))
+            rows = await self._read_shard(ShardRead(resized, shard, ids, wanted.sources, wanted.for_change))
             for position, row in zip(positions, rows, strict=True):
                 if row is not None:
                     found[position] = row
         return found
 
-    async def _ask(self, primary: ShardCopy, wanted: WantedRows) -> list[Row | None]:
+    async def _read_remote(self, primary: ShardCopy, wanted: ShardRead) -> list[Row | None]:
         """Request the rows from the primary's node. Raise StaleRouting if the primary is not open there."""
         definition, shard = wanted.definition, wanted.shard
         assert primary.node_id is not None
@@ -298,7 +300,7 @@ class RowReader:
             await self._cluster.wait_lease()
             raise StaleRouting(f"[{definition.name}][{shard}] is not open here yet")
         reply: ShardRows = await self._cluster.transport.request(
-            primary.node_id, GET, wanted.request(primary), reply_type=ShardRows, timeout_s=limits.REQUEST_TIMEOUT_S
+            primary.node_id, GET, wanted.to_request(primary), reply_type=ShardRows, timeout_s=limits.REQUEST_TIMEOUT_S
         )
         if reply.status != "done":
             raise StaleRouting(f"[{definition.name}][{shard}] is not at {primary.node_id}")
@@ -326,41 +328,45 @@ class RowReader:
     def _on_get(self, _source: str, request: ShardGet) -> ShardRows | Awaitable[ShardRows]:
         """Handle another node's read: inline if the rows are few and durable, otherwise by returning an awaitable."""
         if len(request.ids) <= limits.GET_INLINE_KEYS:
-            copy = primary_now(self._cluster, self._store, request.table_uuid, request.shard, request.allocation_id)
-            if copy is not None and not copy.is_sealed and (copy.confirmation is None or self._cluster.may_read_by_key):
-                rows, unsynced = _wanted(copy, request).read(copy)
+            copy = primary_nowait(self._cluster, self._store, request.table_uuid, request.shard, request.allocation_id)
+            if (
+                copy is not None
+                and not copy.is_sealed
+                and (copy.global_checkpoint is None or self._cluster.may_read_by_key)
+            ):
+                rows, unsynced = _shard_read_of(copy, request).read(copy)
                 if not unsynced:
-                    return _found(copy, rows)
-        return self._get(request)
+                    return _build_reply(copy, rows)
+        return self._serve_get(request)
 
-    async def _get(self, request: ShardGet) -> ShardRows:
+    async def _serve_get(self, request: ShardGet) -> ShardRows:
         """Serve another node's read, waiting as needed for the primary to start, for the lease and for durability."""
-        copy = await started_primary(
+        copy = await wait_for_primary(
             self._cluster, self._store, request.table_uuid, request.shard, request.allocation_id
         )
         if copy is None:
             return ShardRows(status="stale")
-        if copy.confirmation is not None and not self._cluster.may_read_by_key:
+        if copy.global_checkpoint is not None and not self._cluster.may_read_by_key:
             await self._cluster.wait_lease()
-            if not copy.is_leading:
+            if not copy.is_primary:
                 return ShardRows(status="stale")
         if copy.is_sealed:
             return ShardRows(status="stale")
-        wanted = _wanted(copy, request)
+        wanted = _shard_read_of(copy, request)
         if len(request.ids) <= limits.GET_INLINE_KEYS:
             rows, unsynced = wanted.read(copy)
         else:
             rows, unsynced = await trio.to_thread.run_sync(wanted.read, copy)
         await self._durability.wait(unsynced)
-        return _found(copy, rows)
+        return _build_reply(copy, rows)
 
 
-def _wanted(copy: Shard, request: ShardGet) -> WantedRows:
+def _shard_read_of(copy: Shard, request: ShardGet) -> ShardRead:
     """Convert a remote request into the rows to read from the local shard copy."""
-    return WantedRows(copy.definition, request.shard, request.ids, request.sources, request.for_change)
+    return ShardRead(copy.definition, request.shard, request.ids, request.sources, request.for_change)
 
 
-def _found(copy: Shard, rows: Sequence[Row | None]) -> ShardRows:
+def _build_reply(copy: Shard, rows: Sequence[Row | None]) -> ShardRows:
     """Build the successful reply to a read by id."""
     values = [None if row is None else list(row) for row in rows]
     return ShardRows(status="done", rows=values, definition_version=copy.definition.version)

@@ -29,20 +29,22 @@ class SearchableCopies:
         self._cluster = cluster
         self._store = store
 
-    def copy(self, table_uuid: str, shard: int) -> Shard | None:
+    def get(self, table_uuid: str, shard: int) -> Shard | None:
         """Return the local open copy of the shard if queries may read it, or else None."""
         copy = self._store.copy(table_uuid, shard)
-        if copy is None or (copy.is_leading and (copy.confirmation is not None or copy.replication.was_complete)):
+        if copy is None or (
+            copy.is_primary and (copy.global_checkpoint is not None or copy.replication.was_fully_replicated)
+        ):
             return copy
         table = self._cluster.state.tables.get(table_uuid)
-        if table is None or not (copy.is_leading or copy.is_following):
+        if table is None or not (copy.is_primary or copy.is_replica):
             return None
         for known in table.routing[shard].copies:
             if known.allocation_id == copy.allocation_id:
                 return copy if known.state == "started" else None
         return None
 
-    async def _wait_certain(self, copy: Shard) -> None:
+    async def _wait_replica_confirmed(self, copy: Shard) -> None:
         """Wait until the primary reports that all in-sync copies have the operations that this replica was recovered
         with.
 
@@ -50,24 +52,24 @@ class SearchableCopies:
         timeout.
         """
         with trio.move_on_after(limits.CONFIRMED_WAIT_S):
-            while not copy.replication.is_certain:  # noqa: ASYNC110 - brief, and set on any thread
+            while not copy.replication.is_fully_replicated:  # noqa: ASYNC110 - brief, and set on any thread
                 await trio.sleep(limits.HANDOVER_POLL_S)
             return
         raise CopiesBehind(f"{copy} has operations that the other in-sync copies have not confirmed")
 
-    async def settle(self, copies: Iterable[Shard]) -> None:
+    async def wait_until_replicated(self, copies: Iterable[Shard]) -> None:
         """Wait until all operations visible in these shard copies are replicated to every in-sync copy.
 
         Raise CopiesBehind if they are not, or StaleRouting if a primary is demoted meanwhile.
         """
         for copy in copies:
-            if copy.is_following and not copy.replication.is_certain:
-                await self._wait_certain(copy)
-            seq_no, confirmation = copy.unsettled_seq_no, copy.confirmation
+            if copy.is_replica and not copy.replication.is_fully_replicated:
+                await self._wait_replica_confirmed(copy)
+            seq_no, confirmation = copy.in_doubt_seq_no, copy.global_checkpoint
             if seq_no is None or confirmation is None:
                 continue
             barrier = Barrier(1)
-            confirmation.when_reached(seq_no, barrier.arrive)
+            confirmation.when_reached(seq_no, barrier.complete)
             await barrier.event.wait()
             if confirmation.has_ended:
                 raise StaleRouting(f"{copy} is not the primary any more")

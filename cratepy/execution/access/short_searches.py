@@ -11,9 +11,9 @@ from operator import itemgetter
 from typing import TYPE_CHECKING, Any
 
 from cratepy import limits
-from cratepy.execution.access.index_scans import ScanReader, scan_reader
-from cratepy.execution.access.top_k import BestOf, best_of
-from cratepy.execution.engine.constants import constant_values
+from cratepy.execution.access.index_scans import ScanReader, build_scan_reader
+from cratepy.execution.access.top_k import TopKPlan, as_top_k_plan
+from cratepy.execution.engine.constants import compute_constants
 from cratepy.model.expressions import Expression, Literal, Parameter
 from cratepy.model.plan import Plan, QueryPlan, StatementContext
 from cratepy.records import dataclass
@@ -29,7 +29,7 @@ _BY_SCORE = itemgetter(0)
 class _Search:
     """The parts of a top-k search that are the same on every execution of its plan."""
 
-    best: BestOf
+    best: TopKPlan
     #: The table and its shards, all of which are on this node.
     table_uuid: str
     shards: tuple[int, ...]
@@ -37,7 +37,7 @@ class _Search:
     reader: ScanReader | None
 
 
-class ShortSearches:
+class InlineSearches:
     """Runs cheap top-k searches inline. Plans are cached, so the analysis of each plan is cached too."""
 
     def __init__(self, copies: SearchableCopies, *, node_id: str) -> None:
@@ -49,7 +49,7 @@ class ShortSearches:
         """Return True if the plan is a local top-k full-text search that :meth:`try_search` may be able to run."""
         return type(plan) is QueryPlan and self._search_of(plan) is not None
 
-    def answer(self, plan: QueryPlan, context: StatementContext) -> list[tuple[Any, ...]] | None:
+    def try_search(self, plan: QueryPlan, context: StatementContext) -> list[tuple[Any, ...]] | None:
         """Run the search inline and return its rows, or return None if it is too expensive or is not a top-k search.
 
         Raise CrateError if the search is invalid.
@@ -60,13 +60,13 @@ class ShortSearches:
         best = search.best
         reader = search.reader
         if reader is None:
-            (text,) = constant_values([best.scan.matches[0].text], context)
+            (text,) = compute_constants([best.scan.matches[0].text], context)
             if type(text) is not str:
                 return None
-            reader = scan_reader(best.scan, context)
-        count, offset = constant_values([best.count, best.count if best.offset is None else best.offset], context)
+            reader = build_scan_reader(best.scan, context)
+        count, offset = compute_constants([best.count, best.count if best.offset is None else best.offset], context)
         offset = 0 if best.offset is None or offset is None else offset
-        request = reader.best
+        request = reader.top_k_request
         if request is None or request.limit is None or count is None or count < 0 or offset < 0:
             return None
         if (count + offset) * len(request.sources) > limits.SEARCH_INLINE_VALUES:
@@ -74,7 +74,7 @@ class ShortSearches:
         found: list[ShortSearch] = []
         cost = 0
         for number in search.shards:
-            shard = self._copies.copy(search.table_uuid, number)
+            shard = self._copies.get(search.table_uuid, number)
             short = None if shard is None else shard.short_search(request)
             if short is None:
                 return None
@@ -82,7 +82,7 @@ class ShortSearches:
             if cost > limits.SEARCH_INLINE_ENTRIES:
                 return None
             found.append(short)
-        return _rows(found, best, reader, slice(offset, offset + count))
+        return _merge_hits(found, best, reader, slice(offset, offset + count))
 
     def _search_of(self, plan: QueryPlan) -> _Search | None:
         """Return the cached analysis of the plan, or None if it is not a local top-k search."""
@@ -90,16 +90,16 @@ class ShortSearches:
         if known is None or known[0] is not plan:
             if len(self._known) >= limits.PLAN_CACHE_ENTRIES_MAX:
                 self._known.clear()
-            known = self._known[id(plan)] = (plan, _prepared(plan, self._node_id))
+            known = self._known[id(plan)] = (plan, _prepare_search(plan, self._node_id))
         return known[1]
 
 
-def _prepared(plan: QueryPlan, node_id: str) -> _Search | None:
+def _prepare_search(plan: QueryPlan, node_id: str) -> _Search | None:
     """Analyze a plan for inline execution. Return None unless it is a top-k search with one MATCH on local shards."""
     if len(plan.phases) != 1 or plan.subplans:
         return None
     phase = plan.phases[0]
-    best = best_of(phase.relation)
+    best = as_top_k_plan(phase.relation)
     if best is None or best.any_of or len(best.scan.matches) != 1 or len(phase.shards) != 1:
         return None
     (source,) = phase.shards
@@ -115,32 +115,34 @@ def _prepared(plan: QueryPlan, node_id: str) -> _Search | None:
     if isinstance(match.text, Literal) and type(match.text.value) is not str:
         return None
     if all(part is None or isinstance(part, Literal) for part in constants):
-        reader = scan_reader(best.scan, _NO_STATEMENT)
+        reader = build_scan_reader(best.scan, _NO_STATEMENT)
     return _Search(best, source.table_uuid, source.shards, reader)
 
 
 _NO_STATEMENT = StatementContext(job_id="", handler_id="", user="", text="", now_ms=0)
 
 
-def _rows(searches: list[ShortSearch], best: BestOf, reader: ScanReader, wanted: slice) -> list[tuple[Any, ...]]:
+def _merge_hits(
+    searches: list[ShortSearch], best: TopKPlan, reader: ScanReader, wanted: slice
+) -> list[tuple[Any, ...]]:
     """Merge the shards' hits by score and return the rows in ``wanted``. Columns are read only for those rows."""
-    assert reader.best is not None
+    assert reader.top_k_request is not None
     numbered: list[tuple[float, int, Hit]] = [
-        (-hit[0], place, hit) for place, search in enumerate(searches) for hit in search.hits()
+        (-hit[0], shard_index, hit) for shard_index, search in enumerate(searches) for hit in search.hits()
     ]
     # The sort is stable: rows with equal scores stay in shard order, and in their order within the shard.
     numbered.sort(key=_BY_SCORE)
     chosen = numbered[wanted]
-    sources = reader.best.sources
+    sources = reader.top_k_request.sources
     # A column without a source is true in every row. That value is appended after the last column.
     places = [len(sources) if source is None else sources.index(source) for source in reader.sources]
     picked = [places[column] for column in best.columns]
     read: list[list[tuple[Any, ...]]] = []
-    for place, search in enumerate(searches):
-        read.append(search.rows([hit for _, owner, hit in chosen if owner == place]))
+    for shard_index, search in enumerate(searches):
+        read.append(search.rows([hit for _, owner, hit in chosen if owner == shard_index]))
     rows = [iter(of_shard) for of_shard in read]
     result = []
-    for _, place, _ in chosen:
-        row = (*next(rows[place]), True)
+    for _, shard_index, _ in chosen:
+        row = (*next(rows[shard_index]), True)
         result.append(tuple([row[column] for column in picked]))
     return result

@@ -19,15 +19,15 @@ from cratepy import limits
 from cratepy.execution.access.block_rows import (
     BlockRows,
     UnsearchedRows,
-    block_rows,
+    column_widened_error,
+    forces_optimizations,
     read_all,
-    takes_all_ways,
-    unsearched_rows,
-    widened_meanwhile,
+    select_block_rows,
+    select_unsearched_rows,
 )
-from cratepy.execution.access.index_scans import ScanReader, scan_reader
+from cratepy.execution.access.index_scans import ScanReader, build_scan_reader
 from cratepy.execution.access.materialized_rows import MaterializedRows
-from cratepy.execution.access.nearest import nearest_reader
+from cratepy.execution.access.nearest import build_knn_reader
 from cratepy.execution.access.pruning import column_ranges
 from cratepy.execution.batches import batch_of
 from cratepy.execution.engine.engine import Engine
@@ -92,7 +92,7 @@ def resolve_shards(
             if source.node_id != node_id:
                 continue
             for number in source.shards:
-                shard = copies.copy(source.table_uuid, number)
+                shard = copies.get(source.table_uuid, number)
                 if shard is None:
                     missing.append(f"{source.table_uuid}/{number}")
                 else:
@@ -100,7 +100,7 @@ def resolve_shards(
     return found, missing
 
 
-def needed_phases(phases: Sequence[Phase], state: ClusterState, context: StatementContext) -> tuple[Phase, ...]:
+def prune_partitions(phases: Sequence[Phase], state: ClusterState, context: StatementContext) -> tuple[Phase, ...]:
     """Return the phases without the partitions that the statement's runtime values, such as parameters, rule out."""
     if not any(source.part_of for phase in phases for source in phase.shards):
         return tuple(phases)
@@ -128,30 +128,30 @@ def read_leaf(leaf: Scan | SystemScan, phase: Phase, context: StatementContext, 
     if isinstance(leaf, MaterializedScan):
         return sources.materialized[leaf.number].read(leaf)
     if isinstance(leaf, SystemScan):
-        view = replace(sources.view(), speaks_for_all=len(phase.nodes) == 1)
-        batch = sources.system_tables.batch(leaf.table, leaf.columns, context, view)
+        view = replace(sources.view(), is_only_node_queried=len(phase.nodes) == 1)
+        batch = sources.system_tables.read_table(leaf.table, leaf.columns, context, view)
         return FragmentInput(columns, [[batch]])
-    return _scan(leaf, phase, context, sources)
+    return _read_scan(leaf, phase, context, sources)
 
 
-def _scan(scan: Scan, phase: Phase, context: StatementContext, sources: LocalSources) -> FragmentInput:
+def _read_scan(scan: Scan, phase: Phase, context: StatementContext, sources: LocalSources) -> FragmentInput:
     """Return the input for a table scan, using a text or vector index where one applies."""
     ranges = column_ranges(scan, context)
     if any(match.kind == NEAREST for match in scan.matches):
-        reader = nearest_reader(scan, context, ranges, sources.engine)
+        reader = build_knn_reader(scan, context, ranges, sources.engine)
     else:
-        reader = scan_reader(scan, context, ranges)
+        reader = build_scan_reader(scan, context, ranges)
     shards, columns = list(local_shards(scan, phase, sources)), output_columns(scan)
     # With a filter, only the engine can decide how many rows are enough.
     limit = scan.limit if scan.filter is None else None
-    if reader.matched is not None:
-        return _matched(scan, reader.matched, shards, limit, context)
-    if not all(map(reader.is_plain, shards)):
-        return FragmentInput(columns, [_searched(scan, reader, shards, limit)])
-    return _as_input(columns, block_rows(scan, shards, ranges, context), limit, context)
+    if reader.match_request is not None:
+        return _read_matches(scan, reader.match_request, shards, limit, context)
+    if not all(map(reader.bypasses_index, shards)):
+        return FragmentInput(columns, [_read_shards(scan, reader, shards, limit)])
+    return _as_input(columns, select_block_rows(scan, shards, ranges, context), limit, context)
 
 
-def _matched(
+def _read_matches(
     scan: Scan, request: SearchRequest, shards: Sequence[Shard], limit: int | None, context: StatementContext
 ) -> FragmentInput:
     """Return the input for the rows that match a full-text request.
@@ -161,13 +161,17 @@ def _matched(
     matches, columns = [shard.matches(request) for shard in shards], output_columns(scan)
     count = sum(one.count for one in matches)
     if not request.sources:
-        return FragmentInput(columns, [_counted(scan, count if limit is None else min(count, limit))])
-    parts = [
-        part for pair in zip(shards, matches, strict=True) for part in unsearched_rows(scan, *pair, request.ranges)
+        return FragmentInput(columns, [_match_flag_batches(scan, count if limit is None else min(count, limit))])
+    blocks = [
+        block
+        for pair in zip(shards, matches, strict=True)
+        for block in select_unsearched_rows(scan, *pair, request.ranges)
     ]
-    if limit is None and (count > limits.EAGER_SCAN_ROWS_MAX or takes_all_ways(context)):
-        return FragmentInput(columns, [], parts, is_streamed=True)
-    return _as_input(columns, (part for part in map(UnsearchedRows.searched, parts) if part.row_count), limit, context)
+    if limit is None and (count > limits.EAGER_SCAN_ROWS_MAX or forces_optimizations(context)):
+        return FragmentInput(columns, [], blocks, is_streamed=True)
+    return _as_input(
+        columns, (block for block in map(UnsearchedRows.search, blocks) if block.row_count), limit, context
+    )
 
 
 def _as_input(
@@ -177,28 +181,28 @@ def _as_input(
 
     Small selections are read immediately and large ones lazily.
     """
-    parts = list(found if limit is None else _first(found, limit))
-    given = FragmentInput(columns, [], parts)
-    is_late = given.row_count > limits.EAGER_SCAN_ROWS_MAX or takes_all_ways(context)
-    return given if is_late and columns else FragmentInput(columns, [read_all(parts)])
+    blocks = list(found if limit is None else _limit_blocks(found, limit))
+    given = FragmentInput(columns, [], blocks)
+    is_late = given.row_count > limits.EAGER_SCAN_ROWS_MAX or forces_optimizations(context)
+    return given if is_late and columns else FragmentInput(columns, [read_all(blocks)])
 
 
-def _first(parts: Iterable[BlockRows], count: int) -> Iterator[BlockRows]:
+def _limit_blocks(blocks: Iterable[BlockRows], count: int) -> Iterator[BlockRows]:
     """Yield the blocks, truncated to the first ``count`` rows in total."""
-    for part in parts if count > 0 else ():
-        yield part if part.row_count <= count else part.only(np.arange(count))
-        if (count := count - part.row_count) <= 0:
+    for block in blocks if count > 0 else ():
+        yield block if block.row_count <= count else block.take(np.arange(count))
+        if (count := count - block.row_count) <= 0:
             return
 
 
-def _counted(scan: Scan, count: int) -> list[pa.RecordBatch]:
+def _match_flag_batches(scan: Scan, count: int) -> list[pa.RecordBatch]:
     """Return batches with ``count`` rows for a scan whose only columns are match flags, which are all true."""
     rows = min(count, limits.SEGMENT_BLOCK_ROWS)
-    batch = as_scanned(batch_of(pa.schema([]), [], rows), scan.columns, [None] * len(scan.columns))
+    batch = to_scan_schema(batch_of(pa.schema([]), [], rows), scan.columns, [None] * len(scan.columns))
     return [batch.slice(0, min(rows, count - start)) for start in range(0, count, limits.SEGMENT_BLOCK_ROWS)]
 
 
-def _searched(scan: Scan, reader: ScanReader, shards: Sequence[Shard], limit: int | None) -> list[pa.RecordBatch]:
+def _read_shards(scan: Scan, reader: ScanReader, shards: Sequence[Shard], limit: int | None) -> list[pa.RecordBatch]:
     """Read the shards with ``reader`` and return up to ``limit`` rows, with the scan's column names and types."""
     batches: list[pa.RecordBatch] = []
     rows = 0
@@ -206,7 +210,7 @@ def _searched(scan: Scan, reader: ScanReader, shards: Sequence[Shard], limit: in
         for batch in reader.read(shard):
             if limit is not None:
                 batch = batch.slice(0, limit - rows)
-            batches.append(as_scanned(batch, scan.columns, reader.sources))
+            batches.append(to_scan_schema(batch, scan.columns, reader.sources))
             rows += batch.num_rows
             if limit is not None and rows >= limit:
                 return batches
@@ -221,7 +225,9 @@ def local_shards(scan: Scan, phase: Phase, sources: LocalSources) -> Iterator[Sh
                 yield sources.shards[source.table_uuid, number]
 
 
-def as_scanned(batch: pa.RecordBatch, columns: Sequence[ScanColumn], sources: Sequence[str | None]) -> pa.RecordBatch:
+def to_scan_schema(
+    batch: pa.RecordBatch, columns: Sequence[ScanColumn], sources: Sequence[str | None]
+) -> pa.RecordBatch:
     """Convert a shard's batch to the statement's column names and types. A column that the shard lacks becomes NULL.
 
     ``sources`` are the columns' names in the batch, or None for a column that is true in every row.
@@ -242,7 +248,7 @@ def as_scanned(batch: pa.RecordBatch, columns: Sequence[ScanColumn], sources: Se
                 try:
                     array = array.cast(wanted)
                 except pa.ArrowInvalid as error:
-                    raise widened_meanwhile(column) from error
+                    raise column_widened_error(column) from error
         arrays.append(array)
         fields.append(pa.field(f"c{column.id}", wanted))
     return batch_of(pa.schema(fields), arrays, rows)

@@ -21,14 +21,14 @@ from cratepy.errors import (
     ShardUnavailable,
     StaleRouting,
 )
-from cratepy.execution.access.primary_routing import any_opening, settled_after
-from cratepy.execution.access.routing_waits import wait_routing
+from cratepy.execution.access.primary_routing import any_opening, newer_and_opened
+from cratepy.execution.access.routing_waits import wait_for_routing
 from cratepy.execution.access.searchable_copies import SearchableCopies
-from cratepy.execution.upkeep.refresh import wake
+from cratepy.execution.upkeep.refresh import prepare_for_search
 from cratepy.execution.writes.requests import COUNT, Counted, ShardsOf
 from cratepy.model.partitions import tables_with_shards
 from cratepy.model.relations import RowCount
-from cratepy.model.searched_copies import searched_copies
+from cratepy.model.searched_copies import choose_copies_to_read
 from cratepy.model.state import ClusterState
 from cratepy.storage.store import ShardStore
 
@@ -50,53 +50,53 @@ class TableCounts:
         Raise RelationUnknown or ShardUnavailable.
         """
         last: Exception | None = None
-        silent: set[str] = set()
+        unreachable: set[str] = set()
         for _ in range(limits.ROUTING_RETRIES_MAX):
             state = self._cluster.state
             if leaf.table_uuid not in state.tables:
                 leaf = msgspec.structs.replace(leaf, table_uuid=state.current_uuid(leaf.table_uuid))
             wanted = [
                 (uuid, routing.shard)
-                for uuid in _readable(state, leaf)
+                for uuid in _readable_uuids(state, leaf)
                 if uuid in state.tables
                 for routing in state.tables[uuid].routing
             ]
             try:
-                return await self._count(leaf, state, silent)
+                return await self._count(leaf, state, unreachable)
             except PeerUnavailable as error:
                 last = error
-                if error.node_id not in silent:
-                    silent.add(error.node_id)
+                if error.node_id not in unreachable:
+                    unreachable.add(error.node_id)
                     continue  # Other shard copies can be asked immediately.
             except (StaleRouting, RequestTimeout, ShardFailed) as error:
                 last = error
             except ShardUnavailable as error:
-                if not silent and not any_opening(state, wanted):
+                if not unreachable and not any_opening(state, wanted):
                     raise
-                silent.clear()  # No other copies exist, but these nodes may be back soon.
+                unreachable.clear()  # No other copies exist, but these nodes may be back soon.
                 last = error
-            await wait_routing(self._cluster, settled_after(state, wanted), timeout_s=limits.WRITE_RETRY_MAX_S)
+            await wait_for_routing(self._cluster, newer_and_opened(state, wanted), timeout_s=limits.WRITE_RETRY_MAX_S)
             if self._cluster.is_cut_off:
                 break
         raise ShardUnavailable(f"[{leaf.table}] cannot be counted: {last}") from last
 
-    async def _count(self, leaf: RowCount, state: ClusterState, silent: Set[str]) -> int:
+    async def _count(self, leaf: RowCount, state: ClusterState, unreachable: Set[str]) -> int:
         """Make one attempt to count the table's rows, avoiding the ``unreachable`` nodes."""
         if leaf.table_uuid not in state.tables:
             raise RelationUnknown(f"Relation '{leaf.table}' unknown")
         total = 0
-        near, nodes = self._cluster.node_id, state.nodes.keys() - silent
+        near, nodes = self._cluster.node_id, state.nodes.keys() - unreachable
         by_node: dict[str, list[tuple[str, int]]] = {}
-        for uuid in _readable(state, leaf):
-            chosen = searched_copies(state.tables[uuid], nodes, near=near, is_large=False)
+        for uuid in _readable_uuids(state, leaf):
+            chosen = choose_copies_to_read(state.tables[uuid], nodes, near=near, is_large=False)
             for node_id, numbers in chosen.items():
                 by_node.setdefault(node_id, []).extend((uuid, number) for number in numbers)
         for uuid, shard in by_node.pop(near, []):
-            copy = self._copies.copy(uuid, shard)
+            copy = self._copies.get(uuid, shard)
             if copy is None:
                 raise StaleRouting(f"[{leaf.table}][{shard}] is not open here yet")
-            await self._copies.settle((copy,))
-            await wake(copy)
+            await self._copies.wait_until_replicated((copy,))
+            await prepare_for_search(copy)
             total += copy.row_count()
         if not by_node:
             return total
@@ -126,20 +126,20 @@ class TableCounts:
         total = 0
         missing = []
         for table_uuid, shard in request.shards:
-            copy = self._copies.copy(table_uuid, shard)
+            copy = self._copies.get(table_uuid, shard)
             try:
                 if copy is None:
                     raise StaleRouting(f"[{table_uuid}][{shard}] is not here")
-                await self._copies.settle((copy,))
+                await self._copies.wait_until_replicated((copy,))
             except StaleRouting:
                 missing.append((table_uuid, shard))
             else:
-                await wake(copy)
+                await prepare_for_search(copy)
                 total += copy.row_count()
         return Counted(count=total, missing=missing)
 
 
-def _readable(state: ClusterState, leaf: RowCount) -> list[str]:
+def _readable_uuids(state: ClusterState, leaf: RowCount) -> list[str]:
     """Return the uuids of the table or partitions that hold the rows, except closed partitions."""
     uuids = tables_with_shards(state, leaf.table_uuid)
     return [

@@ -14,10 +14,10 @@ import trio
 
 from cratepy import limits
 from cratepy.clock import Clock
-from cratepy.execution.access.index_scans import ScanReader, scan_reader
+from cratepy.execution.access.index_scans import ScanReader, build_scan_reader
 from cratepy.execution.access.sources import LocalSources, local_shards
 from cratepy.execution.cpu import Workers
-from cratepy.execution.engine.constants import constant_values
+from cratepy.execution.engine.constants import compute_constants
 from cratepy.model.arrow import arrow_type, from_arrow
 from cratepy.model.expressions import Column, Expression
 from cratepy.model.plan import Phase, StatementContext
@@ -31,11 +31,11 @@ if TYPE_CHECKING:
 #: Larger results are sorted by the engine.
 _ROWS_MAX: Final = 256
 #: Sources whose values a shard returns as JSON strings.
-_ARE_TEXTS: Final = frozenset({"_doc", "_raw"})
+_JSON_SOURCES: Final = frozenset({"_doc", "_raw"})
 
 
 @dataclass(frozen=True, slots=True)
-class BestOf:
+class TopKPlan:
     """A query that only merges the top-scoring rows of its scan."""
 
     scan: Scan
@@ -48,7 +48,7 @@ class BestOf:
     offset: Expression | None
 
 
-def best_of(relation: Relation) -> BestOf | None:
+def as_top_k_plan(relation: Relation) -> TopKPlan | None:
     """Return the relation as a merge of each shard's top-scoring rows, or None if it does more than that."""
     wanted = [column.id for column in output_columns(relation)]
     if isinstance(relation, Project):
@@ -70,19 +70,21 @@ def best_of(relation: Relation) -> BestOf | None:
             # The only filter that a scan with an index top-k can have is an OR of these matches.
             any_of = () if scan.filter is None else tuple(sources[source] for source in scan.any_of)
             columns = tuple(places[i] for i in wanted)
-            return BestOf(scan, columns, places[key.expression.id], any_of, count, offset)
+            return TopKPlan(scan, columns, places[key.expression.id], any_of, count, offset)
         case _:
             return None
 
 
-class BestSearch:
+class TopKSearch:
     """A top-k search over several shards. Each shard is read once, on any thread, and then the rows are merged.
 
     Most searches take less time than waking a thread, so one thread starts reading all shards. If that takes too long,
     the remaining shards are read in parallel.
     """
 
-    def __init__(self, plan: BestOf, reader: ScanReader, shards: Sequence[Shard], wanted: slice, clock: Clock) -> None:
+    def __init__(
+        self, plan: TopKPlan, reader: ScanReader, shards: Sequence[Shard], wanted: slice, clock: Clock
+    ) -> None:
         self._plan = plan
         self._reader = reader
         self._shards = shards
@@ -90,37 +92,37 @@ class BestSearch:
         self._clock = clock
         self._found: list[list[tuple[Any, ...]]] = [[] for _ in shards]
         #: The indexes of the shards that have not been read yet.
-        self.rest = list(reversed(range(len(shards))))
+        self.unread_shards = list(reversed(range(len(shards))))
         self._score, self._picked = plan.score, plan.columns
         #: If set, shards return Python values instead of batches. A column without a source is true in every row; that
         #: value is appended after the last column.
         self._request: SearchRequest | None = None
-        request = reader.best
-        if request is not None and not plan.any_of and not _ARE_TEXTS.intersection(request.sources):
+        request = reader.top_k_request
+        if request is not None and not plan.any_of and not _JSON_SOURCES.intersection(request.sources):
             places = [len(request.sources) if s is None else request.sources.index(s) for s in reader.sources]
             self._request = request
             self._score, self._picked = places[plan.score], tuple([places[i] for i in plan.columns])
 
-    def read(self, place: int) -> None:
+    def read_shard(self, shard_index: int) -> None:
         """Read and keep the top rows of one shard. Call this on a worker thread."""
-        shard = self._shards[place]
+        shard = self._shards[shard_index]
         if self._request is not None:
-            self._found[place] = [(*row, True) for row in shard.best(self._request)]
+            self._found[shard_index] = [(*row, True) for row in shard.search_top_k(self._request)]
             return
         for batch in self._reader.read(shard):
-            rows = _rows(batch, self._plan.scan, self._reader.sources)
+            rows = _batch_to_rows(batch, self._plan.scan, self._reader.sources)
             if self._plan.any_of:
-                rows = [row for row in rows if any(row[place] for place in self._plan.any_of)]
-            self._found[place].extend(rows)
+                rows = [row for row in rows if any(row[shard_index] for shard_index in self._plan.any_of)]
+            self._found[shard_index].extend(rows)
 
-    def read_quick(self) -> None:
+    def read_sequentially(self) -> None:
         """Read shards one after another until all are read or the time budget is used up.
 
         Call this on a worker thread.
         """
         until = self._clock.monotonic() + limits.SEARCH_ALONE_S
-        while self.rest:
-            self.read(self.rest.pop())
+        while self.unread_shards:
+            self.read_shard(self.unread_shards.pop())
             if self._clock.monotonic() > until:
                 return
 
@@ -130,18 +132,18 @@ class BestSearch:
 
         async def read(place: int) -> None:
             try:
-                await workers.compute(self.read, place)
+                await workers.compute(self.read_shard, place)
             except Exception as error:
                 errors.append(error)
 
         async with trio.open_nursery() as nursery:
-            for place in self.rest:
+            for place in self.unread_shards:
                 nursery.start_soon(read, place)
         if errors:
             raise errors[0]
-        return await workers.compute(self.rows)
+        return await workers.compute(self.merge_rows)
 
-    def rows(self) -> list[tuple[Any, ...]]:
+    def merge_rows(self) -> list[tuple[Any, ...]]:
         """Merge the rows of all shards by score and return the requested range as SQL values.
 
         Every shard must have been read.
@@ -153,22 +155,22 @@ class BestSearch:
         return [tuple([row[i] for i in self._picked]) for _, _, row in best[self._wanted]]
 
 
-def begin_best(
-    plan: BestOf, phase: Phase, context: StatementContext, sources: LocalSources, clock: Clock
-) -> BestSearch | None:
+def create_top_k_search(
+    plan: TopKPlan, phase: Phase, context: StatementContext, sources: LocalSources, clock: Clock
+) -> TopKSearch | None:
     """Create the search for a top-k plan.
 
     Return None if the engine must run it, because the limit or offset is large or invalid.
     """
-    count, offset = constant_values([plan.count, plan.count if plan.offset is None else plan.offset], context)
+    count, offset = compute_constants([plan.count, plan.count if plan.offset is None else plan.offset], context)
     offset = 0 if plan.offset is None or offset is None else offset
     if count is None or count < 0 or offset < 0 or count + offset > _ROWS_MAX:
         return None
     shards = list(local_shards(plan.scan, phase, sources))
-    return BestSearch(plan, scan_reader(plan.scan, context), shards, slice(offset, offset + count), clock)
+    return TopKSearch(plan, build_scan_reader(plan.scan, context), shards, slice(offset, offset + count), clock)
 
 
-def _rows(batch: pa.RecordBatch, scan: Scan, sources: Sequence[str | None]) -> list[tuple[Any, ...]]:
+def _batch_to_rows(batch: pa.RecordBatch, scan: Scan, sources: Sequence[str | None]) -> list[tuple[Any, ...]]:
     """Convert a shard's batch to tuples of SQL values in the scan's column order."""
     columns = []
     for column, source in zip(scan.columns, sources, strict=True):

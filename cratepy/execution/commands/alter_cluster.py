@@ -16,7 +16,7 @@ import msgspec
 import trio
 
 from cratepy import limits
-from cratepy.cluster.balance import Draining, draining
+from cratepy.cluster.balance import DrainStatus, get_drain_status
 from cratepy.cluster.rerouting import find_node
 from cratepy.errors import BadRequest, CrateError, NodeUnavailable, PeerUnavailable, RequestTimeout
 from cratepy.execution.access.primary_routing import newer_than
@@ -46,10 +46,10 @@ class Removed(msgspec.Struct, frozen=True):
     tables: int
 
 
-class Steering:
+class AlterClusterExecutor:
     """Executes ALTER CLUSTER statements.
 
-    ``value_of`` evaluates a constant expression, and ``remove_dangling`` deletes the files of dropped tables on this
+    ``evaluate_expression`` evaluates a constant expression, and ``remove_dangling`` deletes the files of dropped tables on this
     node.
     """
 
@@ -118,7 +118,7 @@ class Steering:
     async def _decommission(self, node: NodeInfo) -> None:
         state = self._cluster.state
         is_forced = state.setting("cluster.graceful_stop.force") is True
-        problem = _problem(node, draining(state, node.id))
+        problem = _stuck_shards_message(node, get_drain_status(state, node.id))
         if problem is not None and not is_forced:
             raise BadRequest(problem)
         if len(state.nodes) > 1:
@@ -164,11 +164,11 @@ class Steering:
         with trio.move_on_after(timeout_s):
             while True:
                 state = self._cluster.state
-                left = draining(state, node.id)
+                left = get_drain_status(state, node.id)
                 if not left.shards or node.id not in state.nodes:
                     return
                 if left.stuck and not is_forced:
-                    raise BadRequest(_problem(node, left) or "")
+                    raise BadRequest(_stuck_shards_message(node, left) or "")
                 await self._cluster.wait_for(newer_than(state), timeout_s=float("inf"))
         if not is_forced:
             raise BadRequest(
@@ -180,7 +180,7 @@ class Steering:
         self.stop_node()
 
 
-def _problem(node: NodeInfo, left: Draining) -> str | None:
+def _stuck_shards_message(node: NodeInfo, left: DrainStatus) -> str | None:
     """Return an error message if the node has shards that no other node can take, or None."""
     if not left.stuck:
         return None

@@ -21,7 +21,7 @@ if TYPE_CHECKING:
 replace = msgspec.structs.replace
 
 
-async def run_role(
+async def run_role_command(
     plan: RolePlan,
     context: StatementContext,
     cluster: ClusterService,

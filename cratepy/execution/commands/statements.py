@@ -27,7 +27,7 @@ from cratepy.errors import (
 )
 from cratepy.execution.distributed import messages
 from cratepy.execution.distributed.messages import Killed, KillJobs
-from cratepy.execution.engine.constants import constant_values
+from cratepy.execution.engine.constants import compute_constants
 from cratepy.execution.jobs import REPLICATION, JobRegistry
 from cratepy.execution.results import UNKNOWN_ROWS, Result
 from cratepy.execution.writes.growth import has_older_nodes
@@ -91,7 +91,6 @@ from cratepy.model.commands import (
 from cratepy.model.kept_conflicts import KEEP_CONFLICTS
 from cratepy.model.partitions import tables_with_shards
 from cratepy.model.plan import (
-    ChainPlan,
     CommandPlan,
     CopyFromPlan,
     CopyToPlan,
@@ -102,6 +101,7 @@ from cratepy.model.plan import (
     ExplainPlan,
     InsertPlan,
     KillPlan,
+    MultiStepPlan,
     Plan,
     PutRepositoryPlan,
     QueryPlan,
@@ -115,7 +115,7 @@ from cratepy.model.plan import (
 )
 from cratepy.model.relations import OutputColumn
 from cratepy.model.roles import Role
-from cratepy.model.setting_readers import without_effect
+from cratepy.model.setting_readers import find_no_effect_warnings
 from cratepy.model.state import ClusterState, TableState
 from cratepy.model.table_health import has_active_copies, wanted_replicas
 
@@ -134,7 +134,7 @@ async def run_command(command: Command, cluster: ClusterService) -> Result:
     command was built for an outdated version of the table and must be recompiled.
     """
     before = cluster.state
-    _check_known_to_all_nodes(command, cluster)
+    _check_supported_by_all_nodes(command, cluster)
     if isinstance(command, SwapTables) and command.active_shards:
         await _wait_active(command, cluster)
     try:
@@ -145,10 +145,10 @@ async def run_command(command: Command, cluster: ClusterService) -> Result:
         raise
     if isinstance(command, CreateTable) and command.definition.uuid in after.tables:
         await _wait_started(command.definition.uuid, cluster)
-    return Result(rowcount=affected(command, before, after), warnings=_warnings(command, after))
+    return Result(rowcount=command_rowcount(command, before, after), warnings=_warnings(command, after))
 
 
-def _check_known_to_all_nodes(command: Command, cluster: ClusterService) -> None:
+def _check_supported_by_all_nodes(command: Command, cluster: ClusterService) -> None:
     """Raise UnsupportedFeature if the command sets the table option for keeping type conflicts while older nodes exist.
 
     An older node would cast the conflicting values to the types of their keys.
@@ -188,19 +188,22 @@ async def _wait_active(command: SwapTables, cluster: ClusterService) -> None:
 def _warnings(command: Command, state: ClusterState) -> tuple[str, ...]:
     match command:
         case SetClusterSettings(settings=given):
-            return without_effect(given, of_cluster=True)
+            return find_no_effect_warnings(given, of_cluster=True)
         case AlterTableSettings(name=name, settings=given):
             table = state.table(name) if "number_of_replicas" in given else None
-            return (*without_effect(given, of_cluster=False), *(_too_many_replicas(table, state) if table else ()))
+            return (
+                *find_no_effect_warnings(given, of_cluster=False),
+                *(_replica_count_warnings(table, state) if table else ()),
+            )
         case CreateTable(definition=definition):
             table = state.tables.get(definition.uuid)
-            missing = _too_many_replicas(table, state) if table is not None else ()
-            return (*without_effect(definition.settings, of_cluster=False), *missing)
+            missing = _replica_count_warnings(table, state) if table is not None else ()
+            return (*find_no_effect_warnings(definition.settings, of_cluster=False), *missing)
         case _:
             return ()
 
 
-def _too_many_replicas(table: TableState, state: ClusterState) -> tuple[str, ...]:
+def _replica_count_warnings(table: TableState, state: ClusterState) -> tuple[str, ...]:
     """Return a warning if the table needs more shard copies than there are data nodes, or an empty tuple.
 
     Such a table can still be read and written, but has less redundancy than its settings suggest.
@@ -215,7 +218,7 @@ def _too_many_replicas(table: TableState, state: ClusterState) -> tuple[str, ...
     )
 
 
-def wants_no_rows(command: Command) -> str | None:
+def table_required_empty(command: Command) -> str | None:
     """Return the uuid of the table that must be empty for the command to run, or None.
 
     Adding a generated or identity column needs an empty table, because existing rows would have no value for it.
@@ -237,7 +240,7 @@ async def _wait_started(table_uuid: str, cluster: ClusterService) -> None:
         logger.warning("the primaries of table %s are not started yet", table_uuid)
 
 
-def affected(command: Command, before: ClusterState, after: ClusterState) -> int:
+def command_rowcount(command: Command, before: ClusterState, after: ClusterState) -> int:
     """Return the row count that CrateDB reports for a command, given the cluster states before and after it."""
     match command:
         case CreateTable():
@@ -249,7 +252,9 @@ def affected(command: Command, before: ClusterState, after: ClusterState) -> int
         case RerouteShard():
             return 1
         case ChangePrivileges() | GrantRoles():
-            return sum(_changed_entries(before.roles.get(name), after.roles.get(name)) for name in set(command.roles))
+            return sum(
+                _count_role_changes(before.roles.get(name), after.roles.get(name)) for name in set(command.roles)
+            )
         case CreateRole() | AlterRole():
             return 1
         case DropRole():
@@ -309,7 +314,7 @@ def affected(command: Command, before: ClusterState, after: ClusterState) -> int
             assert_never(command)
 
 
-def _changed_entries(before: Role | None, after: Role | None) -> int:
+def _count_role_changes(before: Role | None, after: Role | None) -> int:
     """Return how many of a role's privileges and granted roles were added, changed or removed."""
     if before is None or after is None:
         return 0
@@ -319,7 +324,7 @@ def _changed_entries(before: Role | None, after: Role | None) -> int:
     return len(roles) + sum(old.get(key) is not new.get(key) for key in old.keys() | new.keys())
 
 
-class Killer:
+class KillExecutor:
     """Executes KILL on this node and forwards it to all other nodes."""
 
     def __init__(self, *, cluster: ClusterService, jobs: JobRegistry) -> None:
@@ -336,7 +341,7 @@ class Killer:
         """
         job_id: str | None = None
         if plan.job_id is not None:
-            value = constant_values([plan.job_id], context)[0]
+            value = compute_constants([plan.job_id], context)[0]
             if not isinstance(value, str) or _UUID.fullmatch(value) is None:
                 raise SQLParseError(f"Can not parse job ID: '{value}'")
             job_id = value
@@ -389,14 +394,14 @@ async def explain(
     return Result(columns=columns, rows=list(lines))
 
 
-def classification(plan: Plan) -> str:
+def classify_plan(plan: Plan) -> str:
     """Return the statement type shown in sys.jobs_log and sys.jobs_metrics, following CrateDB's StatementClassifier."""
     match plan:
         case QueryPlan():
             return "SELECT"
         case InsertPlan():
             return "INSERT"
-        case UpdatePlan() | ChainPlan():
+        case UpdatePlan() | MultiStepPlan():
             return "UPDATE"
         case DeletePlan():
             return "DELETE"

@@ -22,7 +22,7 @@ import trio
 
 from cratepy import limits
 from cratepy.cluster.streams import Batch
-from cratepy.execution.batches import batch_bytes, compact, compressed_message, slices
+from cratepy.execution.batches import batch_bytes, compact, serialize_compressed, split_batch
 from cratepy.execution.cpu import Workers
 from cratepy.execution.distributed.spill import BatchBuffer
 from cratepy.model.plan import Broadcast, Gather, HashPartition, Output
@@ -55,7 +55,7 @@ class Streams(Protocol):
     def accept_stream(self, key: str) -> Receiver: ...
 
 
-class NobodyListens(Exception):
+class ReceiversClosed(Exception):
     """All receivers have closed their streams, so the sending phase may stop."""
 
 
@@ -100,27 +100,27 @@ class Outbox:
         # Gathered rows may be passed on to a client, which receives one batch at a time.
         is_gathered = isinstance(self._output, Gather)
         for piece in (
-            slices(batch)
+            split_batch(batch)
             if is_gathered
-            else slices(batch, limits.EXCHANGED_BATCH_ROWS, limits.COMPRESSED_BATCH_BYTES_MAX)
+            else split_batch(batch, limits.EXCHANGED_BATCH_ROWS, limits.COMPRESSED_BATCH_BYTES_MAX)
         ):
             message: pa.Buffer | None = None
             for target in targets:
                 if self._are_local[target]:
                     await self._send(target, piece)
                 else:
-                    message = await self._message(piece) if message is None else message
+                    message = await self._serialize(piece) if message is None else message
                     self._on_sent(message.size)
                     await self._send(target, (piece.schema, message))
 
-    async def _message(self, batch: pa.RecordBatch) -> pa.Buffer:
+    async def _serialize(self, batch: pa.RecordBatch) -> pa.Buffer:
         """Serialize a batch for another node. Large batches are compressed until compression fails to halve one."""
         size = batch_bytes(batch)
         if size <= limits.COMPACT_INLINE_BYTES_MAX:
             return compact(batch).serialize()
         if not self._compresses or size > limits.COMPRESSED_BATCH_BYTES_MAX:
             return await self._workers.compute(lambda: compact(batch).serialize())
-        message = await self._workers.compute(compressed_message, batch)
+        message = await self._workers.compute(serialize_compressed, batch)
         self._compresses = 2 * message.size <= size
         return message
 
@@ -133,7 +133,7 @@ class Outbox:
         except trio.BrokenResourceError:
             self._senders[target] = None
             if all(other is None for other in self._senders):
-                raise NobodyListens from None
+                raise ReceiversClosed from None
 
     def end(self, error: ErrorPair | None) -> None:
         """End all open streams, with the error if one is given."""
@@ -143,7 +143,7 @@ class Outbox:
 
 
 @asynccontextmanager
-async def outbox(
+async def open_outbox(
     streams: Streams,
     output: Output,
     workers: Workers,
@@ -167,7 +167,7 @@ async def outbox(
             senders.append(await streams.open_stream(receiver, key))  # noqa: PERF401 - end each if one fails
         box = Outbox(output, senders, [receiver == node_id for receiver in receivers], workers, on_sent)
         yield box
-    except NobodyListens:
+    except ReceiversClosed:
         return
     except BaseException as raised:
         pair = error_of(raised)
@@ -187,10 +187,10 @@ async def collect_all(pairs: Sequence[tuple[Receiver, BatchBuffer]]) -> None:
             async with locks[id(buffer)]:
                 await buffer.add(batch)
 
-    await _each(pairs, drain)
+    await _drain_concurrently(pairs, drain)
 
 
-async def pass_on(receivers: Sequence[Receiver], deliver: Callable[[pa.RecordBatch], Awaitable[bool]]) -> bool:
+async def forward_batches(receivers: Sequence[Receiver], deliver: Callable[[pa.RecordBatch], Awaitable[bool]]) -> bool:
     """Pass each batch to ``deliver`` as it arrives, one at a time, until ``deliver`` returns False.
 
     A slow ``deliver`` blocks the senders. Return True if all streams were read to the end.
@@ -204,7 +204,7 @@ async def pass_on(receivers: Sequence[Receiver], deliver: Callable[[pa.RecordBat
                     raise _EnoughError
 
     try:
-        await _each(receivers, drain)
+        await _drain_concurrently(receivers, drain)
     except _EnoughError:
         return False
     return True
@@ -214,7 +214,7 @@ class _EnoughError(Exception):
     """Raised inside :func:`forward_batches` to stop reading when no more rows are wanted."""
 
 
-async def _each(items: Sequence[_T], drain: Callable[[_T], Awaitable[None]]) -> None:
+async def _drain_concurrently(items: Sequence[_T], drain: Callable[[_T], Awaitable[None]]) -> None:
     """Call ``drain`` on all items concurrently. The first failure cancels the others and is raised."""
     if len(items) == 1:
         await drain(items[0])

@@ -82,7 +82,7 @@ class RunStatus(msgspec.Struct, frozen=True):
     run_id: str
 
 
-class RunFate(msgspec.Struct, frozen=True):
+class RunOutcome(msgspec.Struct, frozen=True):
     """The reply to RunStatus. ``failure`` is the name and message of the query's error on that node, or None if it has
     not failed.
     """

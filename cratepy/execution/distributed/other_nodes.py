@@ -19,19 +19,27 @@ from cratepy.errors import (
     error_from_wire,
 )
 from cratepy.execution.distributed import messages
-from cratepy.execution.distributed.messages import CancelRun, RunFailed, RunFate, RunPlan, RunStatus, Started, StartRun
-from cratepy.execution.distributed.runs import Run, RunTable
-from cratepy.execution.distributed.unroutable import Unroutable, node_stops, shards_missing
+from cratepy.execution.distributed.messages import (
+    CancelRun,
+    RunFailed,
+    RunOutcome,
+    RunPlan,
+    RunStatus,
+    Started,
+    StartRun,
+)
+from cratepy.execution.distributed.runs import QueryContext, QueryRegistry
+from cratepy.execution.distributed.unroutable import Unroutable, missing_shards_error, node_stopping_error
 from cratepy.model.relations import Values
 
 if TYPE_CHECKING:
     from cratepy.cluster.service import ClusterService
 
 
-class OtherNodes:
+class RemoteNodes:
     """The handler node's side of the query protocol. A query that fails on another node is failed here too."""
 
-    def __init__(self, *, cluster: ClusterService, runs: RunTable, name_of: Callable[[str], str]) -> None:
+    def __init__(self, *, cluster: ClusterService, runs: QueryRegistry, name_of: Callable[[str], str]) -> None:
         self._cluster = cluster
         self._transport = cluster.transport
         self._runs = runs
@@ -44,7 +52,7 @@ class OtherNodes:
         self._transport.register(messages.FAILED, RunFailed, self._on_failed)
         self._transport.on_connect(self._on_connect)
 
-    async def start(self, run: Run, others: Sequence[str], state_version: int) -> None:
+    async def start(self, run: QueryContext, others: Sequence[str], state_version: int) -> None:
         """Send the plan to the other nodes so that they start their phases.
 
         Raise StaleRouting if a node is unreachable, is stopping or lacks a shard. Any other failure is recorded on the
@@ -52,7 +60,9 @@ class OtherNodes:
         """
         if not others:
             return
-        request = StartRun(run_id=run.id, plan=messages.encode_plan(_for_others(run)), state_version=state_version)
+        request = StartRun(
+            run_id=run.id, plan=messages.encode_plan(_plan_for_remote_nodes(run)), state_version=state_version
+        )
         stale: dict[str, StaleRouting] = {}
 
         async def ask(node_id: str) -> None:
@@ -64,14 +74,14 @@ class OtherNodes:
                 error = NodeUnavailable(f"node [{self._name_of(node_id)}] is not connected")
                 stale[node_id] = Unroutable(error, nodes=(node_id,))
             except StaleRouting:
-                stale[node_id] = Unroutable(node_stops(self._name_of(node_id)), nodes=(node_id,))
+                stale[node_id] = Unroutable(node_stopping_error(self._name_of(node_id)), nodes=(node_id,))
             except RequestTimeout:
                 run.fail(NodeUnavailable(f"node [{self._name_of(node_id)}] did not answer in time"))
             except CrateError as refusal:
                 run.fail(refusal)
             else:
                 if started.missing:
-                    stale[node_id] = shards_missing(self._name_of(node_id), started.missing, self._cluster.state)
+                    stale[node_id] = missing_shards_error(self._name_of(node_id), started.missing, self._cluster.state)
 
         async with trio.open_nursery() as nursery:
             for node_id in others:
@@ -79,7 +89,7 @@ class OtherNodes:
         if stale:
             raise stale[min(stale)]
 
-    async def watch(self, run: Run, others: Sequence[str]) -> None:
+    async def watch(self, run: QueryContext, others: Sequence[str]) -> None:
         """Poll the other nodes until cancelled, and fail the query if it has failed on one of them.
 
         A node that cannot reach this one cannot report its failure.
@@ -88,11 +98,11 @@ class OtherNodes:
             await trio.sleep(limits.RUN_WATCH_S)
             for node_id in others:
                 try:
-                    fate: RunFate = await self._transport.request(
+                    fate: RunOutcome = await self._transport.request(
                         node_id,
                         messages.STATUS,
                         RunStatus(run.id),
-                        reply_type=RunFate,
+                        reply_type=RunOutcome,
                         timeout_s=limits.JOB_MESSAGE_TIMEOUT_S,
                     )
                 except (PeerUnavailable, RequestTimeout, CrateError):
@@ -115,7 +125,7 @@ class OtherNodes:
             run.fail(error_from_wire(request.name, request.message))
 
 
-def _for_others(run: Run) -> RunPlan:
+def _plan_for_remote_nodes(run: QueryContext) -> RunPlan:
     """Return the plan without the operators that only the handler node runs.
 
     Other nodes have no use for them, and a node of an earlier version could not decode all of them.

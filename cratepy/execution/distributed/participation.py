@@ -12,10 +12,10 @@ from cratepy.errors import NodeUnavailable, RequestTimeout, StaleRouting, error_
 from cratepy.execution.access.searchable_copies import SearchableCopies
 from cratepy.execution.access.sources import resolve_shards
 from cratepy.execution.distributed import messages
-from cratepy.execution.distributed.messages import CancelRun, RunFailed, RunFate, RunStatus, Started, StartRun
-from cratepy.execution.distributed.phases import NodeParts, run_phases
-from cratepy.execution.distributed.runs import Run, RunTable
-from cratepy.execution.distributed.unroutable import node_stops
+from cratepy.execution.distributed.messages import CancelRun, RunFailed, RunOutcome, RunStatus, Started, StartRun
+from cratepy.execution.distributed.phases import NodeServices, run_phases
+from cratepy.execution.distributed.runs import QueryContext, QueryRegistry
+from cratepy.execution.distributed.unroutable import node_stopping_error
 
 if TYPE_CHECKING:
     from cratepy.cluster.service import ClusterService
@@ -23,14 +23,16 @@ if TYPE_CHECKING:
 logger = logging.getLogger(__name__)
 
 
-class Participation:
+class RemoteExecution:
     """Serves other nodes' requests to start, cancel and check the phases of their queries on this node."""
 
-    def __init__(self, *, cluster: ClusterService, copies: SearchableCopies, parts: NodeParts, runs: RunTable) -> None:
+    def __init__(
+        self, *, cluster: ClusterService, copies: SearchableCopies, services: NodeServices, runs: QueryRegistry
+    ) -> None:
         self._cluster = cluster
         self._transport = cluster.transport
         self._copies = copies
-        self._parts = parts
+        self._services = services
         self._runs = runs
         self._nursery: trio.Nursery | None = None
 
@@ -60,36 +62,36 @@ class Participation:
             )
         if not await self._transport.wait_connected(source, timeout_s=limits.JOB_MESSAGE_TIMEOUT_S):
             raise NodeUnavailable(
-                f"node [{self._parts.name_of(self._parts.node_id)}] cannot reach the node that handles the statement"
+                f"node [{self._services.name_of(self._services.node_id)}] cannot reach the node that handles the statement"
             )
         plan = messages.decode_plan(request.plan)
-        shards, missing = resolve_shards(self._copies, plan.phases, self._parts.node_id)
+        shards, missing = resolve_shards(self._copies, plan.phases, self._services.node_id)
         if not missing:
             try:
-                await self._copies.settle(shards.values())
+                await self._copies.wait_until_replicated(shards.values())
             except StaleRouting:
                 missing = [f"{uuid}/{number}" for uuid, number in shards]
-        if self._runs.is_dead(request.run_id):
+        if self._runs.has_ended(request.run_id):
             return Started()
         if self._nursery is None:
             raise StaleRouting("the node is stopping")
         if missing:
             return Started(tuple(missing))
-        run = Run(id=request.run_id, handler_id=source, plan=plan, shards=shards)
+        run = QueryContext(id=request.run_id, handler_id=source, plan=plan, shards=shards)
         self._runs.add(run)
-        self._nursery.start_soon(self._take_part, run)
+        self._nursery.start_soon(self._run_local_phases, run)
         return Started()
 
-    async def _take_part(self, run: Run) -> None:
+    async def _run_local_phases(self, run: QueryContext) -> None:
         """Run this node's phases of a query, and notify the handler node if they fail."""
         has_ended = False
         try:
             with run.scope:
-                await run_phases(run, self._parts, None)
+                await run_phases(run, self._services, None)
             has_ended = True
         finally:
             if not has_ended:
-                run.fail(node_stops(self._parts.name_of(self._parts.node_id)))
+                run.fail(node_stopping_error(self._services.name_of(self._services.node_id)))
             self._runs.end(run)
             if run.error is not None:
                 name, message = error_to_wire(run.error)
@@ -103,8 +105,8 @@ class Participation:
         self._runs.stop(request.run_id)
 
     def _on_disconnect(self, node_id: str) -> None:
-        self._runs.on_node_lost(node_id, own_id=self._parts.node_id, name_of=self._parts.name_of)
+        self._runs.on_node_lost(node_id, own_id=self._services.node_id, name_of=self._services.name_of)
 
-    def _on_status(self, _: str, request: RunStatus) -> RunFate:
+    def _on_status(self, _: str, request: RunStatus) -> RunOutcome:
         error = self._runs.failure(request.run_id)
-        return RunFate(None if error is None else error_to_wire(error))
+        return RunOutcome(None if error is None else error_to_wire(error))

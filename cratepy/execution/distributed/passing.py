@@ -12,8 +12,8 @@ from collections.abc import Awaitable, Callable, Sequence
 import pyarrow as pa
 
 from cratepy.errors import BadRequest
-from cratepy.execution.batches import renamed
-from cratepy.execution.engine.constants import constant_values
+from cratepy.execution.batches import select_and_rename
+from cratepy.execution.engine.constants import compute_constants
 from cratepy.model.expressions import Column, Expression
 from cratepy.model.plan import StatementContext
 from cratepy.model.relations import ExchangeInput, Limit, Project, Relation, output_columns
@@ -21,7 +21,7 @@ from cratepy.records import dataclass
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)
-class Passing:
+class PassThrough:
     """A pass-through phase. ``columns`` are indexes into the exchange input, and ``names`` are their output field
     names.
     """
@@ -32,7 +32,7 @@ class Passing:
     limit: Limit | None
 
 
-def passing(relation: Relation) -> Passing | None:
+def as_pass_through(relation: Relation) -> PassThrough | None:
     """Return the relation as a pass-through phase, or None if it computes anything."""
     limit: Limit | None = None
     projects: list[Project] = []
@@ -50,7 +50,7 @@ def passing(relation: Relation) -> Passing | None:
     for project in reversed(projects):
         positions = {item.id: positions[_column_id(item.expression)] for item in project.items}
     outputs = output_columns(relation)
-    return Passing(
+    return PassThrough(
         input=below,
         columns=tuple(positions[column.id] for column in outputs),
         names=tuple(f"c{column.id}" for column in outputs),
@@ -63,11 +63,11 @@ def _column_id(expression: Expression) -> int:
     return expression.id
 
 
-class Passer:
+class PassThroughRunner:
     """Applies a :class:`PassThrough` to a stream of batches, tracking the offset and limit."""
 
     def __init__(
-        self, plan: Passing, context: StatementContext, deliver: Callable[[pa.RecordBatch], Awaitable[bool]]
+        self, plan: PassThrough, context: StatementContext, deliver: Callable[[pa.RecordBatch], Awaitable[bool]]
     ) -> None:
         self._plan = plan
         self._deliver = deliver
@@ -77,7 +77,7 @@ class Passer:
     def wants_rows(self) -> bool:
         return self._left is None or self._left > 0
 
-    async def give(self, batch: pa.RecordBatch) -> bool:
+    async def forward(self, batch: pa.RecordBatch) -> bool:
         """Apply the offset, limit and projection to a batch and deliver it. Return False if no more rows are wanted."""
         if self._skip > 0:
             skipped = min(self._skip, batch.num_rows)
@@ -86,7 +86,9 @@ class Passer:
         if self._left is not None:
             batch = batch.slice(0, self._left)
             self._left -= batch.num_rows
-        if batch.num_rows > 0 and not await self._deliver(renamed(batch, self._plan.columns, self._plan.names)):
+        if batch.num_rows > 0 and not await self._deliver(
+            select_and_rename(batch, self._plan.columns, self._plan.names)
+        ):
             return False
         return self.wants_rows
 
@@ -99,7 +101,7 @@ def limit_values(limit: Limit | None, context: StatementContext) -> tuple[int, i
     if limit is None:
         return 0, None
     expressions: Sequence[Expression] = [e for e in (limit.count, limit.offset) if e is not None]
-    values = iter(constant_values(expressions, context))
+    values = iter(compute_constants(expressions, context))
     count = next(values) if limit.count is not None else None
     offset = next(values) if limit.offset is not None else None
     for name, value in (("LIMIT", count), ("OFFSET", offset)):

@@ -13,7 +13,7 @@ from typing import Any, Final
 import msgspec
 
 from cratepy import limits
-from cratepy.execution.engine.constants import constant_values
+from cratepy.execution.engine.constants import compute_constants
 from cratepy.functions.evaluate import has_columns
 from cratepy.model.expressions import Call, Column, Expression, Literal
 from cratepy.model.plan import QueryPlan, StatementContext
@@ -40,18 +40,18 @@ class Sleeps:
         if known is None or known[0] is not plan:
             if len(self._known) >= limits.PLAN_CACHE_ENTRIES_MAX:
                 self._known.clear()
-            known = self._known[id(plan)] = (plan, tuple(_arguments(plan.phases)))
+            known = self._known[id(plan)] = (plan, tuple(_sleep_arguments(plan.phases)))
         if not known[1]:
             return 0.0
-        return sum(max(value, 0.0) for value in constant_values(known[1], context) if value is not None)
+        return sum(max(value, 0.0) for value in compute_constants(known[1], context) if value is not None)
 
 
-def _arguments(node: Any) -> list[Expression]:
+def _sleep_arguments(node: Any) -> list[Expression]:
     """Return the constant arguments of all ``pg_sleep`` calls in a plan node."""
     if isinstance(node, tuple | list):
-        return [found for part in node for found in _arguments(part)]
+        return [found for part in node for found in _sleep_arguments(part)]
     if type(node) in _WITHOUT_CALLS or not isinstance(node, msgspec.Struct):
         return []
     if isinstance(node, Call) and node.function in _SLEEPERS and not has_columns(node.arguments[0]):
         return [node.arguments[0]]
-    return [found for name in node.__struct_fields__ for found in _arguments(getattr(node, name))]
+    return [found for name in node.__struct_fields__ for found in _sleep_arguments(getattr(node, name))]

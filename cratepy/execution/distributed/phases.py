@@ -34,27 +34,35 @@ from cratepy.errors import (
     error_to_wire,
     first_cause,
 )
-from cratepy.execution.access.narrowing import narrowed
+from cratepy.execution.access.narrowing import reduce_scans
 from cratepy.execution.access.sources import Leaf, LocalSources, leaves, read_leaf
 from cratepy.execution.batches import batch_of_rows
 from cratepy.execution.cpu import Workers
-from cratepy.execution.distributed.exchange import Outbox, Receiver, Streams, collect_all, outbox, pass_on, stream_key
-from cratepy.execution.distributed.passing import Passer, passing
+from cratepy.execution.distributed.exchange import (
+    Outbox,
+    Receiver,
+    Streams,
+    collect_all,
+    forward_batches,
+    open_outbox,
+    stream_key,
+)
+from cratepy.execution.distributed.passing import PassThroughRunner, as_pass_through
 from cratepy.execution.distributed.profiles import Profiles
-from cratepy.execution.distributed.rivals import RivalNodes, has_rivals
-from cratepy.execution.distributed.runs import Run
+from cratepy.execution.distributed.rivals import RemoteTopKPeers, exchanges_top_k_keys
+from cratepy.execution.distributed.runs import QueryContext
 from cratepy.execution.distributed.spill import BatchBuffer
-from cratepy.execution.distributed.spilled_groups import SpilledGroups, spillable_grouping
-from cratepy.execution.distributed.unroutable import node_lost, node_stops, unroutable_error
+from cratepy.execution.distributed.spilled_groups import SpilledGroups, find_spillable_aggregation
+from cratepy.execution.distributed.unroutable import node_lost_error, node_stopping_error, unroutable_error
 from cratepy.execution.engine.engine import Engine
 from cratepy.execution.engine.failures import FilesNotDecoded, GroupsExhausted
 from cratepy.execution.engine.inputs import FileChunks, FragmentInput
 from cratepy.execution.engine.partitioning import Partitioning
-from cratepy.execution.engine.trees import has_repeated_part
+from cratepy.execution.engine.trees import has_subquery_or_recursion
 from cratepy.execution.external import ExternalData
 from cratepy.execution.jobs import JobRegistry, Operation
 from cratepy.execution.local_view import LocalView
-from cratepy.execution.running import run as run_operators
+from cratepy.execution.running import run_operators as run_operators
 from cratepy.functions.result_sizes import nested_too_deeply
 from cratepy.model.plan import Broadcast, HashPartition, Output, Phase
 from cratepy.model.relations import (
@@ -80,11 +88,11 @@ logger = logging.getLogger(__name__)
 #: Receives a batch of the last phase. Returns False if the client wants no more rows.
 Deliver = Callable[[pa.RecordBatch], Awaitable[bool]]
 #: Receives a partition number and a batch. Returns False if no more rows are wanted.
-Take = Callable[[int, pa.RecordBatch], Awaitable[bool]]
+ConsumeBatch = Callable[[int, pa.RecordBatch], Awaitable[bool]]
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)
-class NodeParts:
+class NodeServices:
     """The node's services and limits that phases use."""
 
     node_id: str
@@ -100,9 +108,9 @@ class NodeParts:
     profiles: Profiles = field(default_factory=Profiles)
     clock: Clock = field(default_factory=SystemClock)
     exchange_memory_bytes: int = limits.EXCHANGE_MEMORY_BYTES_MAX
-    phase_values_here_max: int = limits.PHASE_VALUES_HERE_MAX
+    phase_inline_values_max: int = limits.PHASE_VALUES_HERE_MAX
 
-    def sources(self, run: Run) -> LocalSources:
+    def sources(self, run: QueryContext) -> LocalSources:
         """Return the local data sources that the query's fragments can read."""
         return LocalSources(
             node_id=self.node_id,
@@ -114,39 +122,39 @@ class NodeParts:
         )
 
 
-async def run_phases(run: Run, parts: NodeParts, deliver: Deliver | None) -> None:
+async def run_phases(run: QueryContext, services: NodeServices, deliver: Deliver | None) -> None:
     """Run this node's phases of the query. Call this inside ``run.scope``; a failure is recorded in ``run.error``, not
     raised.
 
     ``deliver`` is given only on the handler node. ``run.is_drained`` is set if the last phase read all its inputs to
     the end.
     """
-    mine = [phase for phase in run.plan.phases if parts.node_id in phase.nodes]
+    mine = [phase for phase in run.plan.phases if services.node_id in phase.nodes]
     async with trio.open_nursery() as nursery:
 
         async def guarded(phase: Phase) -> None:
             try:
-                is_drained = await _run_phase(phase, run, parts, deliver)
+                is_drained = await _run_phase(phase, run, services, deliver)
             except Exception as raised:
-                run.fail(client_error(raised, job_id=run.job_id, name_of=parts.name_of))
+                run.fail(to_client_error(raised, job_id=run.job_id, name_of=services.name_of))
             else:
                 if phase.output is None:
                     run.is_drained = is_drained
-                    run.answer()
+                    run.mark_complete()
                     nursery.cancel_scope.cancel()  # The result is complete; stop the other phases.
 
         for phase in mine:
             nursery.start_soon(guarded, phase)
 
 
-def client_error(raised: Exception, *, job_id: str, name_of: Callable[[str], str]) -> CrateError:
+def to_client_error(raised: Exception, *, job_id: str, name_of: Callable[[str], str]) -> CrateError:
     """Convert an exception from a phase or statement into the error for the client. Log it if it is a bug."""
     cause = first_cause(raised)
     match cause:
         case CrateError():
             return cause
         case PeerUnavailable():
-            return node_lost(name_of(cause.node_id))
+            return node_lost_error(name_of(cause.node_id))
         case StaleRouting():
             return unroutable_error(cause)
         case RecursionError():
@@ -156,70 +164,72 @@ def client_error(raised: Exception, *, job_id: str, name_of: Callable[[str], str
             return InternalError(f"internal error, see the log of the node for job {job_id}")
 
 
-def _stream_error(raised: BaseException, run: Run, parts: NodeParts) -> CrateError:
+def _stream_error(raised: BaseException, run: QueryContext, services: NodeServices) -> CrateError:
     """Fail the query if necessary, and return its first error, to be sent to the receivers of a phase's stream.
 
     The error on the stream may arrive before the failure notification to the handler node, so the two must be the same.
     The client then sees the cause, not a cancellation that followed from it.
     """
     if isinstance(raised, Exception):
-        run.fail(client_error(raised, job_id=run.job_id, name_of=parts.name_of))
-    elif not run.is_stopped and run.handler_id != parts.node_id:
-        run.fail(node_stops(parts.name_of(parts.node_id)))  # the node is stopping
+        run.fail(to_client_error(raised, job_id=run.job_id, name_of=services.name_of))
+    elif not run.is_stopped and run.handler_id != services.node_id:
+        run.fail(node_stopping_error(services.name_of(services.node_id)))  # the node is stopping
     return run.error or JobKilled("Job killed.")
 
 
-async def _run_phase(phase: Phase, run: Run, parts: NodeParts, deliver: Deliver | None) -> bool:
+async def _run_phase(phase: Phase, run: QueryContext, services: NodeServices, deliver: Deliver | None) -> bool:
     """Run one phase on this node. Return True if it read its exchange inputs to the end."""
     with contextlib.ExitStack() as stack:
         operation = stack.enter_context(
-            parts.jobs.operation(
+            services.jobs.operation(
                 run.job_id, operation_name(phase.relation), context=run.plan.context, stopped_by=lambda: run.error
             )
         )
         if run.plan.context.is_profiled:
-            title = f"Phase {phase.id} on {parts.name_of(parts.node_id)}"
-            stack.enter_context(parts.profiles.measuring(title, operation, parts.clock))
-        receivers = _accept(phase, run, parts, stack)
+            title = f"Phase {phase.id} on {services.name_of(services.node_id)}"
+            stack.enter_context(services.profiles.measure(title, operation, services.clock))
+        receivers = _accept_streams(phase, run, services, stack)
 
-        async def compute(inputs: list[FragmentInput], take: Take) -> None:
+        async def compute(inputs: list[FragmentInput], consume: ConsumeBatch) -> None:
             try:
-                await _compute(phase, run, parts, inputs, operation, stack, take)
+                await _run_fragment(phase, run, services, inputs, operation, stack, consume)
             except FilesNotDecoded:
                 if operation.rows_given:
                     raise
-                for place, leaf in enumerate(leaves(phase.relation)):
-                    if isinstance(leaf, ExternalScan) and inputs[place].files:
-                        inputs[place] = await _read_external(leaf, run, parts, operation, stack)
-                await _compute(phase, run, parts, inputs, operation, stack, take)
+                for index, leaf in enumerate(leaves(phase.relation)):
+                    if isinstance(leaf, ExternalScan) and inputs[index].files:
+                        inputs[index] = await _read_external(leaf, run, services, operation, stack)
+                await _run_fragment(phase, run, services, inputs, operation, stack, consume)
 
         if phase.output is None:
             assert deliver is not None, "the last phase runs on the handler"
-            deliver = _counting(deliver, operation)
-            plan = passing(phase.relation)
+            deliver = _count_delivered_rows(deliver, operation)
+            plan = as_pass_through(phase.relation)
             if plan is not None:
-                passer = Passer(plan, run.plan.context, deliver)
+                passer = PassThroughRunner(plan, run.plan.context, deliver)
                 if not passer.wants_rows:
                     return False
                 senders = receivers[plan.input.phase]
                 if not _reads_system_tables(run.phase(plan.input.phase).relation):
-                    return await pass_on(senders, passer.give)
+                    return await forward_batches(senders, passer.forward)
                 # System tables are small and come from nodes that may leave at any time. Buffer them: until a row has
                 # been delivered, the query can be retried without a lost node.
-                buffer = _buffer(parts, operation, stack)
+                buffer = _create_buffer(services, operation, stack)
                 await collect_all([(sender, buffer) for sender in senders])
                 run.is_drained = True
                 for batch in await buffer.batches():
-                    if not await passer.give(batch):
+                    if not await passer.forward(batch):
                         break
                 return True
-            inputs = await _inputs(phase, run, parts, receivers, operation, stack)
+            inputs = await _collect_inputs(phase, run, services, receivers, operation, stack)
             run.is_drained = True
             await compute(inputs, lambda _, batch: deliver(batch))
             return True
-        inputs = await _inputs(phase, run, parts, receivers, operation, stack)
-        key = stream_key(run.id, phase=phase.id, sender=parts.node_id)
-        async with _outbox(phase.output, run.phase(phase.output.phase).nodes, key, run, parts, operation) as box:
+        inputs = await _collect_inputs(phase, run, services, receivers, operation, stack)
+        key = stream_key(run.id, phase=phase.id, sender=services.node_id)
+        async with _open_outbox(
+            phase.output, run.phase(phase.output.phase).nodes, key, run, services, operation
+        ) as box:
 
             async def send(partition: int, batch: pa.RecordBatch) -> bool:
                 await box.send(partition, batch)
@@ -230,36 +240,38 @@ async def _run_phase(phase: Phase, run: Run, parts: NodeParts, deliver: Deliver 
         return True
 
 
-def _outbox(
-    output: Output, receivers: Sequence[str], key: str, run: Run, parts: NodeParts, operation: Operation
+def _open_outbox(
+    output: Output, receivers: Sequence[str], key: str, run: QueryContext, services: NodeServices, operation: Operation
 ) -> contextlib.AbstractAsyncContextManager[Outbox]:
     """Open a phase's outgoing streams, counting the bytes sent in the node operation."""
 
     def on_sent(size: int) -> None:
         operation.bytes_sent += size
 
-    return outbox(
-        parts.streams,
+    return open_outbox(
+        services.streams,
         output,
-        parts.workers,
-        node_id=parts.node_id,
+        services.workers,
+        node_id=services.node_id,
         receivers=receivers,
         key=key,
-        error_of=lambda raised: error_to_wire(_stream_error(raised, run, parts)),
+        error_of=lambda raised: error_to_wire(_stream_error(raised, run, services)),
         on_sent=on_sent,
     )
 
 
-def _rivals(phase: Phase, run: Run, parts: NodeParts, operation: Operation, stack: contextlib.ExitStack) -> RivalNodes:
+def _open_top_k_peers(
+    phase: Phase, run: QueryContext, services: NodeServices, operation: Operation, stack: contextlib.ExitStack
+) -> RemoteTopKPeers:
     """Set up the streams over which the nodes of a top-k phase exchange their sort keys."""
     keys = {node: f"{stream_key(run.id, phase=phase.id, sender=node)}/keys" for node in phase.nodes}
-    own = keys.pop(parts.node_id)
-    receivers = [stack.enter_context(contextlib.closing(parts.streams.accept_stream(key))) for key in keys.values()]
-    opened = partial(_outbox, Broadcast(phase.id), list(keys), own, run, parts, operation)
-    return RivalNodes(phase.nodes.index(parts.node_id), opened, receivers)
+    own = keys.pop(services.node_id)
+    receivers = [stack.enter_context(contextlib.closing(services.streams.accept_stream(key))) for key in keys.values()]
+    opened = partial(_open_outbox, Broadcast(phase.id), list(keys), own, run, services, operation)
+    return RemoteTopKPeers(phase.nodes.index(services.node_id), opened, receivers)
 
 
-def _counting(deliver: Deliver, operation: Operation) -> Deliver:
+def _count_delivered_rows(deliver: Deliver, operation: Operation) -> Deliver:
     """Wrap ``deliver`` so that it counts the delivered rows in the node operation."""
 
     def counted(batch: pa.RecordBatch) -> Awaitable[bool]:
@@ -269,23 +281,25 @@ def _counting(deliver: Deliver, operation: Operation) -> Deliver:
     return counted
 
 
-def _accept(phase: Phase, run: Run, parts: NodeParts, stack: contextlib.ExitStack) -> dict[int, list[Receiver]]:
+def _accept_streams(
+    phase: Phase, run: QueryContext, services: NodeServices, stack: contextlib.ExitStack
+) -> dict[int, list[Receiver]]:
     """Accept the streams that this phase reads, grouped by sending phase. ``stack`` closes them."""
     receivers: dict[int, list[Receiver]] = {}
     for leaf in leaves(phase.relation):
         if isinstance(leaf, ExchangeInput) and leaf.phase not in receivers:
             receivers[leaf.phase] = []
             for sender in run.phase(leaf.phase).nodes:
-                receiver = parts.streams.accept_stream(stream_key(run.id, phase=leaf.phase, sender=sender))
+                receiver = services.streams.accept_stream(stream_key(run.id, phase=leaf.phase, sender=sender))
                 stack.callback(receiver.close)
                 receivers[leaf.phase].append(receiver)
     return receivers
 
 
-async def _inputs(
+async def _collect_inputs(
     phase: Phase,
-    run: Run,
-    parts: NodeParts,
+    run: QueryContext,
+    services: NodeServices,
     receivers: dict[int, list[Receiver]],
     operation: Operation,
     stack: contextlib.ExitStack,
@@ -294,22 +308,22 @@ async def _inputs(
     if run.ready_inputs is not None:
         return run.ready_inputs
     wanted = leaves(phase.relation)
-    local = await read_local(wanted, phase, run, parts)
+    local = await read_local(wanted, phase, run, services)
     buffers: dict[int, BatchBuffer] = {}
     for phase_id in receivers:
-        buffers[phase_id] = _buffer(parts, operation, stack)
+        buffers[phase_id] = _create_buffer(services, operation, stack)
     await collect_all([(receiver, buffers[i]) for i, of_phase in receivers.items() for receiver in of_phase])
     remaining = iter(local)
     inputs = []
     for leaf in wanted:
         if isinstance(leaf, ExternalScan):
             # Users expect rows that are neither aggregated nor sorted in file order, which parallel reading would lose.
-            is_alone = len(wanted) == 1 and not has_repeated_part(phase.relation)
+            is_alone = len(wanted) == 1 and not has_subquery_or_recursion(phase.relation)
             files = None
-            if _is_aggregated(phase.relation):
-                files = await parts.external.for_engine(leaf, run.plan.context, is_scanned_once=is_alone)
+            if _aggregates_or_sorts(phase.relation):
+                files = await services.external.files_for_engine(leaf, run.plan.context, is_scanned_once=is_alone)
             given = FragmentInput(output_columns(leaf), [], files=files)
-            inputs.append(given if files else await _read_external(leaf, run, parts, operation, stack))
+            inputs.append(given if files else await _read_external(leaf, run, services, operation, stack))
         elif isinstance(leaf, ExchangeInput):
             inputs.append(await buffers[leaf.phase].as_input(leaf.columns))
         else:
@@ -318,110 +332,112 @@ async def _inputs(
 
 
 async def _read_external(
-    leaf: ExternalScan, run: Run, parts: NodeParts, operation: Operation, stack: contextlib.ExitStack
+    leaf: ExternalScan, run: QueryContext, services: NodeServices, operation: Operation, stack: contextlib.ExitStack
 ) -> FragmentInput:
-    buffer = _buffer(parts, operation, stack)
-    await parts.external.read(leaf, run.plan.context, buffer.add)
+    buffer = _create_buffer(services, operation, stack)
+    await services.external.read(leaf, run.plan.context, buffer.add)
     return await buffer.as_input(output_columns(leaf))
 
 
-def _buffer(
-    parts: NodeParts, operation: Operation, stack: contextlib.ExitStack, memory_bytes: int | None = None
+def _create_buffer(
+    services: NodeServices, operation: Operation, stack: contextlib.ExitStack, memory_bytes: int | None = None
 ) -> BatchBuffer:
     """Create a buffer for batches that spills to disk. ``stack`` closes it."""
     buffer = BatchBuffer(
-        workers=parts.workers,
-        spill_path=parts.spill_path,
-        memory_bytes_max=parts.exchange_memory_bytes if memory_bytes is None else memory_bytes,
-        on_growth=operation.uses,
-        on_spill=operation.spills,
+        workers=services.workers,
+        spill_path=services.spill_path,
+        memory_bytes_max=services.exchange_memory_bytes if memory_bytes is None else memory_bytes,
+        on_growth=operation.record_memory_use,
+        on_spill=operation.record_spill,
     )
     stack.callback(buffer.close)
     return buffer
 
 
-def _is_aggregated(relation: Relation) -> bool:
+def _aggregates_or_sorts(relation: Relation) -> bool:
     """Return True if the relation contains an aggregation or a sort."""
-    return isinstance(relation, Aggregation | Sort) or any(map(_is_aggregated, children(relation)))
+    return isinstance(relation, Aggregation | Sort) or any(map(_aggregates_or_sorts, children(relation)))
 
 
 def _reads_system_tables(relation: Relation) -> bool:
     return any(isinstance(leaf, SystemScan) for leaf in leaves(relation))
 
 
-async def read_local(wanted: Sequence[Leaf], phase: Phase, run: Run, parts: NodeParts) -> list[FragmentInput]:
+async def read_local(
+    wanted: Sequence[Leaf], phase: Phase, run: QueryContext, services: NodeServices
+) -> list[FragmentInput]:
     """Read the inputs of the leaves that scan local shards or system tables, all on one worker thread."""
     local = [leaf for leaf in wanted if not isinstance(leaf, ExchangeInput | ExternalScan)]
     if not local:
         return []
-    sources = parts.sources(run)
+    sources = services.sources(run)
     context = run.plan.context
 
     def read() -> list[FragmentInput]:
         return [read_leaf(leaf, phase, context, sources) for leaf in local]
 
-    return await parts.workers.compute(read)
+    return await services.workers.compute(read)
 
 
-async def _compute(
+async def _run_fragment(
     phase: Phase,
-    run: Run,
-    parts: NodeParts,
+    run: QueryContext,
+    services: NodeServices,
     inputs: Sequence[FragmentInput],
     operation: Operation,
     stack: contextlib.ExitStack,
-    take: Take,
+    consume: ConsumeBatch,
 ) -> None:
     """Run the phase's fragment and pass its batches to ``consume``, until that returns False."""
     context = run.plan.context
-    rivals = _rivals(phase, run, parts, operation, stack) if has_rivals(phase, run.plan) else None
-    relation, inputs = await narrowed(
-        phase.relation, inputs, context, engine=parts.engine, workers=parts.workers, rivals=rivals
+    peers = _open_top_k_peers(phase, run, services, operation, stack) if exchanges_top_k_keys(phase, run.plan) else None
+    relation, inputs = await reduce_scans(
+        phase.relation, inputs, context, engine=services.engine, workers=services.workers, peers=peers
     )
-    if rivals is not None:
-        await rivals.abstain()
+    if peers is not None:
+        await peers.skip_exchange()
     operation.rows_read = sum(given.row_count for given in inputs if not isinstance(given.files, FileChunks))
     partitioning = _partitioning(phase, run)
     if partitioning is None:
-        ran = await run_operators(
+        result = await run_operators(
             relation,
             inputs,
             context,
-            engine=parts.engine,
-            workers=parts.workers,
-            values_here_max=parts.phase_values_here_max,
+            engine=services.engine,
+            workers=services.workers,
+            inline_values_max=services.phase_inline_values_max,
         )
-        batches = ran.batches
-        if ran.rows is not None:
-            batches = [batch_of_rows(ran.rows, output_columns(phase.relation))] if ran.rows else []
+        batches = result.batches
+        if result.rows is not None:
+            batches = [batch_of_rows(result.rows, output_columns(phase.relation))] if result.rows else []
         if batches is not None:
             for batch in batches:
-                if batch.num_rows > 0 and not await take(0, batch):
+                if batch.num_rows > 0 and not await consume(0, batch):
                     return
             return
     while True:
-        grouping = spillable_grouping(relation)
+        grouping = find_spillable_aggregation(relation)
         try:
-            async with parts.engine.open(
+            async with services.engine.open(
                 relation,
                 inputs,
                 context,
                 partitioning=partitioning,
-                tells_of_groups=grouping is not None,
+                raise_on_group_overflow=grouping is not None,
             ) as fragment:
                 while (item := await fragment.receive()) is not None:
                     partition, batch = item
-                    if batch.num_rows > 0 and not await take(partition, batch):
+                    if batch.num_rows > 0 and not await consume(partition, batch):
                         break
                 return
         except GroupsExhausted:
             assert grouping is not None
-        new_buffer = partial(_buffer, parts, operation, stack)
-        spilled = SpilledGroups(context, engine=parts.engine, workers=parts.workers, new_buffer=new_buffer)
-        relation, inputs = await spilled.without(grouping, relation, inputs)
+        new_buffer = partial(_create_buffer, services, operation, stack)
+        spilled = SpilledGroups(context, engine=services.engine, workers=services.workers, new_buffer=new_buffer)
+        relation, inputs = await spilled.replace_aggregation(grouping, relation, inputs)
 
 
-def _partitioning(phase: Phase, run: Run) -> Partitioning | None:
+def _partitioning(phase: Phase, run: QueryContext) -> Partitioning | None:
     """Return how the phase's output is hash-partitioned, or None if it is not or there is only one receiver."""
     if not isinstance(phase.output, HashPartition) or (count := len(run.phase(phase.output.phase).nodes)) == 1:
         return None

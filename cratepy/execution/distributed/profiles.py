@@ -13,7 +13,7 @@ from cratepy import limits
 from cratepy.clock import Clock
 from cratepy.cluster.service import ClusterService
 from cratepy.errors import CrateError, PeerUnavailable, RequestTimeout
-from cratepy.execution.engine.measures import FRAMES, frame_lines
+from cratepy.execution.engine.measures import PROFILED_DATA_FRAMES, profile_lines
 from cratepy.execution.jobs import Operation
 from cratepy.model.plan import QueryPlan
 
@@ -37,14 +37,14 @@ class Profiles:
         cluster.transport.register(PROFILE, Profile, lambda _source, asked: self._take(asked.job_id))
 
     @contextlib.contextmanager
-    def measuring(self, title: str, operation: Operation, clock: Clock) -> Iterator[None]:
+    def measure(self, title: str, operation: Operation, clock: Clock) -> Iterator[None]:
         """Measure the phase that runs in the ``with`` block, and store its profile lines under its job."""
         frames: list[Any] = []
-        began, before = clock.monotonic(), FRAMES.set(frames)
+        began, before = clock.monotonic(), PROFILED_DATA_FRAMES.set(frames)
         try:
             yield
         finally:
-            FRAMES.reset(before)
+            PROFILED_DATA_FRAMES.reset(before)
             lines = self._lines.setdefault(operation.entry.job_id, [])
             lines.append(
                 f"{title}: rows={operation.rows_given}, time={(clock.monotonic() - began) * 1000:.3f} ms, "
@@ -53,11 +53,11 @@ class Profiles:
             )
             # A failed phase has no execution plan to read metrics from.
             if not isinstance(sys.exception(), Exception):
-                lines += [line for frame in frames for line in frame_lines(*frame)]
+                lines += [line for frame in frames for line in profile_lines(*frame)]
             if len(self._lines) > limits.PROFILES_MAX:
                 del self._lines[next(iter(self._lines))]
 
-    async def gathered(self, job_id: str, plan: QueryPlan, cluster: ClusterService) -> list[str]:
+    async def collect(self, job_id: str, plan: QueryPlan, cluster: ClusterService) -> list[str]:
         """Fetch and return a job's profile lines from all nodes that ran its phases, including this one."""
         lines: list[str] = []
         phases = [phase for one in (plan, *(sub.plan for sub in plan.subplans)) for phase in one.phases]

@@ -26,27 +26,27 @@ from cratepy.errors import (
 from cratepy.execution.access.key_reads import KeyReads
 from cratepy.execution.access.materialized_rows import MaterializedRows
 from cratepy.execution.access.searchable_copies import SearchableCopies
-from cratepy.execution.access.sources import leaves, needed_phases, read_leaf, resolve_shards
+from cratepy.execution.access.sources import leaves, prune_partitions, read_leaf, resolve_shards
 from cratepy.execution.access.table_counts import TableCounts
-from cratepy.execution.access.top_k import BestOf, BestSearch, begin_best, best_of
+from cratepy.execution.access.top_k import TopKPlan, TopKSearch, as_top_k_plan, create_top_k_search
 from cratepy.execution.batches import batch_of_rows
 from cratepy.execution.distributed.messages import RunPlan
-from cratepy.execution.distributed.other_nodes import OtherNodes
-from cratepy.execution.distributed.participation import Participation
+from cratepy.execution.distributed.other_nodes import RemoteNodes
+from cratepy.execution.distributed.participation import RemoteExecution
 from cratepy.execution.distributed.pg_sleep import Sleeps
-from cratepy.execution.distributed.phases import NodeParts, client_error, run_phases
+from cratepy.execution.distributed.phases import NodeServices, run_phases, to_client_error
 from cratepy.execution.distributed.query_stream import OnEnd, QueryStream
-from cratepy.execution.distributed.runs import Run, RunTable
+from cratepy.execution.distributed.runs import QueryContext, QueryRegistry
 from cratepy.execution.distributed.spill import BatchBuffer
-from cratepy.execution.distributed.subqueries import materialize, with_subqueries
-from cratepy.execution.distributed.unbinding import copy_bound_operands
-from cratepy.execution.distributed.unroutable import Unroutable, failed_or_elsewhere, shards_missing
+from cratepy.execution.distributed.subqueries import evaluate_subqueries, materialize
+from cratepy.execution.distributed.unbinding import inline_bound_operands
+from cratepy.execution.distributed.unroutable import Unroutable, missing_shards_error, shard_failure_error
 from cratepy.execution.engine.inputs import FragmentInput
 from cratepy.execution.jobs import Job
 from cratepy.execution.results import Result
 from cratepy.execution.rows.constant_rows import constant_row
-from cratepy.execution.running import Ran
-from cratepy.execution.running import run as run_operators
+from cratepy.execution.running import OperatorResult
+from cratepy.execution.running import run_operators as run_operators
 from cratepy.model.plan import MATERIALIZED_FOR_STEPS, QueryPlan, StatementContext, direct_leaf
 from cratepy.model.relations import ExchangeInput, ExternalScan, KeyRead, RowCount
 
@@ -58,17 +58,19 @@ if TYPE_CHECKING:
 class QueryRunner:
     """Executes the queries for which this node is the handler node."""
 
-    def __init__(self, *, cluster: ClusterService, store: ShardStore, parts: NodeParts, runs: RunTable) -> None:
+    def __init__(
+        self, *, cluster: ClusterService, store: ShardStore, services: NodeServices, runs: QueryRegistry
+    ) -> None:
         self._cluster = cluster
         self._transport = cluster.transport
         self._copies = SearchableCopies(cluster=cluster, store=store)
-        self._parts = parts
+        self._services = services
         self._runs = runs
-        self.key_reads = KeyReads(cluster=cluster, store=store, engine=parts.engine, workers=parts.workers)
+        self.key_reads = KeyReads(cluster=cluster, store=store, engine=services.engine, workers=services.workers)
         self._counts = TableCounts(cluster=cluster, store=store)
         self._nursery: trio.Nursery | None = None
-        self._others = OtherNodes(cluster=cluster, runs=runs, name_of=parts.name_of)
-        self._participation = Participation(cluster=cluster, copies=self._copies, parts=parts, runs=runs)
+        self._remote_nodes = RemoteNodes(cluster=cluster, runs=runs, name_of=services.name_of)
+        self._remote_execution = RemoteExecution(cluster=cluster, copies=self._copies, services=services, runs=runs)
         self._sleeps = Sleeps()
 
     def start(self, nursery: trio.Nursery) -> None:
@@ -76,14 +78,14 @@ class QueryRunner:
         self._nursery = nursery
         self.key_reads.register()
         self._counts.register()
-        self._others.register()
-        self._parts.profiles.register(self._cluster)
-        self._participation.start(nursery)
+        self._remote_nodes.register()
+        self._services.profiles.register(self._cluster)
+        self._remote_execution.start(nursery)
 
     def stop(self) -> None:
         """Refuse new queries. This node's tasks end before the other nodes have all learned that it is stopping."""
         self._nursery = None
-        self._participation.stop()
+        self._remote_execution.stop()
 
     async def query(
         self,
@@ -93,7 +95,7 @@ class QueryRunner:
         *,
         state_version: int,
         on_end: OnEnd,
-        may_give_rows: bool = False,
+        allow_tuple_rows: bool = False,
         materialized: dict[int, MaterializedRows] | None = None,
     ) -> Result:
         """Run a query as part of the job, and return when its first rows are available or it is known to have none.
@@ -111,16 +113,16 @@ class QueryRunner:
                 sleep_s = self._sleeps.seconds(plan, context)
                 if sleep_s > 0:
                     await trio.sleep(sleep_s)
-                ran = Ran(rows=await self._read_directly(plan, context))
-                if ran.rows is None:
+                result = OperatorResult(rows=await self._read_directly(plan, context))
+                if result.rows is None:
                     run = self._new_run(job, plan, context, materialized)
                     try:
-                        await self._copies.settle(run.shards.values())
-                        ran = await self._run_short(run)
+                        await self._copies.wait_until_replicated(run.shards.values())
+                        result = await self._try_run_small_query(run)
                     except (ShardFailed, ShardUnavailable) as failure:
-                        raise failed_or_elsewhere(failure, run.plan.phases, self._cluster.state) from failure
+                        raise shard_failure_error(failure, run.plan.phases, self._cluster.state) from failure
         except Exception as raised:
-            error = self._told(raised, job)
+            error = self._to_client_error(raised, job)
             on_end(error, 0)
             if error is raised:
                 raise
@@ -128,20 +130,22 @@ class QueryRunner:
         except BaseException:
             on_end(JobKilled("Job killed."), 0)
             raise
-        if ran.rows is not None:
-            on_end(None, len(ran.rows))
-            if may_give_rows:
-                return Result(columns=plan.columns, rows=ran.rows)
-            return Result(columns=plan.columns, batches=[batch_of_rows(ran.rows, plan.columns)] if ran.rows else [])
-        if ran.batches is not None:
-            on_end(None, sum(batch.num_rows for batch in ran.batches))
-            return Result(columns=plan.columns, batches=ran.batches)
+        if result.rows is not None:
+            on_end(None, len(result.rows))
+            if allow_tuple_rows:
+                return Result(columns=plan.columns, rows=result.rows)
+            return Result(
+                columns=plan.columns, batches=[batch_of_rows(result.rows, plan.columns)] if result.rows else []
+            )
+        if result.batches is not None:
+            on_end(None, sum(batch.num_rows for batch in result.batches))
+            return Result(columns=plan.columns, batches=result.batches)
         if self._nursery is None:
             error = JobKilled("Job killed. The node is shutting down")
             on_end(error, 0)
             raise error
         stream = QueryStream(on_end)
-        self._nursery.start_soon(self._drive, job, run, state_version, stream)
+        self._nursery.start_soon(self._run_query_task, job, run, state_version, stream)
         first = await stream.receive()
         if first is None:
             return Result(columns=plan.columns)
@@ -161,18 +165,20 @@ class QueryRunner:
         run = partial(
             self.query, job, state_version=state_version, on_end=lambda _error, _rows: None, materialized=materialized
         )
-        parts = self._parts
+        services = self._services
         for subplan in plan.subplans:
             if not subplan.is_materialized:
                 continue
             kept = job.materialized if subplan.kind == MATERIALIZED_FOR_STEPS else materialized
             if subplan.slot not in kept:
                 # All WITH queries of a statement share one memory limit.
-                memory_bytes = parts.exchange_memory_bytes // len(plan.subplans)
-                buffer = BatchBuffer(workers=parts.workers, spill_path=parts.spill_path, memory_bytes_max=memory_bytes)
+                memory_bytes = services.exchange_memory_bytes // len(plan.subplans)
+                buffer = BatchBuffer(
+                    workers=services.workers, spill_path=services.spill_path, memory_bytes_max=memory_bytes
+                )
                 kept[subplan.slot] = await materialize(await run(subplan.plan, context), buffer)
             materialized[subplan.slot] = kept[subplan.slot]
-        return await with_subqueries(plan, context, run)
+        return await evaluate_subqueries(plan, context, run)
 
     async def _read_directly(self, plan: QueryPlan, context: StatementContext) -> list[tuple[Any, ...]] | None:
         """Execute a key lookup or a table row count, which need no phases, and return its rows.
@@ -193,78 +199,80 @@ class QueryRunner:
         """Return the table's row count as of its last refresh. Raise RelationUnknown or ShardUnavailable."""
         return await self._counts.count(table)
 
-    def _told(self, raised: Exception, job: Job) -> Exception:
+    def _to_client_error(self, raised: Exception, job: Job) -> Exception:
         """Convert an exception into the error for the client, except StaleRouting, which the caller retries."""
         if isinstance(raised, StaleRouting):
             return raised
-        return client_error(raised, job_id=job.context.job_id, name_of=self._parts.name_of)
+        return to_client_error(raised, job_id=job.context.job_id, name_of=self._services.name_of)
 
     def _new_run(
         self, job: Job, plan: QueryPlan, context: StatementContext, materialized: dict[int, MaterializedRows]
-    ) -> Run:
+    ) -> QueryContext:
         """Create the state for one execution: prune partitions, look up local shards, and adapt the plan to the oldest
         node.
         """
-        phases = needed_phases(plan.phases, self._cluster.state, context)
-        shards, missing = resolve_shards(self._copies, phases, self._parts.node_id)
+        phases = prune_partitions(plan.phases, self._cluster.state, context)
+        shards, missing = resolve_shards(self._copies, phases, self._services.node_id)
         if missing:
-            raise shards_missing(self._parts.name_of(self._parts.node_id), missing, self._cluster.state)
-        oldest = min(self._transport.messages(node_id) for phase in phases for node_id in phase.nodes)
+            raise missing_shards_error(self._services.name_of(self._services.node_id), missing, self._cluster.state)
+        oldest = min(self._transport.message_version(node_id) for phase in phases for node_id in phase.nodes)
         if oldest < 4:
-            phases = copy_bound_operands(phases)
-        return Run(
+            phases = inline_bound_operands(phases)
+        return QueryContext(
             id=job.next_run_id(),
-            handler_id=self._parts.node_id,
+            handler_id=self._services.node_id,
             plan=RunPlan(phases=phases, context=context, has_current_nodes=oldest >= 3),
             shards=shards,
             materialized=materialized,
         )
 
-    async def _run_short(self, run: Run) -> Ran:
+    async def _try_run_small_query(self, run: QueryContext) -> OperatorResult:
         """Try to run a query that is one small local phase in the caller's task.
 
         If the returned result has neither rows nor batches, the query must run as a stream. Inputs that were already
         read are then kept in ``run``.
         """
         if len(run.plan.phases) != 1 or run.plan.context.is_profiled:
-            return Ran()
+            return OperatorResult()
         phase = run.plan.phases[0]
-        assert phase.nodes == (self._parts.node_id,), "the last phase runs on the handler"
-        context, parts = run.plan.context, self._parts
+        assert phase.nodes == (self._services.node_id,), "the last phase runs on the handler"
+        context, services = run.plan.context, self._services
         constant = constant_row(phase.relation, context)
         if constant is not None:
-            return Ran(rows=[constant])
+            return OperatorResult(rows=[constant])
         wanted = leaves(phase.relation)
         if any(isinstance(leaf, ExternalScan) for leaf in wanted):
-            return Ran()
-        sources = parts.sources(run)
+            return OperatorResult()
+        sources = services.sources(run)
 
         def read() -> list[FragmentInput]:
             return [read_leaf(leaf, phase, context, sources) for leaf in wanted if not isinstance(leaf, ExchangeInput)]
 
-        def search_best(best: BestOf) -> BestSearch | None:
-            search = begin_best(best, phase, context, sources, parts.clock)
+        def search_best(best: TopKPlan) -> TopKSearch | None:
+            search = create_top_k_search(best, phase, context, sources, services.clock)
             if search is not None:
-                search.read_quick()
+                search.read_sequentially()
             return search
 
         self._runs.add(run)
         try:
-            with parts.jobs.operation(run.job_id, "collect", stopped_by=lambda: run.error):
-                best = best_of(phase.relation)
-                search = None if best is None else await parts.workers.compute(search_best, best)
+            with services.jobs.operation(run.job_id, "collect", stopped_by=lambda: run.error):
+                best = as_top_k_plan(phase.relation)
+                search = None if best is None else await services.workers.compute(search_best, best)
                 if search is not None:
-                    return Ran(rows=await search.finish(parts.workers) if search.rest else search.rows())
-                ran = await run_operators(
-                    phase.relation, read if wanted else (), context, engine=parts.engine, workers=parts.workers
+                    return OperatorResult(
+                        rows=await search.finish(services.workers) if search.unread_shards else search.merge_rows()
+                    )
+                result = await run_operators(
+                    phase.relation, read if wanted else (), context, engine=services.engine, workers=services.workers
                 )
-            if ran.rows is None and ran.batches is None:
-                run.ready_inputs = list(ran.inputs)
-            return ran
+            if result.rows is None and result.batches is None:
+                run.ready_inputs = list(result.inputs)
+            return result
         finally:
             self._runs.end(run)
 
-    async def _drive(self, job: Job, run: Run, state_version: int, stream: QueryStream) -> None:
+    async def _run_query_task(self, job: Job, run: QueryContext, state_version: int, stream: QueryStream) -> None:
         """Run a query as a task, and end its stream with the outcome."""
         error: Exception | None = JobKilled("Job killed. The node is shutting down")
         try:
@@ -272,45 +280,47 @@ class QueryRunner:
                 await self._run(run, state_version, stream)
             error = None
         except Exception as raised:
-            error = self._told(raised, job)
+            error = self._to_client_error(raised, job)
         finally:
             stream.end(error)
 
-    async def _run(self, run: Run, state_version: int, stream: QueryStream) -> None:
+    async def _run(self, run: QueryContext, state_version: int, stream: QueryStream) -> None:
         """Run the query's phases on all nodes, deliver its rows to ``stream``, and raise its error if it fails."""
-        others = sorted(run.node_ids - {self._parts.node_id})
+        others = sorted(run.node_ids - {self._services.node_id})
         self._runs.add(run)
         try:
             with run.scope:
-                await self._others.start(run, others, state_version)
+                await self._remote_nodes.start(run, others, state_version)
                 if not others:
-                    await run_phases(run, self._parts, stream.deliver)
+                    await run_phases(run, self._services, stream.deliver)
                 else:
-                    await self._run_watched(run, others, stream)
+                    await self._run_and_monitor(run, others, stream)
         finally:
             self._runs.end(run)
             if not run.is_drained:
                 for node_id in others:
-                    self._others.cancel(node_id, run.id)
+                    self._remote_nodes.cancel(node_id, run.id)
         if isinstance(run.error, NodeUnavailable) and not stream.rows:
             # The client has not seen a row yet, so the statement can be retried on the remaining nodes.
-            raise Unroutable(run.error, nodes=[node_id for node_id in others if not self._transport.connected(node_id)])
+            raise Unroutable(
+                run.error, nodes=[node_id for node_id in others if not self._transport.is_connected(node_id)]
+            )
         if isinstance(run.error, ShardFailed | ShardUnavailable) and not stream.rows:
-            raise failed_or_elsewhere(run.error, run.plan.phases, self._cluster.state)
+            raise shard_failure_error(run.error, run.plan.phases, self._cluster.state)
         if run.error is not None:
             raise run.error
         await stream.release()
 
-    async def _run_watched(self, run: Run, others: list[str], stream: QueryStream) -> None:
+    async def _run_and_monitor(self, run: QueryContext, others: list[str], stream: QueryStream) -> None:
         """Run the local phases while polling the other nodes for failures, holding the first rows back for a possible
         retry.
         """
         failure: Exception | None = None
         async with trio.open_nursery() as nursery:
-            nursery.start_soon(self._others.watch, run, others)
+            nursery.start_soon(self._remote_nodes.watch, run, others)
             nursery.start_soon(stream.release, limits.RESULT_HELD_S)
             try:
-                await run_phases(run, self._parts, stream.deliver_later)
+                await run_phases(run, self._services, stream.deliver_or_hold)
             except Exception as raised:  # re-raised below, because the nursery would wrap it
                 failure = raised
             nursery.cancel_scope.cancel()

@@ -30,7 +30,7 @@ class QueryStream:
         self._is_released = False
         self._releasing = trio.Lock()
 
-    async def deliver_later(self, batch: pa.RecordBatch) -> bool:
+    async def deliver_or_hold(self, batch: pa.RecordBatch) -> bool:
         """Deliver a batch, but hold the first ones back until :meth:`release` is called or too many have accumulated.
 
         As long as the client has seen no row, a query that loses a node can be retried on other shard copies.

@@ -15,10 +15,10 @@ import pyarrow as pa
 import trio
 
 from cratepy import limits
-from cratepy.execution.access.block_rows import takes_all_ways
-from cratepy.execution.distributed.exchange import Outbox, Receiver, pass_on
+from cratepy.execution.access.block_rows import forces_optimizations
+from cratepy.execution.distributed.exchange import Outbox, Receiver, forward_batches
 from cratepy.execution.distributed.messages import RunPlan
-from cratepy.execution.engine.trees import limit_end, named_columns
+from cratepy.execution.engine.trees import limit_end, referenced_column_ids
 from cratepy.model.plan import Phase
 from cratepy.model.relations import Limit, Project, Scan, Sort, output_columns
 
@@ -26,7 +26,7 @@ from cratepy.model.relations import Limit, Project, Scan, Sort, output_columns
 _VALUES_MIN: Final = 2_048
 
 
-def has_rivals(phase: Phase, plan: RunPlan) -> bool:
+def exchanges_top_k_keys(phase: Phase, plan: RunPlan) -> bool:
     """Return True if the nodes of this phase exchange top-k sort keys. Every node reaches the same decision.
 
     A limit in a phase on several nodes is always a partial one, and the handler node applies the final limit.
@@ -37,12 +37,12 @@ def has_rivals(phase: Phase, plan: RunPlan) -> bool:
     match relation:
         case Limit(Sort(Scan() as scan)) if len(phase.nodes) > 1 and plan.has_current_nodes:
             count = limit_end(relation, plan.context) or 0
-            values = count * (len(output_columns(scan)) - len(named_columns(relation)))
-            return 0 < count <= limits.TOP_ROWS_MAX and (values >= _VALUES_MIN or takes_all_ways(plan.context))
+            values = count * (len(output_columns(scan)) - len(referenced_column_ids(relation)))
+            return 0 < count <= limits.TOP_ROWS_MAX and (values >= _VALUES_MIN or forces_optimizations(plan.context))
     return False
 
 
-class RivalNodes:
+class RemoteTopKPeers:
     """The streams to and from the other nodes of a top-k phase.
 
     ``open_outbox`` opens the streams to them, and ``receivers`` are the streams from them.
@@ -50,15 +50,15 @@ class RivalNodes:
 
     def __init__(
         self,
-        place: int,
-        opened: Callable[[], contextlib.AbstractAsyncContextManager[Outbox]],
+        node_index: int,
+        open_outbox: Callable[[], contextlib.AbstractAsyncContextManager[Outbox]],
         receivers: list[Receiver],
     ) -> None:
-        self.place = place
-        self._opened, self._receivers = opened, receivers
-        self._has_told = False
+        self.node_index = node_index
+        self._open_outbox, self._receivers = open_outbox, receivers
+        self._has_sent = False
 
-    async def compare(self, keys: pa.RecordBatch) -> list[pa.RecordBatch]:
+    async def exchange_keys(self, keys: pa.RecordBatch) -> list[pa.RecordBatch]:
         found: list[pa.RecordBatch] = []
 
         async def keep(batch: pa.RecordBatch) -> bool:
@@ -67,20 +67,20 @@ class RivalNodes:
 
         # Send and receive concurrently: long keys may exceed what a stream accepts before it is read.
         async with trio.open_nursery() as nursery:
-            nursery.start_soon(self._tell, keys)
-            await pass_on(self._receivers, keep)
+            nursery.start_soon(self._send_keys, keys)
+            await forward_batches(self._receivers, keep)
         return found
 
-    async def abstain(self) -> None:
+    async def skip_exchange(self) -> None:
         """End the streams without sending any keys, unless the keys were already exchanged."""
-        if not self._has_told:
+        if not self._has_sent:
             for receiver in self._receivers:
                 receiver.close()
-            await self._tell(None)
+            await self._send_keys(None)
 
-    async def _tell(self, keys: pa.RecordBatch | None) -> None:
+    async def _send_keys(self, keys: pa.RecordBatch | None) -> None:
         """Send the keys, if any, to the other nodes and end the streams."""
-        self._has_told = True
-        async with self._opened() as box:
+        self._has_sent = True
+        async with self._open_outbox() as box:
             if keys is not None:
                 await box.send(0, keys)

@@ -20,7 +20,7 @@ from cratepy.errors import CrateError
 from cratepy.execution.access.materialized_rows import MaterializedRows
 from cratepy.execution.access.sources import Shards
 from cratepy.execution.distributed.messages import RunPlan
-from cratepy.execution.distributed.unroutable import node_lost
+from cratepy.execution.distributed.unroutable import node_lost_error
 from cratepy.execution.engine.inputs import FragmentInput
 from cratepy.model.plan import Phase
 from cratepy.records import dataclass
@@ -30,7 +30,7 @@ if TYPE_CHECKING:
 
 
 @dataclass(slots=True, kw_only=True)
-class Run:
+class QueryContext:
     """One node's state for one execution of a query plan. ``error`` and ``is_stopped`` change as it runs."""
 
     id: str
@@ -65,7 +65,7 @@ class Run:
                 return phase
         raise AssertionError(f"run {self.id} has no phase {phase_id}")
 
-    def answer(self) -> None:
+    def mark_complete(self) -> None:
         """Mark the result as complete, so that later failures are ignored."""
         self.is_stopped = True
 
@@ -81,29 +81,29 @@ class Run:
         self.scope.cancel()
 
 
-class RunTable:
+class QueryRegistry:
     """The queries running on this node by run id, and tombstones for those that have ended."""
 
     def __init__(self) -> None:
-        self._runs: dict[str, Run] = {}
+        self._runs: dict[str, QueryContext] = {}
         #: The error of each ended query, or None if it did not fail.
         self._tombstones: dict[str, CrateError | None] = {}
         self._one_ended = trio.Event()
 
-    def add(self, run: Run) -> None:
+    def add(self, run: QueryContext) -> None:
         assert run.id not in self._runs, f"run {run.id} was started twice"
         self._runs[run.id] = run
 
-    def end(self, run: Run) -> None:
+    def end(self, run: QueryContext) -> None:
         self._runs.pop(run.id, None)
-        self._bury(run.id, run.error)
+        self._add_tombstone(run.id, run.error)
         self._one_ended.set()
         self._one_ended = trio.Event()
 
-    def get(self, run_id: str) -> Run | None:
+    def get(self, run_id: str) -> QueryContext | None:
         return self._runs.get(run_id)
 
-    def is_dead(self, run_id: str) -> bool:
+    def has_ended(self, run_id: str) -> bool:
         """Return True if the query has ended, or was cancelled before it started."""
         return run_id in self._tombstones
 
@@ -111,7 +111,7 @@ class RunTable:
         """Stop the query, or prevent it from starting if it has not started yet."""
         run = self._runs.get(run_id)
         if run is None:
-            self._bury(run_id, None)
+            self._add_tombstone(run_id, None)
         else:
             run.stop()
 
@@ -119,11 +119,11 @@ class RunTable:
         """Fail the queries that the lost node handled, and those handled here that still need it."""
         for run in list(self._runs.values()):
             if run.handler_id == node_id:
-                run.fail(node_lost(name_of(node_id)))  # Reported to the other nodes too.
+                run.fail(node_lost_error(name_of(node_id)))  # Reported to the other nodes too.
             elif run.handler_id == own_id and node_id in run.node_ids and not run.is_drained:
-                run.fail(node_lost(name_of(node_id)))
+                run.fail(node_lost_error(name_of(node_id)))
 
-    async def wait_unread(self, table_uuid: str) -> None:
+    async def wait_table_released(self, table_uuid: str) -> None:
         """Wait until no query reads this table's shards on this node."""
         while any(table_uuid in run.table_uuids for run in self._runs.values()):
             await self._one_ended.wait()
@@ -146,7 +146,7 @@ class RunTable:
         """Return the error of a query that has ended, or None if it did not fail or is unknown."""
         return self._tombstones.get(run_id)
 
-    def _bury(self, run_id: str, error: CrateError | None) -> None:
+    def _add_tombstone(self, run_id: str, error: CrateError | None) -> None:
         self._tombstones[run_id] = error
         if len(self._tombstones) > limits.JOB_TOMBSTONES_MAX:
             del self._tombstones[next(iter(self._tombstones))]

@@ -62,14 +62,14 @@ class BatchBuffer:
                 f"[exchange] Data too large: the rows between two phases would need more than the limit of "
                 f"[{limits.EXCHANGE_FILE_BYTES_MAX}b] on disk"
             )
-        await self._workers.files(self._write, batch)
+        await self._workers.run_file_io(self._write, batch)
         self.file_bytes += size
         self._on_spill(size)
 
     async def batches(self) -> list[pa.RecordBatch]:
         """Return all batches in the order they were added. Nothing may be added afterwards."""
         if self._writer is not None:
-            self._batches = self._batches + await self._workers.files(self._read)
+            self._batches = self._batches + await self._workers.run_file_io(self._read)
             self._writer = None
         return self._batches
 

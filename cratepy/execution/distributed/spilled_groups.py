@@ -22,9 +22,15 @@ from cratepy.execution.cpu import Workers
 from cratepy.execution.distributed.spill import BatchBuffer
 from cratepy.execution.engine.engine import Engine
 from cratepy.execution.engine.inputs import FragmentInput
-from cratepy.execution.engine.measures import FRAMES
-from cratepy.execution.engine.partitioning import Partitioning, taken
-from cratepy.execution.engine.trees import has_repeated_part, limit_end, named_columns, nodes, passing
+from cratepy.execution.engine.measures import PROFILED_DATA_FRAMES
+from cratepy.execution.engine.partitioning import Partitioning, take_rows
+from cratepy.execution.engine.trees import (
+    has_subquery_or_recursion,
+    identity_items,
+    limit_end,
+    nodes,
+    referenced_column_ids,
+)
 from cratepy.model.expressions import Literal
 from cratepy.model.plan import StatementContext
 from cratepy.model.relations import (
@@ -45,16 +51,16 @@ from cratepy.model.relations import (
 from cratepy.model.types import BIGINT, IDENTICAL_KINDS
 
 
-def spillable_grouping(relation: Relation) -> Aggregation | None:
+def find_spillable_aggregation(relation: Relation) -> Aggregation | None:
     """Return an aggregation that can be computed partition by partition and has no other such aggregation below it, or
     None.
     """
-    if has_repeated_part(relation):
+    if has_subquery_or_recursion(relation):
         return None
     found = [
         node
         for node in nodes(relation)
-        if isinstance(node, Aggregation) and _hashed_keys(node) and not any(map(_multiplies, nodes(node)))
+        if isinstance(node, Aggregation) and _hashed_keys(node) and not any(map(_may_multiply_rows, nodes(node)))
     ]
     return found[-1] if found else None
 
@@ -71,7 +77,7 @@ class SpilledGroups:
         self._context, self._engine, self._workers, self._new_buffer = context, engine, workers, new_buffer
         self._chunk_bytes = min(limits.GROUP_CHUNK_BYTES, engine.held_bytes_max(context) // 4)
 
-    async def without(
+    async def replace_aggregation(
         self, grouping: Aggregation, relation: Relation, inputs: Sequence[FragmentInput]
     ) -> tuple[Relation, list[FragmentInput]]:
         """Compute ``grouping`` partition by partition.
@@ -80,32 +86,36 @@ class SpilledGroups:
         """
         first = _inputs_before(relation, grouping)
         end = first + len(leaves(grouping))
-        replaced, step = _of_each_part(relation, grouping, self._context)
-        rows = _grouped_rows(grouping)
+        replaced, step = _plan_per_partition(relation, grouping, self._context)
+        rows = _aggregation_input(grouping)
         columns = output_columns(rows)
-        keys = passing(output_columns(grouping)[: len(grouping.keys)])
-        step = _with(
+        keys = identity_items(output_columns(grouping)[: len(grouping.keys)])
+        step = _replace_operator(
             step,
             grouping,
             Aggregation(ExchangeInput(0, columns), keys, grouping.aggregates, likely_rows=grouping.likely_rows),
         )
         groups = self._new_buffer(self._chunk_bytes)
-        async with self._engine.partitioning_turn:
-            parts = await self._partitioned(rows, inputs[first:end], _hashed_keys(grouping))
+        async with self._engine.partitioning_limiter:
+            partitions = await self._partition_to_disk(rows, inputs[first:end], _hashed_keys(grouping))
             with contextlib.ExitStack() as stack:
                 # EXPLAIN ANALYZE would repeat itself for each partition.
-                stack.callback(FRAMES.reset, FRAMES.set(None))
-                for part in parts:
-                    await self._run(step, await part.as_input(columns), groups)
-                    part.close()
+                stack.callback(PROFILED_DATA_FRAMES.reset, PROFILED_DATA_FRAMES.set(None))
+                for partition in partitions:
+                    await self._aggregate_partition(step, await partition.as_input(columns), groups)
+                    partition.close()
         given = await groups.as_input(output_columns(replaced))
-        return _with(relation, replaced, ExchangeInput(0, given.columns)), [*inputs[:first], given, *inputs[end:]]
+        return _replace_operator(relation, replaced, ExchangeInput(0, given.columns)), [
+            *inputs[:first],
+            given,
+            *inputs[end:],
+        ]
 
-    async def _partitioned(
+    async def _partition_to_disk(
         self, rows: Relation, inputs: Sequence[FragmentInput], keys: tuple[int, ...]
     ) -> list[BatchBuffer]:
         """Run ``rows`` and write its output to spill files by the hash of ``keys``. Return the non-empty partitions."""
-        parts = [self._new_buffer(0) for _ in range(limits.GROUP_PARTS)]
+        partitions = [self._new_buffer(0) for _ in range(limits.GROUP_PARTS)]
         held: list[pa.RecordBatch] = []
         size = 0
         async with self._engine.open(
@@ -116,18 +126,20 @@ class SpilledGroups:
                     held.append(item[1])
                     size += batch_bytes(item[1])
                 if held and (item is None or size >= self._chunk_bytes):
-                    for part, batch in zip(parts, await self._workers.compute(_split, held), strict=True):
+                    for partition, batch in zip(
+                        partitions, await self._workers.compute(_split_by_hash, held), strict=True
+                    ):
                         if batch.num_rows:
-                            await part.add(batch)
+                            await partition.add(batch)
                     held, size = [], 0
-                    if sum(part.file_bytes for part in parts) > limits.EXCHANGE_FILE_BYTES_MAX:
+                    if sum(partition.file_bytes for partition in partitions) > limits.EXCHANGE_FILE_BYTES_MAX:
                         raise CircuitBreaking(
                             f"[groups] Data too large: their rows would need more than the limit of [{limits.EXCHANGE_FILE_BYTES_MAX}b] on disk (they do not fit the memory: see the setting memory.limit)"
                         )
                 if item is None:
-                    return [part for part in parts if part.file_bytes]
+                    return [partition for partition in partitions if partition.file_bytes]
 
-    async def _run(self, step: Relation, given: FragmentInput, groups: BatchBuffer) -> None:
+    async def _aggregate_partition(self, step: Relation, given: FragmentInput, groups: BatchBuffer) -> None:
         """Aggregate one partition and append the result to ``groups``."""
         async with self._engine.open(step, [given], self._context) as stream:
             while item := await stream.receive():
@@ -135,7 +147,7 @@ class SpilledGroups:
                 await groups.add(await self._workers.compute(compact, item[1]))
 
 
-def _multiplies(operator: Relation) -> bool:
+def _may_multiply_rows(operator: Relation) -> bool:
     """Return True if the operator may output far more rows than it reads.
 
     The disk would have to hold them all, however few groups they form.
@@ -153,17 +165,20 @@ def _hashed_keys(grouping: Aggregation) -> tuple[int, ...]:
     return tuple(key.id for key in grouping.keys if key.expression.type.kind in IDENTICAL_KINDS)
 
 
-def _grouped_rows(grouping: Aggregation) -> Project:
+def _aggregation_input(grouping: Aggregation) -> Project:
     """Return the aggregation's input, projected to its keys and the columns that it aggregates."""
-    named = named_columns(Aggregation(ExchangeInput(0, ()), (), grouping.aggregates)) - {
+    named = referenced_column_ids(Aggregation(ExchangeInput(0, ()), (), grouping.aggregates)) - {
         key.id for key in grouping.keys
     }
     return Project(
-        grouping.child, (*grouping.keys, *passing(tuple(c for c in output_columns(grouping.child) if c.id in named)))
+        grouping.child,
+        (*grouping.keys, *identity_items(tuple(c for c in output_columns(grouping.child) if c.id in named))),
     )
 
 
-def _of_each_part(relation: Relation, grouping: Aggregation, context: StatementContext) -> tuple[Relation, Relation]:
+def _plan_per_partition(
+    relation: Relation, grouping: Aggregation, context: StatementContext
+) -> tuple[Relation, Relation]:
     """Return the operator to replace with buffered rows, and the plan that computes those rows for one partition.
 
     That plan includes the filters and projections above the aggregation, and a top-k if one follows.
@@ -183,20 +198,24 @@ def _of_each_part(relation: Relation, grouping: Aggregation, context: StatementC
 def _inputs_before(relation: Relation, wanted: Relation) -> int:
     """Return the number of input leaves to the left of the operator ``wanted``."""
     found = list(nodes(relation))
-    place = next(place for place, node in enumerate(found) if node is wanted)
-    return sum(len(leaves(node)) for node in found[:place] if not children(node))
+    index = next(index for index, node in enumerate(found) if node is wanted)
+    return sum(len(leaves(node)) for node in found[:index] if not children(node))
 
 
-def _with(relation: Relation, old: Relation, new: Relation) -> Relation:
+def _replace_operator(relation: Relation, old: Relation, new: Relation) -> Relation:
     """Return the relation with the operator ``old`` replaced by ``new``."""
-    return new if relation is old else with_children(relation, [_with(child, old, new) for child in children(relation)])
+    return (
+        new
+        if relation is old
+        else with_children(relation, [_replace_operator(child, old, new) for child in children(relation)])
+    )
 
 
-def _split(batches: Sequence[pa.RecordBatch]) -> list[pa.RecordBatch]:
+def _split_by_hash(batches: Sequence[pa.RecordBatch]) -> list[pa.RecordBatch]:
     """Split rows into one batch per partition by the hash in their last column, which is dropped."""
     whole = pa.concat_batches(batches)
     last = whole.num_columns - 1
     numbers = (whole.column(last).to_numpy() % limits.GROUP_PARTS).astype(np.uint8)
-    ordered = taken(whole.remove_column(last), numbers.argsort(kind="stable"))
+    ordered = take_rows(whole.remove_column(last), numbers.argsort(kind="stable"))
     counts = np.bincount(numbers, minlength=limits.GROUP_PARTS)
     return [compact(ordered.slice(end - count, count)) for count, end in zip(counts, counts.cumsum(), strict=True)]

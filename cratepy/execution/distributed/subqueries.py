@@ -30,7 +30,7 @@ async def materialize(result: Result, buffer: BatchBuffer) -> MaterializedRows:
         await result.aclose()
 
 
-async def with_subqueries(plan: QueryPlan, context: StatementContext, run_query: RunQuery) -> StatementContext:
+async def evaluate_subqueries(plan: QueryPlan, context: StatementContext, run_query: RunQuery) -> StatementContext:
     """Run the plan's uncorrelated subqueries in order, and return a context with their values.
 
     Raise CardinalityViolation if a scalar subquery returns several rows.

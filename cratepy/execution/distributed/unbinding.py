@@ -9,7 +9,7 @@ import msgspec
 
 from cratepy import limits
 from cratepy.errors import StatementTooComplex
-from cratepy.execution.engine.substitution import mapped
+from cratepy.execution.engine.substitution import map_expression
 from cratepy.functions.evaluate import subexpressions
 from cratepy.model.expressions import BIND, BOUND_OPERAND, Call, Expression, Literal
 from cratepy.model.types import DataType
@@ -17,16 +17,16 @@ from cratepy.model.types import DataType
 _T = TypeVar("_T")
 
 
-def copy_bound_operands(plan: _T) -> _T:
+def inline_bound_operands(plan: _T) -> _T:
     """Return the plan or plan node with each bound operand inlined wherever it is used.
 
     Raise StatementTooComplex if that makes an expression too large.
     """
     rewritten: Any = plan
     if isinstance(plan, tuple):
-        rewritten = tuple(map(copy_bound_operands, plan))
+        rewritten = tuple(map(inline_bound_operands, plan))
     elif isinstance(plan, msgspec.Struct) and not isinstance(plan, Literal | DataType):
-        fields = {name: copy_bound_operands(getattr(plan, name)) for name in plan.__struct_fields__}
+        fields = {name: inline_bound_operands(getattr(plan, name)) for name in plan.__struct_fields__}
         rewritten = msgspec.structs.replace(plan, **fields)
         if isinstance(rewritten, Call) and rewritten.function == BIND:
             rewritten = _expand(rewritten)
@@ -39,11 +39,11 @@ def _expand(bind: Call) -> Expression:
 
     def operand_for(part: Expression) -> Expression | None:
         match part:
-            case Call(function, (Literal(int() as place),)) if function == BOUND_OPERAND:
-                return bind.arguments[place]
+            case Call(function, (Literal(int() as index),)) if function == BOUND_OPERAND:
+                return bind.arguments[index]
         return None
 
-    body = mapped(bind.arguments[-1], operand_for)
+    body = map_expression(bind.arguments[-1], operand_for)
     if next(itertools.islice(subexpressions(body), limits.UNBOUND_NODES_MAX, None), None) is not None:
         raise StatementTooComplex("Statement is too complex for the nodes that run an earlier version")
     return body

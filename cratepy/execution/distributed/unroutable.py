@@ -36,15 +36,15 @@ def unroutable_error(stale: StaleRouting) -> CrateError:
     )
 
 
-def node_stops(node_name: str) -> NodeUnavailable:
+def node_stopping_error(node_name: str) -> NodeUnavailable:
     return NodeUnavailable(f"node [{node_name}] is stopping")
 
 
-def node_lost(node_name: str) -> NodeUnavailable:
+def node_lost_error(node_name: str) -> NodeUnavailable:
     return NodeUnavailable(f"node [{node_name}] disconnected while it worked on the statement")
 
 
-def failed_or_elsewhere(failure: CrateError, phases: Sequence[Phase], state: ClusterState) -> Exception:
+def shard_failure_error(failure: CrateError, phases: Sequence[Phase], state: ClusterState) -> Exception:
     """Return the exception to raise for a failed shard copy: a retryable Unroutable if other started copies exist,
     otherwise ``failure``.
 
@@ -62,7 +62,7 @@ def failed_or_elsewhere(failure: CrateError, phases: Sequence[Phase], state: Clu
     return Unroutable(failure) if has_others else failure
 
 
-def shards_missing(node_name: str, missing: Sequence[str], state: ClusterState) -> Unroutable:
+def missing_shards_error(node_name: str, missing: Sequence[str], state: ClusterState) -> Unroutable:
     """Return the retryable error for a node that does not hold these shards (``uuid/shard``)."""
     shards = [(uuid, int(number)) for uuid, _, number in (name.rpartition("/") for name in missing)]
     uuid, shard = shards[0]

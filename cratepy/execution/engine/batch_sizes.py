@@ -15,7 +15,7 @@ import pyarrow as pa
 from cratepy import limits
 from cratepy.errors import CircuitBreaking
 from cratepy.execution.batches import copied_bytes, widest_row_bytes
-from cratepy.functions.kernel_results import numbers
+from cratepy.functions.kernel_results import to_numbers
 from cratepy.functions.result_sizes import batch_bytes_max, check_result, reserve
 from cratepy.model import compute as pc
 
@@ -57,7 +57,7 @@ def with_batch_check(kernel: Callable[..., Any], arguments: Sequence[Any], resul
 
     ``arguments`` and ``result`` are Arrow types. A slice is small enough that a kernel can copy it several times.
     """
-    measured = [place for place, arrow_type in enumerate(arguments) if _has_variable_size(arrow_type)]
+    measured = [index for index, arrow_type in enumerate(arguments) if _has_variable_size(arrow_type)]
     has_large_result = _has_variable_size(result)
     if not measured and not has_large_result:
         return kernel
@@ -69,7 +69,7 @@ def with_batch_check(kernel: Callable[..., Any], arguments: Sequence[Any], resul
             if has_large_result:
                 size += copied_bytes(pieces[-1])
                 if _is_large(size, len(arrays[0])):
-                    check_batch(size, rows=len(arrays[0]), allowed_bytes=_gathered_bytes(arrays))
+                    check_batch(size, rows=len(arrays[0]), allowed_bytes=_allowed_list_bytes(arrays))
         return pieces[0] if len(pieces) == 1 else pa.concat_arrays(pieces)
 
     return checked
@@ -98,7 +98,7 @@ def check_repeated_lists(lists: pa.Array, *sets: pa.Array) -> pa.Array:
 
     Each list is repeated once for each element of the longest set in its row.
     """
-    sizes: list[np.ndarray] = [numbers(pc.list_value_length(array)).astype(np.int64) for array in (lists, *sets)]
+    sizes: list[np.ndarray] = [to_numbers(pc.list_value_length(array)).astype(np.int64) for array in (lists, *sets)]
     lengths, *counts = sizes
     if elements := int(lengths.sum()):
         check_batch(int(lengths @ np.maximum.reduce(counts)) * copied_bytes(lists) // elements)
@@ -109,7 +109,7 @@ def check_repeated_row(columns: Sequence[pa.Array], batch_rows: int) -> None:
     """Raise BatchTooLarge if a join could exceed the size limit by filling a batch of ``batch_rows`` rows with the
     widest of these rows.
     """
-    widest = widest_row_bytes(pa.record_batch(list(columns), [str(place) for place in range(len(columns))]))
+    widest = widest_row_bytes(pa.record_batch(list(columns), [str(index) for index in range(len(columns))]))
     if batch_rows > NARROWEST_BATCH_ROWS and widest * batch_rows > batch_bytes_max():
         raise BatchTooLarge(f"{batch_rows} rows of {widest} bytes")
 
@@ -122,7 +122,7 @@ def _slice_arguments(arrays: Sequence[pa.Array], measured: Sequence[int]) -> Ite
     """Yield the arguments in row slices, halved until the arguments at the ``measured`` indexes are small enough to
     copy.
     """
-    rows, size = len(arrays[0]), sum(copied_bytes(arrays[place]) for place in measured)
+    rows, size = len(arrays[0]), sum(copied_bytes(arrays[index]) for index in measured)
     if rows > 1 and size > batch_bytes_max() // limits.KERNEL_ARGUMENT_COPIES:
         for start, count in ((0, rows // 2), (rows // 2, rows - rows // 2)):
             yield from _slice_arguments([array.slice(start, count) for array in arrays], measured)
@@ -130,7 +130,7 @@ def _slice_arguments(arrays: Sequence[pa.Array], measured: Sequence[int]) -> Ite
         yield arrays
 
 
-def _gathered_bytes(arrays: Sequence[pa.Array]) -> int:
+def _allowed_list_bytes(arrays: Sequence[pa.Array]) -> int:
     """Return the result size allowed for a kernel over lists that the engine's pool has already admitted.
 
     An aggregate may return those lists, and string views make them larger.

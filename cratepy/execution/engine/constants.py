@@ -21,9 +21,9 @@ from cratepy.errors import (
     RowOverflow,
     ValueConversionError,
 )
-from cratepy.execution.engine.substitution import mapped
+from cratepy.execution.engine.substitution import map_expression
 from cratepy.functions.casts import convert
-from cratepy.functions.evaluate import NO_COLUMNS, children, has_columns, is_foldable, value_of
+from cratepy.functions.evaluate import NO_COLUMNS, children, evaluate_expression, has_columns, is_foldable
 from cratepy.functions.failing import TOTAL_FUNCTIONS
 from cratepy.functions.growth import value_bytes
 from cratepy.functions.result_sizes import row_bytes_max
@@ -38,7 +38,7 @@ from cratepy.model.types import DataType, innermost
 _NO_STATEMENT: Final = StatementContext(job_id="", handler_id="", user="", text="", now_ms=0)
 
 
-def constant_values(expressions: Sequence[Expression], context: StatementContext) -> list[Any]:
+def compute_constants(expressions: Sequence[Expression], context: StatementContext) -> list[Any]:
     """Evaluate expressions that refer to no column, and return their SQL values.
 
     Raise CrateError on failure. A failed cast raises the same error as it would for a row's value.
@@ -51,7 +51,7 @@ def constant_values(expressions: Sequence[Expression], context: StatementContext
         elif type(expression) is Literal:
             found.append(expression.value)
         else:
-            found.append(value_of(expression, NO_COLUMNS, context))
+            found.append(evaluate_expression(expression, NO_COLUMNS, context))
             taken += value_bytes(found[-1])
             if taken > row_bytes_max():
                 raise CircuitBreaking(f"Constants take more than the limit of {row_bytes_max()} bytes")
@@ -64,7 +64,7 @@ def fold(expressions: Sequence[Expression]) -> list[Expression]:
     Branches of CASE and later arguments of COALESCE, AND and OR may never be evaluated, so an error in them is deferred
     to the rows that reach them.
     """
-    return [_folded(expression, {}) for expression in expressions]
+    return [_fold_expression(expression, {}) for expression in expressions]
 
 
 #: The values that are too large to stay in a plan, by the id of their expression, which is kept alive with them.
@@ -77,7 +77,7 @@ _NOT_ENLARGING: Final = TOTAL_FUNCTIONS | {"_array", "_map", "_row"}
 _BYTES_PER_STEP: Final = 256
 
 
-def _folded(expression: Expression, large: _LargeValues) -> Expression:
+def _fold_expression(expression: Expression, large: _LargeValues) -> Expression:
     """Fold the constant parts of one expression.
 
     A value that is too large for the plan is recorded in ``large`` instead.
@@ -85,25 +85,25 @@ def _folded(expression: Expression, large: _LargeValues) -> Expression:
     if isinstance(expression, Literal):
         return expression
     is_lazy = isinstance(expression, Case) or (isinstance(expression, Call) and expression.function in _LAZY)
-    fold_part = _tried if is_lazy else _folded
-    expression = mapped(expression, lambda part: None if part is expression else fold_part(part, large))
+    fold_part = _try_fold if is_lazy else _fold_expression
+    expression = map_expression(expression, lambda part: None if part is expression else fold_part(part, large))
     if has_columns(expression) or not is_foldable(expression):
         for part in children(expression) if large else ():
             large.pop(id(part), None)
         return expression
     if isinstance(expression, Call) and expression.function not in _NOT_ENLARGING and _may_be_large(expression.type):
         leave_event_loop()
-    is_padded = isinstance(expression, Cast) and _pads_much(expression.type)
+    is_padded = isinstance(expression, Cast) and _has_large_padding(expression.type)
     if is_padded:
         leave_event_loop()
     try:
         is_plain_cast = isinstance(expression, Cast) and not expression.is_try and not is_padded
         if is_plain_cast and isinstance(expression, Cast) and isinstance(expression.argument, Literal):
             return Literal(_cast_literal(expression, expression.argument), expression.type)
-        known = mapped(expression, lambda part: large.pop(id(part), (part, None))[1]) if large else expression
-        value = Literal(value_of(known, NO_COLUMNS, _NO_STATEMENT), expression.type)
+        known = map_expression(expression, lambda part: large.pop(id(part), (part, None))[1]) if large else expression
+        value = Literal(evaluate_expression(known, NO_COLUMNS, _NO_STATEMENT), expression.type)
     except CrateError as error:
-        raise constant_error(error) from error
+        raise to_constant_error(error) from error
     size_bytes = value_bytes(value.value)
     spend(4 + size_bytes // _BYTES_PER_STEP)
     if size_bytes <= limits.FOLDED_BYTES_MAX:
@@ -116,21 +116,21 @@ def _may_be_large(data_type: DataType) -> bool:
     return data_type.kind in ("array", "numeric") or is_text(data_type)
 
 
-def _pads_much(data_type: DataType) -> bool:
+def _has_large_padding(data_type: DataType) -> bool:
     """Return True if a cast to this type pads its value beyond the size limit for folded constants."""
     leaf = innermost(data_type)
     return leaf.kind in ("character", "bit") and (leaf.length or 0) > limits.FOLDED_BYTES_MAX
 
 
-def _tried(expression: Expression, large: _LargeValues) -> Expression:
+def _try_fold(expression: Expression, large: _LargeValues) -> Expression:
     """Fold an expression that may never be evaluated, returning it unchanged if folding fails.
 
     A malformed literal in an implicit cast still raises.
     """
     if isinstance(expression, Cast) and expression.is_implicit and isinstance(expression.argument, Literal):
-        return _folded(expression, large)
+        return _fold_expression(expression, large)
     try:
-        return _folded(expression, large)
+        return _fold_expression(expression, large)
     except CrateError:
         return expression
 
@@ -146,7 +146,7 @@ def _cast_literal(expression: Cast, argument: Literal) -> Any:
         raise ConversionError(f"Cannot cast `{shown}` of type `{source}` to type `{expression.type.name}`") from error
 
 
-def constant_error(error: CrateError) -> CrateError:
+def to_constant_error(error: CrateError) -> CrateError:
     """Convert an error for a row's value into the corresponding compile-time error for a constant."""
     match error:
         case RowDivisionByZero():

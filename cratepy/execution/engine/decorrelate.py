@@ -26,8 +26,16 @@ import msgspec
 
 from cratepy import limits
 from cratepy.errors import StatementTooComplex
-from cratepy.execution.engine.pushing import Pushing
-from cratepy.execution.engine.trees import column_of, conjunction, largest_id, nodes, outer_columns, passing, same
+from cratepy.execution.engine.pushing import DependentJoinPushdown
+from cratepy.execution.engine.trees import (
+    column_of,
+    conjunction,
+    identity_items,
+    largest_id,
+    nodes,
+    not_distinct_from,
+    outer_columns,
+)
 from cratepy.functions.comparison_keys import FLOAT_KINDS, reciprocal
 from cratepy.model.expressions import (
     FALSE,
@@ -77,7 +85,7 @@ _NEGATED_PATTERNS: Final = {
 }
 
 
-def without_subqueries(relation: Relation) -> Relation:
+def decorrelate_subqueries(relation: Relation) -> Relation:
     """Return an equivalent tree with every subquery (Apply) rewritten as a join.
 
     Raise UnsupportedFeature for outer columns below a RIGHT or FULL JOIN.
@@ -86,10 +94,10 @@ def without_subqueries(relation: Relation) -> Relation:
         return relation
     written = sum(1 for _ in nodes(relation))
     operators_max = limits.DECORRELATED_OPERATORS_BASE + limits.DECORRELATED_OPERATORS_FACTOR * written
-    return _Unnesting(itertools.count(largest_id(relation) + 1), operators_max).flat(relation)
+    return _Decorrelator(itertools.count(largest_id(relation) + 1), operators_max).rewrite(relation)
 
 
-class _Unnesting:
+class _Decorrelator:
     """Decorrelates one tree, allocating fresh column ids as it goes."""
 
     def __init__(self, ids: Iterator[int], operators_max: int) -> None:
@@ -98,21 +106,21 @@ class _Unnesting:
         #: The decorrelated left side of each Apply rewritten so far, by the id of the Apply's column.
         self._left_sides: dict[int, Relation] = {}
 
-    def flat(self, relation: Relation) -> Relation:
+    def rewrite(self, relation: Relation) -> Relation:
         """Return the relation with all its subqueries rewritten as joins."""
         match relation:
             case Apply():
-                return self._apply(relation)
+                return self._rewrite_apply(relation)
             case Join():
-                left = self.flat(relation.left)
-                return msgspec.structs.replace(relation, left=left, right=self.flat(relation.right))
+                left = self.rewrite(relation.left)
+                return msgspec.structs.replace(relation, left=left, right=self.rewrite(relation.right))
             case SetOperation():
-                return msgspec.structs.replace(relation, children=tuple(self.flat(c) for c in relation.children))
+                return msgspec.structs.replace(relation, children=tuple(self.rewrite(c) for c in relation.children))
             case RecursiveQuery():
-                base = self.flat(relation.base)
-                return msgspec.structs.replace(relation, base=base, step=self.flat(relation.step))
+                base = self.rewrite(relation.base)
+                return msgspec.structs.replace(relation, base=base, step=self.rewrite(relation.step))
             case Filter() | Project() | ProjectSet() | Aggregation() | WindowCalculation() | Sort() | Limit():
-                return msgspec.structs.replace(relation, child=self.flat(relation.child))
+                return msgspec.structs.replace(relation, child=self.rewrite(relation.child))
             case Scan() | KeyRead() | RowCount() | SystemScan() | TableFunction() | Values():
                 return relation
             case RecursiveReference() | ExchangeInput():
@@ -120,14 +128,14 @@ class _Unnesting:
             case _:
                 assert_never(relation)
 
-    def _item(self, name: str, expression: Expression) -> Item:
+    def _new_item(self, name: str, expression: Expression) -> Item:
         return Item(next(self._ids), name, expression)
 
     # --- an Apply as a join ---
 
-    def _apply(self, relation: Apply) -> Relation:
+    def _rewrite_apply(self, relation: Apply) -> Relation:
         """Rewrite one Apply as a join that adds the subquery's value as a column of the left side."""
-        left = self.flat(relation.left)
+        left = self.rewrite(relation.left)
         self._left_sides[relation.id] = left
         columns = output_columns(left)
         outer = outer_columns(relation.right, frozenset(column.id for column in columns))
@@ -138,26 +146,26 @@ class _Unnesting:
             # A subquery can distinguish -0.0 from 0.0 although they are equal, so a float's reciprocal is an additional
             # outer value.
             floats = [column_of(column) for column in wanted if column.type.kind in FLOAT_KINDS]
-            source = self._source_of(relation, outer.keys())
-            if signs := tuple(self._item("sign", reciprocal(number)) for number in floats):
-                left = Project(left, (*passing(columns), *signs))
-                source = Project(source, (*passing(wanted), *signs))
+            source = self._outer_value_source(relation, outer.keys())
+            if signs := tuple(self._new_item("sign", reciprocal(number)) for number in floats):
+                left = Project(left, (*identity_items(columns), *signs))
+                source = Project(source, (*identity_items(wanted), *signs))
                 wanted += output_columns(left)[len(columns) :]
-            pushed = Pushing(source, wanted, self._ids).pushed(right)
-            right, keys = pushed.relation, pushed.known
-        right = self.flat(right)
+            pushed = DependentJoinPushdown(source, wanted, self._ids).push(right)
+            right, keys = pushed.relation, pushed.outer_values
+        right = self.rewrite(right)
         match relation.kind:
             case "scalar":
-                joined, value = self._scalar(relation, left, right, keys)
+                joined, value = self._rewrite_scalar(relation, left, right, keys)
             case "exists":
-                joined, value = self._exists(left, right, keys)
+                joined, value = self._rewrite_exists(left, right, keys)
             case "array":
-                joined, value = self._array(relation, left, right, keys)
+                joined, value = self._rewrite_array(relation, left, right, keys)
             case "any":
-                joined, value = self._any(relation, left, right, keys, str(relation.operator))
+                joined, value = self._rewrite_any(relation, left, right, keys, str(relation.operator))
             case "all":
                 negated = {**_NEGATED, **_NEGATED_PATTERNS}[str(relation.operator)]
-                joined, value = self._any(relation, left, right, keys, negated)
+                joined, value = self._rewrite_any(relation, left, right, keys, negated)
                 value = Call("op_not", (value,), BOOLEAN)
             case _:
                 raise AssertionError(relation.kind)
@@ -165,9 +173,9 @@ class _Unnesting:
             raise StatementTooComplex(
                 f"Statement is too complex: its correlated subqueries need more than {self._operators_max} operators"
             )
-        return Project(joined, (*passing(columns), Item(relation.id, relation.name, value)))
+        return Project(joined, (*identity_items(columns), Item(relation.id, relation.name, value)))
 
-    def _source_of(self, relation: Apply, outer: Set[int]) -> Relation:
+    def _outer_value_source(self, relation: Apply, outer: Set[int]) -> Relation:
         """Return the relation to take the outer values from, which is the one below any earlier subqueries if possible.
 
         An Apply neither adds nor drops rows. Taking the values from above it would repeat it, and so double the plan
@@ -177,20 +185,20 @@ class _Unnesting:
         while True:
             if isinstance(below, Apply) and below.id not in outer:
                 relation, below = below, below.left
-            elif isinstance(below, Project) and _passes_on(below, outer):
+            elif isinstance(below, Project) and _preserves_columns(below, outer):
                 below = below.child
             else:
                 return self._left_sides[relation.id]
 
-    def _grouped(
+    def _group_by_outer_values(
         self, right: Relation, keys: dict[int, Column], aggregates: tuple[Item, ...]
     ) -> tuple[Relation, dict[int, Column]]:
         """Aggregate the subquery's rows to one row per outer value. Return that relation and its fresh key columns."""
-        items = {outer: self._item(column.name, column) for outer, column in keys.items()}
+        items = {outer: self._new_item(column.name, column) for outer, column in keys.items()}
         grouped = Aggregation(right, tuple(items.values()), aggregates)
         return grouped, {outer: Column(item.id, item.name, item.expression.type) for outer, item in items.items()}
 
-    def _joined(self, left: Relation, right: Relation, keys: dict[int, Column]) -> Relation:
+    def _join_back(self, left: Relation, right: Relation, keys: dict[int, Column]) -> Relation:
         """Left-join each left row with the right row for its outer values.
 
         A right side without keys has one row and is cross-joined.
@@ -199,54 +207,57 @@ class _Unnesting:
             return Join("cross", left, right, None)
         columns = {column.id: column for column in output_columns(left)}
         return Join(
-            "left", left, right, conjunction([same(column_of(columns[outer]), key) for outer, key in keys.items()])
+            "left",
+            left,
+            right,
+            conjunction([not_distinct_from(column_of(columns[outer]), key) for outer, key in keys.items()]),
         )
 
-    def _scalar(
+    def _rewrite_scalar(
         self, relation: Apply, left: Relation, right: Relation, keys: dict[int, Column]
     ) -> tuple[Relation, Expression]:
         """Return the join and the value expression for a scalar subquery."""
         value = column_of(_value_column(relation.right))
-        only = self._item("only", Aggregate("_only", (value,), relation.type))
-        grouped, keys = self._grouped(right, keys, (only,))
-        return self._joined(left, grouped, keys), Column(only.id, only.name, relation.type)
+        only = self._new_item("only", Aggregate("_only", (value,), relation.type))
+        grouped, keys = self._group_by_outer_values(right, keys, (only,))
+        return self._join_back(left, grouped, keys), Column(only.id, only.name, relation.type)
 
-    def _exists(self, left: Relation, right: Relation, keys: dict[int, Column]) -> tuple[Relation, Expression]:
+    def _rewrite_exists(self, left: Relation, right: Relation, keys: dict[int, Column]) -> tuple[Relation, Expression]:
         """Return the join and the value expression for an EXISTS subquery."""
-        count = self._item("count", Aggregate("count", (), BIGINT))
+        count = self._new_item("count", Aggregate("count", (), BIGINT))
         if not keys:
             right = Limit(right, Literal(1, BIGINT))
-        grouped, keys = self._grouped(right, keys, (count,))
+        grouped, keys = self._group_by_outer_values(right, keys, (count,))
         found = Call("coalesce", (Column(count.id, "count", BIGINT), Literal(0, BIGINT)), BIGINT)
-        return self._joined(left, grouped, keys), Call("op_>", (found, Literal(0, BIGINT)), BOOLEAN)
+        return self._join_back(left, grouped, keys), Call("op_>", (found, Literal(0, BIGINT)), BOOLEAN)
 
-    def _array(
+    def _rewrite_array(
         self, relation: Apply, left: Relation, right: Relation, keys: dict[int, Column]
     ) -> tuple[Relation, Expression]:
         """Return the join and the value expression for an ARRAY subquery, preserving its order."""
         value = column_of(_value_column(relation.right))
         kind = array_of(value.type)
-        right, order = self._with_order(right)
-        values = self._item("values", Aggregate("array_agg", (value,), kind, order_by=order))
-        grouped, keys = self._grouped(right, keys, (values,))
+        right, order = self._expose_sort_keys(right)
+        values = self._new_item("values", Aggregate("array_agg", (value,), kind, order_by=order))
+        grouped, keys = self._group_by_outer_values(right, keys, (values,))
         column = Column(values.id, values.name, kind)
-        return self._joined(left, grouped, keys), Call("coalesce", (column, Literal([], kind)), kind)
+        return self._join_back(left, grouped, keys), Call("coalesce", (column, Literal([], kind)), kind)
 
-    def _with_order(self, relation: Relation) -> tuple[Relation, tuple[SortKey, ...]]:
+    def _expose_sort_keys(self, relation: Relation) -> tuple[Relation, tuple[SortKey, ...]]:
         """Return the relation with its sort keys exposed as output columns, and the sort order over those columns."""
         match relation:
             case Sort():
-                items = tuple(self._item("key", key.expression) for key in relation.keys)
+                items = tuple(self._new_item("key", key.expression) for key in relation.keys)
                 keys = tuple(
                     SortKey(Column(item.id, item.name, item.expression.type), key.is_descending, key.nulls_first)
                     for item, key in zip(items, relation.keys, strict=True)
                 )
-                return Sort(Project(relation.child, passing(output_columns(relation.child)) + items), keys), keys
+                return Sort(Project(relation.child, identity_items(output_columns(relation.child)) + items), keys), keys
             case Limit() | Filter():
-                below, keys = self._with_order(relation.child)
+                below, keys = self._expose_sort_keys(relation.child)
                 return msgspec.structs.replace(relation, child=below), keys
             case Project():
-                below, keys = self._with_order(relation.child)
+                below, keys = self._expose_sort_keys(relation.child)
                 known = {item.id for item in relation.items}
                 extra = [key.expression for key in keys if isinstance(key.expression, Column)]
                 passed = tuple(Item(c.id, c.name, c) for c in extra if c.id not in known)
@@ -254,22 +265,22 @@ class _Unnesting:
             case _:
                 return relation, ()
 
-    def _any(
+    def _rewrite_any(
         self, relation: Apply, left: Relation, right: Relation, keys: dict[int, Column], operator: str
     ) -> tuple[Relation, Expression]:
         """Return the join and the value expression for ``operand <operator> ANY (subquery)``."""
         assert relation.operand is not None
         if operator == "op_=":
-            return self._contains(relation, left, right, keys)
+            return self._rewrite_equals_any(relation, left, right, keys)
         value = column_of(_value_column(relation.right))
         kind = array_of(value.type)
-        values = self._item("values", Aggregate("array_agg", (value,), kind))
-        grouped, keys = self._grouped(right, keys, (values,))
+        values = self._new_item("values", Aggregate("array_agg", (value,), kind))
+        grouped, keys = self._group_by_outer_values(right, keys, (values,))
         array = Call("coalesce", (Column(values.id, values.name, kind), Literal([], kind)), kind)
         quantified = Call("op_any_" + operator.removeprefix("op_"), (relation.operand, array), BOOLEAN)
-        return self._joined(left, grouped, keys), quantified
+        return self._join_back(left, grouped, keys), quantified
 
-    def _contains(
+    def _rewrite_equals_any(
         self, relation: Apply, left: Relation, right: Relation, keys: dict[int, Column]
     ) -> tuple[Relation, Expression]:
         """Return the join and the value expression for ``operand = ANY (subquery)``.
@@ -279,22 +290,24 @@ class _Unnesting:
         operand = relation.operand
         assert operand is not None
         value = column_of(_value_column(relation.right))
-        rows = self._item("rows", Aggregate("count", (), BIGINT))
-        present = self._item("present", Aggregate("count", (value,), BIGINT))
-        counts, count_keys = self._grouped(right, keys, (rows, present))
-        joined = self._joined(left, counts, count_keys)
+        rows = self._new_item("rows", Aggregate("count", (), BIGINT))
+        present = self._new_item("present", Aggregate("count", (value,), BIGINT))
+        counts, count_keys = self._group_by_outer_values(right, keys, (rows, present))
+        joined = self._join_back(left, counts, count_keys)
 
-        distinct_value = self._item("value", value)
-        distinct_keys = {outer: self._item(column.name, column) for outer, column in keys.items()}
+        distinct_value = self._new_item("value", value)
+        distinct_keys = {outer: self._new_item(column.name, column) for outer, column in keys.items()}
         distinct = Aggregation(right, (*distinct_keys.values(), distinct_value), ())
-        marker = self._item("marker", TRUE)
-        marked = Project(distinct, (*passing(output_columns(distinct)), marker))
+        marker = self._new_item("marker", TRUE)
+        marked = Project(distinct, (*identity_items(output_columns(distinct)), marker))
         columns = {column.id: column for column in output_columns(left)}
         conditions: list[Expression] = [
             Call("op_=", (operand, Column(distinct_value.id, "value", value.type)), BOOLEAN)
         ]
         for outer, item in distinct_keys.items():
-            conditions.append(same(column_of(columns[outer]), Column(item.id, item.name, item.expression.type)))
+            conditions.append(
+                not_distinct_from(column_of(columns[outer]), Column(item.id, item.name, item.expression.type))
+            )
         joined = Join("left", joined, marked, conjunction(conditions))
 
         zero = Literal(0, BIGINT)
@@ -315,7 +328,7 @@ class _Unnesting:
         return joined, answer
 
 
-def _passes_on(project: Project, ids: Set[int]) -> bool:
+def _preserves_columns(project: Project, ids: Set[int]) -> bool:
     """Return True if the projection outputs all these columns unchanged, under the same ids."""
     return ids <= {
         item.id for item in project.items if isinstance(item.expression, Column) and item.expression.id == item.id

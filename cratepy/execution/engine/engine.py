@@ -22,33 +22,33 @@ from cratepy import limits
 from cratepy.errors import CrateError
 from cratepy.execution.engine import failures
 from cratepy.execution.engine.batch_sizes import BatchTooLarge, limit_batch_rows
-from cratepy.execution.engine.decorrelate import without_subqueries
-from cratepy.execution.engine.expressions import Text
+from cratepy.execution.engine.decorrelate import decorrelate_subqueries
+from cratepy.execution.engine.expressions import RenderContext
 from cratepy.execution.engine.float_keys import apply_comparison_keys
 from cratepy.execution.engine.frame_sizes import with_frame_sizes
 from cratepy.execution.engine.inputs import FragmentInput, Series, bind
-from cratepy.execution.engine.kernels import Notes, encoded, weighed
+from cratepy.execution.engine.kernels import FragmentStatus, collect_within_limit, encode_values
 from cratepy.execution.engine.layout import (
     BATCH_ROWS,
     LONG_BATCH_ROWS,
     NARROW_BATCH_ROWS,
     ONE_PARTITION_ROWS_MAX,
+    choose_session_config,
     has_join,
     repeated_row_bytes,
-    session_kind,
 )
-from cratepy.execution.engine.measures import FRAMES
+from cratepy.execution.engine.measures import PROFILED_DATA_FRAMES
 from cratepy.execution.engine.partitioning import Partitioning
 from cratepy.execution.engine.registering import register_inputs
 from cratepy.execution.engine.render import Renderer
 from cratepy.execution.engine.repetition import check_nesting
-from cratepy.execution.engine.sessions import SessionKind, Sessions, Way, hash_function
+from cratepy.execution.engine.sessions import ExecutionMode, SessionOptions, SessionPool, hash_function
 from cratepy.execution.engine.stopping import JoinGuard
 from cratepy.execution.engine.stream import FragmentStream
-from cratepy.execution.engine.substitution import substituted
+from cratepy.execution.engine.substitution import substitute_columns
 from cratepy.execution.engine.window_stages import split_windows
 from cratepy.functions.engine_casts import arrow_cast
-from cratepy.functions.evaluate import children, value_of
+from cratepy.functions.evaluate import children, evaluate_expression
 from cratepy.functions.result_sizes import require_worker_thread
 from cratepy.model.access_paths import AccessPath, is_open
 from cratepy.model.arrow import arrow_schema, arrow_type, from_arrow
@@ -74,16 +74,16 @@ if TYPE_CHECKING:
 PYTHON_ROWS_MAX: Final = 256
 
 
-def _next_way(ways: list[Way], error: BaseException) -> bool:
+def _advance_mode(modes: list[ExecutionMode], error: BaseException) -> bool:
     """Remove the execution mode that just failed from the front of ``modes``, and return True if the error allows a
     retry with the next.
     """
-    tried = ways.pop(0)
+    tried = modes.pop(0)
     if failures.is_batch_too_large(error):
-        ways[:] = [way for way in NARROW_BATCH_ROWS if tried not in NARROW_BATCH_ROWS or way.value > tried.value]
-    elif not failures.is_exhausted(error) or tried in NARROW_BATCH_ROWS:
+        modes[:] = [mode for mode in NARROW_BATCH_ROWS if tried not in NARROW_BATCH_ROWS or mode.value > tried.value]
+    elif not failures.is_out_of_memory(error) or tried in NARROW_BATCH_ROWS:
         return False
-    return bool(ways)
+    return bool(modes)
 
 
 @dataclass(slots=True)
@@ -92,8 +92,8 @@ class _Fragment:
 
     session: SessionContext
     sql: str
-    text: Text
-    notes: Notes
+    render_context: RenderContext
+    status: FragmentStatus
     schema: pa.Schema
     #: Returns the session to the pool. Call it after planning, when the plan holds everything it needs.
     release: Callable[[], None]
@@ -109,12 +109,12 @@ class _Fragment:
         sql = f"SELECT *, xxhash64({hashed}) AS hash FROM ({self.sql}) AS hashed"
         return replace(self, sql=sql, schema=self.schema.append(pa.field("hash", pa.int64())))
 
-    def frame(self) -> Any:
+    def plan_data_frame(self) -> Any:
         """Plan the SQL as a DataFusion DataFrame and release the session. Call this only once."""
-        frame = self.session.sql(self.sql, param_values=self.text.parameters)
+        frame = self.session.sql(self.sql, param_values=self.render_context.parameters)
         self.release()
-        if (measured := FRAMES.get()) is not None:
-            measured.append((frame, self.notes.rows_in_python))
+        if (measured := PROFILED_DATA_FRAMES.get()) is not None:
+            measured.append((frame, self.status.rows_in_python))
         return frame
 
 
@@ -133,12 +133,12 @@ class Engine:
         self._memory_bytes = memory_bytes
         self._partitions = partitions
         self._operation_limit = operation_limit
-        self._sessions = Sessions(memory_bytes=memory_bytes, spill_path=spill_path)
-        self._heavy_turns = trio.CapacityLimiter(max(2, memory_bytes // limits.HEAVY_FRAGMENT_BYTES))
-        self._spilling_turn = trio.CapacityLimiter(1)
+        self._sessions = SessionPool(memory_bytes=memory_bytes, spill_path=spill_path)
+        self._heavy_limiter = trio.CapacityLimiter(max(2, memory_bytes // limits.HEAVY_FRAGMENT_BYTES))
+        self._spilling_limiter = trio.CapacityLimiter(1)
         #: Limits how many aggregations partition their input to spill files at a time, which takes memory outside the
         #: pools.
-        self.partitioning_turn = trio.CapacityLimiter(max(1, memory_bytes // limits.ENGINE_MEMORY_BYTES))
+        self.partitioning_limiter = trio.CapacityLimiter(max(1, memory_bytes // limits.ENGINE_MEMORY_BYTES))
         self._loop: LoopThread | None = None
         self._lock = threading.Lock()
 
@@ -147,7 +147,7 @@ class Engine:
         """Return the number of fragments that are waiting for a concurrency slot."""
         return sum(
             turns.statistics().tasks_waiting
-            for turns in (self._heavy_turns, self._spilling_turn, self.partitioning_turn)
+            for turns in (self._heavy_limiter, self._spilling_limiter, self.partitioning_limiter)
         )
 
     def close(self) -> None:
@@ -160,7 +160,7 @@ class Engine:
         """Load DataFusion and create a session on this thread, so that the first fragment does not have to wait for
         that.
         """
-        kind = SessionKind(1, BATCH_ROWS, Way.SPILLING, False)
+        kind = SessionOptions(1, BATCH_ROWS, ExecutionMode.SPILLING, False)
         self._sessions.put_back(self._sessions.take(kind), kind)
 
     def release_unused(self) -> None:
@@ -169,8 +169,12 @@ class Engine:
         The allocator has no call for that and does it only while its threads allocate, so this runs a small query.
         """
         if self._loop is not None:
-            kind = SessionKind(
-                self._partitions, LONG_BATCH_ROWS, Way.PARALLEL, False, memory_bytes=limits.ENGINE_MEMORY_BYTES
+            kind = SessionOptions(
+                self._partitions,
+                LONG_BATCH_ROWS,
+                ExecutionMode.PARALLEL,
+                False,
+                memory_bytes=limits.ENGINE_MEMORY_BYTES,
             )
             self._sessions.take(kind).sql("SELECT count(DISTINCT value) FROM generate_series(1, 524288)").collect()
 
@@ -193,7 +197,7 @@ class Engine:
         context: StatementContext,
         *,
         partitioning: Partitioning | None = None,
-        tells_of_groups: bool = False,
+        raise_on_group_overflow: bool = False,
     ) -> FragmentStream:
         """Return the fragment's result as a stream. The fragment starts when the stream is entered and stops when it is
         exited.
@@ -201,43 +205,43 @@ class Engine:
         With ``raise_on_group_overflow``, groups that do not fit in memory raise GroupsExhausted instead of being
         spilled.
         """
-        notes, columns = Notes(), {column.id: column for column in output_columns(relation)}
+        status, columns = FragmentStatus(), {column.id: column for column in output_columns(relation)}
         hashed = [columns[key] for key in partitioning.keys] if partitioning and partitioning.by_engine else []
-        ways = self._ways(relation, inputs, context)
-        if tells_of_groups and not is_open(AccessPath.IN_MEMORY, context.settings):
+        modes = self._execution_modes(relation, inputs, context)
+        if raise_on_group_overflow and not is_open(AccessPath.IN_MEMORY, context.settings):
             raise failures.GroupsExhausted
-        if tells_of_groups and ways[0] is not Way.PARALLEL and self._partitions == 1:
-            ways.insert(0, Way.PARALLEL)
+        if raise_on_group_overflow and modes[0] is not ExecutionMode.PARALLEL and self._partitions == 1:
+            modes.insert(0, ExecutionMode.PARALLEL)
 
         def start() -> Any:
-            fragment = self._prepared(relation, inputs, context, notes, ways[0])
-            return _typed_stream(fragment.with_hash(hashed) if hashed else fragment)
+            fragment = self._prepare_fragment(relation, inputs, context, status, modes[0])
+            return _TypedStream(fragment.with_hash(hashed) if hashed else fragment)
 
         def restart(error: BaseException) -> Callable[[], Any] | None:
             if (
-                tells_of_groups
-                and ways[0] is Way.PARALLEL
-                and notes.error is None
-                and failures.is_exhausted_by_groups(error)
+                raise_on_group_overflow
+                and modes[0] is ExecutionMode.PARALLEL
+                and status.error is None
+                and failures.is_aggregation_out_of_memory(error)
             ):
                 raise failures.GroupsExhausted
-            return start if notes.error is None and _next_way(ways, error) else None
+            return start if status.error is None and _advance_mode(modes, error) else None
 
-        first_way, is_heavy = ways[0], sum(one.row_count for one in inputs) > limits.HEAVY_FRAGMENT_ROWS
+        first_mode, is_heavy = modes[0], sum(one.row_count for one in inputs) > limits.HEAVY_FRAGMENT_ROWS
 
         def turn() -> trio.CapacityLimiter | None:
-            if ways[0] is not first_way:
-                return self._spilling_turn
-            return self._heavy_turns if is_heavy else None
+            if modes[0] is not first_mode:
+                return self._spilling_limiter
+            return self._heavy_limiter if is_heavy else None
 
         ids = [column.id for column in output_columns(relation)]
         return FragmentStream(
             loop_of=self._loop_thread,
             start=start,
             restart=restart,
-            turn=turn,
-            translate=lambda error: self._translated(error, notes, context),
-            stop=notes.stop,
+            limiter=turn,
+            translate=lambda error: self._translate_error(error, status, context),
+            stop=status.stop,
             split=(partitioning or Partitioning((), 1)).splitter(ids),
         )
 
@@ -245,71 +249,77 @@ class Engine:
         self, relation: Relation, inputs: Sequence[FragmentInput], context: StatementContext
     ) -> list[pa.RecordBatch]:
         """Run a fragment that is known to be small in one call on a worker thread, and return all its batches."""
-        notes = Notes()
+        status = FragmentStatus()
         try:
             return await trio.to_thread.run_sync(
-                self._collected, relation, inputs, context, notes, abandon_on_cancel=True
+                self._collect, relation, inputs, context, status, abandon_on_cancel=True
             )
         except trio.Cancelled:
-            notes.stop()
+            status.stop()
             raise
 
-    def _collected(
+    def _collect(
         self,
         relation: Relation,
         inputs: Sequence[FragmentInput],
         context: StatementContext,
-        notes: Notes,
+        status: FragmentStatus,
         *,
         keeps_order: bool = False,
     ) -> list[pa.RecordBatch]:
         """Run a fragment to completion on this thread, retrying in the next execution mode if it runs out of memory."""
-        ways = [Way.SPILLING] if keeps_order else self._ways(relation, inputs, context)
+        modes = [ExecutionMode.SPILLING] if keeps_order else self._execution_modes(relation, inputs, context)
         while True:
             try:
-                fragment = self._prepared(relation, inputs, context, notes, ways[0])
-                return [_typed(batch, fragment.schema) for batch in fragment.frame().collect() if batch.num_rows]
+                fragment = self._prepare_fragment(relation, inputs, context, status, modes[0])
+                return [
+                    _cast_to_schema(batch, fragment.schema)
+                    for batch in fragment.plan_data_frame().collect()
+                    if batch.num_rows
+                ]
             except CrateError:
                 raise
             except BaseException as error:
-                if notes.error is None and _next_way(ways, error):
+                if status.error is None and _advance_mode(modes, error):
                     continue
-                raise self._translated(error, notes, context) from error.with_traceback(None)
+                raise self._translate_error(error, status, context) from error.with_traceback(None)
 
     def explain(self, relation: Relation, inputs: Sequence[FragmentInput], context: StatementContext) -> str:
         """Return the SQL that a fragment is rendered to, for EXPLAIN VERBOSE and debugging."""
-        return self._prepared(relation, inputs, context, Notes(), Way.SPILLING).sql
+        return self._prepare_fragment(relation, inputs, context, FragmentStatus(), ExecutionMode.SPILLING).sql
 
     def evaluate(self, items: tuple[Item, ...], batch: pa.RecordBatch, context: StatementContext) -> pa.RecordBatch:
         """Evaluate the items over a batch with columns ``c<id>``, and return a batch with columns ``c<item id>``.
 
         Raise CrateError on failure.
         """
-        simple = [_passed(item.expression, batch) for item in items]
+        simple = [_column_array(item.expression, batch) for item in items]
         if all(array is not None for array in simple):
             arrays = simple
         elif batch.num_rows <= PYTHON_ROWS_MAX:
             try:
-                arrays = _computed(items, batch, context)
+                arrays = _evaluate_in_python(items, batch, context)
             except BatchTooLarge as error:
-                raise self._translated(error, Notes(), context) from error
+                raise self._translate_error(error, FragmentStatus(), context) from error
         else:
             require_worker_thread()
-            return self._evaluated(items, batch, context)
+            return self._evaluate_in_engine(items, batch, context)
         fields = [pa.field(f"c{item.id}", arrow_type(item.expression.type)) for item in items]
         return pa.RecordBatch.from_arrays(arrays, schema=pa.schema(fields))
 
-    def _evaluated(self, items: tuple[Item, ...], batch: pa.RecordBatch, context: StatementContext) -> pa.RecordBatch:
+    def _evaluate_in_engine(
+        self, items: tuple[Item, ...], batch: pa.RecordBatch, context: StatementContext
+    ) -> pa.RecordBatch:
         """Evaluate the items over a large batch in DataFusion, preserving the row order."""
-        referenced = _referenced(items).values()
+        referenced = _referenced_columns(items).values()
         # Renumber the columns: ids become names in the engine's SQL, and those of ``excluded`` are negative.
-        columns = tuple(OutputColumn(place, column.name, column.type) for place, column in enumerate(referenced))
+        columns = tuple(OutputColumn(index, column.name, column.type) for index, column in enumerate(referenced))
         numbered = {old.id: Column(new.id, new.name, new.type) for old, new in zip(referenced, columns, strict=True)}
-        items = tuple(Item(item.id, item.name, substituted(item.expression, numbered)) for item in items)
+        items = tuple(Item(item.id, item.name, substitute_columns(item.expression, numbered)) for item in items)
         selected = batch.select([f"c{column.id}" for column in referenced])
         given = FragmentInput(columns, [[selected.rename_columns([f"c{column.id}" for column in columns])]])
         project = Project(ExchangeInput(0, columns), items)
-        batches = self._collected(project, [given], context, Notes(), keeps_order=True)
+        batches = self._collect(project, [given], context, FragmentStatus(), keeps_order=True)
         schema = arrow_schema(output_columns(project))
         if len(batches) == 1:
             return batches[0]
@@ -318,75 +328,81 @@ class Engine:
 
     # --- preparing ---
 
-    def _ways(self, relation: Relation, inputs: Sequence[FragmentInput], context: StatementContext) -> list[Way]:
+    def _execution_modes(
+        self, relation: Relation, inputs: Sequence[FragmentInput], context: StatementContext
+    ) -> list[ExecutionMode]:
         """Return the execution modes to try for a fragment, fastest first."""
-        ways = [Way.SPILLING, Way.MERGING] if has_join(relation) else [Way.SPILLING]
+        modes = [ExecutionMode.SPILLING, ExecutionMode.MERGING] if has_join(relation) else [ExecutionMode.SPILLING]
         if not is_open(AccessPath.IN_MEMORY, context.settings):
-            return ways[-1:]
+            return modes[-1:]
         if self._partitions > 1 and sum(one.row_count for one in inputs) > ONE_PARTITION_ROWS_MAX:
-            return [Way.PARALLEL, *ways]
-        return ways
+            return [ExecutionMode.PARALLEL, *modes]
+        return modes
 
-    def _prepared(
+    def _prepare_fragment(
         self,
         relation: Relation,
         given: Sequence[FragmentInput],
         context: StatementContext,
-        notes: Notes,
-        way: Way,
+        status: FragmentStatus,
+        mode: ExecutionMode,
     ) -> _Fragment:
         """Rewrite and render a fragment, and register its inputs and kernels with a session for the given execution
         mode.
         """
         bound, inputs = bind(relation, given, context)
-        flat = apply_comparison_keys(without_subqueries(bound))
+        flat = apply_comparison_keys(decorrelate_subqueries(bound))
         row_bytes = repeated_row_bytes(flat, inputs)
         flat = with_frame_sizes(flat, has_wide_rows=row_bytes >= limits.LARGE_VALUE_BYTES)
-        flat = split_windows(flat, context, prefers_streaming=way in NARROW_BATCH_ROWS)
-        memory_bytes = self.memory_of(context)
-        text = Text(context, notes, memory_bytes)
-        guard = JoinGuard(flat, [one.row_count for one in inputs], text)
-        has_partitions = way in (Way.PARALLEL, Way.MERGING)
-        sql = Renderer(text, guard, gathers_sides=way is Way.MERGING, has_partitions=has_partitions).sql(flat)
+        flat = split_windows(flat, context, prefers_streaming=mode in NARROW_BATCH_ROWS)
+        memory_bytes = self.memory_limit(context)
+        ctx = RenderContext(context, status, memory_bytes)
+        guard = JoinGuard(flat, [one.row_count for one in inputs], ctx)
+        has_partitions = mode in (ExecutionMode.PARALLEL, ExecutionMode.MERGING)
+        sql = Renderer(
+            ctx, guard, gathers_sides=mode is ExecutionMode.MERGING, has_partitions=has_partitions
+        ).render_query(flat)
         check_nesting(sql)
-        series_check = guard.number_check() if any(isinstance(one, Series) for one in inputs) else ""
-        batch_rows = guard.batch_rows or (BATCH_ROWS if text.has_heavy_kernels else LONG_BATCH_ROWS)
-        kind = session_kind(
+        series_check = guard.bigint_check_kernel() if any(isinstance(one, Series) for one in inputs) else ""
+        batch_rows = guard.batch_rows or (BATCH_ROWS if ctx.has_heavy_kernels else LONG_BATCH_ROWS)
+        kind = choose_session_config(
             flat,
             inputs,
-            way,
+            mode,
             threads=self._partitions,
-            batch_rows_max=limit_batch_rows(batch_rows, row_bytes + text.literal_bytes),
+            batch_rows_max=limit_batch_rows(batch_rows, row_bytes + ctx.literal_bytes),
             memory_bytes=memory_bytes,
             has_own_pool=memory_bytes < self._memory_bytes,
         )
-        notes.batch_rows = kind.batch_rows
+        status.batch_rows = kind.batch_rows
         session = self._sessions.take(kind)
-        for kernel in text.kernels:
+        for kernel in ctx.kernels:
             session.register_udf(kernel)
-        for function in text.window_functions:
+        for function in ctx.window_functions:
             session.register_udwf(function)
-        room = self.held_bytes_max(context) if is_open(AccessPath.WHOLE_SCANS, context.settings) else -1
-        are_plain = register_inputs(session, inputs, kind, notes, room=room, series_check=series_check)
+        eager_bytes_max = self.held_bytes_max(context) if is_open(AccessPath.WHOLE_SCANS, context.settings) else -1
+        are_plain = register_inputs(
+            session, inputs, kind, status, eager_bytes_max=eager_bytes_max, series_check=series_check
+        )
         is_reusable = are_plain and not kind.memory_bytes and kind.batch_rows >= BATCH_ROWS
 
         def release() -> None:
             if is_reusable:
                 for number in range(len(inputs)):
                     session.deregister_table(f"i{number}")
-                for number in range(len(text.kernels)):
+                for number in range(len(ctx.kernels)):
                     session.deregister_udf(f"k{number + 1}")
-                for function in text.window_functions:
+                for function in ctx.window_functions:
                     session.deregister_udwf(function.name)
                 self._sessions.put_back(session, kind)
 
-        return _Fragment(session, sql, text, notes, arrow_schema(output_columns(relation)), release)
+        return _Fragment(session, sql, ctx, status, arrow_schema(output_columns(relation)), release)
 
     def held_bytes_max(self, context: StatementContext) -> int:
         """Return the memory that a fragment's inputs may take when they are read completely."""
-        return min(self.memory_of(context) // 4, limits.COLUMN_CACHE_BYTES_MAX)
+        return min(self.memory_limit(context) // 4, limits.COLUMN_CACHE_BYTES_MAX)
 
-    def memory_of(self, context: StatementContext) -> int:
+    def memory_limit(self, context: StatementContext) -> int:
         """Return a statement's memory limit: the node's pool size, or the session's or cluster's
         ``memory.operation_limit`` if that is lower.
         """
@@ -395,32 +411,32 @@ class Engine:
             min(max(asked, limits.OPERATION_MEMORY_BYTES_MIN), self._memory_bytes) if asked > 0 else self._memory_bytes
         )
 
-    def _translated(self, error: BaseException, notes: Notes, context: StatementContext) -> CrateError:
+    def _translate_error(self, error: BaseException, status: FragmentStatus, context: StatementContext) -> CrateError:
         """Convert an exception from the engine into the error for the client."""
-        if notes.is_stopped and not isinstance(error, CrateError):
-            return failures.killed(context.job_id)
-        return failures.translated(
-            error, noted=notes.error, job_id=context.job_id, memory_bytes=self.memory_of(context)
+        if status.is_stopped and not isinstance(error, CrateError):
+            return failures.killed_error(context.job_id)
+        return failures.translate_error(
+            error, kernel_error=status.error, job_id=context.job_id, memory_bytes=self.memory_limit(context)
         )
 
 
-class _typed_stream:
+class _TypedStream:
     """Executes a fragment as an async stream whose batches have exactly the declared schema."""
 
     def __init__(self, fragment: _Fragment) -> None:
-        self._stream = fragment.frame().execute_stream()
+        self._stream = fragment.plan_data_frame().execute_stream()
         self._schema = fragment.schema
         self._fragment = fragment
 
-    def __aiter__(self) -> _typed_stream:
+    def __aiter__(self) -> _TypedStream:
         return self
 
     async def __anext__(self) -> pa.RecordBatch:
         batch = await self._stream.__anext__()
-        return _typed(batch.to_pyarrow(), self._schema)
+        return _cast_to_schema(batch.to_pyarrow(), self._schema)
 
 
-def _typed(batch: pa.RecordBatch, schema: pa.Schema) -> pa.RecordBatch:
+def _cast_to_schema(batch: pa.RecordBatch, schema: pa.Schema) -> pa.RecordBatch:
     """Cast a batch to the declared schema. The engine may return a string column as another string type."""
     if batch.schema.equals(schema):
         return batch
@@ -436,24 +452,25 @@ def _typed(batch: pa.RecordBatch, schema: pa.Schema) -> pa.RecordBatch:
 # --- small batches ---------------------------------------------------------------------------------------------------
 
 
-def _passed(expression: Expression, batch: pa.RecordBatch) -> Any:
+def _column_array(expression: Expression, batch: pa.RecordBatch) -> Any:
     """Return the batch's array for an expression that is a bare column, or None for any other expression."""
     return batch.column(f"c{expression.id}") if isinstance(expression, Column) else None
 
 
-def _computed(items: tuple[Item, ...], batch: pa.RecordBatch, context: StatementContext) -> list[Any]:
+def _evaluate_in_python(items: tuple[Item, ...], batch: pa.RecordBatch, context: StatementContext) -> list[Any]:
     """Evaluate the items row by row in Python, and return one array for each."""
-    columns = _referenced(items)
+    columns = _referenced_columns(items)
     values = {i: from_arrow(batch.column(f"c{i}"), column.type) for i, column in columns.items()}
     rows = [{i: column[number] for i, column in values.items()} for number in range(batch.num_rows)]
     kinds = [item.expression.type for item in items]
     found = (
-        weighed((value_of(i.expression, row, context) for row in rows), k) for i, k in zip(items, kinds, strict=True)
+        collect_within_limit((evaluate_expression(i.expression, row, context) for row in rows), k)
+        for i, k in zip(items, kinds, strict=True)
     )
-    return [encoded(values, kind) for values, kind in zip(found, kinds, strict=True)]
+    return [encode_values(values, kind) for values, kind in zip(found, kinds, strict=True)]
 
 
-def _referenced(items: Sequence[Item]) -> dict[int, OutputColumn]:
+def _referenced_columns(items: Sequence[Item]) -> dict[int, OutputColumn]:
     """Return the columns that the items refer to, by id."""
     found: dict[int, OutputColumn] = {}
 

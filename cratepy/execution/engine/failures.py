@@ -56,7 +56,7 @@ _EXHAUSTED: Final = re.compile(
 _BATCH_TOO_LARGE: Final = re.compile(f"{BatchTooLarge.__name__}|[oO]ffset ?[oO]verflow")
 
 
-_OF_FILES: Final = re.compile("Parquet|Object ?Store")
+_FILE_ERROR: Final = re.compile("Parquet|Object ?Store")
 
 
 class FilesNotDecoded(BadCopyFileFormat):
@@ -66,7 +66,7 @@ class FilesNotDecoded(BadCopyFileFormat):
     """
 
 
-def is_exhausted(error: BaseException) -> bool:
+def is_out_of_memory(error: BaseException) -> bool:
     """Return True if the error means that the engine ran out of memory."""
     return isinstance(error, MemoryError) or _EXHAUSTED.search(str(error)) is not None
 
@@ -78,12 +78,12 @@ class GroupsExhausted(Exception):
     """
 
 
-def is_exhausted_by_groups(error: BaseException) -> bool:
+def is_aggregation_out_of_memory(error: BaseException) -> bool:
     """Return True if the engine probably ran out of memory in an aggregation.
 
     The message names the operator that allocated last, which may be the one that passes groups to another thread.
     """
-    return is_exhausted(error) and re.search("Join|Sort|TopK|Window", str(error)) is None
+    return is_out_of_memory(error) and re.search("Join|Sort|TopK|Window", str(error)) is None
 
 
 def is_batch_too_large(error: BaseException) -> bool:
@@ -91,13 +91,15 @@ def is_batch_too_large(error: BaseException) -> bool:
     return isinstance(error, BatchTooLarge) or _BATCH_TOO_LARGE.search(str(error)) is not None
 
 
-def translated(error: BaseException, *, noted: CrateError | None, job_id: str, memory_bytes: int) -> CrateError:
+def translate_error(
+    error: BaseException, *, kernel_error: CrateError | None, job_id: str, memory_bytes: int
+) -> CrateError:
     """Convert an exception from the engine into the error for the client.
 
     ``kernel_error`` is the error that a kernel raised, if any.
     """
-    if noted is not None:
-        return noted
+    if kernel_error is not None:
+        return kernel_error
     if isinstance(error, CrateError):
         return error
     text = str(error)
@@ -106,10 +108,10 @@ def translated(error: BaseException, *, noted: CrateError | None, job_id: str, m
             f"Allocating memory for job {job_id} failed: a function makes more than the limit of "
             f"{batch_bytes_max()} bytes of a few rows, or more than the node has left of memory.limit"
         )
-    if is_exhausted(error):
+    if is_out_of_memory(error):
         _log.info("job %s: %s", job_id, text)
-        return exhausted(job_id, memory_bytes)
-    if _OF_FILES.search(text):
+        return out_of_memory_error(job_id, memory_bytes)
+    if _FILE_ERROR.search(text):
         return FilesNotDecoded("a Parquet file is damaged, or has changed while it was read")
     for pattern, kind, message in _PATTERNS:
         if pattern.search(text):
@@ -118,11 +120,11 @@ def translated(error: BaseException, *, noted: CrateError | None, job_id: str, m
     return InternalError(f"internal error in job {job_id}")
 
 
-def killed(job_id: str) -> JobKilled:
+def killed_error(job_id: str) -> JobKilled:
     return JobKilled(f"Job killed. statement of job {job_id} was stopped")
 
 
-def exhausted(job_id: str, memory_bytes: int) -> CircuitBreaking:
+def out_of_memory_error(job_id: str, memory_bytes: int) -> CircuitBreaking:
     """Return the error for a statement that exceeded its memory limit."""
     return CircuitBreaking(
         f"Allocating memory for job {job_id} failed: the statement needs more than the limit of {memory_bytes} bytes "

@@ -12,7 +12,7 @@ from collections.abc import Iterator, Sequence
 
 import msgspec
 
-from cratepy.execution.engine.trees import column_of, conjunction, largest_id, passing
+from cratepy.execution.engine.trees import column_of, conjunction, identity_items, largest_id
 from cratepy.functions.comparison_keys import (
     FLOAT_KINDS,
     canonicalize_nan,
@@ -125,9 +125,9 @@ class _Rewriter:
             shown.append(Item(key.id, key.name, self._original_value(value, grouped, aggregates)))
         child = grouping.child
         if computed:
-            child = Project(child, (*passing(output_columns(child)), *computed))
+            child = Project(child, (*identity_items(output_columns(child)), *computed))
         groups = msgspec.structs.replace(grouping, child=child, keys=tuple(keys), aggregates=tuple(aggregates))
-        return Project(groups, (*shown, *passing(output_columns(grouping)[len(shown) :])))
+        return Project(groups, (*shown, *identity_items(output_columns(grouping)[len(shown) :])))
 
     def _original_value(self, value: Column, key: Column, aggregates: list[Item]) -> Expression:
         """Return an expression that recovers an original value from a group's comparison key.
@@ -149,7 +149,9 @@ class _Rewriter:
         values = tuple(OutputColumn(next(self._ids), column.name, column.type) for column in operation.columns)
         origin = OutputColumn(next(self._ids), "", INTEGER)
         branches = tuple(
-            Project(child, (*passing(output_columns(child)), Item(next(self._ids), "", Literal(number, INTEGER))))
+            Project(
+                child, (*identity_items(output_columns(child)), Item(next(self._ids), "", Literal(number, INTEGER)))
+            )
             for number, child in enumerate(operation.children)
         )
         rows = SetOperation(kind="union_all", children=branches, columns=(*values, origin))
@@ -163,7 +165,11 @@ class _Rewriter:
                 is_of_branch = Call("op_=", (column_of(origin), Literal(number, INTEGER)), BOOLEAN)
                 conditions.append(self._add(aggregates, Aggregate(function, (is_of_branch,), BOOLEAN)))
         groups = self._group_by_keys(Aggregation(rows, keys, tuple(aggregates)))
-        return Project(Filter(groups, conjunction(conditions)), passing(operation.columns)) if conditions else groups
+        return (
+            Project(Filter(groups, conjunction(conditions)), identity_items(operation.columns))
+            if conditions
+            else groups
+        )
 
     def _canonicalize_rows(self, branch: Relation) -> Relation:
         """Canonicalize the floats in a branch of a recursive UNION, in which the engine compares whole rows.

@@ -13,7 +13,7 @@ from typing import Final
 
 import msgspec
 
-from cratepy.execution.engine.trees import largest_id, passing
+from cratepy.execution.engine.trees import identity_items, largest_id
 from cratepy.functions.evaluate import has_columns, is_volatile
 from cratepy.functions.registry import aggregate_of, is_aggregate
 from cratepy.model.arrow import is_text
@@ -52,7 +52,9 @@ def with_frame_sizes(relation: Relation, *, has_wide_rows: bool) -> Relation:
         )
         if not sizes:
             return node
-        return Project(with_children(node, [WindowCalculation(node.child, sizes)]), passing(output_columns(node)))
+        return Project(
+            with_children(node, [WindowCalculation(node.child, sizes)]), identity_items(output_columns(node))
+        )
 
     ids = unused_ids()
     return rewrite(relation)
@@ -86,7 +88,7 @@ def _size_window(window: Window, *, has_wide_rows: bool) -> Window | None:
     """Return a window that computes the size in bytes of each result of ``window``, or None if the
     results are small.
     """
-    gathers = _gathers(window)
+    gathers = _collects_values(window)
     if not gathers and not (has_wide_rows and window.function in _PICKING):
         return None
     size = _value_bytes(window.arguments[0])
@@ -98,7 +100,7 @@ def _size_window(window: Window, *, has_wide_rows: bool) -> Window | None:
     return msgspec.structs.replace(window, function=function, arguments=(argument,), type=BIGINT, ignores_nulls=False)
 
 
-def _gathers(window: Window) -> bool:
+def _collects_values(window: Window) -> bool:
     """Return True if the window is an aggregate that the engine lacks, so that each frame's values are collected into a
     list.
     """

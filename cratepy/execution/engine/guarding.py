@@ -26,7 +26,7 @@ MayFail = Callable[[Expression], bool]
 _COMPARISONS: Final = frozenset({"op_=", "op_<>", "op_<", "op_<=", "op_>", "op_>="})
 
 
-def guarded_conditions(conditions: Sequence[Expression], may_fail: MayFail) -> list[Expression]:
+def guard_conditions(conditions: Sequence[Expression], may_fail: MayFail) -> list[Expression]:
     """Rewrite a filter's conditions so that one that can raise is evaluated only for the rows that pass all earlier
     ones.
     """
@@ -34,9 +34,9 @@ def guarded_conditions(conditions: Sequence[Expression], may_fail: MayFail) -> l
     if count == len(conditions) or len(conditions) == 1:
         return list(conditions)
     if any(map(is_volatile, conditions[:count])):
-        return [_in_order(conditions, may_fail)]  # A volatile guard would be evaluated twice.
-    safe, rest = list(conditions[:count]), _in_order(conditions[count:], may_fail)
-    return [*safe, _needed(_chain("op_and", safe), rest, may_fail)] if safe else [rest]
+        return [_short_circuit_and(conditions, may_fail)]  # A volatile guard would be evaluated twice.
+    safe, rest = list(conditions[:count]), _short_circuit_and(conditions[count:], may_fail)
+    return [*safe, _guard(_chain("op_and", safe), rest, may_fail)] if safe else [rest]
 
 
 def _safe_count(conditions: Sequence[Expression], may_fail: MayFail) -> int:
@@ -44,30 +44,30 @@ def _safe_count(conditions: Sequence[Expression], may_fail: MayFail) -> int:
     return next((i for i, condition in enumerate(conditions) if may_fail(condition)), len(conditions))
 
 
-def _in_order(conditions: Sequence[Expression], may_fail: MayFail) -> Expression:
+def _short_circuit_and(conditions: Sequence[Expression], may_fail: MayFail) -> Expression:
     """Return the conjunction of the conditions with left-to-right short-circuit evaluation, as a balanced tree to limit
     its depth.
     """
     if len(conditions) == 1:
         return conditions[0]
     middle = len(conditions) // 2
-    first, second = _in_order(conditions[:middle], may_fail), _in_order(conditions[middle:], may_fail)
+    first, second = _short_circuit_and(conditions[:middle], may_fail), _short_circuit_and(conditions[middle:], may_fail)
     if not may_fail(second):
         return Call("op_and", (first, second), BOOLEAN)
     return Case((Branch(first, second),), FALSE, BOOLEAN)
 
 
-def halves(function: str, chained: Sequence[Expression]) -> tuple[Expression, Expression]:
+def split_chain(function: str, chained: Sequence[Expression]) -> tuple[Expression, Expression]:
     """Split a chain of AND or OR in the middle."""
     middle = len(chained) // 2
     return _chain(function, chained[:middle]), _chain(function, chained[middle:])
 
 
-def guarded_operand(function: str, first: Expression, second: Expression, may_fail: MayFail) -> Expression:
+def guard_operand(function: str, first: Expression, second: Expression, may_fail: MayFail) -> Expression:
     """Return the second operand of AND or OR, guarded so that it is evaluated only for the rows that the first leaves
     undecided.
     """
-    return _needed(Call("op_not", (_decides(function, first),), BOOLEAN), second, may_fail)
+    return _guard(Call("op_not", (_decides(function, first),), BOOLEAN), second, may_fail)
 
 
 def chain_as_case(function: str, chained: Sequence[Expression]) -> Case:
@@ -87,22 +87,22 @@ def _decides(function: str, operand: Expression) -> Expression:
 
 def _chain(function: str, operands: Sequence[Expression]) -> Expression:
     """Combine the operands with AND or OR as a balanced tree."""
-    return operands[0] if len(operands) == 1 else Call(function, halves(function, operands), BOOLEAN)
+    return operands[0] if len(operands) == 1 else Call(function, split_chain(function, operands), BOOLEAN)
 
 
-def _needed(condition: Expression, value: Expression, may_fail: MayFail) -> Expression:
+def _guard(condition: Expression, value: Expression, may_fail: MayFail) -> Expression:
     """Guard ``value`` so that it is evaluated only where ``condition`` holds. Elsewhere the result is NULL.
 
     In a comparison, only the operands that can raise are guarded.
     """
     if isinstance(value, Call) and value.function in _COMPARISONS:
         if not any(argument.type == BOOLEAN for argument in value.arguments):
-            arguments = tuple(when(condition, a) if may_fail(a) else a for a in value.arguments)
+            arguments = tuple(case_when(condition, a) if may_fail(a) else a for a in value.arguments)
             return msgspec.structs.replace(value, arguments=arguments)
-    return when(condition, value)
+    return case_when(condition, value)
 
 
-def when(condition: Expression, value: Expression) -> Case:
+def case_when(condition: Expression, value: Expression) -> Case:
     """Return ``CASE WHEN condition THEN value END``."""
     return Case((Branch(condition, value),), _null(value.type), value.type)
 
@@ -111,7 +111,9 @@ def _null(data_type: DataType) -> Literal:
     return Literal(None, data_type)
 
 
-def guarded_join(conditions: Sequence[Expression], left: frozenset[int], may_fail: MayFail) -> list[Expression]:
+def guard_join_conditions(
+    conditions: Sequence[Expression], left: frozenset[int], may_fail: MayFail
+) -> list[Expression]:
     """Guard the conditions of a join that can raise. ``left`` has the ids of the left side's columns.
 
     An equality between the two sides stays an equality, because the join uses it as a key. Each of its operands is
@@ -120,16 +122,16 @@ def guarded_join(conditions: Sequence[Expression], left: frozenset[int], may_fai
     if not any(may_fail(condition) for condition in conditions):
         return list(conditions)
     safe = [condition for condition in conditions if not may_fail(condition)]
-    keys = [c for c in conditions if may_fail(c) and _is_key(c, left)]
-    others = [c for c in conditions if may_fail(c) and not _is_key(c, left)]
-    found = [*safe, *(_guarded_key(key, safe, left, may_fail) for key in keys)]
+    keys = [c for c in conditions if may_fail(c) and _is_join_key(c, left)]
+    others = [c for c in conditions if may_fail(c) and not _is_join_key(c, left)]
+    found = [*safe, *(_guard_join_key(key, safe, left, may_fail) for key in keys)]
     if others:
-        rest = _in_order(others, may_fail)
-        found.append(_needed(conjunction(safe), rest, may_fail) if safe else rest)
+        rest = _short_circuit_and(others, may_fail)
+        found.append(_guard(conjunction(safe), rest, may_fail) if safe else rest)
     return found
 
 
-def _is_key(condition: Expression, left: frozenset[int]) -> bool:
+def _is_join_key(condition: Expression, left: frozenset[int]) -> bool:
     """Return True if the condition equates an expression of the join's left side with one of its right side."""
     if not isinstance(condition, Call) or condition.function != "op_=":
         return False
@@ -144,23 +146,23 @@ def _side(expression: Expression, left: frozenset[int]) -> str:
     return "both" if not ids or ids & left else "right"
 
 
-def _guarded_key(key: Expression, safe: Sequence[Expression], left: frozenset[int], may_fail: MayFail) -> Expression:
+def _guard_join_key(key: Expression, safe: Sequence[Expression], left: frozenset[int], may_fail: MayFail) -> Expression:
     """Guard each operand of a join equality that can raise with the safe conditions on its own side."""
     assert isinstance(key, Call)
     arguments = []
     for argument in key.arguments:
         conditions = [condition for condition in safe if _side(condition, left) == _side(argument, left)]
         is_guarded = bool(conditions) and may_fail(argument)
-        arguments.append(when(conjunction(conditions), argument) if is_guarded else argument)
+        arguments.append(case_when(conjunction(conditions), argument) if is_guarded else argument)
     return msgspec.structs.replace(key, arguments=tuple(arguments))
 
 
-def guarded_arguments(function: Aggregate, may_fail: MayFail) -> Aggregate:
+def guard_arguments(function: Aggregate, may_fail: MayFail) -> Aggregate:
     """Guard the aggregate's arguments that can raise, so that they are evaluated only for the rows that pass its
     FILTER.
     """
     condition = function.filter
     if condition is None or not any(may_fail(argument) for argument in function.arguments):
         return function
-    arguments = tuple(when(condition, a) if may_fail(a) else a for a in function.arguments)
+    arguments = tuple(case_when(condition, a) if may_fail(a) else a for a in function.arguments)
     return msgspec.structs.replace(function, arguments=arguments)

@@ -15,8 +15,8 @@ import pyarrow as pa
 
 from cratepy import limits
 from cratepy.errors import CircuitBreaking
-from cratepy.execution.engine.kernels import encoded
-from cratepy.functions.evaluate import NO_COLUMNS, has_columns, is_volatile, subexpressions, value_of
+from cratepy.execution.engine.kernels import encode_values
+from cratepy.functions.evaluate import NO_COLUMNS, evaluate_expression, has_columns, is_volatile, subexpressions
 from cratepy.functions.registry import is_table_function, table_function_of
 from cratepy.functions.result_sizes import reserve
 from cratepy.model.arrow import arrow_schema
@@ -58,7 +58,7 @@ SET_ROWS_MAX: Final = 5_000_000
 FIRST_ROWS: Final = "_first_rows"
 
 
-class Unread(Protocol):
+class LazyRows(Protocol):
     """Rows that can be read later, on any thread, and more than once."""
 
     @property
@@ -104,7 +104,7 @@ class FragmentInput:
     columns: tuple[OutputColumn, ...]
     partitions: list[list[pa.RecordBatch]]
     #: Rows that have not been read yet, as an alternative to batches.
-    unread: Sequence[Unread] = ()
+    unread: Sequence[LazyRows] = ()
     files: ParquetFiles | FileChunks | None = None
     #: True if the engine must pull one batch at a time on its own threads, however few there are.
     is_streamed: bool = False
@@ -146,28 +146,28 @@ class _Binder:
         self._context = context
         self.inputs: list[EngineInput] = []
 
-    def bound(self, relation: Relation) -> Relation:
+    def bind_leaves(self, relation: Relation) -> Relation:
         """Return the relation with its leaves replaced by numbered inputs."""
         match relation:
             case Scan() | KeyRead() | SystemScan():
-                leaf = self._input(next(self._given), output_columns(relation))
+                leaf = self._add_input(next(self._given), output_columns(relation))
                 return leaf if relation.filter is None else Filter(leaf, relation.filter)
             case RowCount() | ExchangeInput():
-                return self._input(next(self._given), relation.columns)
+                return self._add_input(next(self._given), relation.columns)
             case Values():
                 if any(_is_correlated(e) for row in relation.rows for e in row):
                     return relation
-                return self._input(values_input(relation, self._context), relation.columns)
+                return self._add_input(values_input(relation, self._context), relation.columns)
             case TableFunction():
                 if any(_is_correlated(argument) for argument in relation.arguments):
                     return relation
-                return self._input(table_function_input(relation, self._context), relation.columns)
-            case ProjectSet() if (series := _endless_series(relation, self._context)) is not None:
-                return self._input(series, series.columns)
+                return self._add_input(table_function_input(relation, self._context), relation.columns)
+            case ProjectSet() if (series := _streamed_series(relation, self._context)) is not None:
+                return self._add_input(series, series.columns)
             case Limit() if (shortened := self._with_first_rows(relation)) is not None:
                 return shortened
             case _:
-                return with_children(relation, [self.bound(child) for child in children(relation)])
+                return with_children(relation, [self.bind_leaves(child) for child in children(relation)])
 
     def _with_first_rows(self, limit: Limit) -> Relation | None:
         """Bind a LIMIT directly above set-returning functions, so that they generate only the rows it needs.
@@ -181,24 +181,24 @@ class _Binder:
         bounds = [bound for bound in (limit.count, limit.offset) if bound is not None]
         if not isinstance(source, ProjectSet | TableFunction) or limit.count is None or any(map(has_columns, bounds)):
             return None
-        count, *offset = (value_of(bound, NO_COLUMNS, self._context) for bound in bounds)
+        count, *offset = (evaluate_expression(bound, NO_COLUMNS, self._context) for bound in bounds)
         end = -1 if count is None else count + sum(filter(None, offset))
         if not 0 <= end <= SERIES_ROWS_MAX:
             return None
         bound: Relation
         if isinstance(source, ProjectSet):
             items = (Item(item.id, item.name, _first_rows(item.expression, end)) for item in source.items)
-            bound = ProjectSet(self.bound(source.child), tuple(items))
+            bound = ProjectSet(self.bind_leaves(source.child), tuple(items))
         elif any(map(_is_correlated, source.arguments)):
             return None
         else:
-            bound = self._input(table_function_input(source, self._context, rows_max=end), source.columns)
+            bound = self._add_input(table_function_input(source, self._context, rows_max=end), source.columns)
         parents: list[Relation] = [*reversed(projections), limit]
         for parent in parents:
             bound = with_children(parent, [bound])
         return bound
 
-    def _input(self, given: EngineInput, columns: tuple[OutputColumn, ...]) -> ExchangeInput:
+    def _add_input(self, given: EngineInput, columns: tuple[OutputColumn, ...]) -> ExchangeInput:
         """Register an input and return a leaf that reads it."""
         self.inputs.append(given)
         return ExchangeInput(len(self.inputs) - 1, columns)
@@ -212,7 +212,7 @@ def bind(
     Return the new tree and all inputs, including those created for VALUES and table functions.
     """
     binder = _Binder(given, context)
-    return binder.bound(relation), binder.inputs
+    return binder.bind_leaves(relation), binder.inputs
 
 
 def _first_rows(call: Expression, count: int) -> Expression:
@@ -221,7 +221,7 @@ def _first_rows(call: Expression, count: int) -> Expression:
     return Call(FIRST_ROWS, (call, Literal(count, BIGINT)), call.type) if is_series else call
 
 
-def _endless_series(relation: ProjectSet, context: StatementContext) -> Series | None:
+def _streamed_series(relation: ProjectSet, context: StatementContext) -> Series | None:
     """Return ``SELECT generate_series(…)`` without FROM as a streamed series if it is too long for one array, or else
     None.
     """
@@ -229,7 +229,7 @@ def _endless_series(relation: ProjectSet, context: StatementContext) -> Series |
         case ProjectSet(Values(rows=((),)), (Item(expression=Call("generate_series") as call),)):
             if any(has_columns(argument) or is_volatile(argument) for argument in call.arguments):
                 return None
-            values = [value_of(argument, NO_COLUMNS, context) for argument in call.arguments]
+            values = [evaluate_expression(argument, NO_COLUMNS, context) for argument in call.arguments]
             series = None if None in values else _long_series(output_columns(relation), values)
             return series if series is not None and series.row_count > SET_ROWS_MAX else None
     return None
@@ -243,7 +243,7 @@ def _is_correlated(expression: Any) -> bool:
 
 
 def values_input(relation: Values, context: StatementContext) -> FragmentInput:
-    rows = ([value_of(expression, NO_COLUMNS, context) for expression in row] for row in relation.rows)
+    rows = ([evaluate_expression(expression, NO_COLUMNS, context) for expression in row] for row in relation.rows)
     return rows_input(relation.columns, rows)
 
 
@@ -259,14 +259,14 @@ def rows_input(columns: tuple[OutputColumn, ...], rows: Iterator[Sequence[Any]] 
         count += len(chunk)
         if count > TABLE_FUNCTION_ROWS_MAX:
             raise CircuitBreaking(f"a table function made more than the limit of {TABLE_FUNCTION_ROWS_MAX} rows")
-        batches.append(_batch(columns, chunk))
+        batches.append(_rows_to_batch(columns, chunk))
     return FragmentInput(columns, [batches])
 
 
-def _batch(columns: tuple[OutputColumn, ...], rows: list[Sequence[Any]]) -> pa.RecordBatch:
+def _rows_to_batch(columns: tuple[OutputColumn, ...], rows: list[Sequence[Any]]) -> pa.RecordBatch:
     if not columns:
         return pa.record_batch({ROW_MARKER: pa.array([None] * len(rows), pa.int8())})
-    arrays = [encoded([row[i] for row in rows], column.type) for i, column in enumerate(columns)]
+    arrays = [encode_values([row[i] for row in rows], column.type) for i, column in enumerate(columns)]
     batch = pa.RecordBatch.from_arrays(arrays, schema=arrow_schema(columns))
     if (size := batch.get_total_buffer_size()) >= limits.LARGE_BATCH_BYTES:
         reserve("the rows of a table function", size)
@@ -277,24 +277,24 @@ def table_function_input(
     relation: TableFunction, context: StatementContext, *, rows_max: int | None = None
 ) -> EngineInput:
     """Evaluate a function in FROM and return its rows as an input. Rows after the first ``rows_max`` may be omitted."""
-    values = [value_of(argument, NO_COLUMNS, context) for argument in relation.arguments]
+    values = [evaluate_expression(argument, NO_COLUMNS, context) for argument in relation.arguments]
     if relation.function == "generate_series" and not relation.with_ordinality and None not in values:
         series = _long_series(relation.columns, values)
         if series is not None:
             return series
-    rows: Iterator[Sequence[Any]] = _rows(relation, values, context)
+    rows: Iterator[Sequence[Any]] = _function_rows(relation, values, context)
     if relation.with_ordinality:
         rows = ((*row, number) for number, row in enumerate(rows, 1))
     return rows_input(relation.columns, itertools.islice(rows, rows_max))
 
 
-def _rows(relation: TableFunction, values: list[Any], context: StatementContext) -> Iterator[Sequence[Any]]:
+def _function_rows(relation: TableFunction, values: list[Any], context: StatementContext) -> Iterator[Sequence[Any]]:
     types = tuple(argument.type for argument in relation.arguments)
     if is_table_function(relation.function):
         return table_function_of(relation.function).rows(values, types)
     # Any scalar function may be used in FROM, and yields one row with one column.
     call = Call(relation.function, relation.arguments, relation.columns[0].type)
-    return iter([(value_of(call, NO_COLUMNS, context),)])
+    return iter([(evaluate_expression(call, NO_COLUMNS, context),)])
 
 
 def _long_series(columns: tuple[OutputColumn, ...], values: list[Any]) -> Series | None:

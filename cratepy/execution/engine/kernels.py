@@ -21,7 +21,7 @@ from cratepy.errors import CrateError, RowOverflow
 from cratepy.execution.engine.batch_sizes import BatchTooLarge, with_batch_check
 from cratepy.execution.engine.partitioning import take
 from cratepy.functions.growth import value_bytes
-from cratepy.functions.kernel_results import Partly, is_repeated, value_codes
+from cratepy.functions.kernel_results import PartialResult, is_repeated, value_codes
 from cratepy.functions.result_sizes import batch_bytes_max
 from cratepy.model.arrow import arrow_type, from_arrow, is_text, to_arrow
 from cratepy.model.catalog_objects import UserFunction
@@ -34,7 +34,7 @@ _REPEATING_ROWS_MIN: Final = 256
 _ROUNDING: Final = decimal.Context(prec=76, rounding=decimal.ROUND_HALF_UP)
 
 
-class Notes:
+class FragmentStatus:
     """The state shared between a running fragment's kernels and its owner: the first error, and whether to stop."""
 
     __slots__ = ("_stop", "batch_rows", "error", "rows_in_python")
@@ -54,7 +54,7 @@ class Notes:
     def stop(self) -> None:
         self._stop.set()
 
-    def guarded(self, function: Callable[..., Any], *arguments: Any) -> Any:
+    def call_checked(self, function: Callable[..., Any], *arguments: Any) -> Any:
         """Call a function on behalf of the engine, recording the first CrateError it raises.
 
         Raise Stopped if the fragment was stopped.
@@ -78,7 +78,7 @@ class Stopped(Exception):
     """Raised inside the engine to end a fragment that was cancelled."""
 
 
-def weighed(values: Iterable[Any], data_type: DataType) -> list[Any]:
+def collect_within_limit(values: Iterable[Any], data_type: DataType) -> list[Any]:
     """Collect a batch's values into a list. Raise BatchTooLarge as soon as their total size exceeds the limit."""
     if data_type.kind != "array" and not is_text(data_type):
         return list(values)
@@ -92,15 +92,15 @@ def weighed(values: Iterable[Any], data_type: DataType) -> list[Any]:
     return found
 
 
-def encoded(values: list[Any], data_type: DataType, *, at_rest: bool = False) -> Any:
+def encode_values(values: list[Any], data_type: DataType, *, at_rest: bool = False) -> Any:
     """Convert SQL values to an Arrow array of the type, in execution representation or, if requested, in storage
     representation.
 
     Numerics are rounded to the type's scale.
     """
-    held = [_held(value, data_type) for value in values] if _has_numeric(data_type) else values
+    held = [_round_to_scale(value, data_type) for value in values] if _has_numeric(data_type) else values
     try:
-        return to_arrow(held, data_type, at_rest=at_rest)
+        return to_arrow(held, data_type, for_storage=at_rest)
     except (pa.ArrowInvalid, OverflowError) as error:
         raise RowOverflow(f"value out of range of type {data_type.name}") from error
 
@@ -111,13 +111,13 @@ def _has_numeric(data_type: DataType) -> bool:
     )
 
 
-def _held(value: Any, data_type: DataType) -> Any:
+def _round_to_scale(value: Any, data_type: DataType) -> Any:
     """Round a numeric, or each numeric in an array, to the scale of the type."""
     if value is None:
         return None
     if data_type.kind == "array":
         assert data_type.element is not None
-        return [_held(item, data_type.element) for item in value]
+        return [_round_to_scale(item, data_type.element) for item in value]
     digits = decimal_digits(data_type)
     if digits is None:
         return value
@@ -134,7 +134,7 @@ def row_kernel(
     compute: Callable[..., Any],
     arguments: Sequence[DataType],
     result: DataType,
-    notes: Notes,
+    status: FragmentStatus,
     *,
     takes_null: bool,
 ) -> Callable[..., Any]:
@@ -145,12 +145,12 @@ def row_kernel(
 
     def wanted(rows: Iterable[Any]) -> Iterator[Any]:
         for row in rows:
-            if notes.is_stopped:
+            if status.is_stopped:
                 raise Stopped
             yield row
 
     def kernel(*arrays: Any) -> Any:
-        notes.rows_in_python[name] += len(arrays[0])
+        status.rows_in_python[name] += len(arrays[0])
         columns = [from_arrow(array, kind) for array, kind in zip(arrays, arguments, strict=True)]
         if takes_null:
             values = (compute(*row) for row in wanted(zip(*columns, strict=True)))
@@ -158,12 +158,12 @@ def row_kernel(
             values = (None if value is None else compute(value) for value in wanted(columns[0]))
         else:
             values = (None if None in row else compute(*row) for row in wanted(zip(*columns, strict=True)))
-        return encoded(weighed(values, result), result)
+        return encode_values(collect_within_limit(values, result), result)
 
     return kernel
 
 
-def once_for_equal_rows(kernel: Callable[..., Any]) -> Callable[..., Any]:
+def once_per_distinct_value(kernel: Callable[..., Any]) -> Callable[..., Any]:
     """Wrap a slow kernel so that it is evaluated once per distinct value when only one argument varies.
 
     Machine data repeats its values.
@@ -179,15 +179,15 @@ def once_for_equal_rows(kernel: Callable[..., Any]) -> Callable[..., Any]:
         if len(varying) > 1:
             return kernel(*arrays)
         codes = value_codes(varying[0]).dictionary_encode("encode")
-        places = codes.indices.to_numpy()
+        indexes = codes.indices.to_numpy()
         rows: np.ndarray = np.empty(len(codes.dictionary), np.int64)
-        rows[places] = np.arange(len(places))
-        return take(kernel(*(take(array, rows) for array in arrays)), places)
+        rows[indexes] = np.arange(len(indexes))
+        return take(kernel(*(take(array, rows) for array in arrays)), indexes)
 
     return shortened
 
 
-def user_kernel(function: UserFunction, notes: Notes) -> Callable[..., Any]:
+def user_kernel(function: UserFunction, status: FragmentStatus) -> Callable[..., Any]:
     """Return a kernel that calls a user-defined function in its sandbox process, which is killed if the fragment is
     stopped.
 
@@ -196,7 +196,7 @@ def user_kernel(function: UserFunction, notes: Notes) -> Callable[..., Any]:
     from cratepy.functions.sandbox.calls import call_function
 
     return lambda *arrays: call_function(
-        function, arrays[: len(function.parameters)], len(arrays[0]), lambda: notes.wait(0)
+        function, arrays[: len(function.parameters)], len(arrays[0]), lambda: status.wait(0)
     )
 
 
@@ -210,13 +210,13 @@ def fallback_kernel(fast: Callable[..., Any], slow: Callable[..., Any], result: 
         found = fast(*arrays) if len(arrays[0]) else None
         if found is None:
             return slow(*arrays)
-        values = found.values if isinstance(found, Partly) else found
+        values = found.values if isinstance(found, PartialResult) else found
         values = values if values.type == wanted else values.cast(wanted)
-        if not isinstance(found, Partly) or not len(left := np.flatnonzero(found.is_left)):
+        if not isinstance(found, PartialResult) or not len(left := np.flatnonzero(found.needs_fallback)):
             return values
-        places = np.arange(len(values))
-        places[left] = np.arange(len(values), len(values) + len(left))
-        return take(pa.concat_arrays([values, slow(*(take(array, left) for array in arrays))]), places)
+        indexes = np.arange(len(values))
+        indexes[left] = np.arange(len(values), len(values) + len(left))
+        return take(pa.concat_arrays([values, slow(*(take(array, left) for array in arrays))]), indexes)
 
     return kernel
 
@@ -226,7 +226,7 @@ def as_udf(
     kernel: Callable[..., Any],
     arguments: Sequence[Any],
     result: Any,
-    notes: Notes,
+    status: FragmentStatus,
     *,
     is_volatile: bool = False,
     checks_sizes: bool = False,
@@ -240,7 +240,7 @@ def as_udf(
     if not checks_sizes:
         kernel = with_batch_check(kernel, arguments, result)
     return udf(
-        partial(notes.guarded, kernel), list(arguments), result, "volatile" if is_volatile else "immutable", name
+        partial(status.call_checked, kernel), list(arguments), result, "volatile" if is_volatile else "immutable", name
     )
 
 

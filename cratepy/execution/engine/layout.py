@@ -9,7 +9,7 @@ from cratepy import limits
 from cratepy.execution.batches import batch_bytes, widest_row_bytes
 from cratepy.execution.engine.batch_sizes import NARROWEST_BATCH_ROWS
 from cratepy.execution.engine.inputs import EngineInput, FragmentInput, ParquetFiles, unread_bytes
-from cratepy.execution.engine.sessions import SessionKind, Way
+from cratepy.execution.engine.sessions import ExecutionMode, SessionOptions
 from cratepy.execution.engine.trees import nodes
 from cratepy.functions.growth import has_variable_size
 from cratepy.model.relations import Aggregation, Apply, Join, ProjectSet, Relation, SetOperation, WindowCalculation
@@ -19,7 +19,7 @@ ONE_PARTITION_ROWS_MAX: Final = 16_384
 BATCH_ROWS: Final = 8_192
 #: Longer batches wake threads less often, and each batch of a streamed input takes the GIL.
 LONG_BATCH_ROWS: Final = 32_768
-NARROW_BATCH_ROWS: Final = {Way.NARROW: 128, Way.NARROWEST: NARROWEST_BATCH_ROWS}
+NARROW_BATCH_ROWS: Final = {ExecutionMode.NARROW: 128, ExecutionMode.NARROWEST: NARROWEST_BATCH_ROWS}
 #: Partitions per thread for a fragment with a join. The task that built a hash table wakes the tasks waiting for it,
 #: and the last of them is queued on the same thread (tokio's LIFO slot, which other threads cannot steal from). With
 #: one partition per thread, one thread would idle.
@@ -30,31 +30,32 @@ _CACHED_GROUPS_MAX: Final = 131_072
 _GROUP_PARTITIONS: Final = 8
 _SMALL_GROUP_ROWS: Final = 4
 #: Spilling operators hold many batches at once, so batches must be short if the pool is small.
-_POOL_BYTES_A_ROW: Final = 16 * limits.KIB
+_POOL_BYTES_PER_ROW: Final = 16 * limits.KIB
 _SHARED_BUILD_ROWS_MAX: Final = 2_000_000
 
 
-def session_kind(
+def choose_session_config(
     relation: Relation,
     inputs: Sequence[EngineInput],
-    way: Way,
+    mode: ExecutionMode,
     *,
     threads: int,
     batch_rows_max: int,
     memory_bytes: int,
     has_own_pool: bool,
-) -> SessionKind:
+) -> SessionOptions:
     """Choose the session configuration for a fragment: partitions, batch length, and join and grouping options.
 
     ``batch_rows_max`` is the most rows that its kernels and joins may receive at once.
     """
-    operators, is_parallel = list(nodes(relation)), way is Way.PARALLEL
-    has_room = memory_bytes >= limits.ENGINE_MEMORY_BYTES
+    operators, is_parallel = list(nodes(relation)), mode is ExecutionMode.PARALLEL
+    has_enough_memory = memory_bytes >= limits.ENGINE_MEMORY_BYTES
     batch_rows = min(
-        batch_rows_max, LONG_BATCH_ROWS if is_parallel and has_room else NARROW_BATCH_ROWS.get(way, BATCH_ROWS)
+        batch_rows_max,
+        LONG_BATCH_ROWS if is_parallel and has_enough_memory else NARROW_BATCH_ROWS.get(mode, BATCH_ROWS),
     )
     if not is_parallel:
-        batch_rows = min(batch_rows, max(NARROW_BATCH_ROWS[Way.NARROW], memory_bytes // _POOL_BYTES_A_ROW))
+        batch_rows = min(batch_rows, max(NARROW_BATCH_ROWS[ExecutionMode.NARROW], memory_bytes // _POOL_BYTES_PER_ROW))
     scanners = threads * (_JOIN_PARTITIONS if has_join(relation) else 1) if is_parallel else 1
     sides = [node.likely_rows for node in operators if isinstance(node, Join)]
     # After running out of memory, the planner's estimates are suspect. Let the engine choose from the actual row
@@ -63,18 +64,20 @@ def session_kind(
     largest = max((one.row_count for one in inputs), default=0)
     groups = min(largest, max((node.likely_rows for node in operators if isinstance(node, Aggregation)), default=0))
     is_spread = is_parallel and memory_bytes >= limits.HEAVY_FRAGMENT_BYTES and groups > _CACHED_GROUPS_MAX
-    return SessionKind(
+    return SessionOptions(
         max(scanners, _GROUP_PARTITIONS) if is_spread else scanners,
         batch_rows,
-        way,
+        mode,
         any(isinstance(node, SetOperation) for node in operators),
         has_small_builds=is_chosen and all(min(rows) <= _SHARED_BUILD_ROWS_MAX for rows in sides if rows),
         has_chosen_sides=is_chosen,
-        has_long_probes=is_chosen and has_room and largest > _SHARED_BUILD_ROWS_MAX,
+        has_long_probes=is_chosen and has_enough_memory and largest > _SHARED_BUILD_ROWS_MAX,
         memory_bytes=memory_bytes if has_own_pool else 0,
         has_small_groups=is_spread and groups * _SMALL_GROUP_ROWS >= largest,
-        scanners=scanners,
-        deals_batches=not is_parallel or any(map(_makes_rows, operators)) or not all(map(_is_batches, inputs)),
+        scan_partitions=scanners,
+        repartitions_inputs=not is_parallel
+        or any(map(_may_multiply_rows, operators))
+        or not all(map(_is_batches, inputs)),
     )
 
 
@@ -106,7 +109,7 @@ def has_join(relation: Relation) -> bool:
     )
 
 
-def _makes_rows(operator: Relation) -> bool:
+def _may_multiply_rows(operator: Relation) -> bool:
     """Return True if the operator can multiply rows, so that an input too small to parallelize may still cause much
     work.
     """

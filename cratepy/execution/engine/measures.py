@@ -13,14 +13,14 @@ from contextvars import ContextVar
 from typing import Any, Final
 
 #: Each DataFrame that ran, with the number of rows that its functions evaluated in Python.
-FRAMES: Final[ContextVar[list[tuple[Any, Counter[str]]] | None]] = ContextVar("frames", default=None)
+PROFILED_DATA_FRAMES: Final[ContextVar[list[tuple[Any, Counter[str]]] | None]] = ContextVar("frames", default=None)
 #: Operators that only pass rows between the engine's threads.
 _PLUMBING: Final = frozenset({"CoalescePartitions", "CoalesceBatches", "Repartition", "Cooperative", "Projection"})
 _NAMES: Final = {"DataSource": "Read", "Dataset": "Read block by block"}
 _DETAILS: Final = re.compile(r"join_type=(\w+)|(TopK)|AggregateExec: mode=(Partial|Final)")
 
 
-def frame_lines(frame: Any, rows_in_python: Counter[str]) -> Iterator[str]:
+def profile_lines(frame: Any, rows_in_python: Counter[str]) -> Iterator[str]:
     """Yield the EXPLAIN ANALYZE lines for a DataFrame that has run."""
     yield from _operator_lines(frame.execution_plan(), 1)
     if counts := [f"{name.removeprefix('op_')} ({rows} rows)" for name, rows in sorted(rows_in_python.items())]:

@@ -22,7 +22,7 @@ _SQL_TYPES: Final = {
     pa.float32(): "REAL", pa.float64(): "DOUBLE", pa.date32(): "DATE", pa.string(): "TEXT",
     pa.timestamp("ms"): "TIMESTAMP(3)", pa.timestamp("us"): "TIMESTAMP(6)", pa.timestamp("ns"): "TIMESTAMP(9)",
 }  # fmt: skip
-_TICKS_A_MILLISECOND: Final = {pa.timestamp("us"): 1_000, pa.timestamp("ns"): 1_000_000}
+_TICKS_PER_MILLISECOND: Final = {pa.timestamp("us"): 1_000, pa.timestamp("ns"): 1_000_000}
 
 
 def decoded_type(stored: pa.DataType) -> pa.DataType | None:
@@ -39,25 +39,27 @@ def decoded_type(stored: pa.DataType) -> pa.DataType | None:
 
 def register_parquet(session: Any, name: str, columns: tuple[OutputColumn, ...], files: ParquetFiles) -> None:
     """Create the view ``name`` over the Parquet files, with the columns ``c<id>``."""
-    declared = ", ".join(f"{_quoted(field.name)} {_sql_type(field.type)}" for field in files.schema)
+    declared = ", ".join(f"{_quote(field.name)} {_sql_type(field.type)}" for field in files.schema)
     # In a URI no character is a wildcard or a quote.
-    places = ", ".join(f"'{Path(path).as_uri()}'" for path in files.paths)
-    session.sql(f"CREATE EXTERNAL TABLE {name}_files ({declared}) STORED AS PARQUET LOCATION ({places})")
-    shown = ", ".join(f"{_shown(field)} AS c{c.id}" for c, field in zip(columns, files.schema, strict=True))
+    locations = ", ".join(f"'{Path(path).as_uri()}'" for path in files.paths)
+    session.sql(f"CREATE EXTERNAL TABLE {name}_files ({declared}) STORED AS PARQUET LOCATION ({locations})")
+    select_list = ", ".join(
+        f"{_render_column(field)} AS c{c.id}" for c, field in zip(columns, files.schema, strict=True)
+    )
     where = " AND ".join(_time_bounds(files))
-    session.sql(f"CREATE VIEW {name} AS SELECT {shown} FROM {name}_files {where and f'WHERE {where}'}")
+    session.sql(f"CREATE VIEW {name} AS SELECT {select_list} FROM {name}_files {where and f'WHERE {where}'}")
 
 
 def _sql_type(kind: pa.DataType) -> str:
     return _SQL_TYPES.get(kind) or f"DECIMAL({kind.precision}, {kind.scale})"
 
 
-def _shown(field: pa.Field) -> str:
+def _render_column(field: pa.Field) -> str:
     """Render a Parquet column for the view, casting timestamps to milliseconds and hiding them and
     floats from pruning.
     """
-    column = _quoted(field.name)
-    if field.type in _TICKS_A_MILLISECOND:
+    column = _quote(field.name)
+    if field.type in _TICKS_PER_MILLISECOND:
         return opaque(f"CAST({column} AS TIMESTAMP(3))")
     return opaque(column) if pa.types.is_floating(field.type) else column
 
@@ -70,12 +72,12 @@ def _time_bounds(files: ParquetFiles) -> Iterator[str]:
     for wanted in files.ranges:
         kind = files.schema.field(wanted.source).type
         for symbol, bound, margin in ((">", wanted.minimum, -1), ("<", wanted.maximum, 1)):
-            if kind in _TICKS_A_MILLISECOND and isinstance(bound, int):
-                ticks = (bound + margin) * _TICKS_A_MILLISECOND[kind]
+            if kind in _TICKS_PER_MILLISECOND and isinstance(bound, int):
+                ticks = (bound + margin) * _TICKS_PER_MILLISECOND[kind]
                 if abs(ticks) < 2**63:
                     unit = "Microsecond" if kind.unit == "us" else "Nanosecond"
-                    yield f"{_quoted(wanted.source)} {symbol} arrow_cast({ticks}, 'Timestamp({unit}, None)')"
+                    yield f"{_quote(wanted.source)} {symbol} arrow_cast({ticks}, 'Timestamp({unit}, None)')"
 
 
-def _quoted(name: str) -> str:
+def _quote(name: str) -> str:
     return '"' + name.replace('"', '""') + '"'

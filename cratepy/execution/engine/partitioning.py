@@ -17,7 +17,7 @@ import xxhash
 
 from cratepy.records import dataclass
 from cratepy.storage import columns
-from cratepy.storage.bulk_hashing import mixed
+from cratepy.storage.bulk_hashing import splitmix64
 
 _NULL_HASH: Final = np.uint64(0x9E3779B97F4A7C15)
 _MULTIPLIER: Final = np.uint64(0xC2B2AE3D27D4EB4F)
@@ -42,56 +42,56 @@ class Partitioning:
     def splitter(self, ids: Sequence[int]) -> Split:
         """Return a function that partitions batches whose columns have these ids."""
         if self.by_engine and self.count > 1:
-            return partial(_by_last_column, count=self.count)
-        return partial(partitioned, keys=tuple(map(ids.index, self.keys)), count=self.count)
+            return partial(_split_by_last_column, count=self.count)
+        return partial(partition_batch, keys=tuple(map(ids.index, self.keys)), count=self.count)
 
 
-def hashes(batch: pa.RecordBatch, keys: tuple[int, ...]) -> np.ndarray[Any, Any]:
+def hash_rows(batch: pa.RecordBatch, keys: tuple[int, ...]) -> np.ndarray[Any, Any]:
     """Return a 64-bit hash of each row's key columns. ``keys`` are column indexes."""
     total = np.zeros(batch.num_rows, dtype=np.uint64)
     for key in keys:
-        total = mixed((total * _MULTIPLIER) ^ _column_hashes(batch.column(key)))
+        total = splitmix64((total * _MULTIPLIER) ^ _hash_column(batch.column(key)))
     return total
 
 
-def _column_hashes(array: Any) -> np.ndarray[Any, Any]:
+def _hash_column(array: Any) -> np.ndarray[Any, Any]:
     kind = array.type
     if pa.types.is_null(kind):
         return np.full(len(array), _NULL_HASH)
     if pa.types.is_dictionary(kind):
         array, kind = array.dictionary_decode(), kind.value_type
     if pa.types.is_integer(kind):
-        found = _fixed(array.cast(pa.int64()).fill_null(0))
+        found = _hash_integers(array.cast(pa.int64()).fill_null(0))
     elif pa.types.is_boolean(kind):
-        found = _fixed(array.cast(pa.int8()).cast(pa.int64()).fill_null(0))
+        found = _hash_integers(array.cast(pa.int8()).cast(pa.int64()).fill_null(0))
     elif pa.types.is_timestamp(kind):
-        found = _fixed(array.cast(pa.int64()).fill_null(0))
+        found = _hash_integers(array.cast(pa.int64()).fill_null(0))
     elif pa.types.is_date32(kind):
-        found = _fixed(array.cast(pa.int32()).cast(pa.int64()).fill_null(0))
+        found = _hash_integers(array.cast(pa.int32()).cast(pa.int64()).fill_null(0))
     elif pa.types.is_floating(kind):
-        found = _floating(array)
+        found = _hash_floats(array)
     else:
-        found = _objects(array)
+        found = _hash_objects(array)
     if array.null_count:
         found = np.where(array.is_null().to_numpy(zero_copy_only=False), _NULL_HASH, found)
     return found
 
 
-def _fixed(array: Any) -> np.ndarray[Any, Any]:
-    return mixed(array.to_numpy(zero_copy_only=False).astype(np.int64).view(np.uint64))
+def _hash_integers(array: Any) -> np.ndarray[Any, Any]:
+    return splitmix64(array.to_numpy(zero_copy_only=False).astype(np.int64).view(np.uint64))
 
 
-def _floating(array: Any) -> np.ndarray[Any, Any]:
+def _hash_floats(array: Any) -> np.ndarray[Any, Any]:
     values = array.cast(pa.float64()).fill_null(0.0).to_numpy(zero_copy_only=False) + 0.0
     values = np.where(np.isnan(values), np.nan, values)
-    return mixed(values.view(np.uint64))
+    return splitmix64(values.view(np.uint64))
 
 
-def _objects(array: Any) -> np.ndarray[Any, Any]:
+def _hash_objects(array: Any) -> np.ndarray[Any, Any]:
     """Hash strings by their bytes, and other variable-size values by their text form."""
     digest = xxhash.xxh64_intdigest
     if pa.types.is_string(array.type) or pa.types.is_string_view(array.type):
-        return _texts(array)
+        return _hash_strings(array)
     if pa.types.is_decimal(array.type):
         values = (digest(_decimal_bytes(value)) for value in array.to_pylist())
     else:
@@ -104,26 +104,28 @@ def _decimal_bytes(value: Any) -> bytes:
     return b"" if value is None else format(value.normalize() + 0, "f").encode()
 
 
-def partitioned(batch: pa.RecordBatch, keys: tuple[int, ...], count: int) -> list[tuple[int, pa.RecordBatch]]:
+def partition_batch(batch: pa.RecordBatch, keys: tuple[int, ...], count: int) -> list[tuple[int, pa.RecordBatch]]:
     """Split a batch by the hash of its keys, and return the non-empty partitions. Row order is preserved."""
     if count == 1 or batch.num_rows == 0:
         return [(0, batch)] if batch.num_rows else []
-    return _by_hashes(batch, hashes(batch, keys), count)
+    return _split_by_hashes(batch, hash_rows(batch, keys), count)
 
 
-def _by_last_column(batch: pa.RecordBatch, count: int) -> list[tuple[int, pa.RecordBatch]]:
+def _split_by_last_column(batch: pa.RecordBatch, count: int) -> list[tuple[int, pa.RecordBatch]]:
     """Split a batch by the hash in its last column, which is dropped.
 
     Only the high 32 bits are used, because the receiving node may partition its rows into spill files by the low bits.
     """
     last = batch.num_columns - 1
-    return _by_hashes(batch.remove_column(last), batch.column(last).to_numpy().view(np.uint64) >> np.uint64(32), count)
+    return _split_by_hashes(
+        batch.remove_column(last), batch.column(last).to_numpy().view(np.uint64) >> np.uint64(32), count
+    )
 
 
-def _by_hashes(batch: pa.RecordBatch, of_rows: np.ndarray, count: int) -> list[tuple[int, pa.RecordBatch]]:
+def _split_by_hashes(batch: pa.RecordBatch, row_hashes: np.ndarray, count: int) -> list[tuple[int, pa.RecordBatch]]:
     """Split a batch into its non-empty partitions, given the hash of each row."""
     # NumPy uses radix sort for narrow integers.
-    targets = (of_rows % np.uint64(count)).astype(np.min_scalar_type(count))
+    targets = (row_hashes % np.uint64(count)).astype(np.min_scalar_type(count))
     order = np.argsort(targets, kind="stable")
     bounds: Any = np.searchsorted(targets[order], np.arange(count + 1))
     found: list[tuple[int, pa.RecordBatch]] = []
@@ -132,11 +134,11 @@ def _by_hashes(batch: pa.RecordBatch, of_rows: np.ndarray, count: int) -> list[t
         if end == batch.num_rows and start == 0:
             return [(target, batch)]
         if end > start:
-            found.append((target, taken(batch, order[start:end])))
+            found.append((target, take_rows(batch, order[start:end])))
     return found
 
 
-def taken(batch: pa.RecordBatch, rows: np.ndarray[Any, Any]) -> pa.RecordBatch:
+def take_rows(batch: pa.RecordBatch, rows: np.ndarray[Any, Any]) -> pa.RecordBatch:
     """Return the batch's rows at these indexes."""
     return pa.RecordBatch.from_arrays([take(column, rows) for column in batch.columns], schema=batch.schema)
 
@@ -149,10 +151,10 @@ def take(array: Any, rows: np.ndarray[Any, Any]) -> Any:
     if pa.types.is_list(array.type) and pa.types.is_string_view(array.type.value_type):
         plain = array.cast(pa.list_(pa.string())).take(pa.array(rows))
         return plain.cast(array.type)
-    return columns.taken(array, rows)
+    return columns.take_rows(array, rows)
 
 
-def _texts(array: Any) -> np.ndarray[Any, Any]:
+def _hash_strings(array: Any) -> np.ndarray[Any, Any]:
     """Hash each string. Repeated strings are hashed once, because a Python call per row costs three times as much as
     deduplicating.
     """

@@ -18,7 +18,7 @@ import pyarrow as pa
 
 from cratepy.errors import CircuitBreaking
 from cratepy.execution.engine.batch_sizes import check_batch
-from cratepy.execution.engine.kernels import encoded
+from cratepy.execution.engine.kernels import encode_values
 from cratepy.functions.comparison_keys import FLOAT_KINDS, comparison_keys_of_array
 from cratepy.functions.growth import value_bytes
 from cratepy.model import compute as pc
@@ -37,17 +37,17 @@ _ANY_EXTREMES: Final = {"<": max, "<=": max, ">": min, ">=": min}
 _ALL_EXTREMES: Final = {"<": min, "<=": min, ">": max, ">=": max}
 
 
-def has_plain_values(data_type: DataType) -> bool:
+def compares_like_python(data_type: DataType) -> bool:
     """Return True if the type's Python values compare, for equality and order, exactly as its SQL values do."""
     return data_type.is_integer or data_type.is_timestamp or data_type.kind in _PLAIN_KINDS
 
 
-def membership(values: Sequence[Any], data_type: DataType, *, is_all: bool) -> Callable[[Any], Any]:
+def membership_kernel(values: Sequence[Any], data_type: DataType, *, is_all: bool) -> Callable[[Any], Any]:
     """Return a kernel for ``operand = ANY (values)``, or ``operand <> ALL (values)`` if ``is_all``, in three-valued
     logic.
     """
     has_null = None in values
-    known = _comparable(encoded(list({value for value in values if value is not None}), data_type), data_type)
+    known = _comparable(encode_values(list({value for value in values if value is not None}), data_type), data_type)
     is_empty = not values
 
     def kernel(operand: Any) -> Any:
@@ -75,14 +75,14 @@ def deciding_value(symbol: str, values: Sequence[Any], *, is_all: bool) -> Any:
     """
     known = [value for value in values if value is not None]
     if symbol in ("<>", "="):
-        return known[0] if known and not differ(known) else None
+        return known[0] if known and not has_different_values(known) else None
     extreme = (_ALL_EXTREMES if is_all else _ANY_EXTREMES).get(symbol)
     if extreme is None or not known or any(isinstance(value, float) and math.isnan(value) for value in known):
         return None
     return extreme(known)
 
 
-def differ(values: Sequence[Any]) -> bool:
+def has_different_values(values: Sequence[Any]) -> bool:
     """Return True if there are at least two different non-NULL values, so that any operand is unequal
     to one of them.
     """
@@ -90,12 +90,12 @@ def differ(values: Sequence[Any]) -> bool:
     return len({value if value == value else "NaN" for value in values if value is not None}) > 1
 
 
-def repeated(values: list[Any], data_type: DataType) -> Callable[[Any], Any]:
+def repeat_array_kernel(values: list[Any], data_type: DataType) -> Callable[[Any], Any]:
     """Return a kernel that repeats a constant array for each row of its argument.
 
     It raises CircuitBreaking if the result is too large.
     """
-    one, size = encoded([values], data_type), value_bytes(values)
+    one, size = encode_values([values], data_type), value_bytes(values)
 
     def kernel(counter: Any) -> Any:
         if len(counter) * len(values) > _REPEATED_ITEMS_MAX:

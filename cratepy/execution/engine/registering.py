@@ -9,10 +9,10 @@ import pyarrow as pa
 
 from cratepy.execution.engine.expressions import opaque
 from cratepy.execution.engine.inputs import ROW_MARKER, EngineInput, FragmentInput, ParquetFiles, Series, unread_bytes
-from cratepy.execution.engine.kernels import Notes
+from cratepy.execution.engine.kernels import FragmentStatus
 from cratepy.execution.engine.layout import BATCH_ROWS, LONG_BATCH_ROWS, NARROW_BATCH_ROWS, ONE_PARTITION_ROWS_MAX
 from cratepy.execution.engine.parquet import register_parquet
-from cratepy.execution.engine.sessions import SessionKind, Way
+from cratepy.execution.engine.sessions import ExecutionMode, SessionOptions
 from cratepy.model.arrow import arrow_schema
 
 if TYPE_CHECKING:
@@ -22,10 +22,10 @@ if TYPE_CHECKING:
 def register_inputs(
     session: SessionContext,
     inputs: Sequence[EngineInput],
-    kind: SessionKind,
-    notes: Notes,
+    kind: SessionOptions,
+    status: FragmentStatus,
     *,
-    room: int,
+    eager_bytes_max: int,
     series_check: str,
 ) -> bool:
     """Register the inputs as tables of the session. Scans are read now while they fit in ``eager_bytes_max``; others
@@ -33,31 +33,37 @@ def register_inputs(
 
     Return True if all inputs became in-memory tables, which can be deregistered so that the session can be reused.
     """
-    are_plain = True
+    are_in_memory = True
     for number, one in enumerate(inputs):
         name = f"i{number}"
         if isinstance(one, Series):
             session.sql(f"CREATE VIEW {name} AS {_series_sql(one, series_check)}")
         elif isinstance(one.files, ParquetFiles):
             register_parquet(session, name, one.columns, one.files)
-        elif (one.unread and unread_bytes(one) > room) or (
-            (kind.way is Way.MERGING or one.is_streamed or one.files) and one.columns
+        elif (one.unread and unread_bytes(one) > eager_bytes_max) or (
+            (kind.mode is ExecutionMode.MERGING or one.is_streamed or one.files) and one.columns
         ):
             from cratepy.execution.engine.streamed import register_streamed
 
-            may_spill = kind.way is not Way.PARALLEL
+            may_spill = kind.mode is not ExecutionMode.PARALLEL
             rows = kind.batch_rows if kind.batch_rows < BATCH_ROWS or may_spill else LONG_BATCH_ROWS
-            register_streamed(session, name, one, notes, partitions=kind.scanners, batch_rows=rows, compacts=may_spill)
+            register_streamed(
+                session, name, one, status, partitions=kind.scan_partitions, batch_rows=rows, compacts=may_spill
+            )
         else:
-            room -= unread_bytes(one)
-            read = FragmentInput(one.columns, [*one.partitions, [notes.guarded(part.read) for part in one.unread]])
-            session.register_record_batches(name, _spread(read, kind.scanners, NARROW_BATCH_ROWS.get(kind.way)))
+            eager_bytes_max -= unread_bytes(one)
+            read = FragmentInput(
+                one.columns, [*one.partitions, [status.call_checked(part.read) for part in one.unread]]
+            )
+            session.register_record_batches(
+                name, _distribute_batches(read, kind.scan_partitions, NARROW_BATCH_ROWS.get(kind.mode))
+            )
             continue
-        are_plain = False
-    return are_plain
+        are_in_memory = False
+    return are_in_memory
 
 
-def _spread(given: FragmentInput, partitions: int, batch_rows: int | None) -> list[list[pa.RecordBatch]]:
+def _distribute_batches(given: FragmentInput, partitions: int, batch_rows: int | None) -> list[list[pa.RecordBatch]]:
     """Distribute an input's batches over up to ``partitions`` lists, splitting them if there are too few.
 
     The result is never empty.
@@ -74,11 +80,11 @@ def _spread(given: FragmentInput, partitions: int, batch_rows: int | None) -> li
     if sum(batch.num_rows for batch in batches) <= ONE_PARTITION_ROWS_MAX:
         return [batches]
     if len(batches) < partitions:
-        batches = [piece for batch in batches for piece in _pieces(batch, partitions)]
+        batches = [piece for batch in batches for piece in _split_evenly(batch, partitions)]
     return [batches[i::partitions] for i in range(min(partitions, len(batches)))]
 
 
-def _pieces(batch: pa.RecordBatch, count: int) -> list[pa.RecordBatch]:
+def _split_evenly(batch: pa.RecordBatch, count: int) -> list[pa.RecordBatch]:
     """Split a batch into at most ``count`` slices, but not into slices shorter than BATCH_ROWS."""
     return _slices(batch, max(BATCH_ROWS, -(-batch.num_rows // count)))
 

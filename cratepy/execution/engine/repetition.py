@@ -18,9 +18,9 @@ import pyarrow as pa
 
 from cratepy import limits
 from cratepy.errors import StatementTooComplex
-from cratepy.execution.engine.kernels import Notes, fallback_kernel, once_for_equal_rows, row_kernel
+from cratepy.execution.engine.kernels import FragmentStatus, fallback_kernel, once_per_distinct_value, row_kernel
 from cratepy.functions.engine_casts import arrow_cast
-from cratepy.functions.evaluate import OPERANDS_KEY, is_volatile, subexpressions, value_of
+from cratepy.functions.evaluate import OPERANDS_KEY, evaluate_expression, is_volatile, subexpressions
 from cratepy.model import compute as pc
 from cratepy.model.expressions import BOUND_OPERAND, Call, Case, Column, Expression, Literal
 from cratepy.model.plan import StatementContext
@@ -29,16 +29,16 @@ from cratepy.model.types import DataType
 
 #: The height above which an expression gets an optimization barrier: 2 nested CASEs, 5 casts or 20 calls
 #: (:func:`added_height`).
-UNSHIELDED_HEIGHT_MAX: Final = 20
+HEIGHT_WITHOUT_BARRIER_MAX: Final = 20
 #: The height of a barrier. Any CASE above it gets another barrier, because for every batch the engine evaluates a
 #: CASE's conditions to learn whether it can be NULL, which doubles the work of everything in them.
-SHIELD_HEIGHT: Final = 13
+BARRIER_HEIGHT: Final = 13
 #: The height and size of a column that the engine cannot inline.
-_PLAIN: Final = (0, 1)
+_NOT_INLINED: Final = (0, 1)
 _NESTING_WORDS: Final = re.compile(r"\((?:SELECT )?|\)|CASE | END")
 
 
-class Repetition:
+class RepetitionTracker:
     """Tracks how many times the expression being rendered will be duplicated in one fragment's SQL, and how deeply it
     is nested.
     """
@@ -52,7 +52,7 @@ class Repetition:
         #: By column id: the height and node count of the expression that the engine may inline for the column.
         self._columns: dict[int, tuple[int, int]] = {}
 
-    def define(self, item: Item) -> bool:
+    def record_item(self, item: Item) -> bool:
         """Record the size of the select item that was just rendered. Return False if it is too large to inline and
         needs a barrier.
 
@@ -60,23 +60,23 @@ class Repetition:
         of projections. For a chain of ``x + x`` the filter would double at each one.
         """
         parts = subexpressions(item.expression)
-        sizes = [self._columns.get(part.id, _PLAIN)[1] if isinstance(part, Column) else 1 for part in parts]
+        sizes = [self._columns.get(part.id, _NOT_INLINED)[1] if isinstance(part, Column) else 1 for part in parts]
         is_small = isinstance(item.expression, Column) or sum(sizes) - len(sizes) <= limits.COPIED_NODES_MAX // 4
-        self._columns[item.id] = (self.height, sum(sizes)) if is_small else _PLAIN
+        self._columns[item.id] = (self.height, sum(sizes)) if is_small else _NOT_INLINED
         return is_small
 
-    def rename(self, old_id: int, new_id: int) -> None:
+    def record_alias(self, old_id: int, new_id: int) -> None:
         """Record that a set operation's column ``new_id`` may be replaced by the expression of a branch's column
         ``old_id``.
         """
-        old, new = self._columns.get(old_id, _PLAIN), self._columns.get(new_id, _PLAIN)
+        old, new = self._columns.get(old_id, _NOT_INLINED), self._columns.get(new_id, _NOT_INLINED)
         self._columns[new_id] = (max(old[0], new[0]), max(old[1], new[1]))
 
     def height_of(self, expression: Expression) -> int:
         """Return the height of the expression that may be inlined for a column, or 0 if this is not a column."""
-        return self._columns.get(expression.id, _PLAIN)[0] if isinstance(expression, Column) else 0
+        return self._columns.get(expression.id, _NOT_INLINED)[0] if isinstance(expression, Column) else 0
 
-    def allow(self, operand: Expression, times: int) -> bool:
+    def allow_copies(self, operand: Expression, times: int) -> bool:
         """Return True if the operand may be duplicated ``times`` times in its parent's SQL, and record that if so."""
         if times <= 1 or isinstance(operand, Column | Literal):
             return True
@@ -87,7 +87,7 @@ class Repetition:
         self._repeated[id(operand)] = (operand, times)
         return True
 
-    def times(self, operand: Expression) -> int:
+    def copies_of(self, operand: Expression) -> int:
         """Return how many times the operand's parent duplicates it."""
         return self._repeated.get(id(operand), (operand, 1))[1]
 
@@ -108,7 +108,7 @@ def added_height(sql: str) -> int:
     return int(sql.endswith(")") and not sql.startswith("("))
 
 
-def shielded(sql: str, data_type: DataType) -> str:
+def with_barrier(sql: str, data_type: DataType) -> str:
     """Wrap SQL in a no-op optimization barrier that the engine neither inspects for its type nor copies into a filter.
 
     To find the type and nullability of a CASE or a cast, the engine walks its operands several times, so the time
@@ -155,7 +155,7 @@ def body_columns(body: Expression) -> list[Column]:
 
 
 def body_kernel(
-    operands: Sequence[Expression], body: Expression, context: StatementContext, notes: Notes
+    operands: Sequence[Expression], body: Expression, context: StatementContext, status: FragmentStatus
 ) -> Callable[..., Any]:
     """Return a kernel that computes the body of a ``_bind`` from its operands and its :func:`body_columns`."""
     columns = body_columns(body)
@@ -164,14 +164,14 @@ def body_kernel(
     def compute(*values: Any) -> Any:
         row = dict(zip(ids, values[count:], strict=True))
         row[OPERANDS_KEY] = values[:count]
-        return value_of(body, row, context)
+        return evaluate_expression(body, row, context)
 
     types = [given.type for given in (*operands, *columns)]
     name = body.function if isinstance(body, Call) else type(body).__name__.lower()
-    kernel = row_kernel(name, compute, types, body.type, notes, takes_null=True)
+    kernel = row_kernel(name, compute, types, body.type, status, takes_null=True)
     if count == 1 and (between := _between_kernel(body)) is not None:
         return fallback_kernel(between, kernel, body.type)
-    return kernel if is_volatile(body) or body.type.element is not None else once_for_equal_rows(kernel)
+    return kernel if is_volatile(body) or body.type.element is not None else once_per_distinct_value(kernel)
 
 
 def _between_kernel(body: Expression) -> Callable[[pa.Array], Any] | None:

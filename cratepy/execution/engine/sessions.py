@@ -23,7 +23,7 @@ _SQL_NESTING_MAX: Final = 8 * limits.RENDERED_NESTING_MAX
 _IDLE_SESSIONS_MAX: Final = 8
 
 
-class Way(enum.Enum):
+class ExecutionMode(enum.Enum):
     """How a fragment is run. Modes are tried in this order: the next takes over if memory runs out before the first
     batch.
 
@@ -42,12 +42,12 @@ class Way(enum.Enum):
 
 
 @dataclass(frozen=True, slots=True)
-class SessionKind:
+class SessionOptions:
     """The settings that differ between DataFusion sessions. Idle sessions are pooled by this key."""
 
     partitions: int
     batch_rows: int
-    way: Way
+    mode: ExecutionMode
     has_union: bool
     #: True if the build sides of all joins are small enough for one thread to build each hash table for all threads.
     has_small_builds: bool = False
@@ -59,22 +59,22 @@ class SessionKind:
     #: True if the groups are probably so small that partial aggregation within each partition is hardly worth trying.
     has_small_groups: bool = False
     #: The number of partitions that the inputs are read in.
-    scanners: int = 1
+    scan_partitions: int = 1
     #: True if the engine redistributes, round robin, the batches of an input that has fewer partitions than the
     #: fragment.
-    deals_batches: bool = True
+    repartitions_inputs: bool = True
 
 
-class Sessions:
+class SessionPool:
     """One node's pool of DataFusion sessions. It may be used from any thread."""
 
     def __init__(self, *, memory_bytes: int, spill_path: Path) -> None:
         self._memory_bytes = memory_bytes
         self._spill_path = spill_path
         self._pools: dict[bool, RuntimeEnvBuilder] = {}
-        self._idle: dict[SessionKind, list[SessionContext]] = {}
+        self._idle: dict[SessionOptions, list[SessionContext]] = {}
 
-    def take(self, kind: SessionKind) -> SessionContext:
+    def take(self, kind: SessionOptions) -> SessionContext:
         """Return a session without tables or kernels, reusing an idle one if possible.
 
         Creating one takes as long as planning.
@@ -85,30 +85,30 @@ class Sessions:
         with contextlib.suppress(KeyError, IndexError):
             return self._idle[kind].pop()
         _start_threads()
-        options = _options(kind, kind.memory_bytes or self._memory_bytes)
-        config = SessionConfig({f"datafusion.{name}": _text(value) for name, value in options.items()})
+        options = _datafusion_options(kind, kind.memory_bytes or self._memory_bytes)
+        config = SessionConfig({f"datafusion.{name}": _format_option(value) for name, value in options.items()})
         session = SessionContext(config, self._environment(kind))
         for rule in LOGICAL_RULES_REMOVED:
             session.remove_optimizer_rule(rule)
-        if kind.way is Way.MERGING:
+        if kind.mode is ExecutionMode.MERGING:
             # Otherwise the sort of one join side merges its runs with the whole pool and leaves nothing for the other.
             session.sql("SET datafusion.runtime.max_spill_merge_fan_in = 4")
         return session
 
-    def put_back(self, session: SessionContext, kind: SessionKind) -> None:
+    def put_back(self, session: SessionContext, kind: SessionOptions) -> None:
         """Return a session to the pool. Its tables and kernels must have been deregistered."""
         idle = self._idle.setdefault(kind, [])
         if len(idle) < _IDLE_SESSIONS_MAX:
             idle.append(session)
 
-    def _environment(self, kind: SessionKind) -> RuntimeEnvBuilder:
+    def _environment(self, kind: SessionOptions) -> RuntimeEnvBuilder:
         """Return the DataFusion runtime, with its memory pool, for a session configuration.
 
         Parallel fragments share one pool, and fragments that may spill share another of the same size.
         """
         from datafusion import RuntimeEnvBuilder
 
-        size, may_spill = kind.memory_bytes or self._memory_bytes, kind.way is not Way.PARALLEL
+        size, may_spill = kind.memory_bytes or self._memory_bytes, kind.mode is not ExecutionMode.PARALLEL
         if may_spill:
             made = RuntimeEnvBuilder().with_disk_manager_specified(str(self._spill_path)).with_fair_spill_pool(size)
         else:
@@ -129,9 +129,9 @@ def hash_function() -> ScalarUDF:
     return session.udf("xxhash64")
 
 
-def _options(kind: SessionKind, memory_bytes: int) -> dict[str, object]:
+def _datafusion_options(kind: SessionOptions, memory_bytes: int) -> dict[str, object]:
     """Return the DataFusion options for a session configuration."""
-    is_merging = kind.way is Way.MERGING
+    is_merging = kind.mode is ExecutionMode.MERGING
     options: dict[str, object] = {
         **dict.fromkeys(PHYSICAL_RULES_DISABLED.values(), False),
         "execution.target_partitions": 2 if is_merging else kind.partitions,
@@ -139,14 +139,14 @@ def _options(kind: SessionKind, memory_bytes: int) -> dict[str, object]:
         # The PostgreSQL dialect parses every function argument twice, which is exponential for nested calls.
         "sql_parser.dialect": "Generic",
         "sql_parser.recursion_limit": _SQL_NESTING_MAX,
-        "optimizer.enable_round_robin_repartition": kind.deals_batches,
-        "optimizer.repartition_file_scans": kind.deals_batches,
+        "optimizer.enable_round_robin_repartition": kind.repartitions_inputs,
+        "optimizer.repartition_file_scans": kind.repartitions_inputs,
         "optimizer.prefer_hash_join": not is_merging,
         "optimizer.join_reordering": not kind.has_chosen_sides,
         "optimizer.repartition_joins": not kind.has_small_builds,
         # Integer join keys are looked up in an array instead of a hash table, even if they are sparse.
         "execution.perfect_hash_join_min_key_density": 0.02 if kind.has_small_builds else 0.15,
-        "execution.perfect_hash_join_small_build_threshold": _array_keys(kind),
+        "execution.perfect_hash_join_small_build_threshold": _array_join_key_range(kind),
         # Give up partial aggregation sooner: at 0.8, tables of a million groups were filled twice.
         "execution.skip_partial_aggregation_probe_ratio_threshold": 0.3,
         "execution.skip_partial_aggregation_probe_rows_threshold": 16_384 if kind.has_small_groups else 100_000,
@@ -172,7 +172,7 @@ def _options(kind: SessionKind, memory_bytes: int) -> dict[str, object]:
     return options
 
 
-def _array_keys(kind: SessionKind) -> int:
+def _array_join_key_range(kind: SessionOptions) -> int:
     """Return the widest range of integer join keys for which the engine uses an array, at four bytes per entry, however
     sparse the keys are.
     """
@@ -197,5 +197,5 @@ def _start_threads() -> None:
         own_thread.submit(first_use).result()
 
 
-def _text(value: object) -> str:
+def _format_option(value: object) -> str:
     return str(value).lower() if isinstance(value, bool) else str(value)

@@ -20,7 +20,7 @@ import numpy as np
 import pyarrow as pa
 
 from cratepy.execution.engine.batch_sizes import check_repeated_row
-from cratepy.execution.engine.expressions import Text
+from cratepy.execution.engine.expressions import RenderContext
 from cratepy.execution.engine.trees import nodes
 from cratepy.functions.evaluate import subexpressions
 from cratepy.model.arrow import arrow_type
@@ -61,7 +61,7 @@ _CHEAP_PARTS_MAX: Final = 12
 
 
 @dataclass(frozen=True, slots=True)
-class Checks:
+class JoinChecks:
     """The SQL conditions to add to a join's left side, right side and join condition. None means no check there."""
 
     left: str | None = None
@@ -75,10 +75,10 @@ class JoinGuard:
     ``input_rows`` has the row count of each numbered input.
     """
 
-    def __init__(self, relation: Relation, input_rows: Sequence[int], text: Text) -> None:
-        self._text = text
+    def __init__(self, relation: Relation, input_rows: Sequence[int], ctx: RenderContext) -> None:
+        self._ctx = ctx
         self._input_rows = input_rows
-        loops = _loops(relation)
+        loops = _nested_loop_joins(relation)
         #: The most rows that a batch may have, or None for no limit.
         self.batch_rows = _BATCH_ROWS if loops else None
         for join in loops:
@@ -93,11 +93,11 @@ class JoinGuard:
         smaller = min(self.rows_max(join.left), self.rows_max(join.right))
         return 0 if math.isinf(smaller) else int(_PAIRS_MAX // max(smaller, 1))
 
-    def checks(self, join: Join) -> Checks:
+    def checks(self, join: Join) -> JoinChecks:
         """Return the cancellation and size checks to add to a join."""
-        checks = self._stop_checks(join)
+        checks = self._cancellation_checks(join)
         left, right = self._with_array_check(checks.left, join.left), self._with_array_check(checks.right, join.right)
-        return Checks(left, right, checks.pairs)
+        return JoinChecks(left, right, checks.pairs)
 
     def _with_array_check(self, check: str | None, side: Relation) -> str | None:
         """Add to ``check`` a test that the side's computed arrays are small enough to be copied into every row of a
@@ -111,44 +111,48 @@ class JoinGuard:
         read = {column.id for node in nodes(side) if isinstance(node, ExchangeInput) for column in node.columns}
         if not (computed := [column for column in arrays if column.id not in read]):
             return check
-        notes, types = self._text.notes, [arrow_type(column.type) for column in computed]
+        status, types = self._ctx.status, [arrow_type(column.type) for column in computed]
 
         def kernel(*lists: pa.Array) -> pa.Array:
-            check_repeated_row(lists, notes.batch_rows)
+            check_repeated_row(lists, status.batch_rows)
             return _always_true(*lists)
 
-        name = self._text.kernel(
+        name = self._ctx.add_kernel(
             ("arrays", *types), lambda: kernel, types, pa.bool_(), is_volatile=True, checks_sizes=True
         )
         own = f"{name}({', '.join(f'c{column.id}' for column in computed)})"
         return own if check is None else f"{check} AND {own}"
 
-    def _stop_checks(self, join: Join) -> Checks:
+    def _cancellation_checks(self, join: Join) -> JoinChecks:
         left, right = output_columns(join.left), output_columns(join.right)
         if join.follows_key:
-            return Checks()
-        pairs = self._check(_no_key(left, join), _no_key(right, join)) if left and right else None
-        if not _is_loop(join) or self._wanted_batch_rows(join) < _BATCH_ROWS_MIN:
-            return Checks(pairs=pairs)
+            return JoinChecks()
+        pairs = (
+            self._render_check(_choose_check_column(left, join), _choose_check_column(right, join))
+            if left and right
+            else None
+        )
+        if not _is_nested_loop(join) or self._wanted_batch_rows(join) < _BATCH_ROWS_MIN:
+            return JoinChecks(pairs=pairs)
         # Above another nested-loop join, the engine evaluates the condition for so few rows at a time that a batch
         # takes long.
-        is_stacked = len(_loops(join)) > 1 and self._wanted_batch_rows(join) < _BATCH_ROWS
-        return Checks(
-            left=self._check(*_cover(join.left)) if left else None,
-            right=self._check(*_cover(join.right)) if right else None,
+        is_stacked = len(_nested_loop_joins(join)) > 1 and self._wanted_batch_rows(join) < _BATCH_ROWS
+        return JoinChecks(
+            left=self._render_check(*_covering_columns(join.left)) if left else None,
+            right=self._render_check(*_covering_columns(join.right)) if right else None,
             # Next to a costly condition a check on the pairs is cheap, and without it cancellation would be slow.
             pairs=pairs if join.condition is not None and (is_stacked or _is_costly(join.condition)) else None,
         )
 
-    def number_check(self) -> str:
+    def bigint_check_kernel(self) -> str:
         """Register a cancellation check that takes one bigint column, and return the kernel's name."""
         key = ("check", str(pa.int64()))
-        return self._text.kernel(key, lambda: _always_true, [pa.int64()], pa.bool_(), is_volatile=True)
+        return self._ctx.add_kernel(key, lambda: _always_true, [pa.int64()], pa.bool_(), is_volatile=True)
 
-    def _check(self, *columns: OutputColumn) -> str:
+    def _render_check(self, *columns: OutputColumn) -> str:
         """Render a call of a cancellation check kernel over the columns."""
         types = [arrow_type(column.type) for column in columns]
-        name = self._text.kernel(
+        name = self._ctx.add_kernel(
             ("check", *map(str, types)), lambda: _always_true, types, pa.bool_(), is_volatile=True, is_light=True
         )
         return f"{name}({', '.join(f'c{column.id}' for column in columns)})"
@@ -163,7 +167,7 @@ class JoinGuard:
             case Aggregation():
                 return max(1, self.rows_max(relation.child)) if relation.keys else 1
             case Limit():
-                return self._limited(relation)
+                return self._limit_rows_max(relation)
             case Join():
                 if relation.kind in ("semi", "anti"):
                     return self.rows_max(relation.left)
@@ -177,14 +181,14 @@ class JoinGuard:
             case _:
                 assert_never(relation)
 
-    def _limited(self, relation: Limit) -> float:
+    def _limit_rows_max(self, relation: Limit) -> float:
         rows = self.rows_max(relation.child)
         if isinstance(relation.count, Literal) and isinstance(relation.count.value, int):
             return min(rows, relation.count.value)
         return rows
 
 
-def _no_key(columns: Sequence[OutputColumn], join: Join) -> OutputColumn:
+def _choose_check_column(columns: Sequence[OutputColumn], join: Join) -> OutputColumn:
     """Choose the column to pass to a cancellation check, preferring an integer that is not a join key.
 
     From a check on a key, the engine infers one on the other side's key and evaluates it for all rows of that side.
@@ -194,7 +198,7 @@ def _no_key(columns: Sequence[OutputColumn], join: Join) -> OutputColumn:
     return min(columns, key=lambda column: (column.id in keys, not column.type.is_integer))
 
 
-def _cover(relation: Relation) -> list[OutputColumn]:
+def _covering_columns(relation: Relation) -> list[OutputColumn]:
     """Choose output columns that together come from every leaf of the joins below.
 
     A check on fewer would be pushed down to their leaves.
@@ -248,13 +252,13 @@ def _always_true(*arrays: pa.Array) -> pa.Array:
     return pa.array(np.ones(len(arrays[0]), dtype=bool))
 
 
-def _loops(relation: Relation) -> list[Join]:
+def _nested_loop_joins(relation: Relation) -> list[Join]:
     """Return all nested-loop joins in the tree, which are those without an equality between their sides."""
-    found = [join for child in children(relation) for join in _loops(child)]
-    return [relation, *found] if isinstance(relation, Join) and _is_loop(relation) else found
+    found = [join for child in children(relation) for join in _nested_loop_joins(child)]
+    return [relation, *found] if isinstance(relation, Join) and _is_nested_loop(relation) else found
 
 
-def _is_loop(join: Join) -> bool:
+def _is_nested_loop(join: Join) -> bool:
     return not any(_is_equality(part, join) for part in conjuncts(join.condition))
 
 

@@ -45,7 +45,7 @@ class FragmentStream:
         loop_of: Callable[[], LoopThread],
         start: Callable[[], Any],
         restart: Callable[[BaseException], Callable[[], Any] | None],
-        turn: Callable[[], trio.CapacityLimiter | None],
+        limiter: Callable[[], trio.CapacityLimiter | None],
         translate: Callable[[BaseException], CrateError],
         stop: Callable[[], None],
         split: Split,
@@ -54,27 +54,27 @@ class FragmentStream:
         self._loop: LoopThread | None = None
         self._start = start
         self._restart = restart
-        self._next_turn = turn
-        self._turn: trio.CapacityLimiter | None = None
+        self._next_limiter = limiter
+        self._limiter: trio.CapacityLimiter | None = None
         self._translate = translate
         self._stop = stop
         self._split = split
         self._ready: collections.deque[tuple[int, pa.RecordBatch]] = collections.deque()
         self._wakeup = trio.Event()
-        self._room: asyncio.Event | None = None
+        self._has_capacity: asyncio.Event | None = None
         self._is_done = False
-        self._is_left = False
-        self._has_given = False
+        self._is_closed = False
+        self._has_returned_batch = False
         self._error: BaseException | None = None
         self._cancel: Callable[[], None] | None = None
         self._token: Any = None
 
     async def __aenter__(self) -> FragmentStream:
         self._token = trio.lowlevel.current_trio_token()
-        await self._begin(self._start)
+        await self._start_attempt(self._start)
         return self
 
-    async def _begin(self, start: Callable[[], Any]) -> None:
+    async def _start_attempt(self, start: Callable[[], Any]) -> None:
         """Wait for a concurrency slot, plan the fragment on a worker thread (milliseconds of CPU), and start reading it
         on the loop thread.
         """
@@ -82,17 +82,17 @@ class FragmentStream:
         def begin() -> tuple[LoopThread, Any]:
             return self._loop_of(), start()
 
-        self._end_turn()
-        if (turn := self._next_turn()) is not None:
+        self._release_slot()
+        if (turn := self._next_limiter()) is not None:
             await turn.acquire_on_behalf_of(self)
-            self._turn = turn
+            self._limiter = turn
         try:
             loop, stream = await trio.to_thread.run_sync(begin, abandon_on_cancel=True)
         except trio.Cancelled:
             self.close()
             raise
         except BaseException as error:
-            self._error, self._is_done = _bare(error), True
+            self._error, self._is_done = _strip_traceback(error), True
             return
         self._is_done = False
         self._loop = loop
@@ -105,8 +105,8 @@ class FragmentStream:
 
     def close(self) -> None:
         """Stop the fragment. Its work ends within a tenth of a second."""
-        self._is_left = True
-        self._end_turn()
+        self._is_closed = True
+        self._release_slot()
         self._stop()
         self._ready.clear()
         if self._cancel is not None:
@@ -117,78 +117,78 @@ class FragmentStream:
         while True:
             if self._ready:
                 item = self._ready.popleft()
-                self._has_given = True
-                self._end_turn()
+                self._has_returned_batch = True
+                self._release_slot()
                 assert self._loop is not None, "a batch was read, so the loop was started"
-                self._loop.call(self._make_room)
+                self._loop.call(self._signal_capacity)
                 return item
             if self._is_done:
                 if self._error is None:
                     return None
-                await self._fail(self._error)
+                await self._restart_or_raise(self._error)
                 continue
             await self._wakeup.wait()
             self._wakeup = trio.Event()
 
-    def _end_turn(self) -> None:
+    def _release_slot(self) -> None:
         """Release the concurrency slot, if one is held.
 
         This happens at the first batch: most of the work is done by then, and afterwards a slow client sets the pace.
         """
-        if self._turn is not None:
-            self._turn.release_on_behalf_of(self)
-            self._turn = None
+        if self._limiter is not None:
+            self._limiter.release_on_behalf_of(self)
+            self._limiter = None
 
-    async def _fail(self, error: BaseException) -> None:
+    async def _restart_or_raise(self, error: BaseException) -> None:
         """Restart the failed fragment in the next execution mode if there is one and no batch has been returned.
 
         Otherwise raise.
         """
         self._error = None
-        again = None if self._has_given else self._restart(error)
+        again = None if self._has_returned_batch else self._restart(error)
         if again is None:
             raise self._translate(error) from error
         self._is_done = False
-        await self._begin(again)
+        await self._start_attempt(again)
 
     # --- on the loop thread ---
 
-    def _make_room(self) -> None:
-        if self._room is not None:
-            self._room.set()
+    def _signal_capacity(self) -> None:
+        if self._has_capacity is not None:
+            self._has_capacity.set()
 
     async def _pump(self, stream: Any) -> None:
         """Move batches from the engine's stream to the ready queue, pausing while the queue is full."""
         import asyncio  # already imported by the loop thread
 
-        self._room = asyncio.Event()
+        self._has_capacity = asyncio.Event()
         try:
             async for batch in stream:
-                if self._is_left:
+                if self._is_closed:
                     return
                 self._ready.extend(self._split(batch))
                 self._notify()
-                while len(self._ready) >= READY_BATCHES_MAX and not self._is_left:
-                    self._room.clear()
+                while len(self._ready) >= READY_BATCHES_MAX and not self._is_closed:
+                    self._has_capacity.clear()
                     if len(self._ready) >= READY_BATCHES_MAX:
-                        await self._room.wait()
+                        await self._has_capacity.wait()
         except asyncio.CancelledError:
             raise
         except BaseException as error:
-            self._error = _bare(error)
+            self._error = _strip_traceback(error)
         finally:
             self._is_done = True
             self._notify()
 
     def _notify(self) -> None:
-        if not self._is_left:
+        if not self._is_closed:
             self._token.run_sync_soon(self._wake, idempotent=True)
 
     def _wake(self) -> None:
         self._wakeup.set()
 
 
-def _bare(error: BaseException) -> BaseException:
+def _strip_traceback(error: BaseException) -> BaseException:
     """Return the error without its traceback.
 
     The traceback's frames keep the stream, and so its memory in the engine's pool, alive until the next garbage

@@ -20,14 +20,21 @@ import pyarrow.dataset
 from cratepy.execution.batches import compact
 from cratepy.execution.engine.expressions import opaque
 from cratepy.execution.engine.inputs import FileChunks, FragmentInput
-from cratepy.execution.engine.kernels import Notes
+from cratepy.execution.engine.kernels import FragmentStatus
 from cratepy.model import compute as pc
 from cratepy.model.arrow import arrow_schema
 from cratepy.records import dataclass
 
 
 def register_streamed(
-    session: Any, name: str, given: FragmentInput, notes: Notes, *, partitions: int, batch_rows: int, compacts: bool
+    session: Any,
+    name: str,
+    given: FragmentInput,
+    status: FragmentStatus,
+    *,
+    partitions: int,
+    batch_rows: int,
+    compacts: bool,
 ) -> None:
     """Register an input as the view ``name``, which the engine reads lazily in ``partitions`` partitions.
 
@@ -36,19 +43,19 @@ def register_streamed(
     """
     schema = arrow_schema(given.columns)
 
-    chunks, turn = given.files.chunks() if isinstance(given.files, FileChunks) else None, threading.Lock()
+    chunks, lock = given.files.chunks() if isinstance(given.files, FileChunks) else None, threading.Lock()
 
     def next_chunk() -> Callable[[], pa.RecordBatch] | None:
-        with turn:
-            return notes.guarded(next, chunks, None)
+        with lock:
+            return status.call_checked(next, chunks, None)
 
     def batches(first: int) -> Iterator[pa.RecordBatch]:
         reads = [part.read for part in given.unread[first::partitions]] if chunks is None else iter(next_chunk, None)
         here = [batch for partition in given.partitions for batch in partition][first::partitions]
-        for whole in itertools.chain(here, map(notes.guarded, reads)):
+        for whole in itertools.chain(here, map(status.call_checked, reads)):
             for start in range(0, whole.num_rows, batch_rows):
                 batch = whole.slice(start, batch_rows)
-                yield notes.guarded(compact, batch) if compacts else batch
+                yield status.call_checked(compact, batch) if compacts else batch
 
     fragments = [_Reader(partial(batches, first), schema) for first in range(partitions)]
     session.register_dataset(f"{name}_parts", _Dataset(fragments))

@@ -8,7 +8,7 @@ from typing import assert_never
 
 import msgspec
 
-from cratepy.functions.evaluate import NO_COLUMNS, has_columns, is_volatile, subexpressions, value_of
+from cratepy.functions.evaluate import NO_COLUMNS, evaluate_expression, has_columns, is_volatile, subexpressions
 from cratepy.functions.registry import window_of
 from cratepy.model.expressions import TRUE, Aggregate, Call, Column, Expression, OuterColumn, SortKey, Window
 from cratepy.model.plan import StatementContext
@@ -48,7 +48,7 @@ def nodes(relation: Relation) -> Iterator[Relation]:
         yield from nodes(child)
 
 
-def has_repeated_part(relation: Relation) -> bool:
+def has_subquery_or_recursion(relation: Relation) -> bool:
     """Return True if the tree has a subquery or a recursive query, so that part of it may run repeatedly or depend on
     outer values.
     """
@@ -57,7 +57,9 @@ def has_repeated_part(relation: Relation) -> bool:
 
 def limit_end(limit: Limit, context: StatementContext) -> int | None:
     """Return a limit's count plus its offset, capped at the largest bigint, or None if it has no count."""
-    count, offset = (value_of(one, NO_COLUMNS, context) if one else None for one in (limit.count, limit.offset))
+    count, offset = (
+        evaluate_expression(one, NO_COLUMNS, context) if one else None for one in (limit.count, limit.offset)
+    )
     return None if count is None else min(count + (offset or 0), 2**63 - 1)
 
 
@@ -65,7 +67,7 @@ def largest_id(relation: Relation) -> int:
     return max((column.id for node in nodes(relation) for column in output_columns(node)), default=0)
 
 
-def named_columns(relation: Relation) -> set[int]:
+def referenced_column_ids(relation: Relation) -> set[int]:
     """Return the ids of all columns that the tree's expressions refer to."""
     return column_ids(one for node in nodes(relation) for one in expressions_of(node))
 
@@ -188,7 +190,7 @@ def with_key_columns(relation: WindowCalculation, ids: Iterator[int]) -> WindowC
         items.append(Item(item.id, item.name, window))
     if not made:
         return WindowCalculation(relation.child, tuple(items))
-    child = Project(relation.child, (*passing(output_columns(relation.child)), *made.values()))
+    child = Project(relation.child, (*identity_items(output_columns(relation.child)), *made.values()))
     return WindowCalculation(child, tuple(items))
 
 
@@ -220,11 +222,11 @@ def with_order_columns(relation: Aggregation, ids: Iterator[int]) -> Aggregation
         items.append(Item(item.id, item.name, call))
     if not made:
         return relation
-    child = Project(relation.child, (*passing(output_columns(relation.child)), *made.values()))
+    child = Project(relation.child, (*identity_items(output_columns(relation.child)), *made.values()))
     return msgspec.structs.replace(relation, child=child, aggregates=tuple(items))
 
 
-def passing(columns: tuple[OutputColumn, ...]) -> tuple[Item, ...]:
+def identity_items(columns: tuple[OutputColumn, ...]) -> tuple[Item, ...]:
     """Return projection items that pass these columns through unchanged."""
     return tuple(Item(column.id, column.name, column_of(column)) for column in columns)
 
@@ -233,7 +235,7 @@ def column_of(column: OutputColumn) -> Column:
     return Column(column.id, column.name, column.type)
 
 
-def same(left: Expression, right: Expression) -> Call:
+def not_distinct_from(left: Expression, right: Expression) -> Call:
     """Return the expression ``left IS NOT DISTINCT FROM right``."""
     return Call("op_is_not_distinct_from", (left, right), BOOLEAN)
 
@@ -245,23 +247,23 @@ def conjunction(conditions: list[Expression]) -> Expression:
     return result
 
 
-def changed_expressions(relation: Relation, change: Callable[[Expression], Expression]) -> Relation:
+def map_expressions(relation: Relation, change: Callable[[Expression], Expression]) -> Relation:
     """Return the tree with ``change`` applied to its operators' expressions, except those of limits
     and scan filters.
     """
     match relation:
         case Filter():
-            return Filter(changed_expressions(relation.child, change), change(relation.predicate))
+            return Filter(map_expressions(relation.child, change), change(relation.predicate))
         case Project() | ProjectSet() | WindowCalculation():
             items = tuple(Item(i.id, i.name, change(i.expression)) for i in relation.items)
-            return msgspec.structs.replace(relation, child=changed_expressions(relation.child, change), items=items)
+            return msgspec.structs.replace(relation, child=map_expressions(relation.child, change), items=items)
         case Aggregation():
             keys = tuple(Item(i.id, i.name, change(i.expression)) for i in relation.keys)
             aggregates = tuple(Item(i.id, i.name, change(i.expression)) for i in relation.aggregates)
-            return Aggregation(changed_expressions(relation.child, change), keys, aggregates)
+            return Aggregation(map_expressions(relation.child, change), keys, aggregates)
         case Join() | Apply():
-            left = changed_expressions(relation.left, change)
-            right = changed_expressions(relation.right, change)
+            left = map_expressions(relation.left, change)
+            right = map_expressions(relation.right, change)
             if isinstance(relation, Apply):
                 operand = None if relation.operand is None else change(relation.operand)
                 return msgspec.structs.replace(relation, left=left, right=right, operand=operand)
@@ -269,15 +271,15 @@ def changed_expressions(relation: Relation, change: Callable[[Expression], Expre
             return msgspec.structs.replace(relation, left=left, right=right, condition=condition)
         case Sort():
             order = tuple(msgspec.structs.replace(k, expression=change(k.expression)) for k in relation.keys)
-            return Sort(changed_expressions(relation.child, change), order)
+            return Sort(map_expressions(relation.child, change), order)
         case Limit():
-            return msgspec.structs.replace(relation, child=changed_expressions(relation.child, change))
+            return msgspec.structs.replace(relation, child=map_expressions(relation.child, change))
         case SetOperation():
-            parts = tuple(changed_expressions(child, change) for child in relation.children)
+            parts = tuple(map_expressions(child, change) for child in relation.children)
             return msgspec.structs.replace(relation, children=parts)
         case RecursiveQuery():
-            base = changed_expressions(relation.base, change)
-            return msgspec.structs.replace(relation, base=base, step=changed_expressions(relation.step, change))
+            base = map_expressions(relation.base, change)
+            return msgspec.structs.replace(relation, base=base, step=map_expressions(relation.step, change))
         case TableFunction():
             return msgspec.structs.replace(relation, arguments=tuple(change(a) for a in relation.arguments))
         case Values():

@@ -17,9 +17,9 @@ import numpy as np
 import pyarrow as pa
 
 from cratepy.errors import SQLParseError
-from cratepy.execution.engine.kernels import Notes
+from cratepy.execution.engine.kernels import FragmentStatus
 from cratepy.functions.frame_aggregates import aggregate_frames
-from cratepy.functions.kernel_results import flags, numbers
+from cratepy.functions.kernel_results import to_mask, to_numbers
 
 if TYPE_CHECKING:
     from datafusion import WindowUDF
@@ -28,12 +28,12 @@ if TYPE_CHECKING:
 RowOffsets = tuple[int, int] | None
 
 
-def window_function(
+def make_window_udf(
     name: str,
     function: str,
     arguments: list[Any],
     result: Any,
-    notes: Notes,
+    status: FragmentStatus,
     *,
     offsets: RowOffsets,
     ignores_nulls: bool,
@@ -43,7 +43,7 @@ def window_function(
 
     def evaluate(columns: list[Any]) -> Any:
         given = columns[: -3 if offsets is None else -1]
-        starts, ends = _frames([numbers(column) for column in columns[len(given) :]], offsets)
+        starts, ends = _frame_bounds([to_numbers(column) for column in columns[len(given) :]], offsets)
         match function:
             case "lag" | "lead":
                 return _shift(given, starts, ends, 1 if function == "lead" else -1, ignores_nulls=ignores_nulls)
@@ -51,16 +51,16 @@ def window_function(
                 return _pick(given, starts, ends, is_last=function == "last_value", ignores_nulls=ignores_nulls)
             case "ntile":
                 return _ntile(given[0], starts, ends)
-        return aggregate_frames(function, given, starts, ends, partial(notes.wait, 0)).cast(result, safe=False)
+        return aggregate_frames(function, given, starts, ends, partial(status.wait, 0)).cast(result, safe=False)
 
     class Evaluator(WindowEvaluator):
         def evaluate_all(self, values: list[Any], num_rows: int) -> Any:
-            return notes.guarded(evaluate, values)
+            return status.call_checked(evaluate, values)
 
     return udwf(Evaluator, arguments, result, "immutable", name)
 
 
-def _frames(measures: list[np.ndarray], offsets: RowOffsets) -> tuple[np.ndarray, np.ndarray]:
+def _frame_bounds(measures: list[np.ndarray], offsets: RowOffsets) -> tuple[np.ndarray, np.ndarray]:
     """Return the position of the first row of each row's frame, and the position after its last row."""
     row_numbers = measures[0]
     rows = np.arange(len(row_numbers))
@@ -81,14 +81,14 @@ def _shift(arguments: list[Any], starts: np.ndarray, ends: np.ndarray, direction
     """Compute lag or lead: the value at the given row offset, or the default if the partition has no such row."""
     values, offsets, *default = arguments
     rows = np.arange(len(values))
-    steps = direction * numbers(offsets).astype(np.int64)
+    steps = direction * to_numbers(offsets).astype(np.int64)
     positions = rows + steps
     if ignores_nulls:
-        known, known_before = _known_rows(values)
+        known, known_before = _non_null_rows(values)
         ranks = np.where(steps < 0, known_before[:-1], known_before[1:] - 1) + steps
         positions = np.where(steps == 0, rows, np.where(ranks < 0, -1, known.take(ranks, mode="clip")))
     is_found = (positions >= starts) & (positions < ends)
-    is_null = flags(offsets.is_null())
+    is_null = to_mask(offsets.is_null())
     if not default:
         return _take([values], positions, is_null | ~is_found)
     return _take([values, *default], np.where(is_found, positions, len(rows) + rows), is_null)
@@ -99,39 +99,39 @@ def _pick(arguments: list[Any], starts: np.ndarray, ends: np.ndarray, *, is_last
     values, *number = arguments
     known = np.arange(len(values))
     if ignores_nulls:
-        known, known_before = _known_rows(values)
+        known, known_before = _non_null_rows(values)
         starts, ends = known_before[starts], known_before[ends]
-    ranks = ends - 1 if is_last else starts + numbers(number[0]) - 1 if number else starts
+    ranks = ends - 1 if is_last else starts + to_numbers(number[0]) - 1 if number else starts
     return _take([values], known.take(ranks, mode="clip"), (ranks < starts) | (ranks >= ends))
 
 
-def _known_rows(values: Any) -> tuple[np.ndarray, np.ndarray]:
+def _non_null_rows(values: Any) -> tuple[np.ndarray, np.ndarray]:
     """Return the positions of the non-NULL values, and how many of them come before each position.
 
     Both arrays also have an entry for the position after the last row.
     """
-    is_known = flags(values.is_valid())
+    is_known = to_mask(values.is_valid())
     return np.append(np.flatnonzero(is_known), len(values)), np.append(0, is_known.cumsum())
 
 
 def _take(arrays: list[Any], positions: np.ndarray, is_null: np.ndarray) -> Any:
     """Return the values at ``positions`` in the concatenation of the arrays, and NULL where ``is_null`` is set."""
-    plain = _with_plain_texts(arrays[0].type)
+    plain = _without_string_views(arrays[0].type)
     values = pa.concat_arrays([array.cast(plain) for array in arrays])
     return values.take(pa.array(positions, mask=is_null)).cast(arrays[0].type)
 
 
-def _with_plain_texts(kind: Any) -> Any:
+def _without_string_views(kind: Any) -> Any:
     """Return the Arrow type with string views replaced by strings. Arrow's take does not support views."""
     if pa.types.is_list(kind):
-        return pa.list_(_with_plain_texts(kind.value_type))
+        return pa.list_(_without_string_views(kind.value_type))
     return pa.string() if kind == pa.string_view() else kind
 
 
 def _ntile(counts: Any, starts: np.ndarray, ends: np.ndarray) -> Any:
     """Divide each partition into buckets whose sizes differ by at most one, with the larger ones first."""
-    is_null = flags(counts.is_null())[starts]
-    buckets = np.where(is_null, 1, numbers(counts)[starts])
+    is_null = to_mask(counts.is_null())[starts]
+    buckets = np.where(is_null, 1, to_numbers(counts)[starts])
     if (buckets <= 0).any():
         raise SQLParseError("argument of ntile must be greater than zero")
     size, larger = np.divmod(ends - starts, buckets)

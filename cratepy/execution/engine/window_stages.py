@@ -22,9 +22,9 @@ from typing import Final
 import msgspec
 
 from cratepy.execution.engine.expressions import SORTED_BY
-from cratepy.execution.engine.trees import largest_id, passing, with_key_columns
+from cratepy.execution.engine.trees import identity_items, largest_id, with_key_columns
 from cratepy.functions.comparison_keys import FLOAT_KINDS
-from cratepy.functions.evaluate import NO_COLUMNS, has_columns, is_volatile, value_of
+from cratepy.functions.evaluate import NO_COLUMNS, evaluate_expression, has_columns, is_volatile
 from cratepy.functions.frame_aggregates import BITWISE_AGGREGATES, FLOAT_AGGREGATES
 from cratepy.model.expressions import (
     Branch,
@@ -33,11 +33,11 @@ from cratepy.model.expressions import (
     Cast,
     Column,
     Expression,
-    Frame,
     FrameBound,
     Literal,
     SortKey,
     Window,
+    WindowFrame,
 )
 from cratepy.model.plan import StatementContext
 from cratepy.model.relations import Item, Project, Relation, WindowCalculation, children, output_columns, with_children
@@ -54,8 +54,8 @@ _VALUE_FUNCTIONS: Final = frozenset({"first_value", "last_value", "nth_value"})
 #: The engine searches the whole frame again for each row when these ignore NULLs.
 _FRAME_END_FUNCTIONS: Final = frozenset({"first_value", "last_value"})
 _PARTITION_START: Final = FrameBound("unbounded_preceding")
-_DEFAULT_FRAME: Final = Frame("range", _PARTITION_START, FrameBound("current_row"))
-_WHOLE_PARTITION: Final = Frame("rows", _PARTITION_START, FrameBound("unbounded_following"))
+_DEFAULT_FRAME: Final = WindowFrame("range", _PARTITION_START, FrameBound("current_row"))
+_WHOLE_PARTITION: Final = WindowFrame("rows", _PARTITION_START, FrameBound("unbounded_following"))
 
 
 def split_windows(relation: Relation, context: StatementContext, *, prefers_streaming: bool) -> Relation:
@@ -79,8 +79,8 @@ def split_windows(relation: Relation, context: StatementContext, *, prefers_stre
     def rewrite(node: Relation) -> Relation:
         node = with_children(node, [rewrite(child) for child in children(node)])
         if isinstance(node, WindowCalculation) and (split := {item.id for item in node.items if is_split(item)}):
-            stages = _two_stages(with_key_columns(node, ids), split, ids, gathers_frames=prefers_streaming)
-            return Project(stages, passing(output_columns(node)))
+            stages = _split_into_stages(with_key_columns(node, ids), split, ids, gathers_frames=prefers_streaming)
+            return Project(stages, identity_items(output_columns(node)))
         return node
 
     ids = unused_ids()
@@ -130,7 +130,7 @@ def _engine_takes_arguments(window: Window, context: StatementContext) -> bool:
         return True
     if any(has_columns(argument) or is_volatile(argument) for argument in window.arguments[position:]):
         return False
-    count = value_of(window.arguments[position], NO_COLUMNS, context)
+    count = evaluate_expression(window.arguments[position], NO_COLUMNS, context)
     if count is None:
         return False
     if window.function in ("lag", "lead"):
@@ -139,7 +139,7 @@ def _engine_takes_arguments(window: Window, context: StatementContext) -> bool:
     return bool(count > 0)
 
 
-def _two_stages(
+def _split_into_stages(
     relation: WindowCalculation, split: set[int], ids: Iterator[int], *, gathers_frames: bool
 ) -> WindowCalculation:
     """Split a window operator in two: the first numbers rows and measures frames, and the second computes the items in
@@ -167,12 +167,12 @@ def _two_stages(
             arguments = (*_moving_arguments(window), measure(Window("count", (), BIGINT, *keys)))
             second.append(Item(item.id, "", Window(GATHERING_PREFIX + window.function, arguments, window.type, *keys)))
             continue
-        partition = tuple(map(_sortable, window.partition_by))
+        partition = tuple(map(_to_sort_key, window.partition_by))
         has_frame = is_aggregate or window.function in _VALUE_FUNCTIONS
         frame = (window.frame or _DEFAULT_FRAME) if has_frame else _WHOLE_PARTITION
         positions = [measure(Window("row_number", (), BIGINT, partition, window.order_by))]
         if frame.unit != "rows":
-            for counted in (Frame(frame.unit, _PARTITION_START, frame.end), frame):
+            for counted in (WindowFrame(frame.unit, _PARTITION_START, frame.end), frame):
                 written = None if window.frame is None else counted
                 positions.append(measure(Window("count", (), BIGINT, partition, window.order_by, written)))
         evaluated = Window(
@@ -187,7 +187,7 @@ def _two_stages(
     return WindowCalculation(WindowCalculation(relation.child, tuple(first)), tuple(second))
 
 
-def _sortable(key: Expression) -> Expression:
+def _to_sort_key(key: Expression) -> Expression:
     """Return the sort key for a partition key, so that both stages distinguish the same partitions."""
     if key.type.kind not in SORTED_BY:
         return key

@@ -46,11 +46,11 @@ class ParsedBlock:
     #: For each target column, the JSON rows that omit it and therefore get its default.
     absent: dict[str, list[int]] = field(default_factory=dict)
     #: For each column, a warning that its values may have been misinterpreted.
-    doubts: dict[str, str] = field(default_factory=dict)
+    warnings: dict[str, str] = field(default_factory=dict)
     #: For each failed row, the first column whose value could not be read.
     failed_columns: dict[int, str] = field(default_factory=dict)
 
-    def place_of(self, row: int) -> str:
+    def error_location(self, row: int) -> str:
         """Return the location of a row's error for messages: "line N", followed by the column if it is known."""
         return f"line {self.line_of(row)}" + (
             f", column {self.failed_columns[row]}" if row in self.failed_columns else ""
@@ -59,10 +59,10 @@ class ParsedBlock:
     def describe_errors(self, uri: str, errors: Mapping[int, CrateError]) -> Iterator[tuple[str, int, str]]:
         """Yield the file, the line and a message for the first few of the rows that have these errors."""
         for row in sorted(errors)[: limits.FILE_WARNINGS_MAX]:
-            yield uri, self.line_of(row), f"{self.place_of(row)}: {errors[row].message}"
+            yield uri, self.line_of(row), f"{self.error_location(row)}: {errors[row].message}"
 
 
-def of_type(column: pa.ChunkedArray, data_type: DataType) -> pa.Array:
+def to_stored_array(column: pa.ChunkedArray, data_type: DataType) -> pa.Array:
     """Combine a parsed column into one array, casting timestamps to the storage type.
 
     Strings are left for `convert_strings`.

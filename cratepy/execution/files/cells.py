@@ -16,13 +16,20 @@ import pyarrow as pa
 
 from cratepy.errors import ConversionError, CrateError
 from cratepy.execution.files.blocks import ParsedBlock
-from cratepy.execution.files.days import WEEK, day_hint, day_speller, is_number, may_be_days, of_january_1970
-from cratepy.execution.files.guessed_columns import cast_unchanged, keep_text
-from cratepy.execution.files.numbers import number_hint, number_speller
+from cratepy.execution.files.days import (
+    WEEK,
+    date_order_hint,
+    first_is_integer,
+    january_1970_example,
+    make_date_normalizer,
+    may_have_digit_dates,
+)
+from cratepy.execution.files.guessed_columns import cast_losslessly, convert_cell_losslessly
+from cratepy.execution.files.numbers import make_number_normalizer, number_hint
 from cratepy.execution.files.options import CopyOptions
 from cratepy.execution.writes.layout import TableLayout
-from cratepy.execution.writes.values import convert_raw, text_column
-from cratepy.functions.exact_values import ValueChanged, refusal
+from cratepy.execution.writes.values import cast_string_array, convert_raw
+from cratepy.functions.exact_values import ValueChanged, changed_value_error
 from cratepy.functions.parsing import Unparsable, parse_array
 from cratepy.model import compute as pc
 from cratepy.model.arrow import from_arrow, stored_type
@@ -31,16 +38,16 @@ from cratepy.model.types import CONSTRUCTED_KINDS, JSON_TEXT_KINDS, NUMERIC_KIND
 
 _TIMES: Final = TIMESTAMP_KINDS | {"date"}
 #: The type kinds for which files use more notations than a cast accepts.
-_SPELLED: Final = (
+_NORMALIZED_KINDS: Final = (
     CONSTRUCTED_KINDS | NUMERIC_KINDS | _TIMES | {"boolean", "ip", "uuid", "time without time zone", "json", "jsonb"}
 )
 #: Maps the full-width digits and signs used in Chinese and Japanese text to ASCII.
-_NARROW: Final = {wide: wide - 0xFEE0 for wide in range(0xFF01, 0xFF5F)} | {0x3000: 0x20}
+_FULL_WIDTH_TO_ASCII: Final = {wide: wide - 0xFEE0 for wide in range(0xFF01, 0xFF5F)} | {0x3000: 0x20}
 #: PostgreSQL's additional spellings of booleans.
 _BOOLEANS: Final = dict.fromkeys(("yes", "y", "on", "1"), "true") | dict.fromkeys(("no", "n", "off", "0"), "false")
 
 
-def read_texts(
+def convert_strings(
     parsed: ParsedBlock, layout: TableLayout, options: CopyOptions, *, is_csv: bool = True, may_widen: bool = False
 ) -> None:
     """Convert the strings in a parsed block's non-text columns to the column types, in place. Unreadable values fail
@@ -50,38 +57,38 @@ def read_texts(
     timestamps and dates: ``"5"`` in JSON is not a number. With ``may_widen``, fractions in an inferred integer column
     are left for the writer, which widens the column.
     """
-    for place, name in enumerate(parsed.targets):
-        column, values = layout.find(name), parsed.columns[place]
+    for index, name in enumerate(parsed.targets):
+        column, values = layout.find(name), parsed.columns[index]
         if column is None or column.type.kind == "text":
             continue
         if column.is_guessed and not is_csv and column.type.kind not in _TIMES:
             if isinstance(values, pa.Array) and pa.types.is_string(values.type):
-                parsed.columns[place] = values.to_pylist()
+                parsed.columns[index] = values.to_pylist()
             continue
-        if column.type.is_timestamp and (numbers := _all_numbers(values)) is not None:
-            _note_doubt(parsed, name, numbers)
+        if column.type.is_timestamp and (numbers := _as_int64_array(values)) is not None:
+            _warn_if_january_1970(parsed, name, numbers)
             if name not in parsed.absent:
-                parsed.columns[place] = numbers.cast(stored_type(column.type))
+                parsed.columns[index] = numbers.cast(stored_type(column.type))
             continue
-        array = _all_texts(values)
-        if array is not None and _is_plain(array, column, options):
+        array = _as_string_array(values)
+        if array is not None and _is_direct_cast_safe(array, column, options):
             stored = _cast_all(array, column)
             if stored is not None:
-                if column.type.is_timestamp and is_number(array):
-                    _note_doubt(parsed, name, stored.cast(pa.int64()))
+                if column.type.is_timestamp and first_is_integer(array):
+                    _warn_if_january_1970(parsed, name, stored.cast(pa.int64()))
                 # Rows that omit the column get its default later, one by one.
-                parsed.columns[place] = values if name in parsed.absent else stored
+                parsed.columns[index] = values if name in parsed.absent else stored
                 continue
         if isinstance(values, pa.Array):
             if array is None:
                 continue
-            parsed.columns[place] = values = values.to_pylist()
-        if column.type.kind in _SPELLED:
-            _read_cells(parsed, place, column, options, may_widen=may_widen)
+            parsed.columns[index] = values = values.to_pylist()
+        if column.type.kind in _NORMALIZED_KINDS:
+            _convert_column(parsed, index, column, options, may_widen=may_widen)
         elif column.type.kind == "float_vector":
-            parsed.columns[place] = [_vector(value) for value in values]
+            parsed.columns[index] = [_parse_vector(value) for value in values]
         elif _is_array_of_documents(column.type) and not column.is_guessed:
-            parsed.columns[place] = [_array_elements(value) for value in values]
+            parsed.columns[index] = [_parse_array_elements(value) for value in values]
 
 
 def _cast_all(texts: pa.Array, column: ColumnDefinition) -> pa.Array | None:
@@ -90,27 +97,27 @@ def _cast_all(texts: pa.Array, column: ColumnDefinition) -> pa.Array | None:
     Return None if the values have to be converted individually.
     """
     if not column.is_guessed:
-        return text_column(texts, column.type)
-    stored = cast_unchanged(texts, column.type)
+        return cast_string_array(texts, column.type)
+    stored = cast_losslessly(texts, column.type)
     if stored is None and column.type.is_numeric:
         # Arrow's CSV reader allows spaces around numbers, but its cast does not.
-        return cast_unchanged(pc.ascii_trim_whitespace(texts), column.type)
+        return cast_losslessly(pc.ascii_trim_whitespace(texts), column.type)
     return stored
 
 
-def _is_plain(texts: pa.Array, column: ColumnDefinition, options: CopyOptions) -> bool:
+def _is_direct_cast_safe(texts: pa.Array, column: ColumnDefinition, options: CopyOptions) -> bool:
     """Return True if a successful direct cast of the strings would give the values that the file means.
 
     It would not for digit-only dates, or for numbers that contain a point when the decimal separator is a comma.
     """
     if column.type.kind in _TIMES:
-        return not may_be_days(texts)
+        return not may_have_digit_dates(texts)
     if column.type.is_numeric and options.separator_of(column.name) == ",":
         return pc.any(pc.match_substring(texts, ".")).as_py() is not True
     return True
 
 
-def _all_numbers(values: list[Any] | pa.Array) -> pa.Array | None:
+def _as_int64_array(values: list[Any] | pa.Array) -> pa.Array | None:
     """Return the values as an int64 array if all non-null values are integers, and None otherwise."""
     if isinstance(values, pa.Array):
         return values.cast(pa.int64()) if pa.types.is_int64(values.type) else None
@@ -123,19 +130,19 @@ def _all_numbers(values: list[Any] | pa.Array) -> pa.Array | None:
         return None
 
 
-def _note_doubt(parsed: ParsedBlock, name: str, numbers: pa.Array) -> None:
+def _warn_if_january_1970(parsed: ParsedBlock, name: str, numbers: pa.Array) -> None:
     """Add a warning to the block if a timestamp column's numbers all fall in January 1970.
 
     Casts read numbers as milliseconds, but such small numbers are probably years, seconds or spreadsheet day numbers.
     """
-    number = of_january_1970(numbers)
+    number = january_1970_example(numbers)
     if number is not None:
-        parsed.doubts[name] = (
+        parsed.warnings[name] = (
             f"the times of column {name} are numbers like {number}, read as milliseconds since 1970: all in January 1970"
         )
 
 
-def _all_texts(values: list[Any] | pa.Array) -> pa.Array | None:
+def _as_string_array(values: list[Any] | pa.Array) -> pa.Array | None:
     """Return the values as a string array if all non-null values are strings, and None otherwise."""
     if isinstance(values, pa.Array):
         return values if pa.types.is_string(values.type) else None
@@ -143,21 +150,21 @@ def _all_texts(values: list[Any] | pa.Array) -> pa.Array | None:
     return pa.array(values, type=pa.string()) if str in types and types <= {str, type(None)} else None
 
 
-def _read_cells(
-    parsed: ParsedBlock, place: int, column: ColumnDefinition, options: CopyOptions, *, may_widen: bool
+def _convert_column(
+    parsed: ParsedBlock, index: int, column: ColumnDefinition, options: CopyOptions, *, may_widen: bool
 ) -> None:
     """Convert the strings among one column's raw values in place, and record an error for each row that fails."""
-    values = parsed.columns[place]
+    values = parsed.columns[index]
     assert isinstance(values, list)
     texts = {value for value in values if type(value) is str}
     if not texts:
         return
-    read, errors = _read(texts, column, options, may_widen=may_widen)
-    parsed.columns[place] = [read.get(value) if type(value) is str else value for value in values]
+    read, errors = _convert_distinct(texts, column, options, may_widen=may_widen)
+    parsed.columns[index] = [read.get(value) if type(value) is str else value for value in values]
     if errors:
         _add_errors(parsed, values, errors)
         failed = (row for row, value in enumerate(values) if type(value) is str and value in errors)
-        parsed.failed_columns = dict.fromkeys(failed, parsed.targets[place]) | parsed.failed_columns
+        parsed.failed_columns = dict.fromkeys(failed, parsed.targets[index]) | parsed.failed_columns
 
 
 def _add_errors(parsed: ParsedBlock, values: list[Any], errors: dict[str, str]) -> None:
@@ -169,7 +176,7 @@ def _add_errors(parsed: ParsedBlock, values: list[Any], errors: dict[str, str]) 
             parsed.errors[row] = ConversionError(message if before is None else f"{before.message}; {message}")
 
 
-def _read(
+def _convert_distinct(
     texts: Collection[str], column: ColumnDefinition, options: CopyOptions, *, may_widen: bool
 ) -> tuple[dict[str, Any], dict[str, str]]:
     """Convert distinct strings to the column's type.
@@ -178,36 +185,38 @@ def _read(
     """
     data_type = column.type
     if data_type.kind in JSON_TEXT_KINDS or data_type.kind == "composite":
-        spelled = {text: text for text in texts}  # These contain strings, whose characters must not change.
+        normalized = {text: text for text in texts}  # These contain strings, whose characters must not change.
     else:
-        narrow = {text: narrowed(text) for text in texts}
-        spell = _speller(narrow.values(), column, options)
+        narrow = {text: to_half_width(text) for text in texts}
+        normalize = _make_normalizer(narrow.values(), column, options)
         labels = () if data_type.named is None else data_type.named.labels
-        spelled = {text: text if text in labels else spell(narrow[text]) for text in texts}
-    array = _cast_all(pa.array(spelled.values(), type=pa.string()), column)
+        normalized = {text: text if text in labels else normalize(narrow[text]) for text in texts}
+    array = _cast_all(pa.array(normalized.values(), type=pa.string()), column)
     if array is not None:
-        return dict(zip(spelled, from_arrow(array, data_type), strict=True)), {}
+        return dict(zip(normalized, from_arrow(array, data_type), strict=True)), {}
     read: dict[str, Any] = {}
     errors: dict[str, str] = {}
-    for text, plain in spelled.items():
+    for text, plain in normalized.items():
         try:
             if column.is_guessed:
-                read[text] = keep_text(plain, data_type, may_widen=may_widen)
+                read[text] = convert_cell_losslessly(plain, data_type, may_widen=may_widen)
             else:
                 read[text] = convert_raw(plain, data_type)
         except ValueChanged as changed:
-            errors[text] = refusal(column.name, (), text, data_type, changed.reason).message + _hint(text, data_type)
+            errors[text] = changed_value_error(column.name, (), text, data_type, changed.reason).message + _option_hint(
+                text, data_type
+            )
         except CrateError:
-            errors[text] = f"Cannot cast value `{text}` to type `{data_type.name}`{_hint(text, data_type)}"
+            errors[text] = f"Cannot cast value `{text}` to type `{data_type.name}`{_option_hint(text, data_type)}"
     return read, errors
 
 
-def narrowed(text: str) -> str:
+def to_half_width(text: str) -> str:
     """Replace full-width digits, letters and signs with their ASCII equivalents."""
-    return text if text.isascii() else text.translate(_NARROW)
+    return text if text.isascii() else text.translate(_FULL_WIDTH_TO_ASCII)
 
 
-def _vector(value: Any) -> Any:
+def _parse_vector(value: Any) -> Any:
     """Parse a string in JSON or PostgreSQL array syntax into a list of floats. Return any other value unchanged.
 
     Vectors need this because they have no cast from text.
@@ -232,7 +241,7 @@ def _is_array_of_documents(data_type: DataType) -> bool:
     )
 
 
-def _array_elements(value: Any) -> Any:
+def _parse_array_elements(value: Any) -> Any:
     """Parse a string in JSON or PostgreSQL array syntax into its raw elements. Return any other value unchanged."""
     if not isinstance(value, str):
         return value
@@ -242,25 +251,27 @@ def _array_elements(value: Any) -> Any:
         return value
 
 
-def _speller(texts: Collection[str], column: ColumnDefinition, options: CopyOptions) -> Callable[[str], str]:
+def _make_normalizer(texts: Collection[str], column: ColumnDefinition, options: CopyOptions) -> Callable[[str], str]:
     """Return a function that rewrites a column's strings into a notation that a cast accepts."""
     data_type, name = column.type, column.name
     if data_type.is_numeric:
-        return number_speller(texts, options.separator_of(name), is_whole=data_type.is_integer)
+        return make_number_normalizer(texts, options.separator_of(name), is_integer=data_type.is_integer)
     if data_type.kind in _TIMES:
         order = options.inferred_orders.get(name, options.date_order)
         # Digit-only strings such as 20240131, and ISO weeks, count as dates only if the column's type was declared.
-        spell = day_speller(() if column.is_guessed else texts, order, is_inferred=name in options.inferred_orders)
-        return (lambda text: text if re.search(WEEK, text) else spell(text)) if column.is_guessed else spell
+        normalize = make_date_normalizer(
+            () if column.is_guessed else texts, order, is_inferred=name in options.inferred_orders
+        )
+        return (lambda text: text if re.search(WEEK, text) else normalize(text)) if column.is_guessed else normalize
     if data_type.kind == "boolean" and not column.is_guessed:
         return lambda text: _BOOLEANS.get(text.strip().lower(), text.strip().lower())
     return str.strip
 
 
-def _hint(text: str, data_type: DataType) -> str:
+def _option_hint(text: str, data_type: DataType) -> str:
     """Return a suffix for an error message that names the option that would read the string, or "" if there is none."""
     if not text.strip():
         return ": it is empty; say empty_string_as_null = true"
     if data_type.is_numeric:
         return number_hint(text)
-    return day_hint(text) if data_type.kind in _TIMES else ""
+    return date_order_hint(text) if data_type.kind in _TIMES else ""

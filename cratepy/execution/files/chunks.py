@@ -25,13 +25,19 @@ from cratepy import limits
 from cratepy.errors import BadCopyFileFormat, BadRequest
 from cratepy.execution.files.csv_dialect import CsvDialect, detect_dialect
 from cratepy.execution.files.csv_rewriting import CsvRewriter
-from cratepy.execution.files.encodings import ENDS_TOO_EARLY, Encoding, as_utf8, encoding_of, line_ends
+from cratepy.execution.files.encodings import (
+    ENDS_TOO_EARLY,
+    Encoding,
+    count_line_ends,
+    detect_encoding,
+    transcode_to_utf8,
+)
 from cratepy.execution.files.header import HEADER_BYTES, Header, number_repeated_names, read_header
 from cratepy.execution.files.json_splitting import JsonSplitter
 from cratepy.execution.files.options import CopyOptions
 from cratepy.execution.files.parquet_rows import may_match
 from cratepy.execution.files.parquet_sizes import choose_batch_rows, dictionary_columns
-from cratepy.execution.files.records import behind_lines, csv_cut, last_line_end, misquoted_end
+from cratepy.execution.files.records import find_chunk_end, last_line_end, misquoted_end, offset_after_lines
 from cratepy.execution.files.sources import SourceFile
 from cratepy.functions.result_sizes import reserve_for_parsing
 from cratepy.records import dataclass
@@ -41,11 +47,11 @@ _GZIP: Final = b"\x1f\x8b"
 _ZSTD: Final = b"\x28\xb5\x2f\xfd"
 _GZIP_WINDOW: Final = zlib.MAX_WBITS | 16
 #: The number of compressed bytes per read.
-_PACKED_BYTES: Final = 64 * 1024
+_COMPRESSED_READ_BYTES: Final = 64 * 1024
 #: If the buffered text is as long as this many chunks, it must begin with one very long record.
 _LONG_LINE_CHUNKS: Final = 3
 #: The magic numbers of unsupported formats, each with advice for the error message.
-_OTHERS: Final = (
+_UNSUPPORTED_FORMATS: Final = (
     (b"PK\x03\x04", "a ZIP archive or an Excel workbook; unpack it, or save the sheet as CSV"),
     (b"\xd0\xcf\x11\xe0", "an old Excel workbook; save the sheet as CSV"),
     (b"PAR1", "a Parquet file; say format = 'parquet'"),
@@ -84,20 +90,20 @@ def read_chunks(
 
     From a Parquet file, only the ``wanted`` columns and the row groups that may match ``ranges`` are read.
     """
-    with opened(file) as raw:
+    with open_source_file(file) as raw:
         if file.format == "parquet":
             yield from _parquet_chunks(file, options, raw, wanted, ranges)
         else:
             yield from _text_chunks(file, options, raw)
 
 
-def beginning(file: SourceFile, options: CopyOptions) -> bytes:
+def read_beginning(file: SourceFile, options: CopyOptions) -> bytes:
     """Return the first bytes of a text file, decompressed and in UTF-8, or the magic number of a Parquet file."""
-    with opened(file) as raw:
+    with open_source_file(file) as raw:
         if _first_bytes(raw).startswith(b"PAR1"):
             return b"PAR1"
-        first = next(filter(None, _unpacked(raw, options)), b"")[:HEADER_BYTES]
-        return next(filter(None, as_utf8(iter((first,)), encoding_of(first, options.encoding))), b"")
+        first = next(filter(None, _decompress(raw, options)), b"")[:HEADER_BYTES]
+        return next(filter(None, transcode_to_utf8(iter((first,)), detect_encoding(first, options.encoding))), b"")
 
 
 def _first_bytes(raw: IO[bytes]) -> bytes:
@@ -105,7 +111,7 @@ def _first_bytes(raw: IO[bytes]) -> bytes:
 
 
 @contextlib.contextmanager
-def opened(file: SourceFile) -> Iterator[IO[bytes]]:
+def open_source_file(file: SourceFile) -> Iterator[IO[bytes]]:
     """Open a file for the duration of the block, converting I/O and Arrow errors to CrateError."""
     try:
         with file.open() as raw:
@@ -117,7 +123,7 @@ def opened(file: SourceFile) -> Iterator[IO[bytes]]:
         raise BadCopyFileFormat(str(error)) from error
 
 
-def parquet_file(file: SourceFile, raw: IO[bytes], **options: Any) -> Any:
+def open_parquet(file: SourceFile, raw: IO[bytes], **options: Any) -> Any:
     """Open a Parquet file with Arrow's reader. Raises BadCopyFileFormat if its footer is missing."""
     # Imported lazily: it is ten megabytes of code that only nodes reading Parquet need.
     from pyarrow import parquet as pq
@@ -137,7 +143,7 @@ def _parquet_chunks(
     wanted: Collection[str] | None,
     ranges: Sequence[ColumnRange],
 ) -> Iterator[Chunk]:
-    with parquet_file(file, raw) as parquet:
+    with open_parquet(file, raw) as parquet:
         done, total, schema = 0, max(1, parquet.metadata.num_rows), parquet.schema_arrow
         names = list(number_repeated_names(schema.names))
         has_repeated_names = names != schema.names
@@ -147,7 +153,7 @@ def _parquet_chunks(
         # Reading the dictionaries of a large file twice would be expensive, especially over the network.
         if file.size_bytes <= limits.HTTP_BODY_BYTES_MAX and (file.path or file.is_upload):
             raw.seek(0)
-            coded = parquet_file(
+            coded = open_parquet(
                 file, raw, metadata=parquet.metadata, read_dictionary=dictionary_columns(parquet.metadata)
             )
         groups = map(parquet.metadata.row_group, range(parquet.num_row_groups))
@@ -167,10 +173,10 @@ def _parquet_chunks(
 
 
 def _text_chunks(file: SourceFile, options: CopyOptions, raw: IO[bytes]) -> Iterator[Chunk]:
-    packed = _unpacked(raw, options)
+    packed = _decompress(raw, options)
     first = next(packed, b"")
-    encoding = encoding_of(first, options.encoding)
-    text = _Text(
+    encoding = detect_encoding(first, options.encoding)
+    text = _TextChunker(
         raw=raw,
         encoding=encoding,
         delimiter=file.delimiter,
@@ -179,23 +185,23 @@ def _text_chunks(file: SourceFile, options: CopyOptions, raw: IO[bytes]) -> Iter
     )
     cut = text.csv_chunks if file.format == "csv" else text.json_chunks
     try:
-        for piece in _gathered(as_utf8(chain((first,), packed), encoding)):
+        for piece in _coalesce_pieces(transcode_to_utf8(chain((first,), packed), encoding)):
             text.append(piece)
             if len(text.rest) > min(_LONG_LINE_CHUNKS * limits.COPY_CHUNK_BYTES, limits.COPY_LINE_BYTES_MAX):
                 text.check_long_line()
             yield from cut()
-    except _BreaksOff as error:
-        text.is_cut = True
+    except _TruncatedFile as error:
+        text.is_truncated = True
         yield from cut()
-        raise BadCopyFileFormat(f"{error.message}, in line {text.line + line_ends(text.rest)}") from error
+        raise BadCopyFileFormat(f"{error.message}, in line {text.line + count_line_ends(text.rest)}") from error
     text.finish()
     yield from cut()
-    if text.header is not None and text.header.names and not text.has_given:
+    if text.header is not None and text.header.names and not text.has_yielded:
         yield Chunk(b"", text.line, raw.tell(), encoding, text.header)  # An empty file still has columns.
 
 
 @dataclass(slots=True, kw_only=True)
-class _Text:
+class _TextChunker:
     """Buffers the decoded text of a file and cuts it into chunks of whole records."""
 
     raw: IO[bytes]
@@ -205,9 +211,9 @@ class _Text:
     skip_lines: int
     rest: bytes = b""
     #: True once the end of the file has been reached.
-    is_all: bool = False
+    is_eof: bool = False
     #: True if the file is truncated or damaged, so that the rest cannot be read.
-    is_cut: bool = False
+    is_truncated: bool = False
     #: The line number of the start of ``rest``, counted from 1.
     line: int = 1
     header: Header | None = None
@@ -218,15 +224,15 @@ class _Text:
     incomplete_bytes: int = 0
     #: True if the last byte read was a line feed.
     ends_line: bool = True
-    has_given: bool = False
+    has_yielded: bool = False
 
     def append(self, piece: bytes) -> None:
         self.ends_line = piece.endswith(b"\n") if piece else self.ends_line
-        self.rest += piece if self.rewriter is None else self.rewriter.rewrite(piece, is_last=self.is_all)
+        self.rest += piece if self.rewriter is None else self.rewriter.rewrite(piece, is_last=self.is_eof)
 
     def finish(self) -> None:
         """Mark the end of the file, and terminate its last line if necessary."""
-        self.is_all = True
+        self.is_eof = True
         self.append(b"" if self.ends_line else b"\n")
 
     def check_long_line(self) -> None:
@@ -241,7 +247,7 @@ class _Text:
 
     def json_chunks(self) -> Iterator[Chunk]:
         """Yield the complete rows as JSON Lines."""
-        is_final = self.is_all or self.is_cut
+        is_final = self.is_eof or self.is_truncated
         # A long row is scanned again only when its text has doubled, which keeps the total time linear.
         if not is_final and len(self.rest) < min(2 * self.incomplete_bytes, limits.COPY_LINE_BYTES_MAX):
             return
@@ -249,12 +255,12 @@ class _Text:
         if is_unclosed and not is_final and len(self.rest) <= limits.COPY_LINE_BYTES_MAX:
             return  # No row can be complete, and decoding the unfinished one would take many times its size.
         self.incomplete_bytes = 0
-        if end := self.splitter.find_json_lines_end(self.rest, is_last=self.is_all):
-            yield self._take(end)
+        if end := self.splitter.find_json_lines_end(self.rest, is_last=self.is_eof):
+            yield self._take_chunk(end)
             if not is_final:
                 return
-        rows = self.splitter.split(self.rest, self.line, is_last=self.is_all)
-        chunk = self._take(rows.end)
+        rows = self.splitter.split(self.rest, self.line, is_last=self.is_eof)
+        chunk = self._take_chunk(rows.end)
         if rows.texts:
             yield replace(chunk, data=rows.join(), row_lines=rows.lines, faults=rows.faults)
         if rows.failure is not None:
@@ -268,64 +274,64 @@ class _Text:
 
     def csv_chunks(self) -> Iterator[Chunk]:
         """Yield chunks of the complete CSV records in the buffer, once the header has been read."""
-        if not self._is_begun():
+        if not self._read_preamble():
             return
         assert self.header is not None
         delimiter = self.header.delimiter
         size = len(self.rest)
         while self.rest:
-            end, is_regular = csv_cut(self.rest[:size], delimiter)
+            end, is_regular = find_chunk_end(self.rest[:size], delimiter)
             if end:
-                yield self._take(end, is_regular=is_regular)
+                yield self._take_chunk(end, is_regular=is_regular)
             elif size < len(self.rest):
                 size *= 2
                 continue
-            elif self.is_all or size > limits.COPY_LINE_BYTES_MAX:
+            elif self.is_eof or size > limits.COPY_LINE_BYTES_MAX:
                 # An unclosed quote has swallowed the rest. Yield its line alone, and continue with the next.
-                yield self._take(misquoted_end(self.rest, delimiter), is_regular=False)
+                yield self._take_chunk(misquoted_end(self.rest, delimiter), is_regular=False)
             else:
                 return
             size = limits.COPY_CHUNK_BYTES
 
-    def _is_begun(self) -> bool:
+    def _read_preamble(self) -> bool:
         """Consume the skipped lines, detect the dialect and read the header, as far as the buffer allows.
 
         Return True once the header is known, and False if more text is needed.
         """
         if self.skip_lines:
-            self.skip_lines -= self._pass(self.skip_lines)
+            self.skip_lines -= self._skip_lines(self.skip_lines)
             if self.skip_lines:
                 return False
         if self.dialect is None:
             # With this option an empty line is a row, if the file has a single column.
             if self.options.has_header or not self.options.unquoted_empty_as_null:
-                self._pass_leading_lines()
-            if not self._has_header():
+                self._skip_leading_lines()
+            if not self._can_read_header():
                 return False
             self.dialect = self._detect_dialect()
-            self._pass(self.dialect.lines_above)
+            self._skip_lines(self.dialect.lines_above)
             self.rewriter = self.dialect.make_rewriter()
             if self.rewriter is not None:
-                self.rest = self.rewriter.rewrite(self.rest, is_last=self.is_all)
-        while self.header is None and self._has_header():
+                self.rest = self.rewriter.rewrite(self.rest, is_last=self.is_eof)
+        while self.header is None and self._can_read_header():
             header, lines = read_header(
                 self.rest, self.line, self.dialect.delimiter, self.encoding, has_header=self.options.has_header
             )
             if header is not None and self.options.has_header and self.options.unquoted_empty_as_null:
-                lines = header.line - self.line + 1 + sum(map(line_ends, header.names))
+                lines = header.line - self.line + 1 + sum(map(count_line_ends, header.names))
             self.header = header and replace(header, notices=self.dialect.notices + header.notices)
-            if not self._pass(lines):
+            if not self._skip_lines(lines):
                 break
         return self.header is not None
 
-    def _pass_leading_lines(self) -> None:
+    def _skip_leading_lines(self) -> None:
         """Skip leading empty lines and declared comments, which may be longer than the sample used to detect the
         dialect.
         """
         comment = b"(?:%s[^\r\n]*+)?" % re.escape(self.options.comment.encode()) if self.options.comment else b""
         leading = re.match(b"(?:%s[\r\n])*+" % comment, self.rest)
         assert leading is not None, "the pattern also matches the empty string"
-        self._pass(line_ends(leading.group()))
+        self._skip_lines(count_line_ends(leading.group()))
 
     def _detect_dialect(self) -> CsvDialect:
         sample = self.rest[: last_line_end(self.rest, HEADER_BYTES) or HEADER_BYTES]
@@ -337,52 +343,52 @@ class _Text:
             is_whole_file=len(self.rest) < HEADER_BYTES,
         )
 
-    def _has_header(self) -> bool:
+    def _can_read_header(self) -> bool:
         """Return True if enough text is buffered to look for the header."""
         size = len(self.rest)
-        if self.is_all or size > limits.COPY_LINE_BYTES_MAX:
+        if self.is_eof or size > limits.COPY_LINE_BYTES_MAX:
             return size > 0
-        return (self.is_cut or size >= HEADER_BYTES) and last_line_end(self.rest) > 0
+        return (self.is_truncated or size >= HEADER_BYTES) and last_line_end(self.rest) > 0
 
-    def _pass(self, lines: int) -> int:
+    def _skip_lines(self, lines: int) -> int:
         """Discard up to ``lines`` lines from the buffer, and return the number discarded."""
-        end = behind_lines(self.rest, lines)
-        passed = line_ends(self.rest[:end])
+        end = offset_after_lines(self.rest, lines)
+        passed = count_line_ends(self.rest[:end])
         self.rest = self.rest[end:]
         self.line += passed
         return passed
 
-    def _take(self, end: int, *, is_regular: bool = True) -> Chunk:
+    def _take_chunk(self, end: int, *, is_regular: bool = True) -> Chunk:
         """Remove the first ``end`` bytes from the buffer and return them as a chunk."""
         data, self.rest = self.rest[:end], self.rest[end:]
         chunk = Chunk(data, self.line, self.raw.tell(), self.encoding, self.header, is_regular)
-        self.line += line_ends(data)
-        self.has_given = True
+        self.line += count_line_ends(data)
+        self.has_yielded = True
         return chunk
 
 
-def _unpacked(raw: IO[bytes], options: CopyOptions) -> Iterator[bytes]:
+def _decompress(raw: IO[bytes], options: CopyOptions) -> Iterator[bytes]:
     """Yield the bytes of a file, decompressing gzip and zstd.
 
     The format is detected from the content, not the file name.
     """
     start = _first_bytes(raw)
     if start.startswith(_GZIP):
-        yield from _inflated(raw)
+        yield from _decompress_gzip(raw)
         return
     if options.is_gzip:
         raise BadCopyFileFormat("the file is not compressed with gzip")
     if start.startswith(_ZSTD):
-        yield from _out_of_zstd(raw)
+        yield from _decompress_zstd(raw)
         return
-    for mark, what in _OTHERS:
+    for mark, what in _UNSUPPORTED_FORMATS:
         if start.startswith(mark):
             raise BadCopyFileFormat(f"the file is {what}")
     while piece := raw.read(limits.COPY_CHUNK_BYTES):
         yield piece
 
 
-def _out_of_zstd(raw: IO[bytes]) -> Iterator[bytes]:
+def _decompress_zstd(raw: IO[bytes]) -> Iterator[bytes]:
     # Arrow closes its input, but the file's position is still needed afterwards.
     borrowed = SimpleNamespace(read=raw.read, closed=False, close=lambda: None)
     try:
@@ -393,10 +399,10 @@ def _out_of_zstd(raw: IO[bytes]) -> Iterator[bytes]:
         raise BadCopyFileFormat(f"the file is damaged or cut off ({error})") from error
 
 
-def _inflated(raw: IO[bytes]) -> Iterator[bytes]:
+def _decompress_gzip(raw: IO[bytes]) -> Iterator[bytes]:
     """Yield the decompressed bytes of all members of a gzip file (RFC 1952, 2.2), ignoring zero padding."""
     inflater = zlib.decompressobj(wbits=_GZIP_WINDOW)
-    while packed := inflater.unused_data.lstrip(b"\0") or raw.read(_PACKED_BYTES):
+    while packed := inflater.unused_data.lstrip(b"\0") or raw.read(_COMPRESSED_READ_BYTES):
         if inflater.eof:
             packed = packed.lstrip(b"\0")
             if not packed:
@@ -415,11 +421,11 @@ def _inflated(raw: IO[bytes]) -> Iterator[bytes]:
         raise BadCopyFileFormat(ENDS_TOO_EARLY)
 
 
-class _BreaksOff(BadCopyFileFormat):
+class _TruncatedFile(BadCopyFileFormat):
     """The rest of a file cannot be read, although the data before this point is valid."""
 
 
-def _gathered(pieces: Iterable[bytes]) -> Iterator[bytes]:
+def _coalesce_pieces(pieces: Iterable[bytes]) -> Iterator[bytes]:
     """Regroup byte strings into pieces of at least ``COPY_CHUNK_BYTES``, never splitting a CR from its LF.
 
     If the input raises BadCopyFileFormat, the data read so far is yielded first and `_TruncatedFile` is then raised.
@@ -438,4 +444,4 @@ def _gathered(pieces: Iterable[bytes]) -> Iterator[bytes]:
     if data := b"".join(held):
         yield data
     if failure is not None:
-        raise _BreaksOff(failure.message) from failure
+        raise _TruncatedFile(failure.message) from failure

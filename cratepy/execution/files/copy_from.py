@@ -23,29 +23,29 @@ from cratepy import limits
 from cratepy.cluster.service import ClusterService
 from cratepy.errors import BadRequest, CrateError, JobKilled
 from cratepy.execution.files.blocks import ParsedBlock, UnknownNames, check_new_columns
-from cratepy.execution.files.cells import read_texts
+from cratepy.execution.files.cells import convert_strings
 from cratepy.execution.files.chunks import Chunk, read_chunks
-from cratepy.execution.files.csv_rows import CsvMemory, parse_csv
+from cratepy.execution.files.csv_rows import CsvParseState, parse_csv
 from cratepy.execution.files.guessed_columns import undo_parquet_casts
-from cratepy.execution.files.header import table_names
-from cratepy.execution.files.json_rows import JsonMemory, json_memory, parse_json
-from cratepy.execution.files.options import CopyOptions, copy_options
+from cratepy.execution.files.header import match_table_columns
+from cratepy.execution.files.json_rows import JsonParseState, make_json_parse_state, parse_json
+from cratepy.execution.files.options import CopyOptions, parse_copy_options
 from cratepy.execution.files.parquet_rows import column_type, parse_parquet
-from cratepy.execution.files.parquet_values import SeenValues
+from cratepy.execution.files.parquet_values import ParquetValueStats
 from cratepy.execution.files.path_columns import add_path_columns, read_path_values
 from cratepy.execution.files.progress import CopyProgress, FileSummary
 from cratepy.execution.files.sources import SourceFile, find_files
-from cratepy.execution.outside import Outside
+from cratepy.execution.outside import ExternalAccessPolicy
 from cratepy.execution.results import Result
 from cratepy.execution.writes.block_writer import BlockOutcome, BlockWriter
-from cratepy.execution.writes.growth import definition_of, grow
+from cratepy.execution.writes.growth import definition_of, submit_inferred_columns
 from cratepy.execution.writes.layout import TableLayout, make_layout
 from cratepy.execution.writes.program import insert_program
-from cratepy.execution.writes.values import values_of
+from cratepy.execution.writes.values import evaluate_constants
 from cratepy.model.plan import CopyFromPlan, StatementContext
 from cratepy.model.relations import OutputColumn
 from cratepy.model.schema import TableDefinition
-from cratepy.model.types import BIGINT, OBJECT, TEXT, is_open
+from cratepy.model.types import BIGINT, OBJECT, TEXT, is_undetermined
 
 #: RETURN SUMMARY's columns, as in CrateDB.
 SUMMARY_COLUMNS: Final = (
@@ -57,10 +57,10 @@ SUMMARY_COLUMNS: Final = (
 )
 
 
-class Copier:
+class CopyFromExecutor:
     """Executes COPY FROM on this node and tracks its progress."""
 
-    def __init__(self, *, cluster: ClusterService, blocks: BlockWriter, outside: Outside) -> None:
+    def __init__(self, *, cluster: ClusterService, blocks: BlockWriter, outside: ExternalAccessPolicy) -> None:
         self._outside = outside
         self._cluster = cluster
         self._blocks = blocks
@@ -76,8 +76,8 @@ class Copier:
         Without RETURN SUMMARY, raise an error if a file is unreadable or, unless errors are ignored, if every row
         failed.
         """
-        options = copy_options(plan.options, plan.format)
-        uris = _uris(values_of((plan.uris,), context)[0])
+        options = parse_copy_options(plan.options, plan.format)
+        uris = _uris(evaluate_constants((plan.uris,), context)[0])
         files = await trio.to_thread.run_sync(
             find_files, uris, options, self._outside, limiter=self._threads, abandon_on_cancel=True
         )
@@ -90,16 +90,16 @@ class Copier:
         progress = CopyProgress(bytes_total=sum(file.size_bytes for file in files))
         self._running[context.job_id] = progress
         try:
-            run = _CopyRun(self._cluster, self._blocks, plan, options, context, progress, self._threads)
+            run = _CopyFromState(self._cluster, self._blocks, plan, options, context, progress, self._threads)
             for file in files:
                 await run.copy_file(file)
         finally:
             del self._running[context.job_id]
         if plan.returns_summary:
-            return Result(columns=SUMMARY_COLUMNS, rows=self._summary(progress), warnings=_doubts(progress))
-        _raise_if_broken(progress)
+            return Result(columns=SUMMARY_COLUMNS, rows=self._summary(progress), warnings=_data_warnings(progress))
+        _raise_if_unreadable(progress)
         if not options.ignore_errors:
-            _raise_if_fruitless(progress)
+            _raise_if_all_rows_failed(progress)
         return Result(rowcount=progress.rows_written, warnings=_warnings(progress, options))
 
     def _summary(self, progress: CopyProgress) -> list[tuple[Any, ...]]:
@@ -109,7 +109,7 @@ class Copier:
         return [(node, file.uri, file.success_count, file.error_count, file.errors()) for file in progress.files]
 
 
-class _CopyRun:
+class _CopyFromState:
     """The state of one COPY FROM that is shared by all its chunks."""
 
     def __init__(
@@ -129,7 +129,7 @@ class _CopyRun:
         self._context = context
         self._progress = progress
         self._threads = threads
-        layout = make_layout(self._newest())
+        layout = make_layout(self._latest_definition())
         self._defaults = {item.name: item.expression for item in plan.insert.defaults}
         self._generated = {item.name for item in plan.insert.generated}
         self._positional = plan.targets or tuple(c.name for c in layout.columns if c.name not in self._generated)
@@ -139,15 +139,15 @@ class _CopyRun:
             self._unknown = "ignored"
         elif layout.definition.column_policy == "dynamic":
             self._unknown = "added"
-        self._csv = CsvMemory()
+        self._csv = CsvParseState()
         #: The column values derived from the current file's path, which are added to each of its rows.
         self._path_values: dict[str, str | None] = {}
-        self._look_at(layout)
+        self._use_layout(layout)
 
-    def _newest(self) -> TableDefinition:
+    def _latest_definition(self) -> TableDefinition:
         return definition_of(self._cluster, self._plan.table_uuid, self._plan.table)
 
-    def _look_at(self, layout: TableLayout) -> None:
+    def _use_layout(self, layout: TableLayout) -> None:
         """Parse subsequent chunks with this version of the table's layout.
 
         Chunks already being parsed keep the previous one.
@@ -156,7 +156,7 @@ class _CopyRun:
         self._wanted = self._plan.targets or tuple(column.name for column in layout.columns)
         computed = self._generated | self._defaults.keys() | self._path_values.keys()
         needs_absent = not computed.isdisjoint(self._wanted)
-        self._json = json_memory(self._wanted, layout, needs_absent=needs_absent)
+        self._json = make_json_parse_state(self._wanted, layout, needs_absent=needs_absent)
 
     async def copy_file(self, file: SourceFile) -> None:
         """Import all chunks of one file, and record its summary in the statement's progress."""
@@ -169,10 +169,10 @@ class _CopyRun:
         try:
             self._path_values = self._choose_path_values(file)
         except CrateError as error:
-            summary.break_off(error)
+            summary.record_read_error(error)
             return
         if self._path_values:
-            self._look_at(self._layout)
+            self._use_layout(self._layout)
         chunks = read_chunks(file, self._options)
         gate = trio.Semaphore(limits.COPY_CHUNKS_AHEAD)
         failures: list[CrateError] = []
@@ -187,7 +187,7 @@ class _CopyRun:
                     if chunk is not None and isinstance(chunk.data, pa.RecordBatch) and self._unknown == "added":
                         await self._add_columns(chunk.data)
                 except CrateError as error:
-                    summary.break_off(error)
+                    summary.record_read_error(error)
                     break
                 if chunk is None:
                     break
@@ -204,7 +204,7 @@ class _CopyRun:
         Without ``hive_partitioning`` a partition folder only fills a column that the table already has.
         """
         found = read_path_values(file, self._options)
-        values = dict(zip(table_names(list(found), self._layout.position_by_name), found.values(), strict=True))
+        values = dict(zip(match_table_columns(list(found), self._layout.position_by_name), found.values(), strict=True))
         asked = values if self._options.hive_partitioning else [self._options.filename_column]
         new = [name for name in values if name in asked and name not in self._wanted and self._unknown != "ignored"]
         check_new_columns(new, unknown=self._unknown)
@@ -219,21 +219,21 @@ class _CopyRun:
 
         If a name is invalid, nothing is added; the error is reported later for each row.
         """
-        definition = self._newest()
+        definition = self._latest_definition()
         known = {column.name for column in definition.columns}
         added = {}
         for name, array in zip(batch.schema.names, batch.columns, strict=True):
             if name not in known:
-                seen = SeenValues(narrows_decimals=True)
-                await trio.to_thread.run_sync(seen.look_at, array, limiter=self._threads)
+                seen = ParquetValueStats(narrows_decimals=True)
+                await trio.to_thread.run_sync(seen.observe, array, limiter=self._threads)
                 added[name] = column_type(array.type, seen)
-        added = {name: data_type for name, data_type in added.items() if not is_open(data_type)}
+        added = {name: data_type for name, data_type in added.items() if not is_undetermined(data_type)}
         try:
             check_new_columns(tuple(added), unknown="added")
         except CrateError:
             return
         if added:
-            self._look_at(make_layout(await grow(self._cluster, definition, added)))
+            self._use_layout(make_layout(await submit_inferred_columns(self._cluster, definition, added)))
 
     async def _copy_chunk(
         self, file: SourceFile, chunk: Chunk, summary: FileSummary, gate: trio.Semaphore, failures: list[CrateError]
@@ -241,20 +241,20 @@ class _CopyRun:
         try:
             if self._unknown == "added":
                 # Once the first chunk has added its columns, later chunks can use the fast parser.
-                newest = self._newest()
+                newest = self._latest_definition()
                 if newest.version != self._layout.definition.version:
-                    self._look_at(make_layout(newest))
+                    self._use_layout(make_layout(newest))
             parse = partial(self._parse, chunk, self._layout, self._wanted, self._json)
             parsed = await trio.to_thread.run_sync(parse, limiter=self._threads)
-            self._progress.doubts |= parsed.doubts
-            for part in _in_parts(parsed, limits.WRITE_BATCH_ROWS * limits.WRITE_BATCHES_IN_FLIGHT_MAX):
-                self._count(part, await self._write(part), summary)
+            self._progress.column_warnings |= parsed.warnings
+            for part in _split_block(parsed, limits.WRITE_BATCH_ROWS * limits.WRITE_BATCHES_IN_FLIGHT_MAX):
+                self._record_outcome(part, await self._write(part), summary)
         except CrateError as error:
             failures.append(error)
         finally:
             gate.release()
 
-    def _parse(self, chunk: Chunk, layout: TableLayout, wanted: tuple[str, ...], memory: JsonMemory) -> ParsedBlock:
+    def _parse(self, chunk: Chunk, layout: TableLayout, wanted: tuple[str, ...], memory: JsonParseState) -> ParsedBlock:
         """Parse a chunk into columns, convert its strings and add the columns from the file's path.
 
         Runs on a worker thread.
@@ -263,7 +263,7 @@ class _CopyRun:
             parsed = parse_parquet(chunk.data, wanted, layout, chunk.first_line, unknown=self._unknown)
             undo_parquet_casts(parsed, chunk.data, layout)
         elif chunk.header is not None:
-            names = table_names(chunk.header.names, layout.position_by_name) or [
+            names = match_table_columns(chunk.header.names, layout.position_by_name) or [
                 name for name in self._positional if name not in self._path_values or not self._has_path_options
             ]
             if self._unknown == "added":
@@ -271,7 +271,7 @@ class _CopyRun:
             parsed = parse_csv(chunk, names, wanted, layout, self._options, self._csv, unknown=self._unknown)
         else:
             parsed = parse_json(chunk, wanted, layout, memory, unknown=self._unknown)
-        read_texts(parsed, layout, self._options, is_csv=chunk.header is not None, may_widen=True)
+        convert_strings(parsed, layout, self._options, is_csv=chunk.header is not None, may_widen=True)
         add_path_columns(parsed, self._path_values, layout, self._options)
         return parsed
 
@@ -315,10 +315,10 @@ class _CopyRun:
         default = self._defaults.get(name)
         if default is not None:
             for row in absent:
-                values[row] = values_of((default,), self._context)[0]
+                values[row] = evaluate_constants((default,), self._context)[0]
         return values
 
-    def _count(self, parsed: ParsedBlock, outcome: BlockOutcome, summary: FileSummary) -> None:
+    def _record_outcome(self, parsed: ParsedBlock, outcome: BlockOutcome, summary: FileSummary) -> None:
         """Record the written and failed rows of a block.
 
         With ``fail_fast``, raise JobKilled for the first failed row.
@@ -333,10 +333,10 @@ class _CopyRun:
         if outcome.errors and self._options.fail_fast:
             row = min(outcome.errors)
             error = outcome.errors[row]
-            raise JobKilled(f"{error.message} [URI: {summary.uri}, {parsed.place_of(row)}]")
+            raise JobKilled(f"{error.message} [URI: {summary.uri}, {parsed.error_location(row)}]")
 
 
-def _in_parts(parsed: ParsedBlock, rows_max: int) -> Iterator[ParsedBlock]:
+def _split_block(parsed: ParsedBlock, rows_max: int) -> Iterator[ParsedBlock]:
     """Split a parsed block into blocks of at most ``rows_max`` rows. A chunk of very short rows can exceed that."""
     if parsed.count <= rows_max:
         yield parsed
@@ -362,7 +362,7 @@ def _uris(value: Any) -> list[str]:
     raise BadRequest(f"fileUri must be of type STRING or STRING ARRAY. Got {value}")
 
 
-def _raise_if_broken(progress: CopyProgress) -> None:
+def _raise_if_unreadable(progress: CopyProgress) -> None:
     """Raise the error of the first file that could not be read to its end, since an unknown number of
     rows is missing.
     """
@@ -373,7 +373,7 @@ def _raise_if_broken(progress: CopyProgress) -> None:
             )
 
 
-def _raise_if_fruitless(progress: CopyProgress) -> None:
+def _raise_if_all_rows_failed(progress: CopyProgress) -> None:
     """Raise an error if rows failed and none was written.
 
     It quotes the most common message of the first failing file.
@@ -388,16 +388,16 @@ def _raise_if_fruitless(progress: CopyProgress) -> None:
     )
 
 
-def _doubts(progress: CopyProgress) -> tuple[str, ...]:
+def _data_warnings(progress: CopyProgress) -> tuple[str, ...]:
     """Return the warnings about skipped rows, guessed formats and possibly misinterpreted values."""
-    return (*progress.report.list_warnings(), *(f"COPY FROM: {doubt}" for doubt in progress.doubts.values()))
+    return (*progress.report.list_warnings(), *(f"COPY FROM: {doubt}" for doubt in progress.column_warnings.values()))
 
 
 def _warnings(progress: CopyProgress, options: CopyOptions) -> tuple[str, ...]:
     """Return the statement's warnings: the number of failed rows with the first error, then those about the imported
     data.
     """
-    doubts = _doubts(progress)
+    doubts = _data_warnings(progress)
     file = next((file for file in progress.files if file.first is not None), None)
     if file is None or options.ignore_errors:
         return doubts

@@ -28,11 +28,11 @@ from cratepy.cluster.persistence import sync_directory
 from cratepy.cluster.service import ClusterService
 from cratepy.errors import BadRequest, DiskFull, OutputFailed, UnsupportedFeature
 from cratepy.execution.files.parquet_export import ParquetColumns
-from cratepy.execution.outside import Outside
+from cratepy.execution.outside import ExternalAccessPolicy
 from cratepy.execution.results import Result
 from cratepy.execution.writes.growth import definition_of
 from cratepy.execution.writes.inserts import RunQuery
-from cratepy.execution.writes.values import values_of
+from cratepy.execution.writes.values import evaluate_constants
 from cratepy.model.arrow import from_arrow
 from cratepy.model.partitions import PartitionValues, partition_ident
 from cratepy.model.plan import CopyToPlan, StatementContext
@@ -48,10 +48,10 @@ _NULLS_NOTICE: Final = "NULLs were written as empty cells; COPY FROM reads them 
 _NO_SPACE: Final = frozenset({28, 122})  # ENOSPC, EDQUOT
 
 
-class Exporter:
+class CopyToExecutor:
     """Executes COPY TO on the handler node."""
 
-    def __init__(self, *, cluster: ClusterService, run_query: RunQuery, outside: Outside) -> None:
+    def __init__(self, *, cluster: ClusterService, run_query: RunQuery, outside: ExternalAccessPolicy) -> None:
         self._outside = outside
         self._cluster = cluster
         self._run_query = run_query
@@ -62,7 +62,7 @@ class Exporter:
 
         Raises OutputFailed, DiskFull, BadRequest, UnsupportedFeature.
         """
-        (directory,) = values_of((plan.directory,), context)
+        (directory,) = evaluate_constants((plan.directory,), context)
         if not isinstance(directory, str):
             raise BadRequest("The directory of COPY TO must not be NULL")
         # imports the HTTP client, which few nodes need
@@ -79,7 +79,7 @@ class Exporter:
         return result
 
     async def _write(self, plan: CopyToPlan, directory: str, context: StatementContext) -> Result:
-        files = self._files(plan, directory, job_id=context.job_id)
+        files = self._make_output_files(plan, directory, job_id=context.job_id)
         rows = 0
         try:
             await trio.to_thread.run_sync(files.create, limiter=self._threads)
@@ -97,7 +97,7 @@ class Exporter:
                 await trio.to_thread.run_sync(files.discard)
         return Result(rowcount=rows, notices=files.notices, warnings=result.warnings)
 
-    def _files(self, plan: CopyToPlan, directory: str, *, job_id: str) -> _Files:
+    def _make_output_files(self, plan: CopyToPlan, directory: str, *, job_id: str) -> _OutputFiles:
         """Choose the names of the files and the encoder of their rows."""
         columns, stem, shards, omitted_nulls = plan.query.columns, "query", None, frozenset[str]()
         if plan.table is not None:
@@ -150,7 +150,7 @@ class _Shards:
             self._partitions[own.partition.values] = own, len(self.names)
             self.names += [f"{shard}_{partition_ident(own.partition.values)}" for shard in range(own.shards)]
 
-    def of(self, batch: pa.RecordBatch) -> list[int]:
+    def shard_indexes(self, batch: pa.RecordBatch) -> list[int]:
         """Return the shard index of each row, computed from the partition and routing columns at the
         end of the batch.
         """
@@ -167,7 +167,7 @@ class _Shards:
         return [start + shard_of(text, own) for text, (own, start) in zip(routing, found, strict=True)]
 
 
-class _Files:
+class _OutputFiles:
     """The output files of one COPY TO. Every method blocks and must run on a worker thread."""
 
     def __init__(self, plan: CopyToPlan, directory: str, names: Sequence[str], *, job_id: str) -> None:
@@ -176,7 +176,7 @@ class _Files:
         self.notices: tuple[str, ...] = ()
         #: The final and the temporary path of each file.
         self._paths = [os.path.join(directory, name) for name in names]
-        self._parts = [os.path.join(directory, f".{name}.{job_id}.part") for name in names]
+        self._temporary_paths = [os.path.join(directory, f".{name}.{job_id}.part") for name in names]
 
     def create(self) -> None:
         """Create the directory and the empty files, so that a failure is reported before any row is read."""
@@ -186,13 +186,13 @@ class _Files:
             for created in missing:
                 sync_directory(created.parent)
         except OSError as error:
-            raise _failure("open", str(self._directory), error) from error
-        for path, part in zip(self._paths, self._parts, strict=True):
+            raise _output_error("open", str(self._directory), error) from error
+        for path, part in zip(self._paths, self._temporary_paths, strict=True):
             try:
                 with open(part, "xb") as file:
-                    file.write(self._packed(b""))
+                    file.write(self._compress(b""))
             except OSError as error:
-                raise _failure("open", path, error) from error
+                raise _output_error("open", path, error) from error
 
     def append(self, batch: pa.RecordBatch) -> None:
         """Write the rows of a batch."""
@@ -202,19 +202,19 @@ class _Files:
         try:
             # Concatenated gzip members form a valid file. It is reopened each time because there may be a thousand
             # shards.
-            with open(self._parts[index], "ab") as file:
-                file.write(self._packed(data))
+            with open(self._temporary_paths[index], "ab") as file:
+                file.write(self._compress(data))
         except OSError as error:
-            raise _failure("write", self._paths[index], error) from error
+            raise _output_error("write", self._paths[index], error) from error
 
-    def _packed(self, data: bytes) -> bytes:
+    def _compress(self, data: bytes) -> bytes:
         if self._compression == "zstd":
             return pa.compress(data, "zstd", asbytes=True)
         return gzip.compress(data, compresslevel=_GZIP_LEVEL, mtime=0) if self._compression else data
 
     def publish(self) -> None:
         """Fsync the temporary files, rename them to their final names, and fsync the directory."""
-        for path, part in zip(self._paths, self._parts, strict=True):
+        for path, part in zip(self._paths, self._temporary_paths, strict=True):
             try:
                 descriptor = os.open(part, os.O_RDONLY)
                 try:
@@ -223,22 +223,22 @@ class _Files:
                     os.close(descriptor)
                 os.replace(part, path)
             except OSError as error:
-                raise _failure("write", path, error) from error
+                raise _output_error("write", path, error) from error
         try:
             sync_directory(self._directory)
         except OSError as error:
-            raise _failure("write", str(self._directory), error) from error
+            raise _output_error("write", str(self._directory), error) from error
 
     def discard(self) -> None:
         """Delete any temporary files that have not been published."""
-        for part in self._parts:
+        for part in self._temporary_paths:
             try:
                 os.unlink(part)
             except (FileNotFoundError, NotADirectoryError):
                 continue
 
 
-class _JsonFiles(_Files):
+class _JsonFiles(_OutputFiles):
     """JSON lines, in one file for each shard, or in a single file if there are no ``shards``."""
 
     def __init__(
@@ -257,14 +257,14 @@ class _JsonFiles(_Files):
 
     def append(self, batch: pa.RecordBatch) -> None:
         found: dict[int, list[bytes]] = {}
-        shards = [0] * batch.num_rows if self._shards is None else self._shards.of(batch)
+        shards = [0] * batch.num_rows if self._shards is None else self._shards.shard_indexes(batch)
         for shard, line in zip(shards, self._lines.encode(batch), strict=True):
             found.setdefault(shard, []).append(line)
         for shard, lines in found.items():
             self._append_bytes(shard, b"\n".join((*lines, b"")))
 
 
-class _CsvFile(_Files):
+class _CsvFile(_OutputFiles):
     """A single CSV file with all rows, in the same format as COPY TO STDOUT."""
 
     def __init__(self, plan: CopyToPlan, lines: LineOutput, directory: str, name: str, *, job_id: str) -> None:
@@ -282,7 +282,7 @@ class _CsvFile(_Files):
             self.notices = (_NULLS_NOTICE,)
 
 
-class _ParquetFile(_Files):
+class _ParquetFile(_OutputFiles):
     """A single Parquet file with all rows, using the types that
     :mod:`~cratepy.execution.files.parquet_export` chooses.
     """
@@ -299,7 +299,7 @@ class _ParquetFile(_Files):
 
         super().create()
         self._waiting: list[pa.RecordBatch] = []
-        self._writer = pq.ParquetWriter(self._parts[0], self._schema, compression=self._compression or "zstd")
+        self._writer = pq.ParquetWriter(self._temporary_paths[0], self._schema, compression=self._compression or "zstd")
 
     def append(self, batch: pa.RecordBatch) -> None:
         self._waiting.append(self._columns.convert(batch))
@@ -317,10 +317,10 @@ class _ParquetFile(_Files):
             if is_last:
                 self._writer.close()
         except OSError as error:
-            raise _failure("write", self._paths[0], error) from error
+            raise _output_error("write", self._paths[0], error) from error
 
 
-def _failure(verb: str, path: str, error: OSError) -> OutputFailed | DiskFull:
+def _output_error(verb: str, path: str, error: OSError) -> OutputFailed | DiskFull:
     if error.errno in _NO_SPACE:
         return DiskFull(f"Failed to {verb} output: '{path} ({error.strerror})'")
     return OutputFailed(f"Failed to {verb} output: '{path} ({error.strerror})'")

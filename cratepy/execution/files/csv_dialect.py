@@ -13,9 +13,9 @@ from itertools import islice
 from typing import Final
 
 from cratepy.execution.files.csv_rewriting import CsvRewriter
-from cratepy.execution.files.encodings import line_ends
+from cratepy.execution.files.encodings import count_line_ends
 from cratepy.execution.files.options import CopyOptions
-from cratepy.execution.files.records import Record, records
+from cratepy.execution.files.records import Record, parse_records
 from cratepy.records import dataclass
 
 _DELIMITERS: Final = ",;\t|"
@@ -102,7 +102,7 @@ def _rewrite(text: str, rewriter: CsvRewriter) -> str:
 
 
 def _first_rows(text: str, delimiter: str, first_line: int = 1) -> list[Record]:
-    rows = (row for row in records(text, delimiter, first_line, is_regular=False) if not row.is_blank)
+    rows = (row for row in parse_records(text, delimiter, first_line, is_regular=False) if not row.is_blank)
     return list(islice(rows, _FIRST_RECORDS))
 
 
@@ -124,12 +124,12 @@ def _choose_delimiter(text: str, usual: str | None) -> str:
     comma.
     """
     present = [delimiter for delimiter in dict.fromkeys((usual or "") + _DELIMITERS) if delimiter in text]
-    scores = {delimiter: _regularity(_first_rows(text, delimiter)) for delimiter in present}
+    scores = {delimiter: _most_common_width(_first_rows(text, delimiter)) for delimiter in present}
     best = max(scores, key=scores.__getitem__, default=None)
     return best if best is not None and scores[best] > (0, 0) else usual or ","
 
 
-def _regularity(rows: Sequence[Record]) -> tuple[int, int]:
+def _most_common_width(rows: Sequence[Record]) -> tuple[int, int]:
     """Return how many rows have the most common width greater than one, and that width.
 
     Return (0, 0) if fewer than half of the rows have it and the first row has a single cell.
@@ -152,13 +152,13 @@ def _guess_comments(text: str, without_hashes: str, delimiter: str, options: Cop
     rows = _first_rows(without_hashes, delimiter)
     if not rows:
         return None, 0
-    width = _regularity(rows)[1] or 1
+    width = _most_common_width(rows)[1] or 1
     above = text.split("\n")[: rows[0].line - 1]
-    header_place = _find_hash_header(above, rows, delimiter, width) if options.has_header else None
+    header_index = _find_hash_header(above, rows, delimiter, width) if options.has_header else None
     if options.has_header:
-        above = above[:header_place]
+        above = above[:header_index]
     comment_lines = len(above) if options.has_header and any(line.startswith("#") for line in above) else 0
-    has_hash_comments = comment_lines > 0 and header_place is None
+    has_hash_comments = comment_lines > 0 and header_index is None
     if width == 1 or not (comment_lines or options.auto_detect):
         return (_SPACED_COMMENT if has_hash_comments else None), comment_lines
     d = re.escape(delimiter)
@@ -178,8 +178,8 @@ def _find_hash_header(lines: Sequence[str], rows: Sequence[Record], delimiter: s
     is_first_row_data = _has_numbers(rows[0])
     has_later_numbers = any(map(_has_numbers, rows[1:]))
     found = None
-    for place in reversed(range(len(lines))):
-        line = lines[place]
+    for index in reversed(range(len(lines))):
+        line = lines[index]
         if not line.startswith("#"):
             continue
         cells = _first_rows(line, delimiter)[0].cells or [line]
@@ -194,7 +194,7 @@ def _find_hash_header(lines: Sequence[str], rows: Sequence[Record], delimiter: s
             if found is not None or not is_first_row_data:
                 break
         else:
-            found = place
+            found = index
     return found
 
 
@@ -216,17 +216,17 @@ def _is_well_formed(text: str, delimiter: str, *, is_whole_file: bool) -> bool:
     a single cell.
     """
     rows: list[Record] = []
-    for row in records(text, delimiter, 1, is_regular=False):
+    for row in parse_records(text, delimiter, 1, is_regular=False):
         if row.error is not None:
             # The end of the sample may lie inside a quoted cell.
-            is_cut = not is_whole_file and "never closes" in row.error.message and row.line > line_ends(text) // 2
+            is_cut = not is_whole_file and "never closes" in row.error.message and row.line > count_line_ends(text) // 2
             if is_cut:
                 break
             return False
         if not row.is_blank:
             rows.append(row)
     widths = [len(row.cells) for row in rows]
-    first = next((place for place, width in enumerate(widths) if width > 1), 0)
+    first = next((index for index, width in enumerate(widths) if width > 1), 0)
     return len(set(widths[first:])) <= 1
 
 
@@ -264,15 +264,15 @@ def _is_second_header(rows: Sequence[Record]) -> bool:
     if len(rows) < 3 or _has_numbers(rows[0]):
         return False
     return any(
-        cell.strip() and all(place < len(row.cells) and _NUMBER.fullmatch(row.cells[place]) for row in rows[1:])
-        for place, cell in enumerate(rows[0].cells)
+        cell.strip() and all(index < len(row.cells) and _NUMBER.fullmatch(row.cells[index]) for row in rows[1:])
+        for index, cell in enumerate(rows[0].cells)
     )
 
 
 def _first_full_row(rows: Sequence[Record]) -> Record | None:
     """Return the first row that is not a title line. A title fills only one cell, or a few out of many."""
     filled = [sum(bool(cell.strip()) for cell in row.cells) for row in rows]
-    most = min(max(filled, default=0), _regularity(rows)[1])
+    most = min(max(filled, default=0), _most_common_width(rows)[1])
     pairs = zip(rows, filled, strict=True)
     return next(
         (row for row, count in pairs if 2 * count > most or (len(row.cells) >= most and row.cells[-1:] != [""])), None

@@ -14,12 +14,12 @@ import pyarrow as pa
 import pyarrow.csv as pacsv
 
 from cratepy.errors import BadCopyFileFormat, CrateError
-from cratepy.execution.files.blocks import PARSED_KINDS, ParsedBlock, UnknownNames, of_type
+from cratepy.execution.files.blocks import PARSED_KINDS, ParsedBlock, UnknownNames, to_stored_array
 from cratepy.execution.files.chunks import Chunk
-from cratepy.execution.files.encodings import as_text, is_readable, unreadable
+from cratepy.execution.files.encodings import decode_leniently, has_only_valid_characters, invalid_character_error
 from cratepy.execution.files.header import Header, unknown_name_error
 from cratepy.execution.files.options import CopyOptions
-from cratepy.execution.files.records import behind_lines, has_no_value, records
+from cratepy.execution.files.records import has_no_value, offset_after_lines, parse_records
 from cratepy.execution.files.unquoted_nulls import mark_nulls
 from cratepy.execution.writes.layout import TableLayout
 from cratepy.model import compute as pc
@@ -35,7 +35,7 @@ _MODES: Final = ("plain", "zoned", "stamps", "texts")
 
 
 @dataclass(slots=True)
-class CsvMemory:
+class CsvParseState:
     """Remembers the first of the ``_MODES`` that is worth trying on the next chunk."""
 
     mode: str = "plain"
@@ -51,7 +51,7 @@ class _Columns:
     @property
     def unnamed(self) -> tuple[int, ...]:
         """Return the indexes of the columns that have no name in the header."""
-        return tuple(place for place, name in enumerate(self.names) if not name)
+        return tuple(index for index, name in enumerate(self.names) if not name)
 
 
 def parse_csv(
@@ -60,7 +60,7 @@ def parse_csv(
     wanted: Sequence[str],
     layout: TableLayout,
     options: CopyOptions,
-    memory: CsvMemory,
+    state: CsvParseState,
     *,
     unknown: UnknownNames,
 ) -> ParsedBlock:
@@ -74,21 +74,21 @@ def parse_csv(
         assert chunk.header is not None
         chunk = replace(chunk, data=mark_nulls(chunk.data, chunk.header.delimiter, is_single_column=len(names) == 1))
     assert chunk.header is not None
-    columns = _Columns(tuple(names), tuple(place for place, name in enumerate(names) if name in wanted))
+    columns = _Columns(tuple(names), tuple(index for index, name in enumerate(names) if name in wanted))
     known = {*layout.position_by_name, *wanted}
     new = None if unknown == "ignored" else next((name for name in names if name and name not in known), None)
     table = None
     if new is None and chunk.is_regular:
-        for mode in _MODES[_MODES.index(memory.mode) :]:
-            table = _by_arrow(chunk.data, columns, chunk.header.delimiter, layout, options, mode=mode)
+        for mode in _MODES[_MODES.index(state.mode) :]:
+            table = _parse_with_arrow(chunk.data, columns, chunk.header.delimiter, layout, options, mode=mode)
             if table is not None:
                 # Unusual values in one chunk are no reason to parse all later chunks as strings.
-                memory.mode = memory.mode if mode == "texts" else mode
+                state.mode = state.mode if mode == "texts" else mode
                 break
-    if table is None or _has_odd_rows(table, columns, chunk):
-        return _by_record(chunk, columns, chunk.header, new, layout, options)
-    targets = tuple(names[place] for place in columns.targets)
-    parsed = [of_type(table.column(str(place)), _type_of(names[place], layout)) for place in columns.targets]
+    if table is None or _has_blank_or_misaligned_rows(table, columns, chunk):
+        return _parse_by_record(chunk, columns, chunk.header, new, layout, options)
+    targets = tuple(names[index] for index in columns.targets)
+    parsed = [to_stored_array(table.column(str(index)), _type_of(names[index], layout)) for index in columns.targets]
     return ParsedBlock(table.num_rows, targets, parsed, _LazyLines(chunk, chunk.header.delimiter))
 
 
@@ -98,7 +98,7 @@ def _type_of(name: str, layout: TableLayout) -> DataType:
     return TEXT if column is None else column.type
 
 
-def _by_arrow(
+def _parse_with_arrow(
     data: bytes, columns: _Columns, delimiter: str, layout: TableLayout, options: CopyOptions, *, mode: str
 ) -> pa.Table | None:
     """Parse the target and unnamed columns with Arrow's CSV reader. Return None if a record does not fit the types of
@@ -106,9 +106,9 @@ def _by_arrow(
 
     The columns of the resulting table are named by their indexes.
     """
-    types = {str(place): pa.string() for place in columns.unnamed}
-    for place in columns.targets:
-        name = columns.names[place]
+    types = {str(index): pa.string() for index in columns.unnamed}
+    for index in columns.targets:
+        name = columns.names[index]
         data_type = _type_of(name, layout)
         if (
             data_type.kind not in PARSED_KINDS
@@ -119,16 +119,16 @@ def _by_arrow(
             # Arrow reads 01067 as 1067, and rounds long numbers.
             or (data_type.is_numeric and layout.column(name).is_guessed)
         ):
-            types[str(place)] = pa.string()
+            types[str(index)] = pa.string()
         elif data_type.kind == "timestamp with time zone" and mode == "zoned":
-            types[str(place)] = pa.timestamp("ms", tz="UTC")
+            types[str(index)] = pa.timestamp("ms", tz="UTC")
         else:
-            types[str(place)] = stored_type(data_type)
+            types[str(index)] = stored_type(data_type)
     try:
         return pacsv.read_csv(
             pa.BufferReader(data),
             read_options=pacsv.ReadOptions(
-                column_names=[str(place) for place in range(len(columns.names))], use_threads=False
+                column_names=[str(index) for index in range(len(columns.names))], use_threads=False
             ),
             parse_options=pacsv.ParseOptions(delimiter=delimiter, newlines_in_values=b'"' in data),
             convert_options=pacsv.ConvertOptions(
@@ -145,18 +145,18 @@ def _by_arrow(
         return None
 
 
-def _has_odd_rows(table: pa.Table, columns: _Columns, chunk: Chunk) -> bool:
+def _has_blank_or_misaligned_rows(table: pa.Table, columns: _Columns, chunk: Chunk) -> bool:
     """Return True if a row has a value in an unnamed column, or consists only of delimiters and spaces.
 
     Such a chunk must be parsed record by record.
     """
     if any(
-        pc.any(pc.fill_null(pc.not_equal(table.column(str(place)), ""), False)).as_py() for place in columns.unnamed
+        pc.any(pc.fill_null(pc.not_equal(table.column(str(index)), ""), False)).as_py() for index in columns.unnamed
     ):
         return True
     blank = None
-    for place in columns.targets:
-        column = table.column(str(place))
+    for index in columns.targets:
+        column = table.column(str(index))
         is_empty = pc.is_null(column)
         if pa.types.is_string(column.type):
             is_empty = pc.or_(is_empty, pc.fill_null(pc.equal(column, ""), False))
@@ -169,7 +169,7 @@ def _has_odd_rows(table: pa.Table, columns: _Columns, chunk: Chunk) -> bool:
     return blank is not None and pc.match_substring_regex(pa.scalar(chunk.data), line).as_py()
 
 
-def _by_record(
+def _parse_by_record(
     chunk: Chunk, columns: _Columns, header: Header, new: str | None, layout: TableLayout, options: CopyOptions
 ) -> ParsedBlock:
     """Parse a chunk record by record, with an error for each bad record.
@@ -181,11 +181,11 @@ def _by_record(
     values: list[list[Any] | pa.Array] = [[] for _ in columns.targets]
     errors: dict[int, CrateError] = {}
     lines: list[int] = []
-    text = as_text(chunk.data)
-    is_all_text = is_readable(text)
+    text = decode_leniently(chunk.data)
+    is_all_text = has_only_valid_characters(text)
     no_text: CrateError | None = None
     no_column = None if new is None else unknown_name_error(new, header, layout.position_by_name)
-    for record in records(text, header.delimiter, chunk.first_line, is_regular=chunk.is_regular):
+    for record in parse_records(text, header.delimiter, chunk.first_line, is_regular=chunk.is_regular):
         cells, error = record.cells, record.error or no_column
         if record.is_blank and not options.unquoted_empty_as_null:
             continue
@@ -193,15 +193,15 @@ def _by_record(
             error = BadCopyFileFormat(f"Number of values exceeds number of keys in csv file at line {record.line}")
         elif error is None and (misplaced := _unnamed_value(cells, columns)):
             error = BadCopyFileFormat(f"`{misplaced}` stands where the header, line {header.line}, has no name")
-        elif error is None and not is_all_text and not is_readable("".join(cells)):
+        elif error is None and not is_all_text and not has_only_valid_characters("".join(cells)):
             if no_text is None:
-                start = behind_lines(chunk.data, record.line - chunk.first_line)
-                no_text = unreadable(as_text(chunk.data[start:]), record.line, chunk.encoding)
+                start = offset_after_lines(chunk.data, record.line - chunk.first_line)
+                no_text = invalid_character_error(decode_leniently(chunk.data[start:]), record.line, chunk.encoding)
             error = no_text
         if error is not None:
             errors[len(lines)] = error
-        for column, place in zip(values, columns.targets, strict=True):
-            value = cells[place] if place < len(cells) and error is None else None
+        for column, index in zip(values, columns.targets, strict=True):
+            value = cells[index] if index < len(cells) and error is None else None
             column.append(None if value in options.null_strings else value)
         lines.append(record.line)
     return ParsedBlock(len(lines), tuple(names[p] for p in columns.targets), values, lines.__getitem__, errors)
@@ -222,7 +222,7 @@ class _LazyLines:
 
     def __call__(self, row: int) -> int:
         if self._lines is None:
-            text = as_text(self._chunk.data)
-            found = records(text, self._delimiter, self._chunk.first_line, is_regular=True)
+            text = decode_leniently(self._chunk.data)
+            found = parse_records(text, self._delimiter, self._chunk.first_line, is_regular=True)
             self._lines = [record.line for record in found]
         return self._lines[row]

@@ -48,21 +48,23 @@ _MONTH_DAY_YEAR: Final = re.compile(r"(?:0[1-9]|1[0-2])(?:0[1-9]|[12]\d|3[01])(?
 _DIGITS_MAX: Final = 18
 _JANUARY_MS: Final = 31 * 86_400_000
 #: Eight-digit placeholders that mean "no date".
-_NO_DAYS: Final = frozenset({"00000000", "99999999", "99991231"})
+_PLACEHOLDER_DATES: Final = frozenset({"00000000", "99999999", "99991231"})
 
 
-def day_speller(texts: Collection[str], date_order: str | None, *, is_inferred: bool = False) -> Callable[[str], str]:
+def make_date_normalizer(
+    texts: Collection[str], date_order: str | None, *, is_inferred: bool = False
+) -> Callable[[str], str]:
     """Return a function that rewrites a column's date strings as ISO 8601, leaving unrecognized strings unchanged.
 
     If the date order ``is_inferred`` from other values rather than given, it is not applied to two-digit years.
     """
-    expand = _expander(texts)
+    expand = _choose_digit_expander(texts)
     if is_inferred:
-        return lambda text: _spelled(expand(text.strip()), None if re.match(SHORT_YEAR, text) else date_order)
-    return lambda text: _spelled(expand(text.strip()), date_order)
+        return lambda text: _normalize_date(expand(text.strip()), None if re.match(SHORT_YEAR, text) else date_order)
+    return lambda text: _normalize_date(expand(text.strip()), date_order)
 
 
-def may_be_days(texts: pa.Array) -> bool:
+def may_have_digit_dates(texts: pa.Array) -> bool:
     """Return True if some string has exactly 8 or 14 digits, so it may be a date that a cast would read as
     milliseconds.
     """
@@ -72,7 +74,7 @@ def may_be_days(texts: pa.Array) -> bool:
     return pc.any(pc.match_substring_regex(texts, r"^\s*[0-9]{8}(?:[0-9]{6})?\s*$")).as_py() is True
 
 
-def is_number(texts: pa.Array) -> bool:
+def first_is_integer(texts: pa.Array) -> bool:
     """Return True if the first non-null string consists of digits.
 
     For strings that were cast to timestamps together, this implies that all of them do.
@@ -81,7 +83,7 @@ def is_number(texts: pa.Array) -> bool:
     return len(some) > 0 and some[0].as_py().isdigit()
 
 
-def of_january_1970(numbers: pa.Array) -> int | None:
+def january_1970_example(numbers: pa.Array) -> int | None:
     """Return the smallest number if all numbers, read as milliseconds since the epoch, fall in January 1970.
 
     Otherwise return None.
@@ -91,12 +93,12 @@ def of_january_1970(numbers: pa.Array) -> int | None:
     return least if least is not None and least > 0 and most < _JANUARY_MS else None
 
 
-def day_hint(text: str) -> str:
+def date_order_hint(text: str) -> str:
     """Return a suffix for an error message that names the ``date_order`` that would read the string, or "" if none
     would.
     """
     text = text.strip()
-    match = _TEXT.fullmatch(_year_last(text))
+    match = _TEXT.fullmatch(_expand_year_last(text))
     if match is None or match["a"] is None or len(match["a"]) > 2:
         return ""
     if len(match["c"]) <= 2:
@@ -109,44 +111,44 @@ def day_hint(text: str) -> str:
     return ": it has the day first or the month first; say date_order = 'dmy' or 'mdy'" if first <= 12 else ""
 
 
-def _is_number(text: str) -> bool:
+def _is_digit_date(text: str) -> bool:
     """Return True if the string consists of exactly 8 digits (a date) or 14 digits (a date and a time)."""
     return len(text) in (8, 14) and text.isascii() and text.isdigit()
 
 
-def _year_first(text: str) -> str:
+def _expand_year_first(text: str) -> str:
     """Insert ISO separators into a digit-only ``YYYYMMDD[hhmmss]`` string. Return other strings unchanged."""
-    if not _is_number(text):
+    if not _is_digit_date(text):
         return text
     time = f" {text[8:10]}:{text[10:12]}:{text[12:]}" if len(text) == 14 else ""
     return f"{text[:4]}-{text[4:6]}-{text[6:8]}{time}"
 
 
-def _year_last(text: str) -> str:
+def _expand_year_last(text: str) -> str:
     """Insert slashes into a digit-only date that ends with the year. Return other strings unchanged."""
-    return f"{text[:2]}/{text[2:4]}/{text[4:]}" if _is_number(text) else text
+    return f"{text[:2]}/{text[2:4]}/{text[4:]}" if _is_digit_date(text) else text
 
 
-def _expander(texts: Collection[str]) -> Callable[[str], str]:
+def _choose_digit_expander(texts: Collection[str]) -> Callable[[str], str]:
     """Return a function that inserts date separators into a column's digit-only strings.
 
     If the column's numbers cannot be dates, the function leaves them unchanged, and a cast reads them as milliseconds.
     """
     numbers = [number for text in texts if (number := text.strip()).isdigit()]
-    days = [number for number in numbers if number not in _NO_DAYS]
-    if numbers and all(map(_is_number, numbers)):
+    days = [number for number in numbers if number not in _PLACEHOLDER_DATES]
+    if numbers and all(map(_is_digit_date, numbers)):
         if not days or any(map(_YEAR_MONTH_DAY.fullmatch, days)):
-            return _year_first
+            return _expand_year_first
         if all(map(_DAY_MONTH_YEAR.fullmatch, days)) or all(map(_MONTH_DAY_YEAR.fullmatch, days)):
-            return _year_last
+            return _expand_year_last
     return str
 
 
-def _spelled(text: str, date_order: str | None) -> str:
+def _normalize_date(text: str, date_order: str | None) -> str:
     """Rewrite one date or timestamp string as ISO 8601, or return it unchanged if it is unrecognized or ambiguous."""
     match = _TEXT.fullmatch(text)
     if match is None:
-        return _of_iso(text)
+        return _normalize_iso_variant(text)
     if match["a"] is None:
         year, day = match["year"] or match["year_last"], match["day"] or match["day_behind"]
         month = str(_MONTHS.index((match["month"] or match["month_first"])[:3].lower()) + 1)
@@ -161,11 +163,11 @@ def _spelled(text: str, date_order: str | None) -> str:
         year = ("19" if year >= "70" else "20") + year
     if len(year) != 4 or len(day) > 2:
         return text
-    time = _time_of(match)
+    time = _format_time(match)
     return text if time is None else f"{year}-{month:0>2}-{day:0>2}{time}"
 
 
-def _time_of(match: re.Match[str]) -> str | None:
+def _format_time(match: re.Match[str]) -> str | None:
     """Return the time of day of a matched timestamp in ISO form, "" if it has none, or None if the time is invalid."""
     if match["time"] is None:
         return ""
@@ -184,7 +186,7 @@ def _time_of(match: re.Match[str]) -> str | None:
     )
 
 
-def _of_iso(text: str) -> str:
+def _normalize_iso_variant(text: str) -> str:
     """Rewrite a less common ISO 8601 form (compact, or a week date) in the usual form.
 
     Return other strings unchanged.

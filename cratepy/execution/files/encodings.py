@@ -30,12 +30,12 @@ _MARKS: Final = (
 ENDS_TOO_EARLY: Final = "the file ends too early"
 #: Codecs that are replaced by a superset, as in the Encoding Standard. For example, files labelled Latin-1 are read as
 #: windows-1252, because they contain euro signs and curly quotes rather than control characters.
-_MEANT: Final = {
+_CODEC_ALIASES: Final = {
     "ascii": "utf-8", "utf-8-sig": "utf-8", "utf-16": "utf-16-le", "utf-32": "utf-32-le", "iso8859-1": "cp1252",
     "iso8859-9": "cp1254", "gb2312": "gb18030", "gbk": "gb18030", "shift_jis": "cp932", "euc_kr": "cp949",
 }  # fmt: skip
 #: Python codecs that map text to other text and are not file encodings.
-_NO_ENCODINGS: Final = frozenset({"idna", "punycode", "undefined", "unicode-escape", "raw-unicode-escape", "utf-7"})
+_NON_FILE_CODECS: Final = frozenset({"idna", "punycode", "undefined", "unicode-escape", "raw-unicode-escape", "utf-7"})
 _DECODED_BYTES: Final = 64 * 1024
 _ESCAPED: Final = re.compile("[\udc80-\udcff]")
 _SURROGATE: Final = re.compile("[\ud800-\udfff]")
@@ -57,14 +57,14 @@ def codec_name(name: str) -> str:
         "".encode(codec)
     except (LookupError, ValueError):
         codec = "undefined"
-    if codec in _NO_ENCODINGS:
+    if codec in _NON_FILE_CODECS:
         raise SQLParseError(
             f"Invalid value for argument 'encoding': {name}; it is a name like 'latin1', 'windows-1252' or 'utf-16-le'"
         )
-    return _MEANT.get(codec, codec)
+    return _CODEC_ALIASES.get(codec, codec)
 
 
-def encoding_of(start: bytes, chosen: str | None) -> Encoding:
+def detect_encoding(start: bytes, chosen: str | None) -> Encoding:
     """Return a file's encoding from the byte-order mark in its first bytes, or else from the option ``chosen``, or else
     UTF-8.
 
@@ -82,7 +82,7 @@ def encoding_of(start: bytes, chosen: str | None) -> Encoding:
     return Encoding()
 
 
-def as_utf8(pieces: Iterable[bytes], encoding: Encoding) -> Iterator[bytes]:
+def transcode_to_utf8(pieces: Iterable[bytes], encoding: Encoding) -> Iterator[bytes]:
     """Yield the pieces converted to UTF-8, without the byte-order mark.
 
     Raises BadCopyFileFormat if the last character is cut off.
@@ -98,29 +98,31 @@ def as_utf8(pieces: Iterable[bytes], encoding: Encoding) -> Iterator[bytes]:
             continue
         # Decode in small steps, because decoding holds the GIL.
         for start in range(0, len(text), _DECODED_BYTES):
-            yield _decoded(decoder, text[start : start + _DECODED_BYTES], encoding)
+            yield _transcode_piece(decoder, text[start : start + _DECODED_BYTES], encoding)
     if decoder is not None:
-        yield _decoded(decoder, b"", encoding, is_end=True)
+        yield _transcode_piece(decoder, b"", encoding, is_end=True)
 
 
-def _decoded(decoder: codecs.IncrementalDecoder, data: bytes, encoding: Encoding, *, is_end: bool = False) -> bytes:
+def _transcode_piece(
+    decoder: codecs.IncrementalDecoder, data: bytes, encoding: Encoding, *, is_end: bool = False
+) -> bytes:
     try:
         return decoder.decode(data, is_end).encode("utf-8", "surrogatepass")
     except UnicodeDecodeError as error:
-        raise BadCopyFileFormat(ENDS_TOO_EARLY if is_end else f"the file is not {shown(encoding)}") from error
+        raise BadCopyFileFormat(ENDS_TOO_EARLY if is_end else f"the file is not {display_name(encoding)}") from error
 
 
-def shown(encoding: Encoding) -> str:
+def display_name(encoding: Encoding) -> str:
     """Return the conventional spelling of an encoding's name, for messages."""
     return encoding.name.replace("cp12", "windows-12").replace("utf", "UTF")
 
 
-def as_text(data: bytes) -> str:
+def decode_leniently(data: bytes) -> str:
     """Decode a UTF-8 chunk, turning invalid bytes into lone surrogates that `invalid_character_error` can locate."""
     return data.decode("utf-8", "surrogateescape")
 
 
-def line_ends(text: str | bytes) -> int:
+def count_line_ends(text: str | bytes) -> int:
     """Return the number of line endings (LF, CRLF or CR) in the text."""
     if isinstance(text, str):
         return text.count("\n") + (text.count("\r") - text.count("\r\n") if "\r" in text else 0)
@@ -149,26 +151,26 @@ def is_utf8(data: bytes) -> bool:
     return True
 
 
-def is_readable(text: str) -> bool:
+def has_only_valid_characters(text: str) -> bool:
     """Return True if a string from `decode_leniently` has no lone surrogates, meaning that all its bytes were valid."""
     return text.isascii() or _SURROGATE.search(text) is None
 
 
-def unreadable(text: str, line: int, encoding: Encoding) -> CrateError:
+def invalid_character_error(text: str, line: int, encoding: Encoding) -> CrateError:
     """Return an error that locates the first invalid character in a string from `decode_leniently`.
 
     ``line`` is the line number in the file at which the string begins.
     """
     found = _SURROGATE.search(text)
     assert found is not None, "the text has no invalid character"
-    place = found.start()
-    start = max(text.rfind("\n", 0, place), text.rfind("\r", 0, place)) + 1
-    line += line_ends(text[:start])
+    offset = found.start()
+    start = max(text.rfind("\n", 0, offset), text.rfind("\r", 0, offset)) + 1
+    line += count_line_ends(text[:start])
     if encoding.name != "utf-8":
-        return NotUtf8(f"Character {place - start + 1} of line {line} is not {shown(encoding)}")
-    byte = len(text[start:place].encode("utf-8", "surrogateescape")) + 1 + (encoding.mark_bytes if line == 1 else 0)
+        return NotUtf8(f"Character {offset - start + 1} of line {line} is not {display_name(encoding)}")
+    byte = len(text[start:offset].encode("utf-8", "surrogateescape")) + 1 + (encoding.mark_bytes if line == 1 else 0)
     # Where windows-1252 has quotes, dashes and the euro sign, Latin-1 has only control characters.
-    likely = "windows-1252" if any(escaped < "\udca0" for escaped in _ESCAPED.findall(text, place)) else "latin1"
+    likely = "windows-1252" if any(escaped < "\udca0" for escaped in _ESCAPED.findall(text, offset)) else "latin1"
     return NotUtf8(
         f"Byte {byte} of line {line} (0x{ord(found.group()) - 0xDC00:02X}) is not UTF-8; say encoding = '{likely}', or which one it is"
     )

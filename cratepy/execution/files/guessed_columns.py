@@ -18,19 +18,19 @@ import pyarrow as pa
 
 from cratepy.errors import ConversionError
 from cratepy.execution.files.blocks import ParsedBlock
-from cratepy.execution.files.days import is_number
+from cratepy.execution.files.days import first_is_integer
 from cratepy.execution.files.json_types import group_by_key
 from cratepy.execution.files.long_numbers import EXACT_JSON, loses_digits, text_buffers
 from cratepy.execution.files.parquet_rows import column_type
 from cratepy.execution.writes.layout import TableLayout
-from cratepy.execution.writes.values import convert_raw, text_column
+from cratepy.execution.writes.values import cast_string_array, convert_raw
 from cratepy.functions.exact_values import (
     EXACT_INTEGER_MAX,
     NeedsDouble,
     ValueChanged,
+    changed_value_error,
     keep_value,
     read_text,
-    refusal,
 )
 from cratepy.model import compute as pc
 from cratepy.model.arrow import DECIMAL128_DIGITS_MAX, spell_non_finite
@@ -47,18 +47,20 @@ _USUAL_VALUES: Final[dict[str, type]] = {"text": str, "boolean": bool, "bigint":
 # --- strings ---------------------------------------------------------------------------------------------------------
 
 
-def cast_unchanged(texts: pa.Array, data_type: DataType) -> pa.Array | None:
+def cast_losslessly(texts: pa.Array, data_type: DataType) -> pa.Array | None:
     """Cast a string array with Arrow. Return None if the cast fails or may have changed a value."""
-    stored = text_column(texts, data_type)
+    stored = cast_string_array(texts, data_type)
     if stored is None or data_type == REAL:
         return None
     if data_type.is_timestamp:
         # Arrow itself rejects an offset that the type would drop, and precision finer than milliseconds.
-        return None if is_number(texts) else stored
-    return None if _has_codes(texts) or (data_type == DOUBLE and loses_digits(texts, stored)) else stored
+        return None if first_is_integer(texts) else stored
+    return (
+        None if _has_identifier_like_numbers(texts) or (data_type == DOUBLE and loses_digits(texts, stored)) else stored
+    )
 
 
-def _has_codes(numbers: pa.Array) -> bool:
+def _has_identifier_like_numbers(numbers: pa.Array) -> bool:
     """Return True if some numeric string is really an identifier, with a leading zero or plus sign that a number would
     lose.
     """
@@ -75,7 +77,7 @@ def _has_codes(numbers: pa.Array) -> bool:
     return len(rows) > 0 and pc.any(pc.match_substring_regex(numbers.take(rows), _CODE)).as_py() is True
 
 
-def keep_text(text: str, data_type: DataType, *, may_widen: bool) -> Any:
+def convert_cell_losslessly(text: str, data_type: DataType, *, may_widen: bool) -> Any:
     """Convert a normalized cell to a value of an inferred type. Raise ValueChanged if the type would change it.
 
     With ``may_widen``, a fraction for an integer column is returned as a float, and the writer then widens the column.
@@ -101,7 +103,7 @@ def undo_parquet_casts(parsed: ParsedBlock, batch: pa.RecordBatch, layout: Table
     """Restore the Parquet file's original values in inferred columns where Arrow's cast may have
     silently changed one.
     """
-    for place, name in enumerate(parsed.targets):
+    for index, name in enumerate(parsed.targets):
         column = layout.find(name)
         if column is None or not column.is_guessed or name not in batch.schema.names:
             continue
@@ -113,9 +115,9 @@ def undo_parquet_casts(parsed: ParsedBlock, batch: pa.RecordBatch, layout: Table
             continue  # Text keeps the digits of a decimal that is too wide for a table.
         if source.is_timestamp or source.kind == "date":
             utc = array.cast(pa.timestamp(array.type.unit, "UTC")) if getattr(array.type, "tz", None) else array
-            parsed.columns[place] = utc.cast(pa.string())
+            parsed.columns[index] = utc.cast(pa.string())
         elif innermost(source).is_numeric or innermost(source).kind == "boolean":
-            parsed.columns[place] = array.to_pylist()
+            parsed.columns[index] = array.to_pylist()
 
 
 def _is_checked_cast(source: DataType, target: DataType) -> bool:
@@ -125,7 +127,9 @@ def _is_checked_cast(source: DataType, target: DataType) -> bool:
     return (source.is_integer and target.is_numeric) or (source == REAL and target == DOUBLE)
 
 
-def keep_values(parsed: ParsedBlock, place: int, column: ColumnDefinition, *, is_csv: bool, spells: bool) -> None:
+def fit_to_inferred_type(
+    parsed: ParsedBlock, index: int, column: ColumnDefinition, *, is_csv: bool, stringifies: bool
+) -> None:
     """Fit the raw values of one column of a file scan to its inferred type, and fail the rows whose values it would
     change.
 
@@ -133,7 +137,7 @@ def keep_values(parsed: ParsedBlock, place: int, column: ColumnDefinition, *, is
     its writer does the same step and can widen the type. With ``stringifies``, a text column accepts any value in its
     JSON form.
     """
-    values, data_type = parsed.columns[place], column.type
+    values, data_type = parsed.columns[index], column.type
     is_time = data_type.is_timestamp or data_type.kind == "date"
     is_nested = data_type.kind in ("array", "object")
     if is_csv and not is_nested:
@@ -150,14 +154,14 @@ def keep_values(parsed: ParsedBlock, place: int, column: ColumnDefinition, *, is
         for row, value in enumerate(values):
             try:
                 if not is_time:
-                    values[row] = _keep(value, data_type, column.name, (), spells=spells)
+                    values[row] = _convert_losslessly(value, data_type, column.name, (), stringifies=stringifies)
                 elif value is not None and type(value) is not str:
-                    raise refusal(column.name, (), value, data_type, "the value is no date or time")
+                    raise changed_value_error(column.name, (), value, data_type, "the value is no date or time")
             except ConversionError as error:
                 values[row] = None
                 if parsed.errors.setdefault(row, error) is error:
                     parsed.failed_columns[row] = column.name
-    parsed.columns[place] = values
+    parsed.columns[index] = values
 
 
 def _decode_cell(text: str | None, data_type: DataType) -> Any:
@@ -188,21 +192,23 @@ def _holds_all(values: list[Any], data_type: DataType) -> bool:
     return kinds == {str} and (data_type.is_timestamp or data_type.kind == "date")
 
 
-def _keep(value: Any, data_type: DataType, name: str, keys: Keys, *, spells: bool) -> Any:
+def _convert_losslessly(value: Any, data_type: DataType, name: str, keys: Keys, *, stringifies: bool) -> Any:
     """Convert a raw value, including nested ones, to an inferred type.
 
     Raise ConversionError if the type would change it.
     """
     if value is None or data_type.kind == "undefined":
         return value
-    if data_type.kind == "text" and spells:
+    if data_type.kind == "text" and stringifies:
         is_spelled = type(value) in (bool, list, dict, Decimal)
         return _ENCODER.encode(spell_non_finite(value)).decode() if is_spelled else convert_raw(value, data_type)
     if data_type.element is not None and type(value) is list:
-        return [_keep(item, data_type.element, name, keys, spells=spells) for item in value]
+        return [_convert_losslessly(item, data_type.element, name, keys, stringifies=stringifies) for item in value]
     if data_type.kind == "object" and type(value) is dict:
         return value | {
-            field.name: _keep(value[field.name], field.type, name, (*keys, field.name), spells=spells)
+            field.name: _convert_losslessly(
+                value[field.name], field.type, name, (*keys, field.name), stringifies=stringifies
+            )
             for field in data_type.fields
             if field.name in value
         }
@@ -211,4 +217,4 @@ def _keep(value: Any, data_type: DataType, name: str, keys: Keys, *, spells: boo
             raise ValueChanged("the value is no object")
         return keep_value(value, data_type)
     except ValueChanged as changed:
-        raise refusal(name, keys, value, data_type, changed.reason) from None
+        raise changed_value_error(name, keys, value, data_type, changed.reason) from None

@@ -13,8 +13,14 @@ from typing import Final
 
 from cratepy import limits
 from cratepy.errors import BadCopyFileFormat, ColumnUnknown, CrateError
-from cratepy.execution.files.encodings import Encoding, as_text, is_readable, line_ends, unreadable
-from cratepy.execution.files.records import Record, behind_lines, has_no_value, last_line_end, records
+from cratepy.execution.files.encodings import (
+    Encoding,
+    count_line_ends,
+    decode_leniently,
+    has_only_valid_characters,
+    invalid_character_error,
+)
+from cratepy.execution.files.records import Record, has_no_value, last_line_end, offset_after_lines, parse_records
 from cratepy.records import dataclass
 
 #: The size of the sample in which the header is normally found, and the number of records below it that are examined.
@@ -54,19 +60,19 @@ def read_header(
     end = last_line_end(data, HEADER_BYTES) or last_line_end(data, _LONG_HEADER_BYTES)
     if not end and len(data) > _LONG_HEADER_BYTES:
         raise BadCopyFileFormat(f"line {first_line}, the header, is longer than {_LONG_HEADER_BYTES} bytes")
-    text = as_text(data[: end or _LONG_HEADER_BYTES])
-    found = records(text, delimiter, first_line, is_regular=False)
+    text = decode_leniently(data[: end or _LONG_HEADER_BYTES])
+    found = parse_records(text, delimiter, first_line, is_regular=False)
     record = next((record for record in found if not record.is_blank), None)
     if record is None:
-        return None, line_ends(text)
+        return None, count_line_ends(text)
     below = tuple(islice(found, _RECORDS_BELOW))
-    lines = below[0].line - first_line if below else line_ends(text) + 1
+    lines = below[0].line - first_line if below else count_line_ends(text) + 1
     error = record.error
-    if not is_readable(as_text(data[: behind_lines(data, lines)])):
-        error = unreadable(as_text(data), first_line, encoding)
+    if not has_only_valid_characters(decode_leniently(data[: offset_after_lines(data, lines)])):
+        error = invalid_character_error(decode_leniently(data), first_line, encoding)
     if error is not None:
         raise BadCopyFileFormat(f"{error.message}; line {record.line} was taken for the header")
-    written = _names(record, below)
+    written = _header_names(record, below)
     names = number_repeated_names(written)
     renamed = tuple((new, old) for new, old in zip(names, written, strict=True) if new != old)
     notices = tuple(f"the header repeats the name '{old}'; that column is called '{new}'" for new, old in renamed[:1])
@@ -90,7 +96,7 @@ def number_repeated_names(names: Sequence[str]) -> tuple[str, ...]:
     return tuple(distinct)
 
 
-def _names(record: Record, below: Sequence[Record]) -> tuple[str, ...]:
+def _header_names(record: Record, below: Sequence[Record]) -> tuple[str, ...]:
     names = tuple(name.strip() for name in record.cells)
     if below and has_no_value(below[0].cells[len(names) :]):
         # The rows end with a delimiter but the header does not.
@@ -100,7 +106,7 @@ def _names(record: Record, below: Sequence[Record]) -> tuple[str, ...]:
     return names
 
 
-def table_names(names: Sequence[str], known: Collection[str]) -> tuple[str, ...]:
+def match_table_columns(names: Sequence[str], known: Collection[str]) -> tuple[str, ...]:
     """Map header names to the table's column names, ignoring case.
 
     A name is left as it is if the file or the table has several names that differ only in case.
@@ -123,22 +129,22 @@ def unknown_name_error(name: str, header: Header, known: Collection[str]) -> Cra
             f"line {header.line}, the header, has the name '{repeated}' twice, and the table has no column {name} "
             "for the repetition; to leave it out, list the columns to import"
         )
-    return ColumnUnknown(_unknown_name(name, header, known))
+    return ColumnUnknown(_unknown_name_message(name, header, known))
 
 
-def _unknown_name(name: str, header: Header, known: Collection[str]) -> str:
+def _unknown_name_message(name: str, header: Header, known: Collection[str]) -> str:
     """Return the error message for a header name that is not a column of the table, with advice on how to fix it."""
     message = f"Column {name} unknown"
     if not header.line:
         return message
-    if any(other in known for other in table_names(header.names, known)):
+    if any(other in known for other in match_table_columns(header.names, known)):
         return f"{message}; to leave it out, list the columns to import"
-    better = next((row for row in header.below if _names_only(row.cells, known)), None)
+    better = next((row for row in header.below if _looks_like_header(row.cells, known)), None)
     hint = "" if better is None else f"; say skip = {better.line - 1} if it is line {better.line}"
     return f"{message}: line {header.line} was taken for the header{hint}"
 
 
-def _names_only(cells: Sequence[str], known: Collection[str]) -> bool:
+def _looks_like_header(cells: Sequence[str], known: Collection[str]) -> bool:
     """Return True if the non-blank cells of a row are all names of the table's columns, and there is at least one."""
-    names = table_names([cell.strip() for cell in cells if cell.strip()], known)
+    names = match_table_columns([cell.strip() for cell in cells if cell.strip()], known)
     return bool(names) and all(name in known for name in names)

@@ -12,13 +12,13 @@ import trio
 
 from cratepy import limits
 from cratepy.errors import BadCopyFileFormat, ColumnUnknown, CrateError, SQLParseError
-from cratepy.execution.files.chunks import Chunk, beginning, opened, parquet_file, read_chunks
-from cratepy.execution.files.csv_rows import CsvMemory, parse_csv
-from cratepy.execution.files.encodings import as_text
+from cratepy.execution.files.chunks import Chunk, open_parquet, open_source_file, read_beginning, read_chunks
+from cratepy.execution.files.csv_rows import CsvParseState, parse_csv
+from cratepy.execution.files.encodings import decode_leniently
 from cratepy.execution.files.header import number_repeated_names
-from cratepy.execution.files.json_rows import json_by_line
+from cratepy.execution.files.json_rows import decode_json_lines
 from cratepy.execution.files.json_types import (
-    close_type,
+    finalize_type,
     group_by_key,
     infer_type,
     merge_types,
@@ -26,14 +26,20 @@ from cratepy.execution.files.json_types import (
     widen_for,
 )
 from cratepy.execution.files.long_numbers import Digits, has_long_fractions
-from cratepy.execution.files.options import CopyOptions, copy_options
+from cratepy.execution.files.options import CopyOptions, parse_copy_options
 from cratepy.execution.files.parquet_rows import column_type
-from cratepy.execution.files.parquet_values import SeenValues
+from cratepy.execution.files.parquet_values import ParquetValueStats
 from cratepy.execution.files.path_columns import infer_folder_types
-from cratepy.execution.files.scans import csv_names, existing_files, in_file, layout_of, raise_first_error
+from cratepy.execution.files.scans import (
+    csv_names,
+    existing_files,
+    make_file_layout,
+    prefix_errors_with_uri,
+    raise_first_error,
+)
 from cratepy.execution.files.sources import SourceFile
-from cratepy.execution.files.text_types import Decision, TextColumn
-from cratepy.execution.outside import Outside
+from cratepy.execution.files.text_types import InferredType, StringColumnInference
+from cratepy.execution.outside import ExternalAccessPolicy
 from cratepy.model.external import FileCall, FileColumn, FileTable
 from cratepy.model.guesses import types_by_keys
 from cratepy.model.schema import SYSTEM_COLUMNS, Keys, SettingValue
@@ -46,31 +52,31 @@ from cratepy.model.types import (
 )
 
 
-def describe(call: FileCall, outside: Outside) -> FileTable:
+def infer_file_table(call: FileCall, outside: ExternalAccessPolicy) -> FileTable:
     """Sample the files of a table function call and return their format, columns and types.
 
     Raises CrateErrors that name the file and the line.
     """
     options: dict[str, SettingValue] = {"empty_string_as_null": True, "auto_detect": True, **dict(call.options)}
-    checked = copy_options(options, None)
-    survey = _Survey(options, call.sample_rows)
+    checked = parse_copy_options(options, None)
+    survey = _SchemaSurvey(options, call.sample_rows)
     if checked.format in (None, "csv"):
         files = existing_files(call.uris, checked, outside)
         first = next((file for file in files if file.size_bytes), files[0])
         if re.search(r"\.(nd)?jsonl?(\.gz|\.zst)?$", first.uri):
             options.setdefault("format", "json")
-        with in_file(first):
-            options.setdefault("format", _detect_format(as_text(beginning(first, checked))))
-    files = existing_files(call.uris, copy_options(options, None), outside)
+        with prefix_errors_with_uri(first):
+            options.setdefault("format", _detect_format(decode_leniently(read_beginning(first, checked))))
+    files = existing_files(call.uris, parse_copy_options(options, None), outside)
     for file in files:
-        with in_file(file):
-            survey.look_at(file)
+        with prefix_errors_with_uri(file):
+            survey.sample_file(file)
     if survey.needs_digits():
         # Counting the digits of every number in JSON is slow, and few files have a number that needs it.
-        survey = _Survey(options, call.sample_rows, notices=survey.notices, counts_digits=True)
+        survey = _SchemaSurvey(options, call.sample_rows, notices=survey.notices, counts_digits=True)
         for file in files:
-            with in_file(file):
-                survey.look_at(file)
+            with prefix_errors_with_uri(file):
+                survey.sample_file(file)
     decisions = survey.decide()
     if not decisions:
         raise BadCopyFileFormat(f"{file.uri} is empty: it has no columns")
@@ -85,9 +91,9 @@ def describe(call: FileCall, outside: Outside) -> FileTable:
     )
     # The warning is irrelevant if the statement has itself chosen between text and another type.
     doubts = (
-        f"column {column.name} {decision.doubt}"
+        f"column {column.name} {decision.warning}"
         for column, decision in zip(columns, decisions.values(), strict=True)
-        if decision.doubt and (column.type != TEXT if decision.type != TEXT else column.type == TEXT)
+        if decision.warning and (column.type != TEXT if decision.type != TEXT else column.type == TEXT)
         if column.name not in given or decision.type != TEXT
     )
     # JSON has its own null, so no string is treated as NULL in a column of an inferred type.
@@ -104,7 +110,7 @@ def describe(call: FileCall, outside: Outside) -> FileTable:
     )
 
 
-class _Survey:
+class _SchemaSurvey:
     """Accumulates the columns and types seen in the files sampled so far."""
 
     def __init__(
@@ -123,60 +129,62 @@ class _Survey:
         self._unnamed: set[str] = set()
         #: For each Parquet column: its Arrow types in the order of the files, and statistics of its values.
         self._arrow_types: dict[str, dict[pa.DataType, None]] = {}
-        self._seen: dict[str, SeenValues] = {}
+        self._seen: dict[str, ParquetValueStats] = {}
         self._first_uri = ""
-        self.texts: dict[str, TextColumn] = {}
+        self.texts: dict[str, StringColumnInference] = {}
         self.stored_types: dict[str, set[DataType]] = {}
         self.notices = list(notices)
         self.rows = 0
         self.is_partial = False
 
-    def look_at(self, file: SourceFile) -> None:
+    def sample_file(self, file: SourceFile) -> None:
         """Add the schema and a sample of the rows of one file to the survey."""
         trio.from_thread.check_cancelled()
         if file.format == "parquet":
-            with opened(file) as raw, parquet_file(file, raw) as parquet:
+            with open_source_file(file) as raw, open_parquet(file, raw) as parquet:
                 self.rows += parquet.metadata.num_rows
                 schema = parquet.schema_arrow
             fields = dict(zip(number_repeated_names(schema.names), schema.types, strict=True))
             for name, arrow_type in fields.items():
-                self._note(name, UNDEFINED)
+                self._merge_type(name, UNDEFINED)
                 self._arrow_types.setdefault(name, {})[arrow_type] = None
-                self._seen.setdefault(name, SeenValues(narrows_decimals=self._rows_max is None))
-            self._look_at_values(file, fields)
+                self._seen.setdefault(name, ParquetValueStats(narrows_decimals=self._rows_max is None))
+            self._sample_parquet_values(file, fields)
         elif not self.is_partial:
-            with contextlib.closing(read_chunks(file, copy_options(self._options, None))) as chunks:
+            with contextlib.closing(read_chunks(file, parse_copy_options(self._options, None))) as chunks:
                 for chunk in chunks:
                     trio.from_thread.check_cancelled()
-                    self._note_guesses(file, chunk)
+                    self._collect_notices(file, chunk)
                     wanted = None if self._rows_max is None else self._rows_max - self.rows
-                    self.rows += self._json(chunk, wanted) if chunk.header is None else self._csv(chunk, wanted)
+                    self.rows += (
+                        self._sample_json(chunk, wanted) if chunk.header is None else self._sample_csv(chunk, wanted)
+                    )
                     self.is_partial = self._rows_max is not None and self.rows >= self._rows_max
                     if self.is_partial:
                         break
 
-    def _look_at_values(self, file: SourceFile, fields: Mapping[str, pa.DataType]) -> None:
+    def _sample_parquet_values(self, file: SourceFile, fields: Mapping[str, pa.DataType]) -> None:
         """Read a sample of those columns of a Parquet file whose types depend on their values."""
         names = {name for name, arrow_type in fields.items() if self._seen[name].depends_on_values(arrow_type)}
         if not names:
             return
-        with contextlib.closing(read_chunks(file, copy_options(self._options, None), names)) as chunks:
+        with contextlib.closing(read_chunks(file, parse_copy_options(self._options, None), names)) as chunks:
             for chunk in chunks:
                 trio.from_thread.check_cancelled()
                 assert isinstance(chunk.data, pa.RecordBatch)
                 for name in names:
-                    self._seen[name].look_at(chunk.data.column(name))
+                    self._seen[name].observe(chunk.data.column(name))
                 is_enough = self._rows_max is not None and chunk.first_line + len(chunk.data) > self._rows_max
                 if is_enough or not any(self._seen[name].depends_on_values(fields[name]) for name in names):
                     return
 
-    def _note_parquet_types(self) -> None:
+    def _merge_parquet_types(self) -> None:
         for name, arrow_types in self._arrow_types.items():
             for arrow_type in arrow_types:
-                self._note(name, column_type(arrow_type, self._seen[name]))
+                self._merge_type(name, column_type(arrow_type, self._seen[name]))
                 self.stored_types.setdefault(name, set()).add(column_type(arrow_type))
 
-    def _note_guesses(self, file: SourceFile, chunk: Chunk) -> None:
+    def _collect_notices(self, file: SourceFile, chunk: Chunk) -> None:
         """Keep the dialect notices of the first file.
 
         The scan reports those of other files, each with its file name.
@@ -185,41 +193,43 @@ class _Survey:
         if chunk.header is not None and file.uri == self._first_uri:
             self.notices += (notice for notice in chunk.header.notices if notice not in self.notices)
 
-    def _csv(self, chunk: Chunk, wanted: int | None) -> int:
+    def _sample_csv(self, chunk: Chunk, wanted: int | None) -> int:
         """Sample up to ``wanted`` rows of a CSV chunk, and return the number of rows in the chunk."""
         assert chunk.header is not None
-        names, options = csv_names(chunk), copy_options(self._options, None)
+        names, options = csv_names(chunk), parse_copy_options(self._options, None)
         self._unnamed.update(set(names) - set(chunk.header.names or names))
         for name in names:
-            self._note(name, TEXT)
-        parsed = parse_csv(chunk, names, names, layout_of(()), options, CsvMemory("texts"), unknown="ignored")
+            self._merge_type(name, TEXT)
+        parsed = parse_csv(
+            chunk, names, names, make_file_layout(()), options, CsvParseState("texts"), unknown="ignored"
+        )
         if not options.ignore_errors:
             raise_first_error(parsed)
         for name, values in zip(names, parsed.columns, strict=True):
-            column = self.texts.setdefault(name, TextColumn(self._options))
+            column = self.texts.setdefault(name, StringColumnInference(self._options))
             column.is_comma_separated |= chunk.header.delimiter == ","
-            column.look_at(pa.array(values[:wanted], pa.string()))
+            column.observe(pa.array(values[:wanted], pa.string()))
         return parsed.count
 
-    def _json(self, chunk: Chunk, wanted: int | None) -> int:
+    def _sample_json(self, chunk: Chunk, wanted: int | None) -> int:
         """Sample up to ``wanted`` lines of a JSON chunk, and return the number of rows sampled."""
         rows = []
-        data, ignores_errors = chunk.data, copy_options(self._options, None).ignore_errors
+        data, ignores_errors = chunk.data, parse_copy_options(self._options, None).ignore_errors
         keeps_digits = has_long_fractions(data)
         self._has_long_fractions |= keeps_digits
-        for line, row in islice(json_by_line(data, chunk, keeps_digits=keeps_digits), wanted):
+        for line, row in islice(decode_json_lines(data, chunk, keeps_digits=keeps_digits), wanted):
             if isinstance(row, CrateError):
                 if ignores_errors:
                     continue
                 raise type(row)(f"line {line}: {row.message}")
             rows.append(row)
         for name, values in group_by_key(rows).items():
-            self._note(name, infer_type(values, (name,), self._digits))
+            self._merge_type(name, infer_type(values, (name,), self._digits))
             texts = pa.array(map(str, values if self._types[name] == TEXT else values[:1]), pa.string())
-            self.texts.setdefault(name, TextColumn(self._options, is_json=True)).look_at(texts)
+            self.texts.setdefault(name, StringColumnInference(self._options, is_json=True)).observe(texts)
         return len(rows)
 
-    def _note(self, name: str, kind: DataType) -> None:
+    def _merge_type(self, name: str, kind: DataType) -> None:
         """Merge a newly seen type into a column's type. Raises BadCopyFileFormat if there are too many columns."""
         self._types[name] = merge_types(self._types.get(name, UNDEFINED), kind)
         if len(self._types) > limits.FILE_COLUMNS_MAX:
@@ -231,22 +241,22 @@ class _Survey:
         """
         return not self._arrow_types and any(map(needs_digits, self._types.values()))
 
-    def decide(self) -> dict[str, Decision]:
+    def decide(self) -> dict[str, InferredType]:
         """Return the inferred type and options of each column, keyed by its name in the files.
 
         Columns that have neither a name nor any value are left out.
         """
-        self._note_parquet_types()
+        self._merge_parquet_types()
         return {
             name: self.texts[name].decide()
             if kind == TEXT and name in self.texts
-            else Decision(close_type(kind, (name,), self._digits or {}))
+            else InferredType(finalize_type(kind, (name,), self._digits or {}))
             for name, kind in self._types.items()
             if name not in self._unnamed or self.texts[name].example is not None
         }
 
     def make_column(
-        self, name: str, source: str, decision: Decision, *, given: DataType | None, earlier: DataType | None
+        self, name: str, source: str, decision: InferredType, *, given: DataType | None, earlier: DataType | None
     ) -> FileColumn:
         """Build a file column whose type is the ``given`` one, or else the one inferred from an ``earlier`` file, or
         else the decision's.
@@ -263,7 +273,9 @@ class _Survey:
             kind,
             is_guessed=given is None,
             is_verified=not (self.is_partial or self._has_long_fractions) and kind in (decision.type, given, TEXT),
-            takes_strings_only=given is None and self._options["format"] != "csv" and _has_no_strings(kind, decision),
+            takes_strings_only=given is None
+            and self._options["format"] != "csv"
+            and _has_non_strings_at_text_path(kind, decision),
             decimal_separator=decision.decimal_separator,
             date_order=decision.date_order,
         )
@@ -294,7 +306,7 @@ def _path_columns(
         raise SQLParseError(f"The files already have a column {name}; choose another, as in filename => 'source'")
 
 
-def _has_no_strings(kind: DataType, decision: Decision) -> bool:
+def _has_non_strings_at_text_path(kind: DataType, decision: InferredType) -> bool:
     """Return True if the file has numbers, booleans or objects at some path where ``kind`` has the type text."""
     texts = {keys for keys, part in types_by_keys(kind) if innermost(part) == TEXT}
     found = (innermost(part) for keys, part in types_by_keys(decision.type) if keys in texts)

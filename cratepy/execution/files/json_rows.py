@@ -18,9 +18,15 @@ import pyarrow as pa
 import pyarrow.json as pajson
 
 from cratepy.errors import BadCopyFileFormat, CrateError
-from cratepy.execution.files.blocks import PARSED_KINDS, ParsedBlock, UnknownNames, check_new_columns, of_type
+from cratepy.execution.files.blocks import PARSED_KINDS, ParsedBlock, UnknownNames, check_new_columns, to_stored_array
 from cratepy.execution.files.chunks import Chunk
-from cratepy.execution.files.encodings import as_text, count_pairs, is_utf8, line_ends, unreadable
+from cratepy.execution.files.encodings import (
+    count_line_ends,
+    count_pairs,
+    decode_leniently,
+    invalid_character_error,
+    is_utf8,
+)
 from cratepy.execution.files.json_splitting import JsonRows, JsonSplitter
 from cratepy.execution.files.long_numbers import EXACT_JSON, has_long_fractions
 from cratepy.execution.writes.layout import TableLayout
@@ -35,7 +41,7 @@ from cratepy.records import dataclass
 _DECODER: Final = msgspec.json.Decoder()
 
 
-def json_decoder(wanted: Sequence[str]) -> msgspec.json.Decoder[Any]:
+def make_json_decoder(wanted: Sequence[str]) -> msgspec.json.Decoder[Any]:
     """Build a decoder for objects that have only the ``wanted`` keys.
 
     It is three times faster than a generic decoder.
@@ -47,7 +53,7 @@ def json_decoder(wanted: Sequence[str]) -> msgspec.json.Decoder[Any]:
 
 
 @dataclass(slots=True)
-class JsonMemory:
+class JsonParseState:
     """The parser state for one JSON file: the Arrow schemas to try in order, and ``decoder`` as the fallback.
 
     There are no schemas if a column needs per-value conversion, or if an omitted key must be distinguished from NULL.
@@ -59,7 +65,7 @@ class JsonMemory:
     keeps_digits: bool
 
 
-def json_memory(wanted: Sequence[str], layout: TableLayout, *, needs_absent: bool) -> JsonMemory:
+def make_json_parse_state(wanted: Sequence[str], layout: TableLayout, *, needs_absent: bool) -> JsonParseState:
     """Create the parser state for a JSON file with the ``wanted`` columns.
 
     Set ``needs_absent`` if some of them have defaults or are generated, so that omitted keys are tracked.
@@ -70,7 +76,7 @@ def json_memory(wanted: Sequence[str], layout: TableLayout, *, needs_absent: boo
         for stamps in (pa.int64(), pa.string()):
             fields = [stamps if data_type.is_timestamp else stored_type(data_type) for data_type in types]
             schemas.append(pa.schema(list(zip(wanted, fields, strict=True))))
-    return JsonMemory(json_decoder(wanted), schemas, any(map(_keeps_digits, layout.columns)))
+    return JsonParseState(make_json_decoder(wanted), schemas, any(map(_keeps_digits, layout.columns)))
 
 
 def _keeps_digits(column: ColumnDefinition) -> bool:
@@ -82,7 +88,7 @@ def _keeps_digits(column: ColumnDefinition) -> bool:
     return column.is_guessed or any(kind.kind == "numeric" or kind.policy == "dynamic" for kind in kinds)
 
 
-def _arrow_json(data: bytes, schema: pa.Schema) -> pa.Table | None:
+def _parse_with_arrow(data: bytes, schema: pa.Schema) -> pa.Table | None:
     """Parse all rows with Arrow's JSON reader, which releases the GIL. Return None if a row does not fit the schema."""
     try:
         return pajson.read_json(
@@ -95,26 +101,26 @@ def _arrow_json(data: bytes, schema: pa.Schema) -> pa.Table | None:
 
 
 def parse_json(
-    chunk: Chunk, wanted: Sequence[str], layout: TableLayout, memory: JsonMemory, *, unknown: UnknownNames
+    chunk: Chunk, wanted: Sequence[str], layout: TableLayout, state: JsonParseState, *, unknown: UnknownNames
 ) -> ParsedBlock:
     """Parse a chunk with one JSON object per line into a `ParsedBlock`, using the fastest parser that accepts it."""
     data = chunk.data
     assert isinstance(data, bytes)
     if not is_utf8(data):
-        return _parse_any_json(data, wanted, layout, chunk, unknown=unknown)
-    if memory.keeps_digits and has_long_fractions(data):
-        return _parse_any_json(data, wanted, layout, chunk, unknown=unknown)
-    lines = line_ends(data)
+        return _parse_line_by_line(data, wanted, layout, chunk, unknown=unknown)
+    if state.keeps_digits and has_long_fractions(data):
+        return _parse_line_by_line(data, wanted, layout, chunk, unknown=unknown)
+    lines = count_line_ends(data)
     # Each line must begin an object: Arrow treats a null as a row, and crashes the process if it is the first one. A
     # chunk that needed no splitting has already been checked for this.
     begin_objects = chunk.row_lines is None or (data.startswith(b"{") and count_pairs(data, b"\n{") == lines - 1)
-    for schema in memory.schemas if begin_objects else ():
-        table = _arrow_json(data, schema)
+    for schema in state.schemas if begin_objects else ():
+        table = _parse_with_arrow(data, schema)
         if table is not None and table.num_rows == lines and not _may_have_rounded(table, layout):
-            memory.schemas = [schema]
-            columns = [of_type(table.column(name), layout.column(name).type) for name in wanted]
+            state.schemas = [schema]
+            columns = [to_stored_array(table.column(name), layout.column(name).type) for name in wanted]
             return ParsedBlock(lines, tuple(wanted), columns, chunk.line_of)
-    return _parse_objects(data, lines, wanted, layout, chunk, memory.decoder, unknown=unknown)
+    return _parse_objects(data, lines, wanted, layout, chunk, state.decoder, unknown=unknown)
 
 
 def _may_have_rounded(table: pa.Table, layout: TableLayout) -> bool:
@@ -140,10 +146,10 @@ def _parse_objects(
     try:
         rows = decoder.decode_lines(data)
     except (msgspec.DecodeError, UnicodeDecodeError, RecursionError):
-        return _parse_any_json(data, wanted, layout, chunk, unknown=unknown)
+        return _parse_line_by_line(data, wanted, layout, chunk, unknown=unknown)
     if len(rows) != lines:
         # There are blank lines, so rows do not correspond to lines.
-        return _parse_any_json(data, wanted, layout, chunk, unknown=unknown)
+        return _parse_line_by_line(data, wanted, layout, chunk, unknown=unknown)
     # One column at a time: thirty thousand tuples would keep the garbage collector busier than the parser.
     columns: list[list[Any] | pa.Array] = [list(map(attrgetter(f"f{i}"), rows)) for i in range(len(wanted))]
     absent: dict[str, list[int]] = {}
@@ -157,7 +163,7 @@ def _parse_objects(
     return ParsedBlock(len(rows), tuple(wanted), columns, chunk.line_of, {}, absent)
 
 
-def _parse_any_json(
+def _parse_line_by_line(
     data: bytes, wanted: Sequence[str], layout: TableLayout, chunk: Chunk, *, unknown: UnknownNames
 ) -> ParsedBlock:
     """Parse a JSON chunk line by line. This slow path handles blank lines, malformed rows and unknown keys."""
@@ -165,7 +171,7 @@ def _parse_any_json(
     rows: list[dict[str, Any]] = []
     lines: list[int] = []
     keeps_digits = has_long_fractions(data)
-    for line, record in json_by_line(data, chunk, keeps_digits=keeps_digits):
+    for line, record in decode_json_lines(data, chunk, keeps_digits=keeps_digits):
         if isinstance(record, CrateError):
             errors[len(rows)] = record
         elif keeps_digits:
@@ -224,7 +230,9 @@ def _cast_decimals(value: Any, column: ColumnDefinition, data_type: DataType | N
     }
 
 
-def json_by_line(data: bytes, chunk: Chunk, *, keeps_digits: bool) -> Iterator[tuple[int, dict[str, Any] | CrateError]]:
+def decode_json_lines(
+    data: bytes, chunk: Chunk, *, keeps_digits: bool
+) -> Iterator[tuple[int, dict[str, Any] | CrateError]]:
     """Yield a line number and the parsed object, or an error, for each row of a JSON chunk.
 
     With ``keeps_digits``, which is slower, fractions that double precision would change become Decimals.
@@ -236,14 +244,14 @@ def json_by_line(data: bytes, chunk: Chunk, *, keeps_digits: bool) -> Iterator[t
         line = chunk.line_of(index)
         next_start = start + len(text) + 1
         try:
-            found = _objects_of(text, decoder)
+            found = _decode_line(text, decoder)
         except msgspec.DecodeError as error:
             yield line, BadCopyFileFormat(chunk.faults.get(index) or f"JSON parser error: {error}")
         except RecursionError:
             yield line, BadCopyFileFormat("JSON parser error: the values are nested too deeply")
         except UnicodeDecodeError:
             if no_text is None:
-                no_text = unreadable(as_text(data[start:]), line, chunk.encoding)
+                no_text = invalid_character_error(decode_leniently(data[start:]), line, chunk.encoding)
             yield line, no_text
         else:
             for record in found:
@@ -252,7 +260,7 @@ def json_by_line(data: bytes, chunk: Chunk, *, keeps_digits: bool) -> Iterator[t
         start = next_start
 
 
-def _objects_of(line: bytes, decoder: msgspec.json.Decoder[Any]) -> list[Any]:
+def _decode_line(line: bytes, decoder: msgspec.json.Decoder[Any]) -> list[Any]:
     """Return the JSON values on one line: a single value, or a value or an error for each of several consecutive
     objects.
     """

@@ -16,7 +16,7 @@ import msgspec
 import numpy as np
 
 from cratepy.errors import BadCopyFileFormat
-from cratepy.execution.files.encodings import ENDS_TOO_EARLY, line_ends
+from cratepy.execution.files.encodings import ENDS_TOO_EARLY, count_line_ends
 from cratepy.execution.files.records import last_line_end
 from cratepy.records import dataclass
 
@@ -66,7 +66,7 @@ class _Incomplete(Exception):
 @dataclass(frozen=True, slots=True)
 class _Fault:
     message: str
-    place: int
+    offset: int
 
 
 class JsonSplitter:
@@ -116,22 +116,22 @@ class JsonSplitter:
         text, rows, line = data.decode("latin-1"), JsonRows(), first_line
         may_be_listed = True
         try:
-            while (place := self._skip_space(text, rows.end)) < len(text):
-                line += line_ends(text[rows.end : place])
-                rows.end, self._begins_line = place, False
-                if self._take_punctuation(text, place, is_last=is_last):
+            while (offset := self._skip_space(text, rows.end)) < len(text):
+                line += count_line_ends(text[rows.end : offset])
+                rows.end, self._begins_line = offset, False
+                if self._take_punctuation(text, offset, is_last=is_last):
                     rows.end += 1
-                elif may_be_listed and self._open_arrays and (listed := _find_listed_lines(text, place)):
+                elif may_be_listed and self._open_arrays and (listed := _split_one_per_line_elements(text, offset)):
                     rows.end, texts = listed
                     rows.texts += texts
                     rows.lines += range(line, line + len(texts))
                     line += len(texts) - 1
                 else:
                     may_be_listed = False
-                    rows.end = self._take_row(text, place, line, rows, is_last=is_last)
-                    line += line_ends(text[place : rows.end])
+                    rows.end = self._take_row(text, offset, line, rows, is_last=is_last)
+                    line += count_line_ends(text[offset : rows.end])
             if line_start := last_line_end(data[rows.end :]):
-                line += line_ends(text[rows.end :])
+                line += count_line_ends(text[rows.end :])
                 rows.end += line_start
                 self._indent, self._begins_line = 0, True
         except _Incomplete:
@@ -143,9 +143,9 @@ class JsonSplitter:
             rows.failure = BadCopyFileFormat(f"{ENDS_TOO_EARLY}: its array does not close, in line {line - 1}")
         return rows
 
-    def _skip_space(self, text: str, place: int) -> int:
+    def _skip_space(self, text: str, offset: int) -> int:
         """Return the offset of the next token, and record the indentation of its line."""
-        match = _SPACE.match(text, place)
+        match = _SPACE.match(text, offset)
         assert match is not None, "the pattern also matches the empty string"
         space = match.group()
         last_break = max(space.rfind("\n"), space.rfind("\r"))
@@ -153,18 +153,18 @@ class JsonSplitter:
             self._indent = len(space) - last_break - 1
         return match.end()
 
-    def _take_punctuation(self, text: str, place: int, *, is_last: bool) -> bool:
+    def _take_punctuation(self, text: str, offset: int, *, is_last: bool) -> bool:
         """Return True if the character at ``offset`` is a comma between rows or a bracket around them, and update the
         nesting state.
         """
-        character = text[place]
+        character = text[offset]
         if character == ",":
             self._has_commas = True
             return True
         if character == "]" and self._open_arrays:
             self._open_arrays -= 1
             return True
-        if character == "[" and (found := _ROW_ARRAY.match(text, place)):
+        if character == "[" and (found := _ROW_ARRAY.match(text, offset)):
             if found[1] is not None and not is_last:
                 raise _Incomplete
             self._open_arrays += 1
@@ -172,10 +172,14 @@ class JsonSplitter:
             return True
         return False
 
-    def _take_row(self, text: str, place: int, line: int, rows: JsonRows, *, is_last: bool) -> int:
+    def _take_row(self, text: str, offset: int, line: int, rows: JsonRows, *, is_last: bool) -> int:
         """Append the row that begins at ``offset`` to ``rows``, even if it is malformed, and return its end offset."""
-        is_object = text[place] == "{"
-        end = self._decode(text, place, is_last=is_last) if is_object or self._open_arrays else _Fault("", place)
+        is_object = text[offset] == "{"
+        end = (
+            self._find_value_end(text, offset, is_last=is_last)
+            if is_object or self._open_arrays
+            else _Fault("", offset)
+        )
         if isinstance(end, int):
             after = (_AFTER_ELEMENT if self._open_arrays else _AFTER_ROW).match(text, end)
             if after is None:
@@ -184,83 +188,83 @@ class JsonSplitter:
                 raise _Incomplete
         if isinstance(end, _Fault):
             fault = end
-            cause = f"JSON parser error: {fault.message}, in line {line + line_ends(text[place : fault.place])}"
-            line_end = _LINE_END.search(text, place)
+            cause = f"JSON parser error: {fault.message}, in line {line + count_line_ends(text[offset : fault.offset])}"
+            line_end = _LINE_END.search(text, offset)
             if line_end is None:
                 raise _Incomplete
-            end = self._find_resumption(text, place, is_last=is_last) if is_object else line_end.start()
-            if end == len(text) and (self._open_arrays or _OPENS_ALONE.match(text, place)):
+            end = self._find_resumption(text, offset, is_last=is_last) if is_object else line_end.start()
+            if end == len(text) and (self._open_arrays or _OPENS_ALONE.match(text, offset)):
                 raise BadCopyFileFormat(cause)
-            if text.startswith(("//", "/*", "#", "```"), place):
+            if text.startswith(("//", "/*", "#", "```"), offset):
                 rows.faults[len(rows.texts)] = _NOT_JSON
-            elif more_lines := line_ends(text[place:end].rstrip()):
+            elif more_lines := count_line_ends(text[offset:end].rstrip()):
                 rows.faults[len(rows.texts)] = f"{cause}; lines {line} to {line + more_lines} are left out"
             elif self._open_arrays:
                 rows.faults[len(rows.texts)] = f"{cause}; the remainder of the line is left out"
         is_faulty = len(rows.texts) in rows.faults
-        rows.texts.append("?" if is_faulty else text[place:end].replace("\n", "").replace("\r", ""))
+        rows.texts.append("?" if is_faulty else text[offset:end].replace("\n", "").replace("\r", ""))
         rows.lines.append(line)
         return end
 
-    def _decode(self, text: str, place: int, *, is_last: bool) -> int | _Fault:
+    def _find_value_end(self, text: str, offset: int, *, is_last: bool) -> int | _Fault:
         """Return the end offset of the JSON value that begins at ``offset``, or the syntax error in it.
 
         The decoder gets only a window of the text, because the cost of an error grows with the size of its input.
         """
         size = self._window
         while True:
-            window = text[place : place + size]
-            is_all = place + size >= len(text)
+            window = text[offset : offset + size]
+            is_all = offset + size >= len(text)
             try:
                 length = _DECODER.raw_decode(window)[1]
             except RecursionError:
-                return _Fault("the values are nested too deeply", place)
+                return _Fault("the values are nested too deeply", offset)
             except json.JSONDecodeError as error:
                 may_be_cut = error.pos >= len(window) - _CUT_TOKEN_CHARACTERS or error.msg.startswith("Unterminated")
                 if not may_be_cut or (is_all and is_last):
-                    return _Fault(error.msg.removesuffix(" at"), place + error.pos)
+                    return _Fault(error.msg.removesuffix(" at"), offset + error.pos)
                 if is_all:
                     raise _Incomplete from None
             else:
                 if length < len(window) - _CUT_TOKEN_CHARACTERS or (is_all and (is_last or window[0] == "{")):
                     self._window = max(_WINDOW_CHARACTERS_MIN, 2 * length)
-                    return place + length
+                    return offset + length
                 if is_all:
                     raise _Incomplete
             size *= 4
 
-    def _find_resumption(self, text: str, place: int, *, is_last: bool) -> int:
+    def _find_resumption(self, text: str, offset: int, *, is_last: bool) -> int:
         """Return the end offset of the malformed object at ``offset``, without mistaking an object nested in it for the
         next row.
         """
-        is_pretty = _OPENS_ALONE.match(text, place) is not None
-        while found := _RESUMPTION.search(text, place):
-            place = found.end()
-            if _LINE_END.search(text, place) is None:
+        is_pretty = _OPENS_ALONE.match(text, offset) is not None
+        while found := _RESUMPTION.search(text, offset):
+            offset = found.end()
+            if _LINE_END.search(text, offset) is None:
                 raise _Incomplete
             if len(found[2]) > self._indent:
                 continue
-            if text[place] == "]":
+            if text[offset] == "]":
                 is_next = self._open_arrays > 0 and (len(found[2]) < self._indent or not is_pretty)
             elif found[1] == "}":
                 is_next = True
-            elif text[place] == "[" or is_pretty != (_OPENS_ALONE.match(text, place) is not None):
+            elif text[offset] == "[" or is_pretty != (_OPENS_ALONE.match(text, offset) is not None):
                 is_next = False
             elif self._open_arrays or self._has_commas:
                 is_next = found[1] != "["
             else:
-                is_next = not self._is_nested(text, place, is_last=is_last)
+                is_next = not self._is_nested(text, offset, is_last=is_last)
             if is_next:
                 return found.end(1)
         if not is_last:
             raise _Incomplete
         return len(text)
 
-    def _is_nested(self, text: str, place: int, *, is_last: bool) -> bool:
+    def _is_nested(self, text: str, offset: int, *, is_last: bool) -> bool:
         """Return True if the object at ``offset`` is nested in another value, because a comma or a closing bracket
         follows it.
         """
-        end = self._decode(text, place, is_last=is_last)
+        end = self._find_value_end(text, offset, is_last=is_last)
         if isinstance(end, _Fault):
             return False
         match = _SPACE.match(text, end)
@@ -270,16 +274,16 @@ class JsonSplitter:
         return text.startswith((",", "]", "}"), match.end())
 
 
-def _find_listed_lines(text: str, place: int) -> tuple[int, list[str]] | None:
+def _split_one_per_line_elements(text: str, offset: int) -> tuple[int, list[str]] | None:
     """Return the end offset and the texts of a run of array elements written one per line, or None if the layout
     differs.
 
     Many programs write arrays this way, and validating them in one call is much faster than one by one.
     """
-    end = max(text.rfind("},\n", place), text.rfind("},\r\n", place)) + 1
-    if end <= place:
+    end = max(text.rfind("},\n", offset), text.rfind("},\r\n", offset)) + 1
+    if end <= offset:
         return None
-    block = text[place:end].replace("\r\n", "\n")
+    block = text[offset:end].replace("\r\n", "\n")
     count = block.count("\n") + 1
     if block.count("},\n") != count - 1 or "\r" in block:
         return None

@@ -10,7 +10,7 @@ from typing import Any, Final
 
 from cratepy import limits
 from cratepy.execution.files.long_numbers import UNBOUNDED, Digits
-from cratepy.execution.files.parquet_rows import is_key
+from cratepy.execution.files.parquet_rows import is_valid_key_name
 from cratepy.execution.writes.values import raw_type
 from cratepy.functions.exact_values import EXACT_INTEGER_MAX
 from cratepy.model.schema import Keys
@@ -61,7 +61,11 @@ def infer_type(values: Sequence[Any], path: Keys, digits: dict[Keys, Digits] | N
     kinds = set(map(type, values))
     if kinds == {dict}:
         parts = group_by_key(values)
-        if depth >= limits.FILE_DEPTH_MAX or len(parts) > limits.FILE_OBJECT_KEYS_MAX or not all(map(is_key, parts)):
+        if (
+            depth >= limits.FILE_DEPTH_MAX
+            or len(parts) > limits.FILE_OBJECT_KEYS_MAX
+            or not all(map(is_valid_key_name, parts))
+        ):
             return _ANY_OBJECT
         return object_of(
             tuple(Field(key, infer_type(part, (*path, key), digits, depth + 1)) for key, part in parts.items())
@@ -124,19 +128,19 @@ def needs_digits(kind: DataType) -> bool:
     return inner == NUMERIC or any(needs_digits(field.type) for field in inner.fields)
 
 
-def close_type(kind: DataType, path: Keys, digits: dict[Keys, Digits]) -> DataType:
+def finalize_type(kind: DataType, path: Keys, digits: dict[Keys, Digits]) -> DataType:
     """Replace the provisional parts of an inferred type once all values have been seen.
 
     A column of only NULLs becomes text.
     """
     if kind.element is not None:
-        return array_of(close_type(kind.element, path, digits))
+        return array_of(finalize_type(kind.element, path, digits))
     coordinates = kind.field("coordinates") if kind.field("type") == TEXT else None
     if coordinates is not None and coordinates.element is not None and innermost(coordinates) == TEXT:
         # The geometries of GeoJSON nest their numbers to different depths. Only an untyped object keeps them numbers.
         return _ANY_OBJECT
     if kind.fields:
-        return object_of(tuple(Field(f.name, close_type(f.type, (*path, f.name), digits)) for f in kind.fields))
+        return object_of(tuple(Field(f.name, finalize_type(f.type, (*path, f.name), digits)) for f in kind.fields))
     if kind == NUMERIC:
         return digits[path].choose_type() if path in digits else DOUBLE
     return TEXT if kind == UNDEFINED else BIGINT if kind == _LARGE_BIGINT else kind

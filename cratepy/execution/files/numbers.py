@@ -22,7 +22,7 @@ _NEGATIVE: Final = re.compile(r"\(([\d.,].*)\)|([\d.,].*)-")
 _WHOLE: Final = re.compile(r"([+-]?\d+)\.0*")
 
 
-def number_speller(texts: Collection[str], separator: str | None, *, is_whole: bool) -> Callable[[str], str]:
+def make_number_normalizer(texts: Collection[str], separator: str | None, *, is_integer: bool) -> Callable[[str], str]:
     """Return a function that rewrites a column's number strings in SQL notation, leaving unrecognized strings
     unchanged.
 
@@ -31,7 +31,7 @@ def number_speller(texts: Collection[str], separator: str | None, *, is_whole: b
     """
     has_commas = separator is None and any(_DECIMAL_COMMA.fullmatch(text.strip()) for text in texts)
 
-    def spell(text: str) -> str:
+    def normalize(text: str) -> str:
         number = text.strip().replace("\u2212", "-")  # the typographic minus sign
         negative = _NEGATIVE.fullmatch(number)
         if negative is not None:
@@ -40,16 +40,16 @@ def number_speller(texts: Collection[str], separator: str | None, *, is_whole: b
             number = _SPACES.sub("", number)
         if separator == ",":
             if "." in number and not _POINTS.fullmatch(number):
-                return _no_number(text)
+                return _make_unparsable(text)
             number = number.replace(".", "").replace(",", ".")
         elif _COMMAS.fullmatch(number) and (separator == "." or "." in number or number.count(",") > 1):
             number = number.replace(",", "")
         elif has_commas and _POINTS.fullmatch(number):
-            return _no_number(text)
-        whole = _WHOLE.fullmatch(number) if is_whole else None
+            return _make_unparsable(text)
+        whole = _WHOLE.fullmatch(number) if is_integer else None
         return number if whole is None else whole[1]
 
-    return spell
+    return normalize
 
 
 def number_hint(text: str) -> str:
@@ -60,6 +60,6 @@ def number_hint(text: str) -> str:
     return ": it has a decimal comma; say decimal_separator = ','" if _DECIMAL_COMMA.fullmatch(text) else ""
 
 
-def _no_number(text: str) -> str:
+def _make_unparsable(text: str) -> str:
     """Wrap a string in quotes so that no cast accepts it as a number."""
     return f"'{text}'"

@@ -81,7 +81,7 @@ class CopyOptions:
         return self.inferred_separators.get(column, self.decimal_separator)
 
 
-def copy_options(options: Mapping[str, SettingValue], format: str | None) -> CopyOptions:
+def parse_copy_options(options: Mapping[str, SettingValue], format: str | None) -> CopyOptions:
     """Validate a statement's options and return them as `CopyOptions`.
 
     Raises SQLParseError for unknown names and bad values.
@@ -89,7 +89,7 @@ def copy_options(options: Mapping[str, SettingValue], format: str | None) -> Cop
     for name in options:
         if name not in _OPTIONS:
             raise SQLParseError(f"Setting '{name}' is not supported")
-    _boolean(options, "validation", default=True)  # Rows are always validated.
+    _boolean_option(options, "validation", default=True)  # Rows are always validated.
     compression = options.get("compression")
     if compression not in (None, "gzip", "zstd"):
         raise SQLParseError(f"Invalid value for argument 'compression': {compression}")
@@ -97,40 +97,40 @@ def copy_options(options: Mapping[str, SettingValue], format: str | None) -> Cop
     if named is not None and str(named).lower() not in _FORMATS:
         raise SQLParseError(f"Unsupported input format {named}; supported are {', '.join(_FORMATS)}")
     encoding = options.get("encoding")
-    ignore_errors = _boolean(options, "ignore_errors", default=False)
-    fail_fast = _boolean(options, "fail_fast", default="ignore_errors" in options and not ignore_errors)
+    ignore_errors = _boolean_option(options, "ignore_errors", default=False)
+    fail_fast = _boolean_option(options, "fail_fast", default="ignore_errors" in options and not ignore_errors)
     if ignore_errors and fail_fast:
         raise SQLParseError("The options ignore_errors and fail_fast contradict each other")
     return CopyOptions(
         format=None if named is None else str(named).lower(),
         is_gzip=True if compression == "gzip" else None,
-        delimiter=_delimiter(options.get("delimiter")),
-        has_header=_boolean(options, "header", default=True),
-        skip_lines=_number(options, "skip", 0),
-        comment=_comment(options.get("comment")),
-        escape=_escape(options),
-        auto_detect=_boolean(options, "auto_detect", default=False),
+        delimiter=_parse_delimiter(options.get("delimiter")),
+        has_header=_boolean_option(options, "header", default=True),
+        skip_lines=_non_negative_option(options, "skip", 0),
+        comment=_parse_comment(options.get("comment")),
+        escape=_parse_escape(options),
+        auto_detect=_boolean_option(options, "auto_detect", default=False),
         ignore_errors=ignore_errors,
         filename_column=_filename_column(options),
-        hive_partitioning=_boolean(options, "hive_partitioning", default=False)
+        hive_partitioning=_boolean_option(options, "hive_partitioning", default=False)
         if "hive_partitioning" in options
         else None,
         given=frozenset(options),
         encoding=None if encoding is None else codec_name(str(encoding)),
-        decimal_separator=_one_of(options, "decimal_separator", ".", ","),
-        date_order=_one_of(options, "date_order", "ymd", "dmy", "mdy"),
+        decimal_separator=_choice_option(options, "decimal_separator", ".", ","),
+        date_order=_choice_option(options, "date_order", "ymd", "dmy", "mdy"),
         null_strings=_null_strings(options),
-        unquoted_empty_as_null=_boolean(options, "unquoted_empty_as_null", default=False),
+        unquoted_empty_as_null=_boolean_option(options, "unquoted_empty_as_null", default=False),
         bucket={name: str(options[name]) for name in BUCKET_OPTIONS if name in options},
-        is_shared=_boolean(options, "shared", default=False) if "shared" in options else None,
-        readers_max=_number(options, "num_readers", 0) or None,
-        overwrite_duplicates=_boolean(options, "overwrite_duplicates", default=False),
+        is_shared=_boolean_option(options, "shared", default=False) if "shared" in options else None,
+        readers_max=_non_negative_option(options, "num_readers", 0) or None,
+        overwrite_duplicates=_boolean_option(options, "overwrite_duplicates", default=False),
         fail_fast=fail_fast,
-        bulk_rows=max(1, _number(options, "bulk_size", limits.COPY_BULK_ROWS)),
+        bulk_rows=max(1, _non_negative_option(options, "bulk_size", limits.COPY_BULK_ROWS)),
     )
 
 
-def _delimiter(value: SettingValue) -> str | None:
+def _parse_delimiter(value: SettingValue) -> str | None:
     """Validate the ``delimiter`` option, which must be one ASCII character.
 
     A tab may be written as a backslash followed by ``t``, because SQL strings have no escapes.
@@ -143,7 +143,7 @@ def _delimiter(value: SettingValue) -> str | None:
     return delimiter
 
 
-def _comment(value: SettingValue) -> str | None:
+def _parse_comment(value: SettingValue) -> str | None:
     if value is not None and (not isinstance(value, str) or not value.isprintable() or value.startswith('"')):
         raise SQLParseError(
             f"Invalid value for argument 'comment': {value}; it is what a comment begins with, like '#'"
@@ -151,7 +151,7 @@ def _comment(value: SettingValue) -> str | None:
     return value
 
 
-def _escape(options: Mapping[str, SettingValue]) -> str | None:
+def _parse_escape(options: Mapping[str, SettingValue]) -> str | None:
     value = options.get("escape")
     if value is None:
         return None
@@ -168,18 +168,18 @@ def _filename_column(options: Mapping[str, SettingValue]) -> str | None:
     value = options.get("filename")
     if isinstance(value, str) and value and value.lower() not in ("true", "t", "false", "f"):
         return value
-    return "filename" if _boolean(options, "filename", default=False) else None
+    return "filename" if _boolean_option(options, "filename", default=False) else None
 
 
 def _null_strings(options: Mapping[str, SettingValue]) -> tuple[str, ...]:
     named = options.get("null_string")
-    empty = ("",) if _boolean(options, "empty_string_as_null", default=False) else ()
-    if _boolean(options, "unquoted_empty_as_null", default=False):
+    empty = ("",) if _boolean_option(options, "empty_string_as_null", default=False) else ()
+    if _boolean_option(options, "unquoted_empty_as_null", default=False):
         empty = (NULL_MARKER,)
     return empty if named is None else (*empty, str(named))
 
 
-def _boolean(options: Mapping[str, SettingValue], name: str, *, default: bool) -> bool:
+def _boolean_option(options: Mapping[str, SettingValue], name: str, *, default: bool) -> bool:
     value = options.get(name, default)
     if isinstance(value, str) and value.lower() in ("true", "t", "false", "f"):
         return value.lower() in ("true", "t")
@@ -188,7 +188,7 @@ def _boolean(options: Mapping[str, SettingValue], name: str, *, default: bool) -
     return value
 
 
-def _number(options: Mapping[str, SettingValue], name: str, default: int) -> int:
+def _non_negative_option(options: Mapping[str, SettingValue], name: str, default: int) -> int:
     value = options.get(name, default)
     try:
         number = int(str(value))
@@ -199,7 +199,7 @@ def _number(options: Mapping[str, SettingValue], name: str, default: int) -> int
     return number
 
 
-def _one_of(options: Mapping[str, SettingValue], name: str, *values: str) -> str | None:
+def _choice_option(options: Mapping[str, SettingValue], name: str, *values: str) -> str | None:
     """Return the lowercased value of an option, or None if it is not set.
 
     Raises SQLParseError unless it is one of ``values``.

@@ -17,9 +17,9 @@ import pyarrow as pa
 
 from cratepy.errors import ConversionError, CrateError, InvalidColumnName
 from cratepy.execution.files.blocks import ParsedBlock, UnknownNames, check_new_columns
-from cratepy.execution.files.parquet_values import CONTROL_CHARACTER, SeenValues, is_binary
+from cratepy.execution.files.parquet_values import CONTROL_CHARACTER, ParquetValueStats, is_binary
 from cratepy.execution.writes.layout import TableLayout
-from cratepy.execution.writes.values import at_rest
+from cratepy.execution.writes.values import to_storage_array
 from cratepy.model.arrow import MS_PER_DAY, TEXT_KINDS
 from cratepy.model.canonical_texts import bytea_text
 from cratepy.model.guesses import is_guessed_at
@@ -45,7 +45,7 @@ from cratepy.model.types import (
     Field,
     array_of,
     innermost,
-    is_open,
+    is_undetermined,
     numeric,
     object_of,
 )
@@ -59,11 +59,11 @@ _TYPES: Final[dict[pa.DataType, DataType]] = {
 }  # fmt: skip
 
 
-def column_type(arrow_type: pa.DataType, seen: SeenValues | None = None) -> DataType:
+def column_type(arrow_type: pa.DataType, seen: ParquetValueStats | None = None) -> DataType:
     """Return the SQL type for a new column with this Arrow type, or the undefined type if its values
     can only be NULL.
     """
-    seen = seen or SeenValues()
+    seen = seen or ParquetValueStats()
     if is_binary(arrow_type):
         return BYTEA if seen.has_bytes else TEXT
     if arrow_type in _TYPES:
@@ -79,8 +79,8 @@ def column_type(arrow_type: pa.DataType, seen: SeenValues | None = None) -> Data
     if pa.types.is_map(arrow_type):
         return OBJECT
     if pa.types.is_struct(arrow_type):
-        parts = [Field(part.name, column_type(part.type, seen)) for part in arrow_type if is_key(part.name)]
-        return object_of(tuple(part for part in parts if not is_open(part.type)))
+        parts = [Field(part.name, column_type(part.type, seen)) for part in arrow_type if is_valid_key_name(part.name)]
+        return object_of(tuple(part for part in parts if not is_undetermined(part.type)))
     return TEXT
 
 
@@ -104,7 +104,7 @@ def may_match(group: Any, schema: pa.Schema, ranges: Sequence[ColumnRange]) -> b
             )
         elif pa.types.is_date32(of):
             least, most = known.min_raw * MS_PER_DAY, known.max_raw * MS_PER_DAY
-        elif pa.types.is_signed_integer(of) or pa.types.is_string(_plain_type(of)):
+        elif pa.types.is_signed_integer(of) or pa.types.is_string(_canonical_type(of)):
             least, most = known.min_raw, known.max_raw
         else:
             continue
@@ -129,11 +129,11 @@ def parse_parquet(
         except CrateError as error:
             errors = dict.fromkeys(range(batch.num_rows), error)
     targets = tuple(name for name in names if name in wanted)
-    columns = [_of_parquet(batch.column(names.index(name)), layout.find(name), errors) for name in targets]
+    columns = [_convert_column(batch.column(names.index(name)), layout.find(name), errors) for name in targets]
     return ParsedBlock(batch.num_rows, targets, columns, lambda row: first_row + row, errors)
 
 
-def _of_parquet(
+def _convert_column(
     array: pa.Array, column: ColumnDefinition | None, errors: dict[int, CrateError]
 ) -> list[Any] | pa.Array:
     """Convert one Parquet column for a table column, and record the rows that fail in ``errors``.
@@ -143,7 +143,7 @@ def _of_parquet(
     """
     data_type = UNDEFINED if column is None else column.type
     try:
-        array = array.cast(_plain_type(array.type), safe=False)
+        array = array.cast(_canonical_type(array.type), safe=False)
         if pa.types.is_binary(array.type) and data_type.kind not in ("bytea", "uuid"):
             array = array.cast(pa.string())
         # Arrow's reader does not validate UTF-8.
@@ -151,7 +151,7 @@ def _of_parquet(
             if pa.types.is_string(array.type) or (pa.types.is_int64(array.type) and data_type.is_timestamp):
                 return array
             if _is_cast_by_arrow(array.type, data_type):
-                return at_rest(array, data_type)
+                return to_storage_array(array, data_type)
     except (pa.ArrowInvalid, pa.ArrowNotImplementedError, pa.ArrowTypeError):
         pass  # Some value does not fit, so convert them one by one.
     convert = _make_converter(array.type, data_type, column, ())
@@ -257,14 +257,14 @@ def _convert_bytes(data_type: DataType, value: bytes) -> str:
     return bytea_text(value) if data_type == UNDEFINED and re.search(CONTROL_CHARACTER, text) else text
 
 
-def _plain_type(arrow_type: pa.DataType) -> pa.DataType:
+def _canonical_type(arrow_type: pa.DataType) -> pa.DataType:
     """Return the canonical form of an Arrow type: no dictionaries, views or large variants, and timestamps in
     milliseconds.
     """
-    return _map_types(arrow_type, _plain_leaf_type)
+    return _map_types(arrow_type, _canonical_scalar_type)
 
 
-def _plain_leaf_type(arrow_type: pa.DataType) -> pa.DataType:
+def _canonical_scalar_type(arrow_type: pa.DataType) -> pa.DataType:
     if pa.types.is_timestamp(arrow_type):
         return pa.timestamp("ms")
     if pa.types.is_time(arrow_type):
@@ -322,7 +322,7 @@ def _is_list(arrow_type: pa.DataType) -> bool:
     return pa.types.is_list(arrow_type) or pa.types.is_large_list(arrow_type) or pa.types.is_fixed_size_list(arrow_type)
 
 
-def is_key(name: str) -> bool:
+def is_valid_key_name(name: str) -> bool:
     """Return True if the name is valid as the key of an object column."""
     try:
         check_key_name(name)

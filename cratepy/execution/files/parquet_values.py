@@ -23,7 +23,7 @@ _WHOLE_DIGITS_WANTED: Final = 20
 
 
 @dataclass(slots=True)
-class SeenValues:
+class ParquetValueStats:
     """Statistics about the values of one Parquet column, at any depth, that are needed to choose its SQL type."""
 
     #: True if some binary value is not UTF-8 text.
@@ -45,7 +45,7 @@ class SeenValues:
         parts = () if pa.types.is_map(arrow_type) else range(arrow_type.num_fields)
         return any(self.depends_on_values(arrow_type.field(part).type) for part in parts)
 
-    def look_at(self, array: pa.Array) -> None:
+    def observe(self, array: pa.Array) -> None:
         """Update the statistics with the binary and wide decimal values in an array."""
         for leaf in self._find_leaves(array):
             if is_binary(leaf.type):

@@ -11,7 +11,7 @@ from urllib.parse import unquote
 import pyarrow as pa
 
 from cratepy.execution.files.blocks import ParsedBlock
-from cratepy.execution.files.cells import read_texts
+from cratepy.execution.files.cells import convert_strings
 from cratepy.execution.files.options import CopyOptions
 from cratepy.execution.files.sources import SourceFile
 from cratepy.execution.writes.layout import TableLayout
@@ -48,11 +48,11 @@ def read_folder_values(file: SourceFile, options: CopyOptions) -> dict[str, str 
 
 def read_path_values(file: SourceFile, options: CopyOptions) -> dict[str, str | None]:
     """Return the values of the partition folders, and the name of the file if the options ask for it."""
-    name = {options.filename_column: show_path(file)} if options.filename_column else {}
+    name = {options.filename_column: display_path(file)} if options.filename_column else {}
     return {**read_folder_values(file, options), **name}
 
 
-def show_path(file: SourceFile) -> str:
+def display_path(file: SourceFile) -> str:
     """Return the path of a local file, or the URI of a remote file without credentials."""
     return file.path.encode(errors="replace").decode() or file.uri
 
@@ -63,11 +63,11 @@ def infer_folder_types(files: Iterable[SourceFile], options: CopyOptions) -> dic
     for file in files:
         for name, value in read_folder_values(file, options).items():
             values.setdefault(name, set()).add(value)
-    types = {name: {_type_of(value) for value in found if value is not None} for name, found in values.items()}
+    types = {name: {_infer_value_type(value) for value in found if value is not None} for name, found in values.items()}
     return {name: found.pop() if len(found) == 1 else TEXT for name, found in types.items()}
 
 
-def _type_of(value: str) -> DataType:
+def _infer_value_type(value: str) -> DataType:
     if _INTEGER.fullmatch(value):
         return BIGINT
     try:
@@ -88,20 +88,20 @@ def add_path_columns(
         if not rows:
             continue
         cells = ParsedBlock(len(rows), (name,), [pa.repeat(pa.scalar(value, pa.string()), len(rows))], parsed.line_of)
-        read_texts(cells, layout, options, is_csv=True, may_widen=True)
+        convert_strings(cells, layout, options, is_csv=True, may_widen=True)
         parsed.errors = {rows[row]: error for row, error in cells.errors.items()} | parsed.errors
         (filled,) = cells.columns
         if name not in parsed.targets:
             parsed.targets = (*parsed.targets, name)
             parsed.columns.append(filled)
             continue
-        place = parsed.targets.index(name)
+        index = parsed.targets.index(name)
         if len(rows) < parsed.count:
             first = filled[0] if isinstance(filled, list) else from_arrow(filled[:1], layout.column(name).type)[0]
-            filled = list(parsed.columns[place])
+            filled = list(parsed.columns[index])
             for row in rows:
                 filled[row] = first
-        parsed.columns[place] = filled
+        parsed.columns[index] = filled
 
 
 def may_have_matches(
@@ -118,7 +118,7 @@ def may_have_matches(
             continue
         if wanted.is_null:
             return False
-        if data_type not in (TEXT, _type_of(text)):
+        if data_type not in (TEXT, _infer_value_type(text)):
             continue
         value: int | str = text
         if data_type == BIGINT:

@@ -32,7 +32,7 @@ class FileSummary:
     first_line: int | None = None
     broken: CrateError | None = None
 
-    def break_off(self, error: CrateError) -> None:
+    def record_read_error(self, error: CrateError) -> None:
         """Record the error that prevents reading the rest of the file."""
         self.broken = error
         self.add_error(error, None)
@@ -77,4 +77,4 @@ class CopyProgress:
     #: Notices about guessed formats and, with ``ignore_errors``, the skipped rows.
     report: FileReport = field(default_factory=FileReport)
     #: For each column, a warning that its values may have been misinterpreted.
-    doubts: dict[str, str] = field(default_factory=dict)
+    column_warnings: dict[str, str] = field(default_factory=dict)

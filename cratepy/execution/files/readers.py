@@ -20,7 +20,7 @@ from cratepy import limits
 from cratepy.errors import OutcomeUnknown, PeerUnavailable, RequestTimeout
 from cratepy.execution.distributed.messages import KILL, Killed, KillJobs
 from cratepy.execution.results import Result
-from cratepy.execution.writes.values import values_of
+from cratepy.execution.writes.values import evaluate_constants
 from cratepy.model.plan import CompiledStatement, CopyFromPlan, StatementContext
 
 if TYPE_CHECKING:
@@ -40,7 +40,7 @@ class _Report(msgspec.Struct, frozen=True):
     warnings: tuple[str, ...]
 
 
-class Readers:
+class DistributedCopy:
     """Distributes a COPY FROM over its reader nodes.
 
     ``copy`` imports files within the running job. ``execute`` starts a new job for a share that another node has sent.
@@ -60,9 +60,9 @@ class Readers:
 
     async def copy_from(self, plan: CopyFromPlan, compiled: CompiledStatement, context: StatementContext) -> Result:
         """Run a COPY FROM on each of its reader nodes, and combine their row counts, summaries and warnings."""
-        from cratepy.execution.files.options import copy_options
+        from cratepy.execution.files.options import parse_copy_options
 
-        (uris,), options = values_of((plan.uris,), context), copy_options(plan.options, plan.format)
+        (uris,), options = evaluate_constants((plan.uris,), context), parse_copy_options(plan.options, plan.format)
         is_in_buckets = all(
             str(uri).startswith(("s3://", "az://")) for uri in (uris if isinstance(uris, list) else [uris])
         )
@@ -79,7 +79,7 @@ class Readers:
                 reports.append(_report(await self._copy(own, context)))
             else:
                 reports.append(
-                    await self._ask(node_id, _Share(replace(compiled, plan=own, may_recompile=False), context))
+                    await self._run_on_node(node_id, _Share(replace(compiled, plan=own, may_recompile=False), context))
                 )
 
         async with trio.open_nursery() as nursery:
@@ -93,7 +93,7 @@ class Readers:
             return Result(columns=compiled.columns, rows=summary, warnings=warnings)
         return Result(rowcount=sum(report.rowcount for report in reports), warnings=warnings)
 
-    async def _ask(self, node_id: str, share: _Share) -> _Report:
+    async def _run_on_node(self, node_id: str, share: _Share) -> _Report:
         """Make another node import its share of the files, and return its report.
 
         Cancelling this kills the remote job.

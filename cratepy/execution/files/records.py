@@ -20,7 +20,7 @@ import numpy as np
 
 from cratepy import limits
 from cratepy.errors import BadCopyFileFormat, CrateError
-from cratepy.execution.files.encodings import line_ends
+from cratepy.execution.files.encodings import count_line_ends
 from cratepy.records import dataclass
 
 _QUOTE: Final = ord('"')
@@ -49,14 +49,14 @@ def last_line_end(data: bytes, end: int | None = None) -> int:
     return max(newline, data.rfind(b"\r", newline, end) + 1)
 
 
-def behind_lines(data: bytes, count: int) -> int:
+def offset_after_lines(data: bytes, count: int) -> int:
     """Return the offset just after the first ``count`` lines, or after all complete lines if there are fewer."""
     match = re.match(rb"(?:[^\r\n]*+(?:\r\n|\n|\r)){0,%d}+" % count, data)
     assert match is not None, "the pattern also matches the empty string"
     return match.end()
 
 
-def csv_cut(data: bytes, delimiter: str) -> tuple[int, bool]:
+def find_chunk_end(data: bytes, delimiter: str) -> tuple[int, bool]:
     """Return the offset after the last complete CSV record (0 if there is none), and whether the quoting up to it is
     regular.
 
@@ -67,12 +67,12 @@ def csv_cut(data: bytes, delimiter: str) -> tuple[int, bool]:
         return last_line_end(data), True
     octets = np.frombuffer(data, dtype=np.uint8)
     quotes = np.flatnonzero(octets == _QUOTE)
-    edges = _edges(delimiter)
+    edges = _quote_neighbours(delimiter)
     opening, closing = quotes[::2], quotes[1::2]
     before = edges[octets[opening[1:] - 1 if opening[0] == 0 else opening - 1]]
     behind = edges[octets[closing[:-1] + 1 if len(closing) and closing[-1] == len(data) - 1 else closing + 1]]
     if not (before.all() and behind.all()):
-        return _irregular_cut(data, delimiter)
+        return _find_irregular_chunk_end(data, delimiter)
     end = len(data)
     while True:
         end = last_line_end(data, end)
@@ -83,7 +83,7 @@ def csv_cut(data: bytes, delimiter: str) -> tuple[int, bool]:
 
 
 @lru_cache(maxsize=8)
-def _edges(delimiter: str) -> np.ndarray[tuple[int], np.dtype[np.bool_]]:
+def _quote_neighbours(delimiter: str) -> np.ndarray[tuple[int], np.dtype[np.bool_]]:
     """Return a lookup table of the bytes that may be adjacent to a quote in regular CSV."""
     table: np.ndarray[tuple[int], np.dtype[np.bool_]] = np.zeros(256, dtype=np.bool_)
     table[[ord(delimiter), _QUOTE, ord("\n"), ord("\r")]] = True
@@ -92,39 +92,39 @@ def _edges(delimiter: str) -> np.ndarray[tuple[int], np.dtype[np.bool_]]:
 
 def misquoted_end(data: bytes, delimiter: str) -> int:
     """Return the offset after the line in which the first record has an unclosed quote."""
-    return _span(data.decode("latin-1"), 0, delimiter).end
+    return _find_record_span(data.decode("latin-1"), 0, delimiter).end
 
 
-def _irregular_cut(data: bytes, delimiter: str) -> tuple[int, bool]:
+def _find_irregular_chunk_end(data: bytes, delimiter: str) -> tuple[int, bool]:
     """Return the result of `find_chunk_end` for text with misplaced quotes, or harmless quotes inside
     unquoted cells.
     """
     text = data.decode("latin-1")  # One character per byte, so offsets are unchanged.
     some = _patterns(delimiter).some
-    place, is_regular = 0, True
+    offset, is_regular = 0, True
     while True:
         # Match a limited number of records at a time, because a running pattern holds the GIL.
-        match = some.match(text, place)
+        match = some.match(text, offset)
         assert match is not None, "the pattern also matches the empty string"
-        if match.end() > place:
-            place = match.end()
+        if match.end() > offset:
+            offset = match.end()
             continue
-        span = _span(text, place, delimiter)
-        if span.is_open or span.end == place or (span.end == len(text) and text[-1] not in "\r\n"):
-            return place, is_regular
-        place, is_regular = span.end, False
+        span = _find_record_span(text, offset, delimiter)
+        if span.is_open or span.end == offset or (span.end == len(text) and text[-1] not in "\r\n"):
+            return offset, is_regular
+        offset, is_regular = span.end, False
 
 
 # --- records ---------------------------------------------------------------------------------------------------------
 
 
-def records(text: str, delimiter: str, first_line: int, *, is_regular: bool) -> Iterator[Record]:
+def parse_records(text: str, delimiter: str, first_line: int, *, is_regular: bool) -> Iterator[Record]:
     """Yield the records of CSV text that ends at a record boundary, skipping empty lines.
 
     ``is_regular`` comes from `find_chunk_end`, and selects Python's faster CSV reader.
     """
     if not is_regular:
-        yield from _any_records(text, delimiter, first_line)
+        yield from _parse_irregular_records(text, delimiter, first_line)
         return
     written = ""
 
@@ -142,25 +142,25 @@ def records(text: str, delimiter: str, first_line: int, *, is_regular: bool) -> 
         line = first_line + reader.line_num
 
 
-def _any_records(text: str, delimiter: str, first_line: int) -> Iterator[Record]:
+def _parse_irregular_records(text: str, delimiter: str, first_line: int) -> Iterator[Record]:
     """Yield the records of CSV text with irregular quoting. A record with a misplaced quote carries an error."""
     cell = _patterns(delimiter).cell
-    place, line = 0, first_line
-    while place < len(text):
-        span = _span(text, place, delimiter)
-        record = text[place : span.end].rstrip("\r\n")
+    offset, line = 0, first_line
+    while offset < len(text):
+        span = _find_record_span(text, offset, delimiter)
+        record = text[offset : span.end].rstrip("\r\n")
         if span.misquoted is not None:
-            opens = line + line_ends(text[place : span.misquoted])
+            opens = line + count_line_ends(text[offset : span.misquoted])
             how = "never closes" if span.is_open else "does not close at the end of its cell"
             hint = "; say escape = '\\' if a backslash protects quotes" if '\\"' in record else ""
             yield Record(line, [], BadCopyFileFormat(f"A quote opens in line {opens} and {how}{hint}"))
         elif '"' in record:
-            yield Record(line, [_unquoted(value) for value in cell.findall(record)])
+            yield Record(line, [_unquote(value) for value in cell.findall(record)])
         elif record:
             cells = record.split(delimiter)
             yield Record(line, cells, is_blank=has_no_value(cells))
-        line += line_ends(text[place : span.end])
-        place = span.end
+        line += count_line_ends(text[offset : span.end])
+        offset = span.end
 
 
 def has_no_value(cells: Sequence[str]) -> bool:
@@ -168,7 +168,7 @@ def has_no_value(cells: Sequence[str]) -> bool:
     return not any(cells) or not "".join(cells).strip()
 
 
-def _unquoted(cell: str) -> str:
+def _unquote(cell: str) -> str:
     """Return the value of a CSV cell, removing its surrounding quotes and undoubling inner ones if it is quoted."""
     trimmed = cell.strip(" \t")
     return trimmed[1:-1].replace('""', '"') if trimmed[:1] == '"' else cell
@@ -187,10 +187,10 @@ class _Span:
     is_open: bool = False
 
 
-def _span(text: str, place: int, delimiter: str) -> _Span:
+def _find_record_span(text: str, offset: int, delimiter: str) -> _Span:
     """Return the extent of the record that begins at ``offset``."""
     patterns = _patterns(delimiter)
-    match = patterns.record.match(text, place)
+    match = patterns.record.match(text, offset)
     assert match is not None, "a record may be empty"
     end = match.end()
     if end == len(text):
@@ -225,14 +225,14 @@ def _patterns(delimiter: str) -> _Patterns:
     All are possessive, so matching takes linear time whatever the quoting.
     """
     d = re.escape(delimiter)
-    blanks = "[" + " \t".replace(delimiter, "") + "]*+"
-    quoted = rf'{blanks}"(?:[^"]++|"")*+"{blanks}(?=[{d}\r\n]|\Z)'
-    bare = rf'(?!{blanks}")[^{d}\r\n]*+'
+    spaces = "[" + " \t".replace(delimiter, "") + "]*+"
+    quoted = rf'{spaces}"(?:[^"]++|"")*+"{spaces}(?=[{d}\r\n]|\Z)'
+    bare = rf'(?!{spaces}")[^{d}\r\n]*+'
     cell = rf"(?:{quoted}|{bare})"
     strict = rf'(?:"(?:[^"]++|"")*+"(?=[{d}\r\n])|{bare})'
     return _Patterns(
         cell=re.compile(rf"(?:^|(?<={d})){cell}"),
         record=re.compile(rf"(?:{cell}(?:{d}{cell})*+)?"),
         some=re.compile(rf"(?:(?:{strict}{d})*+{strict}(?:\r\n|\n|\r)){{0,1000}}+"),
-        open=re.compile(rf'{blanks}"(?:[^"]++|"")*+\Z'),
+        open=re.compile(rf'{spaces}"(?:[^"]++|"")*+\Z'),
     )

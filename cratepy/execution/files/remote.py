@@ -20,10 +20,10 @@ from urllib.parse import unquote, urljoin
 
 from cratepy import limits
 from cratepy.errors import BadRequest, CrateError, RemoteFailed
-from cratepy.execution.outside import Outside
+from cratepy.execution.outside import ExternalAccessPolicy
 from cratepy.execution.store_proxy import StoreProxy
 from cratepy.execution.web import send_get
-from cratepy.model.masking import masked, masked_error, split_secrets
+from cratepy.model.masking import mask_error, mask_secrets, split_secrets
 from cratepy.storage.repository.environment import hide_cloud_variables
 
 BUCKET_SCHEMES: Final = ("s3", "az")
@@ -71,7 +71,7 @@ class _Download(io.RawIOBase):
         return self._position
 
     def readinto(self, buffer: Any) -> int:
-        with _told("the download"):
+        with _translate_errors("the download"):
             count = self._response.readinto(buffer)
         if not count and self._response.length:
             raise RemoteFailed(f"the server has broken off {self._response.length} bytes before the end")
@@ -86,22 +86,22 @@ class _Download(io.RawIOBase):
 class WebFile:
     """A file at an http or https URL. It is read with range requests if the server supports them."""
 
-    def __init__(self, url: str, outside: Outside) -> None:
+    def __init__(self, url: str, outside: ExternalAccessPolicy) -> None:
         self._url, self._outside = url, outside
-        with _told(url), self._get({"Range": "bytes=0-0"}) as first:
+        with _translate_errors(url), self._get({"Range": "bytes=0-0"}) as first:
             size = first.getheader("Content-Range", "").rpartition("/")[2]
             self._has_ranges = first.status != http.client.OK and size.isdecimal()
             self._version = first.getheader("ETag")
             self.size = int(size) if self._has_ranges else first.length or 0
 
     def open(self) -> IO[bytes]:
-        with _told(self._url):
+        with _translate_errors(self._url):
             raw = RangeReader(self.size, self._range) if self._has_ranges else _Download(self._get({}))
         return io.BufferedReader(raw)
 
     def _range(self, start: int, end: int) -> bytes:
         """Fetch a byte range. Return b"" if the file has changed or the server ignored the range."""
-        with _told(self._url), self._get({"Range": f"bytes={start}-{end - 1}"}) as response:
+        with _translate_errors(self._url), self._get({"Range": f"bytes={start}-{end - 1}"}) as response:
             is_same = response.status == http.client.PARTIAL_CONTENT and response.getheader("ETag") == self._version
             return response.read(end - start) if is_same else b""
 
@@ -113,15 +113,15 @@ class WebFile:
                 return response
             response.close()
             if response.status not in (301, 302, 303, 307, 308):
-                raise RemoteFailed(f"{masked(self._url)}: the server answers {response.status} {response.reason}")
+                raise RemoteFailed(f"{mask_secrets(self._url)}: the server answers {response.status} {response.reason}")
             url = urljoin(url, response.getheader("Location", ""))
-        raise RemoteFailed(f"{masked(self._url)}: more than {limits.REDIRECTS_MAX} redirects")
+        raise RemoteFailed(f"{mask_secrets(self._url)}: more than {limits.REDIRECTS_MAX} redirects")
 
 
 class Bucket:
     """A client for the S3 bucket or Azure container in a URI. ``path`` is the rest of that URI."""
 
-    def __init__(self, uri: str, settings: Mapping[str, str], outside: Outside) -> None:
+    def __init__(self, uri: str, settings: Mapping[str, str], outside: ExternalAccessPolicy) -> None:
         from obstore.store import AzureStore, S3Store
 
         scheme, _, rest = uri.partition("://")
@@ -130,7 +130,7 @@ class Bucket:
         endpoint = settings.get("endpoint", "")
         if ":" in name or scheme == "az":
             endpoint, (name, _, self.path) = name, self.path.partition("/")
-        self.uri = masked(uri.removesuffix(self.path))
+        self.uri = mask_secrets(uri.removesuffix(self.path))
         region = settings.get("region", "us-east-1")
         endpoint = endpoint or f"s3.{region}.amazonaws.com"
         endpoint = endpoint if "://" in endpoint else f"{settings.get('protocol', 'https')}://{endpoint}"
@@ -165,19 +165,19 @@ class Bucket:
             options |= {setting: value for setting, value in given.items() if value}
             options["skip_signature"] = not any(given.values())
         hide_cloud_variables()
-        with _told(self.uri):
+        with _translate_errors(self.uri):
             self._store: Any = (
                 S3Store(name, region=region, **options)
                 if scheme == "s3"
                 else AzureStore(name, account_name=address[1].partition(".")[0], **options)
             )
 
-    def matches(self) -> Iterator[Mapping[str, Any]]:
+    def list_matches(self) -> Iterator[Mapping[str, Any]]:
         """Yield the metadata (``path``, ``size``) of the objects that match the URI's path, which may contain
         wildcards.
         """
         pattern = "".join(_WILDCARDS.get(part) or re.escape(part) for part in re.split(r"(\*\*/?|\*)", self.path))
-        with _told(self.uri + self.path, self._proxy):
+        with _translate_errors(self.uri + self.path, self._proxy):
             if "*" not in self.path:
                 yield self._store.head(self.path)
                 return
@@ -188,19 +188,19 @@ class Bucket:
         unchanged = {"if_match": found["e_tag"]} if found["e_tag"] else {}
 
         def fetch(start: int, end: int) -> bytes:
-            with _told(self.uri + found["path"], self._proxy):
+            with _translate_errors(self.uri + found["path"], self._proxy):
                 return bytes(self._store.get(found["path"], options={"range": (start, end), **unchanged}).bytes())
 
         return io.BufferedReader(RangeReader(found["size"], fetch))
 
     def put(self, file: Path) -> None:
         """Upload a local file into the URI's path, keeping its file name."""
-        with _told(self.uri + self.path, self._proxy):
+        with _translate_errors(self.uri + self.path, self._proxy):
             self._store.put(f"{self.path.rstrip('/')}/{file.name}".lstrip("/"), file)
 
 
 @contextlib.contextmanager
-def _told(what: str, proxy: StoreProxy | None = None) -> Iterator[None]:
+def _translate_errors(what: str, proxy: StoreProxy | None = None) -> Iterator[None]:
     """Convert any exception in the block to RemoteFailed, with ``what`` as its subject and credentials masked.
 
     The client libraries have no common error class.
@@ -210,8 +210,10 @@ def _told(what: str, proxy: StoreProxy | None = None) -> Iterator[None]:
     except CrateError:
         raise
     except Exception as error:
-        reason = (proxy and proxy.failure()) or str(error).partition("\n\nDebug source:")[0] or type(error).__name__
+        reason = (
+            (proxy and proxy.last_failure()) or str(error).partition("\n\nDebug source:")[0] or type(error).__name__
+        )
         shown, secrets = split_secrets(what)
         raise RemoteFailed(
-            f"{shown}: {masked(masked_error(reason, secrets))[: limits.REPOSITORY_ERROR_CHARACTERS]}"
+            f"{shown}: {mask_secrets(mask_error(reason, secrets))[: limits.REPOSITORY_ERROR_CHARACTERS]}"
         ) from None

@@ -22,25 +22,25 @@ from cratepy.execution.engine.inputs import FileChunks, ParquetFiles
 from cratepy.execution.engine.parquet import decoded_type
 from cratepy.execution.file_reports import FileReport
 from cratepy.execution.files.blocks import ParsedBlock
-from cratepy.execution.files.cells import read_texts
-from cratepy.execution.files.chunks import Chunk, opened, parquet_file, read_chunks
-from cratepy.execution.files.csv_rows import CsvMemory, parse_csv
-from cratepy.execution.files.encodings import as_text
-from cratepy.execution.files.guessed_columns import keep_values, undo_parquet_casts
+from cratepy.execution.files.cells import convert_strings
+from cratepy.execution.files.chunks import Chunk, open_parquet, open_source_file, read_chunks
+from cratepy.execution.files.csv_rows import CsvParseState, parse_csv
+from cratepy.execution.files.encodings import decode_leniently
+from cratepy.execution.files.guessed_columns import fit_to_inferred_type, undo_parquet_casts
 from cratepy.execution.files.header import HEADER_BYTES
-from cratepy.execution.files.json_rows import json_memory, parse_json
-from cratepy.execution.files.options import CopyOptions, copy_options
+from cratepy.execution.files.json_rows import make_json_parse_state, parse_json
+from cratepy.execution.files.options import CopyOptions, parse_copy_options
 from cratepy.execution.files.parquet_rows import parse_parquet
-from cratepy.execution.files.path_columns import may_have_matches, read_folder_values, show_path
-from cratepy.execution.files.records import records
+from cratepy.execution.files.path_columns import display_path, may_have_matches, read_folder_values
+from cratepy.execution.files.records import parse_records
 from cratepy.execution.files.sources import SourceFile, find_files
-from cratepy.execution.outside import Outside
+from cratepy.execution.outside import ExternalAccessPolicy
 from cratepy.execution.writes.layout import TableLayout, make_layout
 from cratepy.execution.writes.values import column_of_raw_values, column_of_values, convert_raw
 from cratepy.model import compute as pc
 from cratepy.model.arrow import arrow_schema, arrow_type, stored_type
 from cratepy.model.external import FileColumn, FileTable
-from cratepy.model.guesses import as_guessed
+from cratepy.model.guesses import mark_as_guessed
 from cratepy.model.names import RelationName, quoted_name
 from cratepy.model.plan import StatementContext
 from cratepy.model.relations import ExternalScan, ScanColumn, output_columns
@@ -60,37 +60,42 @@ class FileScan:
     """One scan of a set of files. Only one thread at a time may advance `chunks`, but `parse_chunk` is thread-safe."""
 
     def __init__(
-        self, scan: ExternalScan, table: FileTable, context: StatementContext, outside: Outside, report: FileReport
+        self,
+        scan: ExternalScan,
+        table: FileTable,
+        context: StatementContext,
+        outside: ExternalAccessPolicy,
+        report: FileReport,
     ) -> None:
         self._report = report
         content = [column for column in table.columns if column.origin == "content"]
-        self._of_paths = {column.source: column for column in table.columns if column.origin != "content"}
+        self._path_columns = {column.source: column for column in table.columns if column.origin != "content"}
         self._scan, self._table, self._outside = scan, table, outside
         self._options = replace(
-            copy_options(table.options, None),
+            parse_copy_options(table.options, None),
             missing_words=table.missing_words,
             bulk_rows=limits.FILE_BATCH_ROWS,
             inferred_separators={c.source: c.decimal_separator for c in table.columns if c.decimal_separator},
             inferred_orders={c.source: c.date_order for c in table.columns if c.date_order},
         )
-        self._layout = layout_of(content, checked=_find_checked_columns(table, self._options.format))
+        self._layout = make_file_layout(content, checked=_find_checked_columns(table, self._options.format))
         self._strings = {column.source for column in table.columns if column.takes_strings_only}
         self._all = [column.source for column in content]
-        self._wanted = [c.source for c in scan.columns if c.source not in self._of_paths] or self._all[:1]
+        self._wanted = [c.source for c in scan.columns if c.source not in self._path_columns] or self._all[:1]
         if self._options.ignore_errors:
             # Which rows are skipped must not depend on the columns that a query happens to use.
             self._wanted = self._all
         ranges = [one for one in column_ranges(scan, context) if one.source not in table.converted]
-        self._ranges = [one for one in ranges if one.source not in self._of_paths]
-        self._path_ranges = [one for one in ranges if one.source in self._of_paths]
-        self._csv = CsvMemory()
+        self._ranges = [one for one in ranges if one.source not in self._path_columns]
+        self._path_ranges = [one for one in ranges if one.source in self._path_columns]
+        self._csv = CsvParseState()
 
     def chunks(self) -> Iterator[tuple[SourceFile, Chunk]]:
-        types = {source: column.type for source, column in self._of_paths.items()}
+        types = {source: column.type for source, column in self._path_columns.items()}
         for file in existing_files(self._table.uris, self._options, self._outside):
             if not may_have_matches(self._path_values(file), types, self._path_ranges):
                 continue
-            with in_file(file):
+            with prefix_errors_with_uri(file):
                 for chunk in read_chunks(file, self._options, self._wanted, self._ranges):
                     for notice in chunk.header.notices if chunk.header else ():
                         if notice not in self._table.notices:
@@ -100,8 +105,8 @@ class FileScan:
     def _path_values(self, file: SourceFile) -> dict[str, str | None]:
         folders = read_folder_values(file, self._options)
         return {
-            source: folders.get(source) if column.origin == "folder" else show_path(file)
-            for source, column in self._of_paths.items()
+            source: folders.get(source) if column.origin == "folder" else display_path(file)
+            for source, column in self._path_columns.items()
         }
 
     def for_engine(self, *, is_scanned_once: bool, decoded_bytes_max: int) -> ParquetFiles | FileChunks | None:
@@ -121,7 +126,7 @@ class FileScan:
             return None
         rows = self._table.rows or size // _ROW_BYTES
         return FileChunks(
-            lambda: (partial(self.batch, *found) for found in self.chunks()),
+            lambda: (partial(self.parse_chunk, *found) for found in self.chunks()),
             max(rows, limits.SMALL_FRAGMENT_ROWS_MAX + 1),
         )
 
@@ -134,42 +139,42 @@ class FileScan:
         table = self._table
         if self._options.format != "parquet" or table.missing_words or set(self._wanted) & set(table.converted):
             return None
-        if self._options.ignore_errors or any(column.source in self._of_paths for column in self._scan.columns):
+        if self._options.ignore_errors or any(column.source in self._path_columns for column in self._scan.columns):
             return None
         paths = tuple(file.path for file in files)
         if len(set(paths)) < len(paths) or len(paths) > limits.DECODED_FILES_MAX:
             return None
         schemas, rows, size = set(), 0, 0
         for file in files:
-            with in_file(file), opened(file) as raw, parquet_file(file, raw) as parquet:
+            with prefix_errors_with_uri(file), open_source_file(file) as raw, open_parquet(file, raw) as parquet:
                 schemas.add(_decoded_fields(parquet, self._wanted))
-                rows, size = rows + parquet.metadata.num_rows, size + _stored_bytes(parquet, self._wanted)
+                rows, size = rows + parquet.metadata.num_rows, size + _compressed_bytes(parquet, self._wanted)
             if size > bytes_max:
                 return None
         fields = schemas.pop()
         return None if schemas or fields is None else ParquetFiles(paths, pa.schema(fields), rows, self._ranges)
 
-    def batch(self, file: SourceFile, chunk: Chunk) -> pa.RecordBatch:
+    def parse_chunk(self, file: SourceFile, chunk: Chunk) -> pa.RecordBatch:
         """Parse a chunk and return the scan's columns as a batch.
 
         Failed rows raise an error, or are skipped with ``ignore_errors``.
         """
-        with in_file(file):
-            parsed = self._parsed(chunk)
+        with prefix_errors_with_uri(file):
+            parsed = self._parse_raw(chunk)
             values = dict(zip(parsed.targets, parsed.columns, strict=True))
             parsed.targets, parsed.absent = tuple(name for name in self._wanted if name in values), {}
             parsed.columns = [
-                self._with_nulls(name, values[name], is_csv=file.format == "csv") for name in parsed.targets
+                self._replace_null_words(name, values[name], is_csv=file.format == "csv") for name in parsed.targets
             ]
-            for place, column in enumerate(map(self._layout.column, parsed.targets)):
+            for index, column in enumerate(map(self._layout.column, parsed.targets)):
                 if column.is_guessed:
-                    keep_values(
-                        parsed, place, column, is_csv=file.format == "csv", spells=column.name not in self._strings
+                    fit_to_inferred_type(
+                        parsed, index, column, is_csv=file.format == "csv", stringifies=column.name not in self._strings
                     )
-            read_texts(parsed, self._layout, self._options, is_csv=file.format == "csv")
+            convert_strings(parsed, self._layout, self._options, is_csv=file.format == "csv")
             read = self._all if self._options.ignore_errors else [column.source for column in self._scan.columns]
             types = {c.source: c.type for c in self._table.columns} | {c.source: c.type for c in self._scan.columns}
-            arrays = {name: _array(parsed, name, types[name]) for name in read if name not in self._of_paths}
+            arrays = {name: _build_array(parsed, name, types[name]) for name in read if name not in self._path_columns}
             if not self._options.ignore_errors:
                 raise_first_error(parsed, self._hint(parsed))
             path_values = self._path_values(file)
@@ -201,14 +206,14 @@ class FileScan:
             return _UPLOAD_HINT.format(name=column.name, type=column.type.name)
         return _TYPES_HINT.format(name=quoted_name(column.name))
 
-    def _parsed(self, chunk: Chunk) -> ParsedBlock:
+    def _parse_raw(self, chunk: Chunk) -> ParsedBlock:
         layout = self._layout
         if not isinstance(chunk.data, bytes):
             parsed = parse_parquet(chunk.data, self._wanted, layout, chunk.first_line, unknown="ignored")
             undo_parquet_casts(parsed, chunk.data, layout)
             return parsed
         if chunk.header is None:
-            memory = json_memory(self._all, layout, needs_absent=False)
+            memory = make_json_parse_state(self._all, layout, needs_absent=False)
             memory.keeps_digits = not all(c.is_verified for c in self._table.columns if c.origin == "content")
             return parse_json(chunk, self._all, layout, memory, unknown="refused")
         # An unnamed column that was empty in the sample must stay empty in later rows.
@@ -216,7 +221,7 @@ class FileScan:
         wanted = self._wanted if set(names) & set(self._wanted) else self._all
         return parse_csv(chunk, names, wanted, layout, self._options, self._csv, unknown="refused")
 
-    def _with_nulls(self, name: str, values: Any, *, is_csv: bool) -> Any:
+    def _replace_null_words(self, name: str, values: Any, *, is_csv: bool) -> Any:
         """Replace the strings that mean NULL, such as ``n/a``, with NULL in one column's values."""
         if not self._options.missing_words:
             return values
@@ -243,14 +248,14 @@ def _decoded_fields(parquet: Any, wanted: Sequence[str]) -> tuple[tuple[str, pa.
     return None if any(kind is None for _, kind in fields) else fields
 
 
-def _stored_bytes(parquet: Any, wanted: Sequence[str]) -> int:
+def _compressed_bytes(parquet: Any, wanted: Sequence[str]) -> int:
     """Return the compressed size of the wanted columns of a Parquet file."""
-    places = [place for place, leaf in enumerate(parquet.schema) if leaf.path in wanted]
+    places = [index for index, leaf in enumerate(parquet.schema) if leaf.path in wanted]
     groups = map(parquet.metadata.row_group, range(parquet.metadata.num_row_groups))
-    return sum(group.column(place).total_compressed_size for group in groups for place in places)
+    return sum(group.column(index).total_compressed_size for group in groups for index in places)
 
 
-def _array(parsed: ParsedBlock, name: str, data_type: DataType) -> pa.Array:
+def _build_array(parsed: ParsedBlock, name: str, data_type: DataType) -> pa.Array:
     """Return a parsed column as an array of the given type (NULLs if it is missing), adding conversion errors to
     ``parsed``.
     """
@@ -285,13 +290,13 @@ def _find_checked_columns(table: FileTable, format: str | None) -> set[str]:
     return {column.source for column in columns if format != "csv" or not column.is_verified}
 
 
-def layout_of(columns: Sequence[FileColumn], checked: Collection[str] = ()) -> TableLayout:
+def make_file_layout(columns: Sequence[FileColumn], checked: Collection[str] = ()) -> TableLayout:
     """Build the table layout that the parsers need from a file's columns.
 
     The ``checked`` columns are marked as inferred.
     """
     plain = (ColumnDefinition(oid=oid, name=c.source, type=c.type) for oid, c in enumerate(columns, 1))
-    defined = tuple(as_guessed(column) if column.name in checked else column for column in plain)
+    defined = tuple(mark_as_guessed(column) if column.name in checked else column for column in plain)
     return make_layout(TableDefinition(name=RelationName("", "file"), uuid="", oid=0, columns=defined))
 
 
@@ -301,12 +306,12 @@ def csv_names(chunk: Chunk) -> list[str]:
     assert header is not None
     names = header.names
     if not names:
-        first = records(as_text(chunk.data[:HEADER_BYTES]), header.delimiter, 1, is_regular=False)
+        first = parse_records(decode_leniently(chunk.data[:HEADER_BYTES]), header.delimiter, 1, is_regular=False)
         names = ("",) * max((len(record.cells) for record in first), default=0)
     return [name or f"column{number}" + "_" * (f"column{number}" in names) for number, name in enumerate(names, 1)]
 
 
-def existing_files(uris: Sequence[str], options: CopyOptions, outside: Outside) -> list[SourceFile]:
+def existing_files(uris: Sequence[str], options: CopyOptions, outside: ExternalAccessPolicy) -> list[SourceFile]:
     """Return the files that the URIs match, raising the first error if one cannot be found or read."""
     files = find_files(uris, options, outside)
     for file in files:
@@ -324,11 +329,11 @@ def raise_first_error(parsed: ParsedBlock, hint: str = "") -> None:
         row = min(parsed.errors)
         error = parsed.errors[row]
         is_of_types = row in parsed.failed_columns or isinstance(error, ColumnUnknown)
-        raise type(error)(f"{parsed.place_of(row)}: {error.message}{hint if is_of_types else ''}")
+        raise type(error)(f"{parsed.error_location(row)}: {error.message}{hint if is_of_types else ''}")
 
 
 @contextlib.contextmanager
-def in_file(file: SourceFile) -> Iterator[None]:
+def prefix_errors_with_uri(file: SourceFile) -> Iterator[None]:
     """Prefix the message of any CrateError raised in the block with the file's URI."""
     try:
         yield

@@ -27,8 +27,8 @@ from cratepy import limits
 from cratepy.errors import BadRequest, CrateError, UnsupportedFeature
 from cratepy.execution.files.options import CopyOptions
 from cratepy.execution.files.remote import BUCKET_SCHEMES, Bucket, WebFile
-from cratepy.execution.outside import Outside
-from cratepy.model.masking import masked
+from cratepy.execution.outside import ExternalAccessPolicy
+from cratepy.model.masking import mask_secrets
 from cratepy.records import dataclass
 
 _WILDCARDS: Final = frozenset("*?[")
@@ -55,16 +55,16 @@ class SourceFile:
     error: CrateError | None = None
 
 
-def find_files(uris: Sequence[str], options: CopyOptions, outside: Outside) -> list[SourceFile]:
+def find_files(uris: Sequence[str], options: CopyOptions, outside: ExternalAccessPolicy) -> list[SourceFile]:
     """Return the files that the URIs match, in the order of the URIs and then by name.
 
     A URI that is unreadable or matches nothing gives an entry with ``error`` set.
     """
     found: list[SourceFile] = []
     for uri in uris:
-        shown = f"file://{uri}" if os.path.isabs(uri) else masked(uri)
+        shown = f"file://{uri}" if os.path.isabs(uri) else mask_secrets(uri)
         try:
-            files = list(islice(_files_of(uri, shown, options, outside), limits.COPY_FILES_MAX + 1))
+            files = list(islice(_expand_uri(uri, shown, options, outside), limits.COPY_FILES_MAX + 1))
         except CrateError as error:
             files = [SourceFile(uri=shown, error=error)]
         files = files or [SourceFile(uri=shown, error=BadRequest(f"Cannot find any URI matching: {shown}"))]
@@ -83,7 +83,7 @@ def _count_matched_folders(file: SourceFile, fixed: str) -> int:
     return max(0, path.count("/") - fixed.count("/"))
 
 
-def _files_of(uri: str, shown: str, options: CopyOptions, outside: Outside) -> Iterator[SourceFile]:
+def _expand_uri(uri: str, shown: str, options: CopyOptions, outside: ExternalAccessPolicy) -> Iterator[SourceFile]:
     scheme = "" if os.path.isabs(uri) or ":" not in uri else uri.partition(":")[0].lower()
     if uri in outside.uploads:
         body = outside.uploads[uri]
@@ -95,19 +95,19 @@ def _files_of(uri: str, shown: str, options: CopyOptions, outside: Outside) -> I
         yield SourceFile(uri=shown, open=web.open, size_bytes=web.size)
     elif scheme in BUCKET_SCHEMES:
         bucket = Bucket(uri, options.bucket, outside)
-        for found in bucket.matches():
+        for found in bucket.list_matches():
             yield SourceFile(uri=bucket.uri + found["path"], open=partial(bucket.open, found), size_bytes=found["size"])
     elif scheme not in ("", "file"):
         raise UnsupportedFeature(f"Cannot read {shown}: unknown scheme '{scheme}'")
     elif not os.path.isabs(path := unquote(re.sub("^[^:]*:(//[^/]*)?", "", uri)) if scheme else uri) or "\0" in path:
         raise BadRequest(f"Cannot read {uri}: the path of a file must be absolute")
     elif _WILDCARDS & set(path) and not os.path.isfile(path):
-        yield from (_local(f"file://{p}", p) for p in glob.iglob(path, recursive=True) if os.path.isfile(p))
+        yield from (_local_file(f"file://{p}", p) for p in glob.iglob(path, recursive=True) if os.path.isfile(p))
     else:
-        yield _local(shown, path)
+        yield _local_file(shown, path)
 
 
-def _local(uri: str, path: str) -> SourceFile:
+def _local_file(uri: str, path: str) -> SourceFile:
     """Return a `SourceFile` for a local path, with ``error`` set if it is not an accessible regular file."""
     try:
         status = os.stat(path)
@@ -118,7 +118,7 @@ def _local(uri: str, path: str) -> SourceFile:
     return SourceFile(uri=uri, open=lambda: Path(path).open("rb"), path=path, size_bytes=status.st_size)
 
 
-def _with_format(file: SourceFile, options: CopyOptions, outside: Outside) -> SourceFile:
+def _with_format(file: SourceFile, options: CopyOptions, outside: ExternalAccessPolicy) -> SourceFile:
     """Return the file with its format and delimiter set from the options, its magic number or its extension."""
     name = re.sub(r"\.(gz|gzip|zst|zstd)$", "", (file.path or file.uri.partition("?")[0]).lower())
     ending = os.path.splitext(name)[1]
@@ -132,10 +132,10 @@ def _with_format(file: SourceFile, options: CopyOptions, outside: Outside) -> So
     file = replace(
         file, format=options.format or found, delimiter=options.delimiter or ("\t" if ending == ".tsv" else None)
     )
-    return replace(file, open=partial(_seekable, file, outside)) if file.format == "parquet" else file
+    return replace(file, open=partial(_open_seekable, file, outside)) if file.format == "parquet" else file
 
 
-def _seekable(file: SourceFile, outside: Outside) -> IO[bytes]:
+def _open_seekable(file: SourceFile, outside: ExternalAccessPolicy) -> IO[bytes]:
     """Open a file for random access, downloading it to an anonymous temporary file if it is not seekable.
 
     Parquet needs this because its footer is read first.

@@ -9,7 +9,7 @@ import trio
 
 from cratepy import limits
 from cratepy.errors import Condition, ShardUnavailable, StaleRouting
-from cratepy.execution.access.primaries import primary_now
+from cratepy.execution.access.primaries import primary_nowait
 from cratepy.execution.access.searchable_copies import SearchableCopies
 from cratepy.execution.writes.requests import encode_rows
 from cratepy.model.mirrors import ChangeCursor, HashRange, Resize
@@ -63,7 +63,7 @@ class ChangeRequests:
 
     async def read(self, request: ReadChanges) -> ShardChanges:
         """Fetch one page of changes from the shard's primary, without retrying. Raises CrateError."""
-        node_id = self._primary(request).node_id
+        node_id = self._find_primary(request).node_id
         assert node_id is not None
         if node_id == self._cluster.node_id:
             return await self._on_read(node_id, request)
@@ -74,7 +74,7 @@ class ChangeRequests:
         except Condition as error:
             raise ShardUnavailable(f"shard {request.shard} of the source cannot be read: {error}") from error
 
-    def _primary(self, request: ReadChanges) -> ShardCopy:
+    def _find_primary(self, request: ReadChanges) -> ShardCopy:
         table = self._cluster.state.tables.get(request.table_uuid)
         primary = None if table is None else table.routing[request.shard].primary
         if primary is None:
@@ -82,20 +82,20 @@ class ChangeRequests:
         return primary
 
     async def _on_read(self, _source: str, request: ReadChanges) -> ShardChanges:
-        allocation_id = self._primary(request).allocation_id
-        copy = primary_now(self._cluster, self._store, request.table_uuid, request.shard, allocation_id)
+        allocation_id = self._find_primary(request).allocation_id
+        copy = primary_nowait(self._cluster, self._store, request.table_uuid, request.shard, allocation_id)
         try:
             if copy is not None:
-                await self._copies.settle((copy,))
-                page = await trio.to_thread.run_sync(_page, copy, request, limiter=self._threads)
-                if copy.is_leading:
+                await self._copies.wait_until_replicated((copy,))
+                page = await trio.to_thread.run_sync(_read_page, copy, request, limiter=self._threads)
+                if copy.is_primary:
                     return page
         except StaleRouting as error:
             raise ShardUnavailable(str(error)) from error
         raise ShardUnavailable(f"shard {request.shard} of the source has moved")
 
 
-def _page(copy: Shard, request: ReadChanges) -> ShardChanges:
+def _read_page(copy: Shard, request: ReadChanges) -> ShardChanges:
     """Read one page from the shard's change feed and encode it. The page has no cursor if the history was trimmed."""
     try:
         page = copy.changes.read(request.cursor, request.wanted)

@@ -40,32 +40,32 @@ class LocalMirrors:
         cluster: ClusterService,
         store: ShardStore,
         fetch: Callable[[MirrorSource, ReadChanges], Awaitable[ShardChanges]],
-        show_everywhere: Callable[[Shard], Awaitable[bool]],
+        wait_visible_on_replicas: Callable[[Shard], Awaitable[bool]],
     ) -> None:
         self._cluster = cluster
         self._store = store
         self._running: dict[Shard, ShardMirror] = {}
         #: Limits the pages in flight per subscription, so that a hanging publisher does not block other mirrors.
-        self._pages: WeakValueDictionary[str, trio.CapacityLimiter] = WeakValueDictionary()
-        self._has_news = trio.Event()
+        self._page_limiters: WeakValueDictionary[str, trio.CapacityLimiter] = WeakValueDictionary()
+        self._report_requested = trio.Event()
         self._services = MirrorServices(
             fetch=fetch,
             writer=PrimaryWriter(store=store, durability=Durability(store)),
-            show_everywhere=show_everywhere,
-            report=lambda: self._has_news.set(),
+            wait_visible_on_replicas=wait_visible_on_replicas,
+            request_report=lambda: self._report_requested.set(),
             poll_s=lambda: max(limits.MIRROR_POLL_S, len(self._running) / limits.MIRROR_POLLS_PER_S),
         )
 
     async def run(self) -> None:
         """Keep the running mirrors in line with the cluster state and report their checkpoints, until cancelled."""
         async with trio.open_nursery() as nursery:
-            nursery.start_soon(self._report)
+            nursery.start_soon(self._report_checkpoints)
             while True:
                 state = self._cluster.state
-                await self._follow(state, nursery)
+                await self._apply_state(state, nursery)
                 await self._cluster.wait_for(newer_than(state), timeout_s=math.inf)
 
-    def _wanted(self, state: ClusterState) -> dict[Shard, tuple[MirrorSource, ShardRouting]]:
+    def _find_mirrored_primaries(self, state: ClusterState) -> dict[Shard, tuple[MirrorSource, ShardRouting]]:
         """Return the local primaries that should be mirroring a source, each with its source and routing."""
         wanted = {}
         for uuid, table in state.tables.items():
@@ -78,9 +78,9 @@ class LocalMirrors:
                     wanted[copy] = source, routing
         return wanted
 
-    async def _follow(self, state: ClusterState, nursery: trio.Nursery) -> None:
+    async def _apply_state(self, state: ClusterState, nursery: trio.Nursery) -> None:
         """Stop the mirrors that are no longer wanted or whose source or term changed, and start the missing ones."""
-        wanted = self._wanted(state)
+        wanted = self._find_mirrored_primaries(state)
         terms = {copy: (source, routing.primary_term) for copy, (source, routing) in wanted.items()}
         for copy, mirror in list(self._running.items()):
             if terms.get(copy) != (mirror.source, mirror.primary_term):
@@ -88,7 +88,9 @@ class LocalMirrors:
                 await self._running.pop(copy).stop()
         for copy, (source, routing) in wanted.items():
             if copy not in self._running:
-                pages = self._pages.setdefault(source.subscription, trio.CapacityLimiter(limits.MIRROR_PAGES_IN_FLIGHT))
+                pages = self._page_limiters.setdefault(
+                    source.subscription, trio.CapacityLimiter(limits.MIRROR_PAGES_IN_FLIGHT)
+                )
                 self._running[copy] = ShardMirror(
                     copy,
                     source,
@@ -100,14 +102,14 @@ class LocalMirrors:
                 nursery.start_soon(self._running[copy].run)
             resize = None if source.subscription else state.tables[source.uuid].definition.resize
             if resize is not None:
-                self._running[copy].expect(resize.step)
+                self._running[copy].set_resize_step(resize.step)
 
-    async def _report(self) -> None:
+    async def _report_checkpoints(self) -> None:
         """Send changed checkpoints to the master, periodically or when a mirror asks for it, until cancelled."""
         while True:
             with trio.move_on_after(limits.MIRROR_CHECKPOINT_S):
-                await self._has_news.wait()
-            self._has_news = trio.Event()
+                await self._report_requested.wait()
+            self._report_requested = trio.Event()
             tables = self._cluster.state.tables
             reports = tuple(
                 MirrorReport(copy.table_uuid, copy.shard, mirror.primary_term, mirror.checkpoint)
@@ -125,4 +127,4 @@ class LocalMirrors:
                         error.message,
                     )
                     await trio.sleep(limits.SHARD_RETRY_S)
-                    self._has_news.set()
+                    self._report_requested.set()

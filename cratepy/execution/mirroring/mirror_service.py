@@ -21,7 +21,7 @@ from cratepy.execution.mirroring.local_mirrors import LocalMirrors
 from cratepy.execution.mirroring.publisher import Publisher
 from cratepy.execution.mirroring.resizing import Resizer
 from cratepy.execution.mirroring.subscriber import Subscriber
-from cratepy.execution.outside import Outside
+from cratepy.execution.outside import ExternalAccessPolicy
 from cratepy.model.mirrors import MirrorSource
 
 if TYPE_CHECKING:
@@ -39,11 +39,13 @@ class MirrorService:
         cluster: ClusterService,
         store: ShardStore,
         clock: Clock,
-        outside: Outside,
-        show_everywhere: Callable[[Shard], Awaitable[bool]],
+        outside: ExternalAccessPolicy,
+        wait_visible_on_replicas: Callable[[Shard], Awaitable[bool]],
     ) -> None:
         self._changes = ChangeRequests(cluster=cluster, store=store)
-        self._mirrors = LocalMirrors(cluster=cluster, store=store, fetch=self._fetch, show_everywhere=show_everywhere)
+        self._mirrors = LocalMirrors(
+            cluster=cluster, store=store, fetch=self._fetch, wait_visible_on_replicas=wait_visible_on_replicas
+        )
         self.resizer = Resizer(cluster=cluster, clock=clock)
         self.publisher = Publisher(cluster=cluster, changes=self._changes)
         self.subscriber = Subscriber(cluster=cluster, clock=clock, outside=outside)
@@ -59,5 +61,5 @@ class MirrorService:
     async def _fetch(self, source: MirrorSource, request: ReadChanges) -> ShardChanges:
         """Fetch a page of changes from the publisher of a subscription or, for a resize, from this cluster."""
         if source.subscription:
-            return await self.subscriber.changes(source.subscription, request)
+            return await self.subscriber.read_changes(source.subscription, request)
         return await self._changes.read(request)

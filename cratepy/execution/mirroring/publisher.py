@@ -44,7 +44,7 @@ class Publisher:
         self._cluster = cluster
         self._changes = changes
 
-    async def answer(self, text: str, user: str) -> str:
+    async def handle_request(self, text: str, user: str) -> str:
         """Execute a subscriber's JSON request as ``user`` and return the encoded reply. Raises CrateError."""
         try:
             request = _decode_request(text)
@@ -55,16 +55,16 @@ class Publisher:
         await self._cluster.require_master()
         state = self._cluster.state
         if isinstance(request, ListTables):
-            return await trio.to_thread.run_sync(lambda: _encoded(_table_list(state, request, user)))
+            return await trio.to_thread.run_sync(lambda: _encode_reply(_list_published_tables(state, request, user)))
         _check_readable(state, request, user)
-        return await trio.to_thread.run_sync(_encoded, await self._changes.read(request))
+        return await trio.to_thread.run_sync(_encode_reply, await self._changes.read(request))
 
 
-def _encoded(answer: PublishedTables | ShardChanges | None) -> str:
+def _encode_reply(answer: PublishedTables | ShardChanges | None) -> str:
     return base64.b64encode(msgspec.msgpack.encode(answer)).decode()
 
 
-def _table_list(state: ClusterState, request: ListTables, user: str) -> PublishedTables | None:
+def _list_published_tables(state: ClusterState, request: ListTables, user: str) -> PublishedTables | None:
     """Return the published tables that ``user`` may read, or None if the subscriber's list is current."""
     if request.known_version == state.version:
         return None
@@ -74,7 +74,7 @@ def _table_list(state: ClusterState, request: ListTables, user: str) -> Publishe
     withheld: list[str] = []
     for entry in state.tables.values():
         table = entry.definition
-        if not any(one.names(table) for one in publications):
+        if not any(one.includes(table) for one in publications):
             continue
         is_offered = any(one.offers(table, state.roles) for one in publications)
         if is_offered and access.may("DQL", table.name.schema, table.name.name):

@@ -38,11 +38,11 @@ class PublisherClient:
         self._first_host = 0
         self._is_closed = False
 
-    async def tables(self, request: ListTables) -> PublishedTables | None:
-        return await self._ask(request, _decode_tables)
+    async def list_tables(self, request: ListTables) -> PublishedTables | None:
+        return await self._request(request, _decode_tables)
 
-    async def changes(self, request: ReadChanges) -> ShardChanges:
-        return await self._ask(request, _decode_changes)
+    async def read_changes(self, request: ReadChanges) -> ShardChanges:
+        return await self._request(request, _decode_changes)
 
     def close(self) -> None:
         def close() -> None:
@@ -52,7 +52,7 @@ class PublisherClient:
 
         self._loop.call(close)
 
-    async def _ask(self, request: ListTables | ReadChanges, decode: Callable[[bytes], _T]) -> _T:
+    async def _request(self, request: ListTables | ReadChanges, decode: Callable[[bytes], _T]) -> _T:
         async def ask() -> _T:
             return decode(base64.b64decode(await self._read(msgspec.json.encode(request).decode())))
 

@@ -14,7 +14,7 @@ import trio
 
 from cratepy import limits
 from cratepy.clock import Clock
-from cratepy.cluster.resizes import failure_of, waits_for
+from cratepy.cluster.resizes import describe_resize_wait, find_resize_failure
 from cratepy.errors import CrateError, RequestTimeout, ResizeFailed
 from cratepy.execution.access.primary_routing import newer_than
 from cratepy.execution.commands.statements import run_command
@@ -90,7 +90,7 @@ class Resizer:
         """Submit the next step of a resize if one is due: abort after a failure, unseal after a timeout, or seal the
         source.
         """
-        failure, missing = failure_of(state, resize), waits_for(state, source)
+        failure, missing = find_resize_failure(state, resize), describe_resize_wait(state, source)
         is_late = waited_s >= limits.RESIZE_SEAL_S
         if failure:
             logger.warning("resizing %s to %d shards failed: %s", source.name, resize.shards, failure)

@@ -29,7 +29,7 @@ from cratepy.model.subcolumns import subcolumns_of
 from cratepy.model.types import DOUBLE, innermost
 from cratepy.records import dataclass
 from cratepy.storage.blocks import ID, VERSION
-from cratepy.storage.change_feed import DOUBLE_LEAVES
+from cratepy.storage.change_feed import DOUBLE_SUBCOLUMNS
 from cratepy.storage.ids import IdArray
 from cratepy.storage.operations import WriteBatch
 from cratepy.storage.shard import Shard
@@ -45,9 +45,9 @@ class MirrorServices:
     #: Fetches a page of changes from the source. Raises CrateError.
     fetch: Callable[[MirrorSource, ReadChanges], Awaitable[ShardChanges]]
     writer: PrimaryWriter
-    show_everywhere: Callable[[Shard], Awaitable[bool]]
+    wait_visible_on_replicas: Callable[[Shard], Awaitable[bool]]
     #: Requests that changed checkpoints be reported to the master immediately.
-    report: Callable[[], None]
+    request_report: Callable[[], None]
     poll_s: Callable[[], float]
 
 
@@ -73,7 +73,7 @@ class ShardMirror:
         self.primary_term = primary_term
         self._scope = trio.CancelScope()
         self._has_stopped = trio.Event()
-        self._pages = pages
+        self._page_limiter = pages
         self._services = services
         self._woken = trio.Event()
         own = copy.definition
@@ -86,7 +86,7 @@ class ShardMirror:
             )
         ]
         if checkpoint is None or not self._can_resume(checkpoint):
-            checkpoint = self._beginning()
+            checkpoint = self._make_initial_checkpoint()
         #: The progress so far. Everything that it covers is durable on all in-sync copies.
         self.checkpoint = checkpoint
         #: The latest step of the resize that this node knows of.
@@ -101,12 +101,12 @@ class ShardMirror:
         has_cursors = checkpoint.source_uuid == self.source.uuid and len(checkpoint.cursors) == len(self._source_shards)
         return has_cursors and self.copy.changes.has(checkpoint.written)
 
-    def _beginning(self) -> MirrorCheckpoint:
+    def _make_initial_checkpoint(self) -> MirrorCheckpoint:
         """Return a checkpoint that copies everything from the start and treats all existing rows as stale."""
         end = self.copy.changes.end
         return MirrorCheckpoint(source_uuid=self.source.uuid, written=end, stale_until=end.seq_no)
 
-    def expect(self, step: int) -> None:
+    def set_resize_step(self, step: int) -> None:
         """Record the resize's current step and wake the mirror if it changed, because clients may be waiting for it to
         catch up.
         """
@@ -124,7 +124,7 @@ class ShardMirror:
                     has_more = await self._pull()
                 except (CrateError, StaleRouting) as error:
                     pause_s = retry_s = min(2 * retry_s, limits.MIRROR_RETRY_MAX_S)
-                    self._note_problem(error, is_lasting=retry_s == limits.MIRROR_RETRY_MAX_S)
+                    self._record_problem(error, is_lasting=retry_s == limits.MIRROR_RETRY_MAX_S)
                 else:
                     retry_s = limits.MIRROR_RETRY_FIRST_S
                     is_behind = self.checkpoint.caught_up < self._step
@@ -138,24 +138,24 @@ class ShardMirror:
         self._scope.cancel()
         await self._has_stopped.wait()
 
-    def _note_problem(self, error: Exception, *, is_lasting: bool) -> None:
+    def _record_problem(self, error: Exception, *, is_lasting: bool) -> None:
         """Log the error and record it in the checkpoint, if it is persistent or caused by a full disk."""
         is_flooded = self.copy.definition.settings.get("blocks.read_only_allow_delete") is True
         lacks_space = isinstance(error, DiskFull) or is_flooded
         if (is_lasting or lacks_space) and str(error) != self.checkpoint.problem:
             logger.warning("%s cannot copy changes: %s", self.copy, error)
             self.checkpoint = replace(self.checkpoint, problem=str(error), lacks_space=lacks_space)
-            self._services.report()
+            self._services.request_report()
 
     async def _pull(self) -> bool:
         """Apply one page from each source shard. Return True if more pages are waiting."""
         steps = []
         for shard in self._source_shards:
-            async with self._pages:
+            async with self._page_limiter:
                 steps.append(await self._pull_page(shard))
         if self.checkpoint.problem:
             self.checkpoint = replace(self.checkpoint, problem="", lacks_space=False)
-            self._services.report()
+            self._services.request_report()
         if None in steps:
             return True
         await self._delete_stale_rows()
@@ -163,10 +163,10 @@ class ShardMirror:
         if step > self.checkpoint.caught_up:
             # Queries that switch to this shard must see at least what queries on the source saw.
             await trio.to_thread.run_sync(self.copy.refresh)
-            if not await self._services.show_everywhere(self.copy):
+            if not await self._services.wait_visible_on_replicas(self.copy):
                 raise StaleRouting(f"{self.copy} is no longer the primary")
             self.checkpoint = replace(self.checkpoint, caught_up=step)
-            self._services.report()
+            self._services.request_report()
         return False
 
     async def _pull_page(self, shard: int) -> int | None:
@@ -180,17 +180,17 @@ class ShardMirror:
         page = await self._services.fetch(self.source, request)
         if page.cursor is None:
             logger.warning("%s missed changes of its source and will copy all rows again", self.copy)
-            self.checkpoint = self._beginning()
-            self._services.report()
+            self.checkpoint = self._make_initial_checkpoint()
+            self._services.request_report()
             return None
         if cursor is None:
             # Save a cursor first: if the page is written and then fails, later deletes of its rows must still arrive.
             cursors = {**self.checkpoint.cursors, shard: replace(page.cursor, rows=-1)}
             self.checkpoint = replace(self.checkpoint, cursors=cursors)
         if page.deleted:
-            await self._write(self._batch("delete", page.deleted))
+            await self._write(self._make_batch("delete", page.deleted))
         if page.rows is not None:
-            await self._write(await trio.to_thread.run_sync(self._rows, page.rows))
+            await self._write(await trio.to_thread.run_sync(self._decode_rows, page.rows))
         cursors = {**self.checkpoint.cursors, shard: page.cursor}
         done = sum((c.rows + 2) / (c.seen.seq_no + 2) for c in cursors.values()) / len(self._source_shards)
         self.checkpoint = replace(self.checkpoint, cursors=cursors, percent=round(100 * done, 1))
@@ -200,7 +200,7 @@ class ShardMirror:
             return 0
         return page.resize.step if page.resize is not None and page.resize.mirror_uuid == self.copy.table_uuid else -1
 
-    def _rows(self, encoded: bytes) -> WriteBatch:
+    def _decode_rows(self, encoded: bytes) -> WriteBatch:
         """Decode and validate the rows of a page, and return them as a write batch.
 
         Raises StaleRouting if the source has different columns, which means that one side has not applied a schema
@@ -210,7 +210,9 @@ class ShardMirror:
             page = decode_rows(encoded)
             page.validate(full=True)
             ids, versions, rows = page.column(ID), page.column(VERSION), page.drop_columns([ID, VERSION])
-            doubles = msgspec.json.decode((page.schema.metadata or {}).get(DOUBLE_LEAVES, b"[]"), type=frozenset[str])
+            doubles = msgspec.json.decode(
+                (page.schema.metadata or {}).get(DOUBLE_SUBCOLUMNS, b"[]"), type=frozenset[str]
+            )
         except (pa.ArrowException, msgspec.DecodeError, OSError, KeyError, StopIteration) as error:
             raise BadRequest(f"the source has sent rows that cannot be read: {error}") from error
         if (ids.type, versions.type) != (pa.string(), pa.int64()) or ids.null_count or versions.null_count or not ids:
@@ -218,12 +220,12 @@ class ShardMirror:
         types = {f"c{column.oid}": stored_type(column.type) for column in self.copy.definition.columns}
         # A segment written before an object key is widened to double here would truncate that sub-column's fractions
         # permanently.
-        lacks_doubles = doubles and not doubles <= _double_leaves(self.copy.definition)
+        lacks_doubles = doubles and not doubles <= _find_double_subcolumns(self.copy.definition)
         if lacks_doubles or any(types.get(field.name) != field.type for field in rows.schema):
             raise StaleRouting(f"the source has other columns than {self.copy.definition.name}")
-        return self._batch("index", IdArray(ids), rows.replace_schema_metadata(None), versions.to_numpy().tolist())
+        return self._make_batch("index", IdArray(ids), rows.replace_schema_metadata(None), versions.to_numpy().tolist())
 
-    def _batch(
+    def _make_batch(
         self,
         kind: Literal["index", "delete"],
         ids: list[str] | IdArray,
@@ -245,11 +247,11 @@ class ShardMirror:
         until = self.checkpoint.stale_until
         if until >= 0:
             while ids := await trio.to_thread.run_sync(lambda: self.copy.changes.oldest_ids(until=until)):
-                await self._write(self._batch("delete", ids))
+                await self._write(self._make_batch("delete", ids))
             self.checkpoint = replace(self.checkpoint, stale_until=-1)
 
 
-def _double_leaves(definition: TableDefinition) -> set[str]:
+def _find_double_subcolumns(definition: TableDefinition) -> set[str]:
     """Return the physical names of the table's sub-columns that hold doubles."""
     leaves = (leaf for column in definition.columns for leaf in subcolumns_of(column))
     return {leaf.source for leaf in leaves if innermost(leaf.type) == DOUBLE}

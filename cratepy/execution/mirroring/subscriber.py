@@ -18,11 +18,11 @@ from cratepy.errors import CrateError, SubscriptionUnknown
 from cratepy.execution.access.primary_routing import newer_than
 from cratepy.execution.mirroring.change_requests import ReadChanges, ShardChanges
 from cratepy.execution.mirroring.publisher import ListTables
-from cratepy.execution.outside import Outside
+from cratepy.execution.outside import ExternalAccessPolicy
 from cratepy.execution.results import Result
 from cratepy.model.commands import CreateSubscription, SyncSubscription
 from cratepy.model.plan import SubscribePlan
-from cratepy.model.publications import Subscription, publisher_address
+from cratepy.model.publications import Subscription, parse_publisher_address
 
 if TYPE_CHECKING:
     from cratepy.cluster.service import ClusterService
@@ -35,7 +35,7 @@ logger = logging.getLogger(__name__)
 class Subscriber:
     """Manages this node's connections to publishers and keeps the subscribed tables in line with the publications."""
 
-    def __init__(self, *, cluster: ClusterService, clock: Clock, outside: Outside) -> None:
+    def __init__(self, *, cluster: ClusterService, clock: Clock, outside: ExternalAccessPolicy) -> None:
         self._outside = outside
         self._cluster = cluster
         self._clock = clock
@@ -52,7 +52,7 @@ class Subscriber:
             id=self._clock.new_id(),
             name=plan.name,
             owner=user,
-            address=publisher_address(connection),
+            address=parse_publisher_address(connection),
             publications=plan.publications,
             is_enabled=plan.is_enabled,
         )
@@ -60,7 +60,7 @@ class Subscriber:
         if plan.is_enabled:
             client = await self._new_client(subscription)
             try:
-                published = await client.tables(ListTables(publications=plan.publications))
+                published = await client.list_tables(ListTables(publications=plan.publications))
             finally:
                 client.close()
         await self._cluster.submit(CreateSubscription(subscription=subscription, published=published))
@@ -68,12 +68,12 @@ class Subscriber:
             return Result(rowcount=1, warnings=("Some published tables are left out for lack of privileges on them",))
         return Result(rowcount=1)
 
-    async def changes(self, name: str, request: ReadChanges) -> ShardChanges:
+    async def read_changes(self, name: str, request: ReadChanges) -> ShardChanges:
         """Fetch a page of changes from the publisher of the named subscription. Raises CrateError."""
         subscription = self._cluster.state.subscriptions.get(name)
         if subscription is None:
             raise SubscriptionUnknown(f"Subscription '{name}' unknown")
-        return await (await self._client(subscription)).changes(request)
+        return await (await self._get_client(subscription)).read_changes(request)
 
     async def run(self) -> None:
         """Run a polling task for each enabled subscription and close the clients of the others, until cancelled."""
@@ -100,7 +100,7 @@ class Subscriber:
                     version = await self._sync(subscription, version) if self._cluster.is_master else -1
                 except CrateError as error:
                     version = -1
-                    await self._note_problem(subscription, error.message)
+                    await self._record_problem(subscription, error.message)
                 await trio.sleep(limits.PUBLISHER_WATCH_S)
 
     async def _sync(self, subscription: Subscription, version: int) -> int:
@@ -108,19 +108,19 @@ class Subscriber:
 
         Return the version that is now fully applied, or -1 if something has to be retried.
         """
-        client = await self._client(subscription)
-        published = await client.tables(ListTables(publications=subscription.publications, known_version=version))
+        client = await self._get_client(subscription)
+        published = await client.list_tables(ListTables(publications=subscription.publications, known_version=version))
         if published is None:
             return version
         await self._cluster.submit(SyncSubscription(name=subscription.name, id=subscription.id, published=published))
-        return -1 if self._problem(subscription) else published.version
+        return -1 if self._get_problem(subscription) else published.version
 
-    def _problem(self, subscription: Subscription) -> str:
+    def _get_problem(self, subscription: Subscription) -> str:
         return self._cluster.state.subscriptions.get(subscription.name, subscription).problem
 
-    async def _note_problem(self, subscription: Subscription, problem: str) -> None:
+    async def _record_problem(self, subscription: Subscription, problem: str) -> None:
         """Log a subscription's problem and store it in the cluster state, unless it is already there."""
-        if problem != self._problem(subscription):
+        if problem != self._get_problem(subscription):
             logger.warning("subscription [%s]: %s", subscription.name, problem)
             try:
                 await self._cluster.submit(
@@ -133,7 +133,7 @@ class Subscriber:
                     error.message,
                 )
 
-    async def _client(self, subscription: Subscription) -> PublisherClient:
+    async def _get_client(self, subscription: Subscription) -> PublisherClient:
         known = self._clients.get(subscription.id)
         return known or self._clients.setdefault(subscription.id, await self._new_client(subscription))
 

@@ -35,7 +35,7 @@ class Balancer:
         self._cluster = cluster
         self._workers = workers
         #: The number of unsuccessful attempts for each relocation (table uuid, shard, target node).
-        self._begun: Counter[tuple[str, int, str]] = Counter()
+        self._attempts: Counter[tuple[str, int, str]] = Counter()
         self._nodes: Mapping[str, NodeInfo] = {}
         self._full_disks: Mapping[str, str] = {}
 
@@ -50,15 +50,15 @@ class Balancer:
 
     async def _balance(self, state: ClusterState) -> None:
         if (state.nodes, state.full_disks) != (self._nodes, self._full_disks):
-            self._begun.clear()
+            self._attempts.clear()
             self._nodes, self._full_disks = state.nodes, state.full_disks
-        for key in [key for key in self._begun if _is_over(state, *key)]:
-            del self._begun[key]
-        moves = await self._workers.compute(next_moves, state, self._is_hopeless)
+        for key in [key for key in self._attempts if _is_relocation_finished(state, *key)]:
+            del self._attempts[key]
+        moves = await self._workers.compute(next_moves, state, self._has_exhausted_retries)
         if not moves:
             return
         for move in moves:
-            self._begun[move.table_uuid, move.shard, move.node_id] += 1
+            self._attempts[move.table_uuid, move.shard, move.node_id] += 1
             table, node = state.tables[move.table_uuid], state.nodes[move.node_id]
             logger.info("relocating shard [%s][%d] to node %s", table.definition.name, move.shard, node.name)
         try:
@@ -66,11 +66,11 @@ class Balancer:
         except CrateError as error:
             logger.warning("could not start relocating shards: %s", error.message)
 
-    def _is_hopeless(self, move: CopyMove) -> bool:
-        return self._begun[move.table_uuid, move.shard, move.node_id] >= limits.ALLOCATION_RETRIES_MAX
+    def _has_exhausted_retries(self, move: CopyMove) -> bool:
+        return self._attempts[move.table_uuid, move.shard, move.node_id] >= limits.ALLOCATION_RETRIES_MAX
 
 
-def _is_over(state: ClusterState, table_uuid: str, shard: int, node_id: str) -> bool:
+def _is_relocation_finished(state: ClusterState, table_uuid: str, shard: int, node_id: str) -> bool:
     """Return True if the shard has a started copy on the node, or its table was dropped."""
     table = state.tables.get(table_uuid)
     return table is None or any(

@@ -31,7 +31,7 @@ logger = logging.getLogger(__name__)
 _Missing = tuple[str, str]
 
 
-class DelayedCopies:
+class DelayedAllocator:
     """The background task on the master that reallocates replicas once their delay has expired."""
 
     def __init__(self, *, cluster: ClusterService, clock: Clock) -> None:
@@ -53,7 +53,7 @@ class DelayedCopies:
                     gateway.open()
                 continue
             if known is not state:
-                since, known = {missing: since.get(missing, now) for missing in _missing(state)}, state
+                since, known = {missing: since.get(missing, now) for missing in _find_missing_replicas(state)}, state
             await self._allocate([missing for missing, at in since.items() if now - at >= _delay_s(state, missing[0])])
 
     async def _allocate(self, due: list[_Missing]) -> None:
@@ -68,7 +68,7 @@ class DelayedCopies:
                 logger.warning("could not reallocate replicas, will retry: %s", error.message)
 
 
-def _missing(state: ClusterState) -> Iterator[_Missing]:
+def _find_missing_replicas(state: ClusterState) -> Iterator[_Missing]:
     """Yield (table uuid, node id) for each replica that is unassigned because its node left and is still absent."""
     for uuid, table in state.tables.items():
         for routing in table.routing:

@@ -41,16 +41,16 @@ class DiskReporter:
             if me not in state.nodes or not state.nodes[me].is_data or not self._cluster.has_master:
                 continue
             try:
-                usage = await self._workers.files(shutil.disk_usage, self._path)
+                usage = await self._workers.run_file_io(shutil.disk_usage, self._path)
             except OSError as error:
                 logger.warning("could not read the disk usage: %s", error)
                 continue
             # Space reserved for root counts as neither used nor free, as in df's percentage.
             level = ["", *levels_reached(state, total=usage.used + usage.free, free=usage.free)][-1]
             if level != state.full_disks.get(me, ""):
-                await self._tell(level)
+                await self._report_level(level)
 
-    async def _tell(self, level: str) -> None:
+    async def _report_level(self, level: str) -> None:
         logger.warning("the disk is %s", f"above the {level} watermark" if level else "below all watermarks again")
         try:
             await self._cluster.submit(DiskFilled(self._cluster.node_id, level))

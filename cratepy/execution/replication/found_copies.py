@@ -65,10 +65,10 @@ class FoundCopyReporter:
 
         Return False if the report has to be retried.
         """
-        if self._cluster.transport.messages(state.master_id or "") < _MESSAGES_NEEDED:
+        if self._cluster.transport.message_version(state.master_id or "") < _MESSAGES_NEEDED:
             return False
         try:
-            found = await self._workers.files(self._find_copies, lost)
+            found = await self._workers.run_file_io(self._find_copies, lost)
             if found:
                 await self._cluster.submit(CopiesFound(self._cluster.node_id, found))
         except (CrateError, OSError) as error:

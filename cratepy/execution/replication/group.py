@@ -1,7 +1,7 @@
 """Tracks the replicas of one shard on its primary, and computes the global checkpoint from their local checkpoints.
 
 The inputs are the shard's routing and the replies of the replicas. The result goes to the shard's
-:class:`~cratepy.storage.confirmation.Confirmation`. Two rules ensure that no acknowledged write is lost:
+:class:`~cratepy.storage.confirmation.GlobalCheckpoint`. Two rules ensure that no acknowledged write is lost:
 
 - Every copy in the cluster state's ``in_sync`` set is tracked, even if it does not respond or has no node. Only the
   master can remove it from the set, and until then the global checkpoint does not advance.
@@ -13,11 +13,11 @@ from __future__ import annotations
 
 from collections.abc import Callable, Collection
 
-from cratepy.storage.confirmation import EVERYTHING, Confirmation
+from cratepy.storage.confirmation import NO_REPLICAS, GlobalCheckpoint
 from cratepy.storage.shard import Shard
 
 
-class CopyGroup:
+class ReplicationGroup:
     """A primary's view of its replicas: which are tracked, and the local checkpoint of each.
 
     Use only on the event loop.
@@ -31,22 +31,22 @@ class CopyGroup:
         """
         self.shard = shard
         self.primary_term = primary_term
-        self.confirmation = Confirmation(on_wanted=on_wanted)
-        self.confirmation.begin(confirmed)
+        self.confirmation = GlobalCheckpoint(on_wanted=on_wanted)
+        self.confirmation.start_tracking(confirmed)
         #: The local checkpoint that each replica reported: the last operation on its disk.
-        self._reached: dict[str, int] = {}
+        self._local_checkpoints: dict[str, int] = {}
         #: The replicas that the cluster state lists as in-sync.
         self.in_sync: frozenset[str] = frozenset()
         #: Replicas that have caught up, or are about to, but that the cluster state does not list as in-sync yet.
         self._joining: set[str] = set()
-        shard.replication.confirm_with(self.confirmation)
+        shard.replication.set_global_checkpoint(self.confirmation)
 
     def end(self, failure: BaseException) -> None:
         """Detach the group from the shard and end pending waits with ``failure``.
 
         Called when the primary is demoted or has no replicas left.
         """
-        self.shard.replication.confirm_with(None)
+        self.shard.replication.set_global_checkpoint(None)
         self.confirmation.end(failure)
 
     def update(self, in_sync: Collection[str], copies: Collection[str]) -> None:
@@ -56,54 +56,56 @@ class CopyGroup:
         """
         self.in_sync = frozenset(in_sync)
         self._joining = (self._joining & {*copies}) - self.in_sync
-        self._reached = {name: reached for name, reached in self._reached.items() if name in {*in_sync, *copies}}
+        self._local_checkpoints = {
+            name: reached for name, reached in self._local_checkpoints.items() if name in {*in_sync, *copies}
+        }
         self._advance()
 
-    def forget(self, allocation_id: str) -> None:
+    def forget_replica(self, allocation_id: str) -> None:
         """Discard the progress of a replica that was marked stale or removed.
 
         It is tracked again when the cluster state lists it as in-sync, or after :meth:`start_tracking`.
         """
         self._joining.discard(allocation_id)
-        self._reached.pop(allocation_id, None)
+        self._local_checkpoints.pop(allocation_id, None)
 
-    def reach(self, allocation_id: str, seq_no: int) -> None:
+    def update_local_checkpoint(self, allocation_id: str, seq_no: int) -> None:
         """Record that the replica has all operations up to ``seq_no`` on its disk, and advance the
         global checkpoint.
         """
-        self._reached[allocation_id] = seq_no
+        self._local_checkpoints[allocation_id] = seq_no
         self._advance()
 
-    def reached(self, allocation_id: str) -> int:
+    def get_local_checkpoint(self, allocation_id: str) -> int:
         """Return the local checkpoint that the replica last reported, or -1."""
-        return self._reached.get(allocation_id, -1)
+        return self._local_checkpoints.get(allocation_id, -1)
 
-    def count(self, allocation_id: str) -> int:
+    def start_tracking(self, allocation_id: str) -> int:
         """Make writes wait for this replica. Return the seq_no it must reach before the master may mark it in-sync."""
         if allocation_id not in self.in_sync:
             self._joining.add(allocation_id)
         last_seq_no = self.shard.last_seq_no
-        self.confirmation.begin(last_seq_no)
+        self.confirmation.start_tracking(last_seq_no)
         return last_seq_no
 
     def _advance(self) -> None:
         """Recompute the global checkpoint, and release the in-memory history that every replica has received."""
-        reached = min((self._reached.get(name, -1) for name in self.counted), default=EVERYTHING)
+        reached = min((self._local_checkpoints.get(name, -1) for name in self.tracked), default=NO_REPLICAS)
         self.confirmation.advance(reached)
-        if self._reached:
-            self.shard.replication.forget_history(min(self._reached.values()))
+        if self._local_checkpoints:
+            self.shard.replication.trim_feed(min(self._local_checkpoints.values()))
 
     @property
-    def counted(self) -> frozenset[str]:
+    def tracked(self) -> frozenset[str]:
         """The allocation ids of the replicas that writes wait for."""
         return self.in_sync | self._joining
 
     @property
-    def confirmed(self) -> int:
+    def global_checkpoint(self) -> int:
         """The global checkpoint: the last operation that is durable on every in-sync copy, including the primary."""
         return min(self.confirmation.seq_no, self.shard.durable_seq_no)
 
-    def behind(self) -> list[str]:
+    def find_lagging_replicas(self) -> list[str]:
         """Return the tracked replicas that a pending write is still waiting for."""
-        awaited = self.confirmation.awaited
-        return [name for name in sorted(self.counted) if self._reached.get(name, -1) < awaited]
+        awaited = self.confirmation.last_awaited
+        return [name for name in sorted(self.tracked) if self._local_checkpoints.get(name, -1) < awaited]

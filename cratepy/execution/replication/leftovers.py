@@ -13,7 +13,7 @@ import trio
 
 from cratepy import limits
 from cratepy.execution.cpu import Workers
-from cratepy.execution.distributed.runs import RunTable
+from cratepy.execution.distributed.runs import QueryRegistry
 from cratepy.model.state import ClusterState
 
 if TYPE_CHECKING:
@@ -23,23 +23,23 @@ if TYPE_CHECKING:
 logger = logging.getLogger(__name__)
 
 
-class Leftovers:
+class StaleCopyCleaner:
     """The background task that deletes the shard copies on this node's disk that are no longer needed."""
 
-    def __init__(self, *, cluster: ClusterService, store: ShardStore, workers: Workers, runs: RunTable) -> None:
+    def __init__(self, *, cluster: ClusterService, store: ShardStore, workers: Workers, runs: QueryRegistry) -> None:
         self._cluster = cluster
         self._store = store
         self._workers = workers
         self._runs = runs
         #: Copies (table uuid, shard, allocation id) that may have to be deleted.
-        self._suspects: set[tuple[str, int, str]] = set()
+        self._candidates: set[tuple[str, int, str]] = set()
 
     def add(self, table_uuid: str, shard: int, allocation_id: str) -> None:
         """Schedule a copy for deletion once it is no longer needed.
 
         It was closed, or its creation may have been abandoned.
         """
-        self._suspects.add((table_uuid, shard, allocation_id))
+        self._candidates.add((table_uuid, shard, allocation_id))
 
     async def run(self) -> None:
         """Periodically check the candidates for deletion, until cancelled.
@@ -47,23 +47,25 @@ class Leftovers:
         At startup, every copy on the disk is a candidate.
         """
         await self._cluster.wait_for(lambda state: state.version > 0, timeout_s=float("inf"))
-        self._suspects.update(await self._workers.files(self._store.copies_on_disk))
+        self._candidates.update(await self._workers.run_file_io(self._store.copies_on_disk))
         while True:
-            if self._suspects and self._cluster.has_master:
-                for suspect in sorted(self._suspects):
-                    await self._examine(suspect)
+            if self._candidates and self._cluster.has_master:
+                for candidate in sorted(self._candidates):
+                    await self._examine(candidate)
             await trio.sleep(limits.LEFTOVERS_WATCH_S)
 
-    async def _examine(self, suspect: tuple[str, int, str]) -> None:
+    async def _examine(self, candidate: tuple[str, int, str]) -> None:
         """Delete the copy if it is not needed, and stop watching it if it is deleted or in use."""
         state = self._cluster.state
         # The copies of a dropped table are deleted with it. The replicator adds an open copy again when it closes that
         # copy.
-        if suspect[0] not in state.tables or (self._is_open(*suspect) and self._is_assigned_here(state, *suspect)):
-            self._suspects.discard(suspect)
-        elif not is_needed(state, *suspect):
-            self._suspects.discard(suspect)
-            await self._remove(*suspect)
+        if candidate[0] not in state.tables or (
+            self._is_open(*candidate) and self._is_assigned_here(state, *candidate)
+        ):
+            self._candidates.discard(candidate)
+        elif not is_needed(state, *candidate):
+            self._candidates.discard(candidate)
+            await self._remove(*candidate)
 
     def _is_assigned_here(self, state: ClusterState, table_uuid: str, shard: int, allocation_id: str) -> bool:
         copies = state.tables[table_uuid].routing[shard].copies
@@ -80,7 +82,7 @@ class Leftovers:
             with trio.move_on_after(limits.TABLE_READERS_WAIT_S):
                 await self._runs.wait_released(copy)
         try:
-            if await self._workers.files(self._store.remove_copy, table_uuid, shard, allocation_id):
+            if await self._workers.run_file_io(self._store.remove_copy, table_uuid, shard, allocation_id):
                 logger.info(
                     "deleted copy %s of [%s][%d], which is not needed any more", allocation_id, table_uuid, shard
                 )
@@ -88,7 +90,7 @@ class Leftovers:
             logger.error("cannot delete a copy that is not needed any more: %s", error)
 
 
-def _is_named(state: ClusterState, table_uuid: str, shard: int, allocation_id: str) -> bool:
+def _is_in_routing(state: ClusterState, table_uuid: str, shard: int, allocation_id: str) -> bool:
     routing = state.tables[table_uuid].routing[shard]
     return allocation_id in routing.in_sync or any(copy.allocation_id == allocation_id for copy in routing.copies)
 
@@ -96,4 +98,6 @@ def _is_named(state: ClusterState, table_uuid: str, shard: int, allocation_id: s
 def is_needed(state: ClusterState, table_uuid: str, shard: int, allocation_id: str) -> bool:
     """Return True if the copy must be kept: the routing names it, or some copy of its shard is not started."""
     routing = state.tables[table_uuid].routing[shard]
-    return _is_named(state, table_uuid, shard, allocation_id) or any(copy.state != "started" for copy in routing.copies)
+    return _is_in_routing(state, table_uuid, shard, allocation_id) or any(
+        copy.state != "started" for copy in routing.copies
+    )

@@ -22,23 +22,23 @@ import trio
 from cratepy import limits
 from cratepy.errors import Condition, CrateError
 from cratepy.execution.cpu import Workers
-from cratepy.execution.replication.group import CopyGroup
-from cratepy.execution.replication.recoveries import Recoveries
+from cratepy.execution.replication.group import ReplicationGroup
+from cratepy.execution.replication.recoveries import RecoveryThrottle
 from cratepy.execution.replication.replica_messages import (
-    FILES,
-    FOLLOW,
-    OPEN,
-    PART,
-    TAKE,
-    Files,
-    Follow,
-    Open,
-    Part,
-    Replica,
+    FILE_CHUNK,
+    FINISH_FILE_TRANSFER,
+    REPLICATE_OPERATIONS,
+    START_FILE_TRANSFER,
+    START_RECOVERY,
+    FileChunk,
+    FinishFileTransfer,
+    ReplicaId,
+    ReplicateOperations,
     Reply,
-    Take,
+    StartFileTransfer,
+    StartRecovery,
 )
-from cratepy.storage.frames import Frame, HistoryTrimmed
+from cratepy.storage.frames import HistoryTrimmed, LogBatch
 from cratepy.storage.history import LogReader
 from cratepy.storage.incoming import files_of
 from cratepy.storage.manifest import Manifest
@@ -69,14 +69,14 @@ class ReplicaLink:
 
     def __init__(
         self,
-        group: CopyGroup,
+        group: ReplicationGroup,
         allocation_id: str,
         node_id: str,
         attempt: int = 0,
         *,
         transport: Transport,
         workers: Workers,
-        recoveries: Recoveries,
+        recoveries: RecoveryThrottle,
         on_complete: Callable[[ReplicaLink], None],
         on_failed: Callable[[ReplicaLink], None],
     ) -> None:
@@ -90,8 +90,8 @@ class ReplicaLink:
         self.scope = trio.CancelScope()
         #: The seq_no up to which operations are visible to queries on the replica, and an event that is set when it
         #: advances.
-        self.shown = -1
-        self.has_shown = trio.Event()
+        self.visible_seq_no = -1
+        self.visible_advanced = trio.Event()
         #: The reason why the last attempt ended.
         self.problem = "it was not reached yet"
         self._transport = transport
@@ -100,18 +100,18 @@ class ReplicaLink:
         self._on_complete = on_complete
         self._on_failed = on_failed
         self._has_caught_up = False
-        self._wanted = trio.Event()
+        self._wakeup = trio.Event()
         #: True while a message is in flight whose reply is handled by a callback instead of the task.
         self._is_sending = False
         #: The error that such a message ended with.
         self._failure: Exception | None = None
         #: The last global checkpoint that the replica has received.
-        self._told = -1
+        self._sent_checkpoint = -1
 
     def wake(self) -> None:
         """Wake the link's task because writes are waiting for replication, unless a message is already in flight."""
         if not self._is_sending:
-            self._wanted.set()
+            self._wakeup.set()
 
     async def run(self) -> None:
         """Replicate until ``scope`` is cancelled, and retry with exponential backoff after each error."""
@@ -119,39 +119,39 @@ class ReplicaLink:
         with self.scope:
             while True:
                 try:
-                    await self._follow()
+                    await self._recover_and_stream()
                 except (Condition, CrateError, OSError, _Interrupted) as error:
                     # Includes StaleRouting: the local copy was demoted, and this link is about to be cancelled.
-                    self._note(error)
+                    self._record_problem(error)
                 except _Failed as error:
-                    self._note(error)
+                    self._record_problem(error)
                     self._on_failed(self)
                 if self._has_caught_up:
                     self._has_caught_up, pause_s = False, limits.REPLICA_RETRY_FIRST_S
                 await trio.sleep(pause_s)
                 pause_s = min(pause_s * 2, limits.REPLICA_RETRY_MAX_S)
 
-    def _note(self, error: Exception) -> None:
+    def _record_problem(self, error: Exception) -> None:
         """Record why an attempt ended, and log the reason unless it is the same as last time."""
         problem = str(error)
         if problem != self.problem:
             logger.info("replica %s of %s: %s", self.allocation_id, self.group.shard, problem)
         self.problem = problem
 
-    async def _follow(self) -> None:
+    async def _recover_and_stream(self) -> None:
         """Recover the replica and then stream new operations to it. Ends only by raising an exception."""
-        self.shown = -1
-        async with self._held() as manifest:
-            reached = await self._begin(manifest)
+        self.visible_seq_no = -1
+        async with self._retain_history() as manifest:
+            reached = await self._start_recovery(manifest)
             reader = self.group.shard.replication.log_reader(after=reached)
             complete_at: int | None = None
             pauses = 0
-            while complete_at is None or self.group.reached(self.allocation_id) < complete_at:
-                frame = await self._next(reader)
+            while complete_at is None or self.group.get_local_checkpoint(self.allocation_id) < complete_at:
+                frame = await self._read_next_batch(reader)
                 if frame is not None:
                     await self._send(frame)
                 elif complete_at is None:
-                    complete_at = self.group.count(self.allocation_id)
+                    complete_at = self.group.start_tracking(self.allocation_id)
                 elif (pauses := pauses + 1) <= _LAST_OPERATION_PAUSES:
                     await trio.sleep(limits.REPLICA_RETRY_FIRST_S)  # The last operation is still being logged.
                 else:
@@ -159,43 +159,43 @@ class ReplicaLink:
             await self._send(None)  # The replica serves queries from now on.
         self._has_caught_up = True
         self._on_complete(self)
-        await self._keep_up(reader)
+        await self._stream_operations(reader)
 
-    async def _keep_up(self, reader: LogReader) -> None:
+    async def _stream_operations(self, reader: LogReader) -> None:
         """Send each new operation as soon as it is logged and the replica has the previous ones.
 
         Consecutive messages are sent from reply callbacks, without waking this task. The task sends the first message,
         and a checkpoint update after the last.
         """
-        self._told, self._is_sending, self._failure = -1, False, None
+        self._sent_checkpoint, self._is_sending, self._failure = -1, False, None
         while True:
-            self._wanted = trio.Event()
+            self._wakeup = trio.Event()
             if self._failure is not None:
                 raise self._failure
             if not self._is_sending:
-                frame = await self._next(reader)
-                if (frame is not None or self._shows_less) and not self._send_at_once(frame, reader):
-                    self._told = await self._send(frame)
+                frame = await self._read_next_batch(reader)
+                if (frame is not None or self._is_visibility_behind) and not self._send_nowait(frame, reader):
+                    self._sent_checkpoint = await self._send(frame)
                     continue
             # Usually the next operations carry the new global checkpoint, so no separate message is needed.
-            has_news = self._is_sending or self._told < self.group.confirmed
-            with trio.move_on_after(limits.REPLICA_NEWS_S if has_news else math.inf) as pause:
-                await self._wanted.wait()
-            if pause.cancelled_caught and not self._is_sending and self._told < self.group.confirmed:
-                self._told = await self._send(None)
+            has_update = self._is_sending or self._sent_checkpoint < self.group.global_checkpoint
+            with trio.move_on_after(limits.REPLICA_NEWS_S if has_update else math.inf) as pause:
+                await self._wakeup.wait()
+            if pause.cancelled_caught and not self._is_sending and self._sent_checkpoint < self.group.global_checkpoint:
+                self._sent_checkpoint = await self._send(None)
 
     @property
-    def _shows_less(self) -> bool:
+    def _is_visibility_behind(self) -> bool:
         """True if queries on the replica see fewer operations than queries on the primary."""
-        return self.shown < min(self.group.shard.shown_seq_no, self.group.confirmed)
+        return self.visible_seq_no < min(self.group.shard.visible_seq_no, self.group.global_checkpoint)
 
-    def _send_at_once(self, frame: Frame | None, reader: LogReader) -> bool:
+    def _send_nowait(self, frame: LogBatch | None, reader: LogReader) -> bool:
         """Send operations without waiting, and let the reply's callback send the next ones.
 
         Return False if the transport cannot take the message now.
         """
-        request = self._take(frame)
-        reply = self._transport.begin(self.node_id, TAKE, request, reply_type=Reply)
+        request = self._make_replicate_request(frame)
+        reply = self._transport.request_nowait(self.node_id, REPLICATE_OPERATIONS, request, reply_type=Reply)
         if reply is None:
             return False
         self._is_sending = True
@@ -207,106 +207,108 @@ class ReplicaLink:
             try:
                 if error is not None:
                     raise error
-                self._told = self._took(request, _checked(answer))
-                frame = reader.read_now(limits.REPLICA_FRAME_BYTES)
-                if frame is not None or self._shows_less:
-                    is_sending = self._send_at_once(frame, reader)
+                self._sent_checkpoint = self._handle_acknowledgement(request, _check_reply(answer))
+                frame = reader.read_nowait(limits.REPLICA_FRAME_BYTES)
+                if frame is not None or self._is_visibility_behind:
+                    is_sending = self._send_nowait(frame, reader)
                     if not is_sending:
                         raise _Interrupted(f"the send queue to node [{self.node_id}] is full")
             except HistoryTrimmed:
-                self._wanted.set()  # The task will read the operations from disk.
+                self._wakeup.set()  # The task will read the operations from disk.
             except Exception as failure:  # the task raises it
                 self._failure = failure
-                self._wanted.set()
+                self._wakeup.set()
             self._is_sending = is_sending
 
         reply.when_complete(arrive)
         return True
 
-    async def _next(self, reader: LogReader) -> Frame | None:
+    async def _read_next_batch(self, reader: LogReader) -> LogBatch | None:
         """Return the next batch of operations from memory or else from disk, or None if there are no new ones."""
         try:
-            return reader.read_now(limits.REPLICA_FRAME_BYTES)
+            return reader.read_nowait(limits.REPLICA_FRAME_BYTES)
         except HistoryTrimmed:
             pass
         try:
-            return await self._workers.files(reader.read, limits.REPLICA_FRAME_BYTES)
+            return await self._workers.run_file_io(reader.read, limits.REPLICA_FRAME_BYTES)
         except HistoryTrimmed as error:
             raise _Interrupted(f"the replica is too far behind: {error}") from error
 
-    async def _send(self, frame: Frame | None) -> int:
+    async def _send(self, frame: LogBatch | None) -> int:
         """Send operations (or only a checkpoint update, for None) and wait for the reply.
 
         Return the global checkpoint that was sent.
         """
-        request = self._take(frame)
-        return self._took(request, await self._ask(TAKE, request))
+        request = self._make_replicate_request(frame)
+        return self._handle_acknowledgement(request, await self._request(REPLICATE_OPERATIONS, request))
 
-    def _take(self, frame: Frame | None) -> Take:
-        confirmed = self.group.confirmed
-        return Take(self._replica(), confirmed, frame, min(self.group.shard.shown_seq_no, confirmed))
+    def _make_replicate_request(self, frame: LogBatch | None) -> ReplicateOperations:
+        confirmed = self.group.global_checkpoint
+        return ReplicateOperations(
+            self._make_replica_id(), confirmed, frame, min(self.group.shard.visible_seq_no, confirmed)
+        )
 
-    def _took(self, request: Take, reply: Reply) -> int:
+    def _handle_acknowledgement(self, request: ReplicateOperations, reply: Reply) -> int:
         """Record the progress that a reply acknowledges. Return the global checkpoint that the request carried."""
-        self.group.reach(self.allocation_id, reply.last_seq_no)
+        self.group.update_local_checkpoint(self.allocation_id, reply.last_seq_no)
         if reply.is_searched:
-            self.group.shard.note_search()
-        if request.shown > self.shown:
-            self.shown = request.shown
-            self.has_shown.set()
-            self.has_shown = trio.Event()
+            self.group.shard.record_search()
+        if request.shown > self.visible_seq_no:
+            self.visible_seq_no = request.shown
+            self.visible_advanced.set()
+            self.visible_advanced = trio.Event()
         return request.confirmed
 
-    async def _ask(self, action: str, request: msgspec.Struct) -> Reply:
+    async def _request(self, action: str, request: msgspec.Struct) -> Reply:
         reply: Reply = await self._transport.request(
             self.node_id, action, request, reply_type=Reply, timeout_s=limits.REQUEST_TIMEOUT_S
         )
-        return _checked(reply)
+        return _check_reply(reply)
 
-    def _replica(self) -> Replica:
+    def _make_replica_id(self) -> ReplicaId:
         shard = self.group.shard
-        return Replica(
+        return ReplicaId(
             shard.table_uuid, shard.shard, self.allocation_id, self.group.primary_term, shard.definition.version
         )
 
     # --- recovery ---
 
     @asynccontextmanager
-    async def _held(self) -> AsyncIterator[Manifest]:
+    async def _retain_history(self) -> AsyncIterator[Manifest]:
         """Retain the files of the last flush and all later operations during the ``with`` block, and yield their
         manifest.
         """
         shard = self.group.shard
-        manifest = await self._workers.files(shard.replication.hold)
+        manifest = await self._workers.run_file_io(shard.replication.pin_files)
         try:
             yield manifest
         finally:
             with trio.CancelScope(shield=True):
-                await self._workers.files(shard.replication.release)
+                await self._workers.run_file_io(shard.replication.unpin_files)
 
-    async def _begin(self, manifest: Manifest) -> int:
+    async def _start_recovery(self, manifest: Manifest) -> int:
         """Start recovery and return the replica's local checkpoint.
 
         Send it files first if the translogs cannot bring it up to date.
         """
-        reply = await self._ask(FOLLOW, self._question())
+        reply = await self._request(START_RECOVERY, self._make_recovery_request())
         if reply.status == "done" and reply.last_seq_no >= manifest.max_seq_no:
-            return self._reached(reply)
+            return self._record_local_checkpoint(reply)
         if reply.status == "done" and await self._has_history(reply.last_seq_no):
-            return self._reached(reply)
-        async with self._recoveries.turn():
+            return self._record_local_checkpoint(reply)
+        async with self._recoveries.acquire_slot():
             await self._send_files(manifest)
-        reply = await self._ask(FOLLOW, self._question())
+        reply = await self._request(START_RECOVERY, self._make_recovery_request())
         if reply.status != "done":
             raise _Interrupted(f"the replica did not accept the files: {reply.reason}")
-        return self._reached(reply)
+        return self._record_local_checkpoint(reply)
 
-    def _question(self) -> Follow:
+    def _make_recovery_request(self) -> StartRecovery:
         shard = self.group.shard
-        return Follow(self._replica(), shard.replication.lineage(), self.group.confirmed)
+        return StartRecovery(self._make_replica_id(), shard.replication.term_history(), self.group.global_checkpoint)
 
-    def _reached(self, reply: Reply) -> int:
-        self.group.reach(self.allocation_id, reply.last_seq_no)
+    def _record_local_checkpoint(self, reply: Reply) -> int:
+        self.group.update_local_checkpoint(self.allocation_id, reply.last_seq_no)
         return reply.last_seq_no
 
     async def _has_history(self, after: int) -> bool:
@@ -316,14 +318,14 @@ class ReplicaLink:
         """
         reader = self.group.shard.replication.log_reader(after=after)
         try:
-            return await self._workers.files(reader.read, 1) is not None
+            return await self._workers.run_file_io(reader.read, 1) is not None
         except HistoryTrimmed:
             return False
 
     async def _send_files(self, manifest: Manifest) -> None:
         """Send the manifest's files that the replica lacks, several at a time, and then ask it to install them."""
-        shard, replica = self.group.shard, self._replica()
-        reply = await self._ask(FILES, Files(replica, manifest))
+        shard, replica = self.group.shard, self._make_replica_id()
+        reply = await self._request(START_FILE_TRANSFER, StartFileTransfer(replica, manifest))
         sizes = {name: entry.size for name, entry in files_of(manifest)}
         total = sum(sizes[name] for name in reply.wanted)
         logger.info("sending %d bytes of %s to replica %s", total, shard, self.allocation_id)
@@ -343,21 +345,21 @@ class ReplicaLink:
                 nursery.start_soon(send_files, nursery.cancel_scope)
         if failures:
             raise failures[0]
-        await self._ask(OPEN, Open(replica))
+        await self._request(FINISH_FILE_TRANSFER, FinishFileTransfer(replica))
 
-    async def _send_file(self, replica: Replica, name: str, size: int) -> None:
-        pieces = self.group.shard.replication.pieces(name, limits.RECOVERY_PIECE_BYTES)
+    async def _send_file(self, replica: ReplicaId, name: str, size: int) -> None:
+        pieces = self.group.shard.replication.file_chunks(name, limits.RECOVERY_PIECE_BYTES)
         sent = 0
         while sent < size or not size:
-            data = await self._workers.files(next, pieces, b"")
+            data = await self._workers.run_file_io(next, pieces, b"")
             await self._recoveries.pace(len(data))
-            await self._ask(PART, Part(replica, name, data))
+            await self._request(FILE_CHUNK, FileChunk(replica, name, data))
             sent += len(data)
             if not data:
                 break
 
 
-def _checked(reply: Reply) -> Reply:
+def _check_reply(reply: Reply) -> Reply:
     """Return the reply if its status is ``done`` or ``files``.
 
     Raise _Failed for ``failed`` and _Interrupted otherwise.

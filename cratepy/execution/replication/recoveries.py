@@ -20,20 +20,20 @@ _BYTES_PER_S: Final = "indices.recovery.max_bytes_per_sec"
 _CONCURRENT: Final = "cluster.routing.allocation.node_concurrent_recoveries"
 
 
-class Recoveries:
+class RecoveryThrottle:
     """The concurrency limit and rate limit for outgoing file-based recoveries. Each node has one."""
 
     def __init__(self, cluster: ClusterService) -> None:
         self._cluster = cluster
-        self._turns = trio.CapacityLimiter(limits.RECOVERIES_MAX)
+        self._slots = trio.CapacityLimiter(limits.RECOVERIES_MAX)
         self._throttle = Throttle(burst_s=limits.RECOVERY_BURST_S)
 
     @asynccontextmanager
-    async def turn(self) -> AsyncIterator[None]:
+    async def acquire_slot(self) -> AsyncIterator[None]:
         """Wait for a free recovery slot, and hold it for the duration of the ``with`` block."""
         setting = self._cluster.state.setting(_CONCURRENT)
-        self._turns.total_tokens = limits.RECOVERIES_MAX if setting is None else max(int(setting), 1)
-        async with self._turns:
+        self._slots.total_tokens = limits.RECOVERIES_MAX if setting is None else max(int(setting), 1)
+        async with self._slots:
             yield
 
     async def pace(self, size: int) -> None:

@@ -23,18 +23,18 @@ from typing import Final, Literal
 
 import msgspec
 
-from cratepy.storage.frames import Frame
-from cratepy.storage.lineage import Lineage
+from cratepy.storage.frames import LogBatch
+from cratepy.storage.lineage import TermHistory
 from cratepy.storage.manifest import Manifest
 
-FOLLOW: Final = "replica/follow"
-TAKE: Final = "replica/take"
-FILES: Final = "replica/files"
-PART: Final = "replica/part"
-OPEN: Final = "replica/open"
+START_RECOVERY: Final = "replica/follow"
+REPLICATE_OPERATIONS: Final = "replica/take"
+START_FILE_TRANSFER: Final = "replica/files"
+FILE_CHUNK: Final = "replica/part"
+FINISH_FILE_TRANSFER: Final = "replica/open"
 
 
-class Replica(msgspec.Struct, frozen=True, array_like=True):
+class ReplicaId(msgspec.Struct, frozen=True, array_like=True):
     """Identifies the target copy of a message, the sender's primary term, and the table version that the newest rows
     require.
     """
@@ -46,47 +46,47 @@ class Replica(msgspec.Struct, frozen=True, array_like=True):
     definition_version: int
 
 
-class Follow(msgspec.Struct, frozen=True, array_like=True):
+class StartRecovery(msgspec.Struct, frozen=True, array_like=True):
     """Starts recovery: carries the primary term history and the global checkpoint, and asks for the replica's local
     checkpoint.
     """
 
-    replica: Replica
-    lineage: Lineage
+    replica: ReplicaId
+    lineage: TermHistory
     confirmed: int
 
 
-class Take(msgspec.Struct, frozen=True, array_like=True):
+class ReplicateOperations(msgspec.Struct, frozen=True, array_like=True):
     """A batch of operations for a replica, with the global checkpoint and the seq_no that is visible on the primary.
 
     If ``frame`` is None, the message is only a checkpoint update.
     """
 
-    replica: Replica
+    replica: ReplicaId
     confirmed: int
-    frame: Frame | None = None
+    frame: LogBatch | None = None
     shown: int = -1
 
 
-class Files(msgspec.Struct, frozen=True, array_like=True):
+class StartFileTransfer(msgspec.Struct, frozen=True, array_like=True):
     """Starts a file-based recovery: lists the files of the primary's last flush."""
 
-    replica: Replica
+    replica: ReplicaId
     manifest: Manifest
 
 
-class Part(msgspec.Struct, frozen=True, array_like=True):
+class FileChunk(msgspec.Struct, frozen=True, array_like=True):
     """A chunk of a file. Chunks are sent in order, until the file has the size given in the manifest."""
 
-    replica: Replica
+    replica: ReplicaId
     name: str
     data: bytes
 
 
-class Open(msgspec.Struct, frozen=True, array_like=True):
+class FinishFileTransfer(msgspec.Struct, frozen=True, array_like=True):
     """Ends a file-based recovery: all files have been sent."""
 
-    replica: Replica
+    replica: ReplicaId
 
 
 class Reply(msgspec.Struct, frozen=True, array_like=True):

@@ -23,17 +23,17 @@ from cratepy.clock import Clock
 from cratepy.cluster.copies import MOVED
 from cratepy.errors import CopiesBehind, CrateError, StaleRouting
 from cratepy.execution.cpu import Workers
-from cratepy.execution.distributed.runs import RunTable
-from cratepy.execution.durability import Durability, primary_changed
+from cratepy.execution.distributed.runs import QueryRegistry
+from cratepy.execution.durability import Durability, primary_changed_error
 from cratepy.execution.local_view import RecoveryProgress
 from cratepy.execution.replication.balancer import Balancer
-from cratepy.execution.replication.delayed import DelayedCopies
+from cratepy.execution.replication.delayed import DelayedAllocator
 from cratepy.execution.replication.disks import DiskReporter
 from cratepy.execution.replication.found_copies import FoundCopyReporter
-from cratepy.execution.replication.group import CopyGroup
-from cratepy.execution.replication.leftovers import Leftovers
+from cratepy.execution.replication.group import ReplicationGroup
+from cratepy.execution.replication.leftovers import StaleCopyCleaner
 from cratepy.execution.replication.link import ReplicaLink
-from cratepy.execution.replication.recoveries import Recoveries
+from cratepy.execution.replication.recoveries import RecoveryThrottle
 from cratepy.execution.replication.replicas import ReplicaHost
 from cratepy.execution.replication.reports import CopyReports
 from cratepy.model.commands import CopyStale, StartedCopy
@@ -51,10 +51,10 @@ _Key = tuple[str, int]
 
 
 @dataclass(frozen=True, slots=True)
-class _Led:
+class _Primary:
     """The replication state of a local primary that has other copies."""
 
-    group: CopyGroup
+    group: ReplicationGroup
     links: dict[str, ReplicaLink] = field(default_factory=dict)
     #: Former primaries that stay tracked until their nodes report that they know of the handover.
     leaving: set[str] = field(default_factory=set)
@@ -69,7 +69,7 @@ class Replicator:
         cluster: ClusterService,
         store: ShardStore,
         workers: Workers,
-        runs: RunTable,
+        runs: QueryRegistry,
         durability: Durability,
         clock: Clock,
     ) -> None:
@@ -78,7 +78,7 @@ class Replicator:
         self._workers = workers
         self._runs = runs
         self._clock = clock
-        self._leftovers = Leftovers(cluster=cluster, store=store, workers=workers, runs=runs)
+        self._stale_copy_cleaner = StaleCopyCleaner(cluster=cluster, store=store, workers=workers, runs=runs)
         self._host = ReplicaHost(
             cluster=cluster,
             store=store,
@@ -86,13 +86,13 @@ class Replicator:
             runs=runs,
             durability=durability,
             clock=clock,
-            on_written=self._leftovers.add,
+            on_written=self._stale_copy_cleaner.add,
         )
-        self._recoveries = Recoveries(cluster)
-        self._led: dict[_Key, _Led] = {}
+        self._recovery_throttle = RecoveryThrottle(cluster)
+        self._primaries: dict[_Key, _Primary] = {}
         #: Links whose task has not started yet, and demoted copies that have to be closed.
         self._new_links: list[ReplicaLink] = []
-        self._resigned: list[Shard] = []
+        self._demoted: list[Shard] = []
         #: Links to replicas that have caught up and are about to replace their primaries.
         self._successors: list[ReplicaLink] = []
         self._changed = trio.Event()
@@ -110,27 +110,27 @@ class Replicator:
         self._token = trio.lowlevel.current_trio_token()
         self._host.register()
         try:
-            await self._run_parts()
+            await self._run_tasks()
         finally:
             # No replica will reply any more, and a refresh that waits for one would block the shutdown.
-            for led in self._led.values():
-                led.group.confirmation.end(primary_changed(led.group.shard))
+            for primary_state in self._primaries.values():
+                primary_state.group.confirmation.end(primary_changed_error(primary_state.group.shard))
 
-    async def _run_parts(self) -> None:
+    async def _run_tasks(self) -> None:
         """Start the background tasks, then keep starting tasks for new links, demoted copies and handovers."""
         async with trio.open_nursery() as nursery:
             nursery.start_soon(self._reports.run)
-            nursery.start_soon(DelayedCopies(cluster=self._cluster, clock=self._clock).run)
+            nursery.start_soon(DelayedAllocator(cluster=self._cluster, clock=self._clock).run)
             nursery.start_soon(Balancer(cluster=self._cluster, workers=self._workers).run)
             nursery.start_soon(DiskReporter(cluster=self._cluster, workers=self._workers, path=self._store.path).run)
-            nursery.start_soon(self._leftovers.run)
+            nursery.start_soon(self._stale_copy_cleaner.run)
             nursery.start_soon(FoundCopyReporter(cluster=self._cluster, store=self._store, workers=self._workers).run)
-            nursery.start_soon(self._watch)
+            nursery.start_soon(self._watch_slow_replicas)
             while True:
                 links, self._new_links = self._new_links, []
                 for link in links:
                     nursery.start_soon(link.run)
-                resigned, self._resigned = self._resigned, []
+                resigned, self._demoted = self._demoted, []
                 for copy in resigned:
                     nursery.start_soon(self._close, copy)
                 successors, self._successors = self._successors, []
@@ -147,14 +147,14 @@ class Replicator:
             return
         for uuid, table in new.tables.items():
             if old.tables.get(uuid) is not table:
-                self._look_at(table)
-        for key in [key for key in self._led if key[0] not in new.tables]:
+                self._apply_routing(table)
+        for key in [key for key in self._primaries if key[0] not in new.tables]:
             # Its rows may live on in the shards of a resize, built from another copy. If it stayed primary, it would
             # acknowledge writes that only it has.
-            self._led[key].group.shard.replication.resign()
-            self._end(key)
+            self._primaries[key].group.shard.replication.demote()
+            self._close_group(key)
 
-    def _look_at(self, table: TableState) -> None:
+    def _apply_routing(self, table: TableState) -> None:
         """Bring the roles of the local copies of one table in line with its routing."""
         uuid, me = table.definition.uuid, self._cluster.node_id
         for routing in table.routing:
@@ -163,28 +163,28 @@ class Replicator:
                 primary = routing.primary
                 if primary is not None and primary.node_id == me:
                     # A replica was promoted while it was not open. Once informed, the master has it opened again.
-                    self._reports.missing(uuid, routing, partial(self._is_closed, uuid, routing.shard))
-                self._report_left(uuid, routing)
+                    self._reports.report_missing_primary(uuid, routing, partial(self._is_closed, uuid, routing.shard))
+                self._report_replaced_primaries(uuid, routing)
                 continue
             key = (uuid, routing.shard)
             here = next((c for c in routing.copies if c.allocation_id == copy.allocation_id and c.node_id == me), None)
-            if here is None or (copy.is_leading and not here.is_primary):
-                self._resign(key, copy)
-                self._report_left(uuid, routing)
+            if here is None or (copy.is_primary and not here.is_primary):
+                self._demote(key, copy)
+                self._report_replaced_primaries(uuid, routing)
             elif here.is_primary and here.state == "started":
-                self._lead(key, copy, routing, here)
+                self._update_primary(key, copy, routing, here)
 
     def _is_closed(self, table_uuid: str, shard: int) -> bool:
         return self._store.copy(table_uuid, shard) is None
 
-    def _report_left(self, uuid: str, routing: ShardRouting) -> None:
+    def _report_replaced_primaries(self, uuid: str, routing: ShardRouting) -> None:
         """Report each former primary on this node that was replaced by a relocation.
 
         It serves no requests now, so it can leave the in-sync set.
         """
         for copy in routing.copies:
             if copy.state == "leaving" and copy.node_id == self._cluster.node_id:
-                self._reports.stale(
+                self._reports.report_stale(
                     CopyStale(
                         table_uuid=uuid,
                         shard=routing.shard,
@@ -195,21 +195,21 @@ class Replicator:
                     )
                 )
 
-    def _resign(self, key: _Key, copy: Shard) -> None:
+    def _demote(self, key: _Key, copy: Shard) -> None:
         """Demote a copy and schedule it to be closed, because another copy is the primary or this one is no longer
         assigned here.
         """
-        copy.replication.resign()
-        self._end(key)
-        self._resigned.append(copy)
+        copy.replication.demote()
+        self._close_group(key)
+        self._demoted.append(copy)
         self._changed.set()
 
-    def _lead(self, key: _Key, copy: Shard, routing: ShardRouting, here: ShardCopy) -> None:
+    def _update_primary(self, key: _Key, copy: Shard, routing: ShardRouting, here: ShardCopy) -> None:
         """Promote the copy if it is still a replica, and update its replication group and links from the routing."""
-        confirmed = copy.replication.certain_seq_no
-        if copy.is_following:
+        confirmed = copy.replication.checkpoint_at_open
+        if copy.is_replica:
             try:
-                confirmed = copy.replication.lead(routing.primary_term)
+                confirmed = copy.replication.promote(routing.primary_term)
             except (CrateError, StaleRouting) as error:
                 copy.fail(f"it cannot be promoted to primary: {error}")
                 return
@@ -221,65 +221,67 @@ class Replicator:
             if c is not here and c.node_id is not None and c.allocation_id not in leaving
         }
         in_sync = [name for name in routing.in_sync if name != here.allocation_id]
-        led = self._led.get(key)
-        if led is not None and (led.group.shard is not copy or led.group.primary_term != routing.primary_term):
-            self._end(key)
-            led = None
-        if led is None:
+        primary_state = self._primaries.get(key)
+        if primary_state is not None and (
+            primary_state.group.shard is not copy or primary_state.group.primary_term != routing.primary_term
+        ):
+            self._close_group(key)
+            primary_state = None
+        if primary_state is None:
             if not others and not in_sync:
-                copy.replication.lead_alone()
+                copy.replication.mark_only_in_sync_copy()
                 return
             if not in_sync:
                 confirmed = copy.last_seq_no  # It had no in-sync replica until now.
-            group = CopyGroup(copy, routing.primary_term, confirmed=confirmed, on_wanted=lambda: self._wake(key))
-            led = self._led[key] = _Led(group)
-        led.leaving.clear()
-        led.leaving.update(leaving)
-        self._link(led, others)
-        led.group.update(in_sync, others)
+            group = ReplicationGroup(copy, routing.primary_term, confirmed=confirmed, on_wanted=lambda: self._wake(key))
+            primary_state = self._primaries[key] = _Primary(group)
+        primary_state.leaving.clear()
+        primary_state.leaving.update(leaving)
+        self._update_links(primary_state, others)
+        primary_state.group.update(in_sync, others)
         if others or in_sync:
-            self._report_missing(led)
+            self._report_unassigned_copies(primary_state)
         else:
-            self._end(key)
-            copy.replication.lead_alone()
+            self._close_group(key)
+            copy.replication.mark_only_in_sync_copy()
 
-    def _link(self, led: _Led, others: Mapping[str, ShardCopy]) -> None:
+    def _update_links(self, primary_state: _Primary, others: Mapping[str, ShardCopy]) -> None:
         """Keep exactly one link to each replica in ``others``.
 
         A replica that was marked stale and reassigned gets a new link and loses its recorded progress.
         """
-        for name, link in [*led.links.items()]:
+        for name, link in [*primary_state.links.items()]:
             copy = others.get(name)
             if copy is None or (copy.node_id, copy.attempt) != (link.node_id, link.attempt):
-                led.links.pop(name).scope.cancel()
-                led.group.forget(name)
+                primary_state.links.pop(name).scope.cancel()
+                primary_state.group.forget_replica(name)
         for name, copy in others.items():
-            if name not in led.links:
+            if name not in primary_state.links:
                 assert copy.node_id is not None
-                led.links[name] = ReplicaLink(
-                    led.group,
+                primary_state.links[name] = ReplicaLink(
+                    primary_state.group,
                     name,
                     copy.node_id,
                     copy.attempt,
                     transport=self._cluster.transport,
                     workers=self._workers,
-                    recoveries=self._recoveries,
-                    on_complete=self._on_complete,
+                    recoveries=self._recovery_throttle,
+                    on_complete=self._on_caught_up,
                     on_failed=lambda link: self._report_stale(link.group, link.allocation_id, link.problem),
                 )
-                self._new_links.append(led.links[name])
+                self._new_links.append(primary_state.links[name])
                 self._changed.set()
 
-    def _end(self, key: _Key) -> None:
+    def _close_group(self, key: _Key) -> None:
         """Cancel the shard's links and close its replication group.
 
         Writes that are still waiting fail with an unknown outcome.
         """
-        led = self._led.pop(key, None)
-        if led is not None:
-            for link in led.links.values():
+        primary_state = self._primaries.pop(key, None)
+        if primary_state is not None:
+            for link in primary_state.links.values():
                 link.scope.cancel()
-            led.group.end(primary_changed(led.group.shard))
+            primary_state.group.end(primary_changed_error(primary_state.group.shard))
 
     async def _close(self, copy: Shard) -> None:
         """Close a demoted copy once the queries that read it have ended.
@@ -289,33 +291,37 @@ class Replicator:
         key = (copy.table_uuid, copy.shard)
         with trio.move_on_after(limits.TABLE_READERS_WAIT_S):
             await self._runs.wait_released(copy)
-        await self._workers.open(self._store.close_copy, copy)
-        self._leftovers.add(*key, copy.allocation_id)
+        await self._workers.run_shard_opener(self._store.close_copy, copy)
+        self._stale_copy_cleaner.add(*key, copy.allocation_id)
 
-    async def show_everywhere(self, copy: Shard) -> bool:
+    async def wait_visible_on_replicas(self, copy: Shard) -> bool:
         """Wait until everything that is now visible on this primary is also visible on all in-sync replicas.
 
         Return False if the copy is no longer the primary. Raises CopiesBehind on timeout.
         """
-        key, seq_no = (copy.table_uuid, copy.shard), copy.shown_seq_no
+        key, seq_no = (copy.table_uuid, copy.shard), copy.visible_seq_no
         begun = self._clock.monotonic()
-        while (led := self._led.get(key)) is not None and led.group.shard is copy:
-            links = led.links
-            late = [name for name in sorted(led.group.counted) if name not in links or links[name].shown < seq_no]
+        while (primary_state := self._primaries.get(key)) is not None and primary_state.group.shard is copy:
+            links = primary_state.links
+            late = [
+                name
+                for name in sorted(primary_state.group.tracked)
+                if name not in links or links[name].visible_seq_no < seq_no
+            ]
             if not late:
                 return True
             waited_s = self._clock.monotonic() - begun
             if self._is_overdue(waited_s):
                 raise CopiesBehind(f"[{copy.definition.name}][{copy.shard}]: {len(late)} replicas do not answer")
             for name in late:
-                if name not in links and name not in led.leaving:
-                    self._report_stale(led.group, name, "its node is gone")
+                if name not in links and name not in primary_state.leaving:
+                    self._report_stale(primary_state.group, name, "its node is gone")
                 elif name in links and waited_s >= limits.REPLICA_PATIENCE_S:
-                    self._report_stale(led.group, name, f"it did not answer a refresh for {waited_s:.1f} s")
+                    self._report_stale(primary_state.group, name, f"it did not answer a refresh for {waited_s:.1f} s")
             self._wake_links(key)
             with trio.move_on_after(limits.REPLICA_WATCH_S):
-                await (links[late[0]].has_shown if late[0] in links else trio.Event()).wait()
-        return copy.is_leading
+                await (links[late[0]].visible_advanced if late[0] in links else trio.Event()).wait()
+        return copy.is_primary
 
     # --- waiting -----------------------------------------------------------------------------------------------------
 
@@ -335,26 +341,26 @@ class Replicator:
             self._token.run_sync_soon(self._wake_links, key)
 
     def _wake_links(self, key: _Key) -> None:
-        led = self._led.get(key)
-        if led is not None:
-            for link in led.links.values():
+        primary_state = self._primaries.get(key)
+        if primary_state is not None:
+            for link in primary_state.links.values():
                 link.wake()
-            self._report_missing(led)
+            self._report_unassigned_copies(primary_state)
 
-    def _report_missing(self, led: _Led) -> None:
+    def _report_unassigned_copies(self, primary_state: _Primary) -> None:
         """Report as stale the in-sync copies without a node that a write is waiting for.
 
         No write is acknowledged until the master removes them.
         """
-        if led.group.in_sync.issubset(led.links):
+        if primary_state.group.in_sync.issubset(primary_state.links):
             return
-        for name in led.group.behind():
-            if name not in led.links and name not in led.leaving:
-                self._report_stale(led.group, name, "its node is gone")
+        for name in primary_state.group.find_lagging_replicas():
+            if name not in primary_state.links and name not in primary_state.leaving:
+                self._report_stale(primary_state.group, name, "its node is gone")
 
-    def _report_stale(self, group: CopyGroup, allocation_id: str, reason: str) -> None:
+    def _report_stale(self, group: ReplicationGroup, allocation_id: str, reason: str) -> None:
         shard = group.shard
-        self._reports.stale(
+        self._reports.report_stale(
             CopyStale(
                 table_uuid=shard.table_uuid,
                 shard=shard.shard,
@@ -365,7 +371,7 @@ class Replicator:
             )
         )
 
-    def _on_complete(self, link: ReplicaLink) -> None:
+    def _on_caught_up(self, link: ReplicaLink) -> None:
         """Handle a replica that has caught up: start a handover if it replaces the primary, otherwise report it as
         started.
         """
@@ -376,7 +382,7 @@ class Replicator:
             self._successors.append(link)
             self._changed.set()
         else:
-            self._report_complete(link)
+            self._report_started(link)
 
     async def _hand_over(self, link: ReplicaLink) -> None:
         """Pause writes, wait until those in flight are replicated, and then report the replica that will replace this
@@ -385,17 +391,17 @@ class Replicator:
         After the handover this node could not learn the outcome of a write in flight.
         """
         shard = link.group.shard
-        shard.replication.hold_writes(limits.HANDOVER_S)
+        shard.replication.block_writes(limits.HANDOVER_S)
         with trio.move_on_after(limits.HANDOVER_DRAIN_S):
-            while link.group.confirmed < shard.last_seq_no:
+            while link.group.global_checkpoint < shard.last_seq_no:
                 self._wake((shard.table_uuid, shard.shard))
                 await trio.sleep(limits.HANDOVER_POLL_S)
-        self._report_complete(link)
+        self._report_started(link)
 
-    def _report_complete(self, link: ReplicaLink) -> None:
+    def _report_started(self, link: ReplicaLink) -> None:
         """Ask the master to mark the link's replica as started and in-sync."""
         shard = link.group.shard
-        self._reports.complete(
+        self._reports.report_started(
             StartedCopy(
                 table_uuid=shard.table_uuid,
                 shard=shard.shard,
@@ -405,7 +411,7 @@ class Replicator:
             )
         )
 
-    async def _watch(self) -> None:
+    async def _watch_slow_replicas(self) -> None:
         """Watch for writes that wait too long for a replica: first report the replica as stale, and in the end fail the
         writes.
         """
@@ -414,18 +420,24 @@ class Replicator:
             await trio.sleep(limits.REPLICA_WATCH_S)
             now = self._clock.monotonic()
             before, since, is_cut_off = since, {}, self._cluster.is_cut_off
-            for key, led in self._led.items():
-                awaited = led.group.confirmation.first_awaited
+            for key, primary_state in self._primaries.items():
+                awaited = primary_state.group.confirmation.first_awaited
                 if awaited < 0 and is_cut_off:
-                    awaited = led.group.confirmation.awaited  # A refresh on a thread would also wait in vain.
+                    awaited = (
+                        primary_state.group.confirmation.last_awaited
+                    )  # A refresh on a thread would also wait in vain.
                 if awaited < 0:
                     continue
                 begun, at = before.get(key, (awaited, now))
                 since[key] = (begun, at) if begun == awaited else (awaited, now)
                 waited_s = now - since[key][1]
                 if self._is_overdue(waited_s):
-                    led.group.confirmation.give_up(primary_changed(led.group.shard))
+                    primary_state.group.confirmation.fail_waiters(primary_changed_error(primary_state.group.shard))
                 elif waited_s >= limits.REPLICA_PATIENCE_S:
-                    for name in led.group.behind():
-                        problem = led.links[name].problem if name in led.links else "its node is gone"
-                        self._report_stale(led.group, name, f"it took no write for {waited_s:.1f} s: {problem}")
+                    for name in primary_state.group.find_lagging_replicas():
+                        problem = (
+                            primary_state.links[name].problem if name in primary_state.links else "its node is gone"
+                        )
+                        self._report_stale(
+                            primary_state.group, name, f"it took no write for {waited_s:.1f} s: {problem}"
+                        )

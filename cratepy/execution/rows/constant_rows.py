@@ -5,8 +5,8 @@ from __future__ import annotations
 from typing import Any
 
 from cratepy import limits
-from cratepy.execution.engine.constants import constant_values
-from cratepy.execution.rows.executor import as_given_back, is_plain
+from cratepy.execution.engine.constants import compute_constants
+from cratepy.execution.rows.executor import is_normalized, normalize_values
 from cratepy.functions.growth import value_bytes
 from cratepy.functions.result_sizes import TooLargeForEventLoop, call_on_event_loop
 from cratepy.model.access_paths import AccessPath, is_open
@@ -40,14 +40,14 @@ def constant_row(relation: Relation, context: StatementContext) -> tuple[Any, ..
         return None
     expressions = [item.expression for item in relation.items]
     try:
-        row = call_on_event_loop(constant_values, expressions, context)
+        row = call_on_event_loop(compute_constants, expressions, context)
     except TooLargeForEventLoop:
         return None
     if len(row) > len(context.parameters) > 0 and sum(map(value_bytes, row)) > limits.INLINE_VALUE_BYTES:
         return None  # A large parameter is selected repeatedly; the general path checks row size.
     return tuple(
         [
-            value if is_plain(value, expression.type.kind) else as_given_back([value], expression.type)[0]
+            value if is_normalized(value, expression.type.kind) else normalize_values([value], expression.type)[0]
             for value, expression in zip(row, expressions, strict=True)
         ]
     )

@@ -18,10 +18,10 @@ import pyarrow as pa
 
 from cratepy.execution.batches import batch_of_rows
 from cratepy.execution.engine.batch_sizes import BatchTooLarge
-from cratepy.execution.engine.constants import constant_values
+from cratepy.execution.engine.constants import compute_constants
 from cratepy.execution.engine.inputs import FragmentInput
-from cratepy.execution.engine.kernels import encoded, weighed
-from cratepy.functions.evaluate import subexpressions, value_of
+from cratepy.execution.engine.kernels import collect_within_limit, encode_values
+from cratepy.functions.evaluate import evaluate_expression, subexpressions
 from cratepy.functions.growth import value_bytes
 from cratepy.functions.registry import declaration_of
 from cratepy.functions.result_sizes import TooLargeForEventLoop, call_on_event_loop, check_result
@@ -73,7 +73,7 @@ class RowInput:
     columns: tuple[OutputColumn, ...]
     rows: Rows
 
-    def for_engine(self) -> FragmentInput:
+    def to_fragment_input(self) -> FragmentInput:
         """Convert the rows to an input for the engine."""
         return FragmentInput(self.columns, [[batch_of_rows(self.rows, self.columns)]])
 
@@ -85,7 +85,7 @@ class _Declined(Exception):
     """The row executor cannot handle this case. The engine must run it or report the error."""
 
 
-def few_rows(
+def try_run_in_python(
     relation: Relation,
     inputs: Sequence[Input],
     context: StatementContext,
@@ -101,9 +101,9 @@ def few_rows(
         return None
     (given,) = inputs
     if isinstance(given, RowInput):
-        cost, _ = _cost(relation, len(given.rows))
+        cost, _ = _estimate_cost(relation, len(given.rows))
     else:
-        cost, _ = _cost(relation, given.row_count)
+        cost, _ = _estimate_cost(relation, given.row_count)
         if given.unread or given.files:
             return None
         if _needs_rows(relation):
@@ -111,7 +111,7 @@ def few_rows(
     if cost > values_max:
         return None
     try:
-        return call_on_event_loop(_answer, relation, given, context)
+        return call_on_event_loop(_execute, relation, given, context)
     except (_Declined, BatchTooLarge, TooLargeForEventLoop):
         return None
 
@@ -119,44 +119,46 @@ def few_rows(
 # --- cost estimation ---
 
 
-def _cost(relation: Relation, given_rows: int) -> tuple[float, int]:
+def _estimate_cost(relation: Relation, given_rows: int) -> tuple[float, int]:
     """Return the number of values that the relation evaluates (infinite if it needs the engine) and an upper bound on
     its rows.
     """
     match relation:
         case Scan() | KeyRead() | SystemScan():
-            return (0 if relation.filter is None else _price([relation.filter], given_rows)), given_rows
+            return (0 if relation.filter is None else _expression_cost([relation.filter], given_rows)), given_rows
         case ExchangeInput() | RowCount():
             return 0, given_rows
         case Filter():
-            cost, rows = _cost(relation.child, given_rows)
-            return cost + _price([relation.predicate], rows), rows
+            cost, rows = _estimate_cost(relation.child, given_rows)
+            return cost + _expression_cost([relation.predicate], rows), rows
         case Project():
-            cost, rows = _cost(relation.child, given_rows)
+            cost, rows = _estimate_cost(relation.child, given_rows)
             items = [item.expression for item in relation.items]
-            return cost + (0 if all(isinstance(item, Column) for item in items) else _price(items, rows)), rows
+            return cost + (
+                0 if all(isinstance(item, Column) for item in items) else _expression_cost(items, rows)
+            ), rows
         case Sort():
-            return _cost(relation.child, given_rows) if _is_sortable(relation.keys) else (math.inf, 0)
+            return _estimate_cost(relation.child, given_rows) if _is_sortable(relation.keys) else (math.inf, 0)
         case Limit():
-            return _cost(relation.child, given_rows)
-        case Aggregation(keys=()) if all(_is_total(item.expression) for item in relation.aggregates):
-            return _cost(relation.child, given_rows)[0], 1
+            return _estimate_cost(relation.child, given_rows)
+        case Aggregation(keys=()) if all(_is_count_or_sum(item.expression) for item in relation.aggregates):
+            return _estimate_cost(relation.child, given_rows)[0], 1
         case _:
             return math.inf, 0
 
 
-def _price(expressions: Sequence[Expression], rows: int) -> float:
+def _expression_cost(expressions: Sequence[Expression], rows: int) -> float:
     """Return the cost in values of evaluating the expressions for ``rows`` rows.
 
     It is infinite if one needs the engine, even for no rows.
     """
-    if any(_is_refused(expression) for expression in expressions):
+    if any(_needs_engine(expression) for expression in expressions):
         return math.inf
     nodes = sum(1 for expression in expressions for _ in subexpressions(expression))
     return max(len(expressions), nodes // _NODES_PER_VALUE) * rows
 
 
-def _is_refused(expression: Expression) -> bool:
+def _needs_engine(expression: Expression) -> bool:
     """Return True if the expression has an outer column, an aggregate, a window or a non-deterministic call."""
     for part in subexpressions(expression):
         match part:
@@ -171,7 +173,7 @@ def _is_sortable(keys: Sequence[SortKey]) -> bool:
     return all(isinstance(key.expression, Column) and key.expression.type.kind in _SORTED_KINDS for key in keys)
 
 
-def _is_total(expression: Expression) -> bool:
+def _is_count_or_sum(expression: Expression) -> bool:
     """Return True if the aggregate is ``count(*)`` or an unfiltered sum of a bigint column, as used to combine partial
     counts.
     """
@@ -199,26 +201,26 @@ def _needs_rows(relation: Relation) -> bool:
 # --- operators ---
 
 
-def _answer(relation: Relation, given: Input, context: StatementContext) -> Rows:
+def _execute(relation: Relation, given: Input, context: StatementContext) -> Rows:
     """Execute the relation over the input's rows. Raise _Declined if it needs the engine."""
     match relation:
         case Scan() | KeyRead() | SystemScan():
             rows = _rows_of(given)
-            return rows if relation.filter is None else _kept(rows, relation.filter, given.columns, context)
+            return rows if relation.filter is None else _filter_rows(rows, relation.filter, given.columns, context)
         case ExchangeInput() | RowCount():
             return _rows_of(given)
         case Filter():
-            rows = _answer(relation.child, given, context)
-            return _kept(rows, relation.predicate, output_columns(relation.child), context)
+            rows = _execute(relation.child, given, context)
+            return _filter_rows(rows, relation.predicate, output_columns(relation.child), context)
         case Project():
-            rows = _answer(relation.child, given, context)
-            return _projected(rows, relation.items, output_columns(relation.child), context)
+            rows = _execute(relation.child, given, context)
+            return _project_rows(rows, relation.items, output_columns(relation.child), context)
         case Sort():
-            return _sorted(_answer(relation.child, given, context), relation)
+            return _sort_rows(_execute(relation.child, given, context), relation)
         case Limit():
-            return _answer(relation.child, given, context)[_wanted(relation, context)]
+            return _execute(relation.child, given, context)[_limit_slice(relation, context)]
         case Aggregation():
-            return [_totals(relation, given, context)]
+            return [_aggregate_rows(relation, given, context)]
         case _:
             raise _Declined
 
@@ -235,52 +237,56 @@ def rows_of_batch(batch: pa.RecordBatch, columns: Sequence[OutputColumn]) -> Ite
     return zip(*values, strict=True) if values else [()] * batch.num_rows
 
 
-def _named(rows: Rows, columns: Sequence[OutputColumn]) -> Iterator[dict[int, Any]]:
+def _rows_as_dicts(rows: Rows, columns: Sequence[OutputColumn]) -> Iterator[dict[int, Any]]:
     """Yield each row as a dict from column id to value."""
     ids = [column.id for column in columns]
     return (dict(zip(ids, row, strict=True)) for row in rows)
 
 
-def _kept(rows: Rows, condition: Expression, columns: Sequence[OutputColumn], context: StatementContext) -> Rows:
-    named = _named(rows, columns)
-    return [row for row, values in zip(rows, named, strict=True) if value_of(condition, values, context) is True]
+def _filter_rows(rows: Rows, condition: Expression, columns: Sequence[OutputColumn], context: StatementContext) -> Rows:
+    named = _rows_as_dicts(rows, columns)
+    return [
+        row for row, values in zip(rows, named, strict=True) if evaluate_expression(condition, values, context) is True
+    ]
 
 
-def _projected(rows: Rows, items: Sequence[Item], columns: Sequence[OutputColumn], context: StatementContext) -> Rows:
-    places = {column.id: i for i, column in enumerate(columns)}
-    picked = [places[item.expression.id] for item in items if isinstance(item.expression, Column)]
+def _project_rows(
+    rows: Rows, items: Sequence[Item], columns: Sequence[OutputColumn], context: StatementContext
+) -> Rows:
+    indexes = {column.id: i for i, column in enumerate(columns)}
+    picked = [indexes[item.expression.id] for item in items if isinstance(item.expression, Column)]
     if len(picked) > len(columns):
         # A value that is selected many times is one object here, but many strings in the reply.
-        check_result("the select list", 0, work_bytes=sum(value_bytes(row[place]) for row in rows for place in picked))
+        check_result("the select list", 0, work_bytes=sum(value_bytes(row[index]) for row in rows for index in picked))
     if len(picked) == len(items):
-        return [tuple([row[place] for place in picked]) for row in rows]
-    named = list(_named(rows, columns))
+        return [tuple([row[index] for index in picked]) for row in rows]
+    named = list(_rows_as_dicts(rows, columns))
     computed = []
     for item in items:
         expression = item.expression
-        values = weighed([value_of(expression, row, context) for row in named], expression.type)
-        computed.append(values if isinstance(expression, Column) else as_given_back(values, expression.type))
+        values = collect_within_limit([evaluate_expression(expression, row, context) for row in named], expression.type)
+        computed.append(values if isinstance(expression, Column) else normalize_values(values, expression.type))
     return list(zip(*computed, strict=True))
 
 
-def _sorted(rows: Rows, sort: Sort) -> Rows:
+def _sort_rows(rows: Rows, sort: Sort) -> Rows:
     """Sort the rows by the operator's keys. The sort is stable."""
-    places = {column.id: i for i, column in enumerate(output_columns(sort))}
+    indexes = {column.id: i for i, column in enumerate(output_columns(sort))}
     for key in reversed(sort.keys):
         assert isinstance(key.expression, Column)
-        place = places[key.expression.id]
+        index = indexes[key.expression.id]
         known = sorted(
-            [row for row in rows if row[place] is not None], key=itemgetter(place), reverse=key.is_descending
+            [row for row in rows if row[index] is not None], key=itemgetter(index), reverse=key.is_descending
         )
-        unknown = [row for row in rows if row[place] is None]
+        unknown = [row for row in rows if row[index] is None]
         rows = [*unknown, *known] if key.nulls_first else [*known, *unknown]
     return rows
 
 
-def _wanted(limit: Limit, context: StatementContext) -> slice:
+def _limit_slice(limit: Limit, context: StatementContext) -> slice:
     """Evaluate LIMIT and OFFSET as a slice. Raise _Declined if one is negative."""
     given = [expression for expression in (limit.offset, limit.count) if expression is not None]
-    values = iter(constant_values(given, context))
+    values = iter(compute_constants(given, context))
     first = 0 if limit.offset is None else next(values) or 0
     count = None if limit.count is None else next(values)
     if first < 0 or (count is not None and count < 0):
@@ -288,17 +294,17 @@ def _wanted(limit: Limit, context: StatementContext) -> slice:
     return slice(first, None if count is None else first + count)
 
 
-def _totals(aggregation: Aggregation, given: Input, context: StatementContext) -> Row:
+def _aggregate_rows(aggregation: Aggregation, given: Input, context: StatementContext) -> Row:
     """Compute the single row of an ungrouped aggregation of counts and sums. Raise _Declined if a sum overflows."""
     if isinstance(given, FragmentInput) and not _needs_rows(aggregation):
         return tuple([given.row_count] * len(aggregation.aggregates))
-    rows = _answer(aggregation.child, given, context)
-    places = {column.id: i for i, column in enumerate(output_columns(aggregation.child))}
+    rows = _execute(aggregation.child, given, context)
+    indexes = {column.id: i for i, column in enumerate(output_columns(aggregation.child))}
     totals: list[int | None] = []
     for item in aggregation.aggregates:
         match item.expression:
             case Aggregate(arguments=(Column() as column,)):
-                present = [row[places[column.id]] for row in rows if row[places[column.id]] is not None]
+                present = [row[indexes[column.id]] for row in rows if row[indexes[column.id]] is not None]
                 total = sum(present)
                 if not -(2**63) <= total < 2**63:
                     raise _Declined
@@ -311,18 +317,18 @@ def _totals(aggregation: Aggregation, given: Input, context: StatementContext) -
 # --- values ----------------------------------------------------------------------------------------------------------
 
 
-def as_given_back(values: list[Any], data_type: DataType) -> list[Any]:
+def normalize_values(values: list[Any], data_type: DataType) -> list[Any]:
     """Return computed values as a column of the type would return them, with floats and numerics rounded to its
     precision.
 
     Raise RowOverflow if a value is out of range.
     """
-    if all(is_plain(value, data_type.kind) for value in values):
+    if all(is_normalized(value, data_type.kind) for value in values):
         return values
-    return from_arrow(encoded(values, data_type), data_type)
+    return from_arrow(encode_values(values, data_type), data_type)
 
 
-def is_plain(value: Any, kind: str) -> bool:
+def is_normalized(value: Any, kind: str) -> bool:
     """Return True if a column of this kind would certainly return the value unchanged, so that it needs
     no conversion.
     """

@@ -12,8 +12,8 @@ from typing import Any, Final
 import pyarrow as pa
 
 from cratepy.errors import CrateError
-from cratepy.execution.engine.kernels import encoded
-from cratepy.functions.evaluate import NO_COLUMNS, value_of
+from cratepy.execution.engine.kernels import encode_values
+from cratepy.functions.evaluate import NO_COLUMNS, evaluate_expression
 from cratepy.functions.values import INTEGER_RANGES
 from cratepy.model.access_paths import AccessPath, is_open
 from cratepy.model.arrow import arrow_schema
@@ -61,7 +61,7 @@ class UnnestedArrays:
         try:
             lists = [_elements(argument, context) for argument, _ in self.columns]
             return [
-                encoded(
+                encode_values(
                     values if len(values) == rows else values + [None] * (rows - len(values)),
                     data_type,
                     at_rest=at_rest,
@@ -72,7 +72,7 @@ class UnnestedArrays:
             return None
 
 
-def unnested_arrays(relation: Relation, context: StatementContext) -> UnnestedArrays | None:
+def as_unnested_arrays(relation: Relation, context: StatementContext) -> UnnestedArrays | None:
     """Return the relation as UnnestedArrays if it only outputs the unchanged elements of constant
     arrays, or else None.
     """
@@ -80,7 +80,7 @@ def unnested_arrays(relation: Relation, context: StatementContext) -> UnnestedAr
     source = relation
     if isinstance(source, Project):
         items, source = source.items, source.child
-    arguments = _arguments(source)
+    arguments = _unnest_arguments(source)
     if not arguments or not is_open(AccessPath.UNNESTED_ARRAYS, context.settings):
         return None
     if items is None:
@@ -89,7 +89,7 @@ def unnested_arrays(relation: Relation, context: StatementContext) -> UnnestedAr
     unused = set(arguments)
     for item in items:
         column = item.expression
-        if isinstance(column, Cast) and _holds(column.type, column.argument.type):
+        if isinstance(column, Cast) and _is_lossless_widening(column.type, column.argument.type):
             column = column.argument
         if not isinstance(column, Column):
             return None
@@ -100,7 +100,7 @@ def unnested_arrays(relation: Relation, context: StatementContext) -> UnnestedAr
     return UnnestedArrays(relation, tuple(columns))
 
 
-def _arguments(relation: Relation) -> dict[int, Expression] | None:
+def _unnest_arguments(relation: Relation) -> dict[int, Expression] | None:
     """Return the unnested array expressions by output column id, or None unless the relation only unnests constant
     arrays.
     """
@@ -117,10 +117,10 @@ def _arguments(relation: Relation) -> dict[int, Expression] | None:
                         return None
         case _:
             return None
-    return found if all(map(_is_plain_array, found.values())) else None
+    return found if all(map(_is_constant_array, found.values())) else None
 
 
-def _is_plain_array(expression: Expression) -> bool:
+def _is_constant_array(expression: Expression) -> bool:
     """Return True if the expression is a one-dimensional array literal or parameter, possibly cast."""
     element = expression.type.element
     while isinstance(expression, Cast):
@@ -128,7 +128,7 @@ def _is_plain_array(expression: Expression) -> bool:
     return element is not None and element.kind != "array" and isinstance(expression, Literal | Parameter)
 
 
-def _holds(wider: DataType, narrower: DataType) -> bool:
+def _is_lossless_widening(wider: DataType, narrower: DataType) -> bool:
     """Return True if ``wider`` is the same type as ``narrower``, or an integer type that includes its range."""
     if wider == narrower:
         return True
@@ -140,19 +140,19 @@ def _holds(wider: DataType, narrower: DataType) -> bool:
 
 def _elements(argument: Expression, context: StatementContext) -> list[Any]:
     """Evaluate an array argument, skipping lossless casts. NULL gives an empty list."""
-    while isinstance(argument, Cast) and _is_array_held(argument):
+    while isinstance(argument, Cast) and _is_lossless_array_cast(argument):
         argument = argument.argument
-    values: list[Any] | None = value_of(argument, NO_COLUMNS, context)
+    values: list[Any] | None = evaluate_expression(argument, NO_COLUMNS, context)
     return values or []
 
 
-def _is_array_held(cast: Cast) -> bool:
+def _is_lossless_array_cast(cast: Cast) -> bool:
     """Return True if an array cast leaves every element unchanged."""
     wider, narrower = cast.type.element, cast.argument.type.element
-    return wider is not None and narrower is not None and _holds(wider, narrower)
+    return wider is not None and narrower is not None and _is_lossless_widening(wider, narrower)
 
 
 def _length(argument: Expression, context: StatementContext) -> int:
     while isinstance(argument, Cast):
         argument = argument.argument
-    return len(value_of(argument, NO_COLUMNS, context) or ())
+    return len(evaluate_expression(argument, NO_COLUMNS, context) or ())

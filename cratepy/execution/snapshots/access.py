@@ -13,10 +13,10 @@ import trio
 
 from cratepy import limits
 from cratepy.clock import Clock
-from cratepy.cluster.snapshots import known_repository
+from cratepy.cluster.snapshots import get_repository
 from cratepy.errors import RepositoryFailed
-from cratepy.execution.outside import Outside
-from cratepy.execution.snapshots.places import RepositoryPlaces
+from cratepy.execution.outside import ExternalAccessPolicy
+from cratepy.execution.snapshots.places import RepositoryLocations
 from cratepy.execution.throttle import Throttle
 from cratepy.model.repositories import Repository
 from cratepy.storage.repository.directories import DirectoryStore
@@ -37,23 +37,25 @@ Direction = Literal["max_snapshot_bytes_per_sec", "max_restore_bytes_per_sec"]
 class Repositories:
     """This node's cache of open repositories, with their thread pools and throttles."""
 
-    def __init__(self, *, cluster: ClusterService, clock: Clock, places: RepositoryPlaces, outside: Outside) -> None:
+    def __init__(
+        self, *, cluster: ClusterService, clock: Clock, places: RepositoryLocations, outside: ExternalAccessPolicy
+    ) -> None:
         self._outside = outside
         self._cluster = cluster
         self._clock = clock
-        self._places = places
+        self._locations = places
         #: The open repositories by name, each with the definition that it was opened with.
         self._opened: dict[str, tuple[Repository, SnapshotLibrary]] = {}
         self._throttles: dict[tuple[str, str], Throttle] = {}
-        self._asking = trio.CapacityLimiter(limits.REPOSITORY_THREADS_MAX)
-        self._moving = trio.CapacityLimiter(limits.REPOSITORY_THREADS_MAX)
+        self._metadata_threads = trio.CapacityLimiter(limits.REPOSITORY_THREADS_MAX)
+        self._transfer_threads = trio.CapacityLimiter(limits.REPOSITORY_THREADS_MAX)
 
-    def named(self, name: str) -> SnapshotLibrary:
+    def get_library(self, name: str) -> SnapshotLibrary:
         """Return the repository that the cluster state has under ``name``, and open it if it is new or was altered.
 
         Call on any worker thread. Raises RepositoryUnknown or RepositoryFailed.
         """
-        repository = known_repository(self._cluster.state, name)
+        repository = get_repository(self._cluster.state, name)
         known, library = self._opened.get(name, (None, None))
         if library is None or known != repository:
             library = self.open(repository)
@@ -68,19 +70,19 @@ class Repositories:
         settings = repository.settings
         store: ObjectStore
         if repository.type == "fs":
-            path = self._places.directory(repository.name, str(settings["location"]))
-            store = DirectoryStore(path, writer=self._clock.new_id(), files=self._places.files)
+            path = self._locations.resolve_directory(repository.name, str(settings["location"]))
+            store = DirectoryStore(path, writer=self._clock.new_id(), files=self._locations.files)
         elif repository.type == "url":
-            directory = self._places.url_directory(repository.name, str(settings["url"]))
+            directory = self._locations.resolve_url_directory(repository.name, str(settings["url"]))
             store = (
                 self._open_remote(repository)
                 if directory is None
-                else DirectoryStore(directory, writer=self._clock.new_id(), files=self._places.files)
+                else DirectoryStore(directory, writer=self._clock.new_id(), files=self._locations.files)
             )
             return SnapshotLibrary(store, is_indexed=directory is None)
         else:
             store = self._open_remote(repository)
-        return SnapshotLibrary(store, is_packed=settings.get("compress") is not False)
+        return SnapshotLibrary(store, is_compressed=settings.get("compress") is not False)
 
     def _open_remote(self, repository: Repository) -> RemoteStore:
         from cratepy.execution.store_proxy import StoreProxy  # Most nodes never need an HTTP client.
@@ -96,22 +98,22 @@ class Repositories:
             return RemoteStore(repository, proxy_url=f"{scheme}://{host}:{settings.get('proxy_port')}")
         proxy = StoreProxy(self._outside, named_by)
         try:
-            store = RemoteStore(repository, proxy_url=proxy.url, proxy_failure=proxy.failure)
+            store = RemoteStore(repository, proxy_url=proxy.url, proxy_failure=proxy.last_failure)
         except RepositoryFailed:
             proxy.close()
             raise
         weakref.finalize(store, proxy.close)
         return store
 
-    async def ask(self, function: Callable[[*_Args], _R], *args: *_Args) -> _R:
+    async def run_in_thread(self, function: Callable[[*_Args], _R], *args: *_Args) -> _R:
         """Call a function that reads or writes repository metadata, on a thread of the metadata pool."""
-        return await trio.to_thread.run_sync(function, *args, limiter=self._asking)
+        return await trio.to_thread.run_sync(function, *args, limiter=self._metadata_threads)
 
-    async def move(self, function: Callable[[*_Args], _R], *args: *_Args) -> _R:
+    async def run_transfer(self, function: Callable[[*_Args], _R], *args: *_Args) -> _R:
         """Call a function that uploads or downloads a file, on a thread of the transfer pool."""
-        return await trio.to_thread.run_sync(function, *args, limiter=self._moving)
+        return await trio.to_thread.run_sync(function, *args, limiter=self._transfer_threads)
 
-    async def move_all(self, move_one: Callable[[_T], None], files: Sequence[_T]) -> None:
+    async def transfer_all(self, transfer_one: Callable[[_T], None], files: Sequence[_T]) -> None:
         """Call ``transfer_one`` for each file, several at a time.
 
         The first error cancels the remaining transfers and is raised.
@@ -122,7 +124,7 @@ class Repositories:
         async def run(siblings: trio.CancelScope) -> None:
             try:
                 for file in waiting:
-                    await self.move(move_one, file)
+                    await self.run_transfer(transfer_one, file)
             except Exception as error:  # re-raised below, because the nursery would wrap it in a group
                 failures.append(error)
                 siblings.cancel()
@@ -133,7 +135,7 @@ class Repositories:
         if failures:
             raise failures[0]
 
-    def pace(self, name: str, direction: Direction) -> Pace:
+    def make_rate_limiter(self, name: str, direction: Direction) -> Pace:
         """Return a callback that enforces the repository's rate limit on this node. It is for functions run by
         :meth:`run_transfer`.
 

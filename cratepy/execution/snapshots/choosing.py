@@ -16,7 +16,7 @@ from cratepy.functions.patterns import regexp_replace
 from cratepy.model.authorization import authorize_command, authorize_restored_table
 from cratepy.model.commands import BeginRestore, RestoredTable
 from cratepy.model.names import RelationName, check_relation_name
-from cratepy.model.partitions import PartitionValues, no_partition, partition_columns
+from cratepy.model.partitions import PartitionValues, partition_columns, unknown_partition_error
 from cratepy.model.plan import ChosenTable, Renaming, RestoreSnapshotPlan
 from cratepy.model.roles import Access
 from cratepy.model.routing import key_text
@@ -30,7 +30,7 @@ replace = msgspec.structs.replace
 
 
 @dataclass(frozen=True, slots=True)
-class _Chosen:
+class _Selection:
     """A table to restore, with its selected partitions.
 
     ``has_named_partitions`` is True if the statement listed them individually.
@@ -38,10 +38,10 @@ class _Chosen:
 
     table: TableDefinition
     partitions: tuple[TableDefinition, ...]
-    is_part: bool
+    has_named_partitions: bool
 
 
-def restore_command(
+def build_restore_command(
     plan: RestoreSnapshotPlan,
     head: SnapshotHead,
     contents: SnapshotContents,
@@ -58,24 +58,24 @@ def restore_command(
     """
     access = Access(state.roles, user)
     has_tables = plan.tables is not None or "TABLES" in plan.sections
-    chosen = _chosen_tables(plan, contents) if has_tables else []
+    chosen = _select_tables(plan, contents) if has_tables else []
     restore_id = new_id()
-    terms = _primary_terms(contents)
+    terms = _index_primary_terms(contents)
     tables: list[RestoredTable] = []
     entries: list[str] = []
     for one in chosen:
         # This comes first because the error for an invalid new name would show the name of a hidden table.
         authorize_restored_table(one.table, one.table.name, state, access)
-        name = _renamed(plan, one.table.name)
+        name = _rename_relation(plan, one.table.name)
         authorize_restored_table(one.table, name, state, access)
         uuid = new_id()
         source = None if one.table.partitioned_by else RestoreSource(restore_id, one.table.uuid)
-        made = replace(one.table.detached(), name=name, uuid=uuid, oid=0, version=1, restored_from=source)
+        made = replace(one.table.make_standalone(), name=name, uuid=uuid, oid=0, version=1, restored_from=source)
         tables.append(
             RestoredTable(
                 definition=made,
-                primary_terms=() if source is None else _terms(plan, one.table, terms),
-                may_join=one.is_part,
+                primary_terms=() if source is None else _get_shard_terms(plan, one.table, terms),
+                may_join=one.has_named_partitions,
                 saved_uuid=one.table.uuid,
             )
         )
@@ -84,7 +84,7 @@ def restore_command(
         for partition in one.partitions:
             assert partition.partition is not None
             part = replace(
-                partition.detached(),
+                partition.make_standalone(),
                 name=name,
                 uuid=new_id(),
                 oid=0,
@@ -92,7 +92,7 @@ def restore_command(
                 partition=Partition(uuid, partition.partition.values),
                 restored_from=RestoreSource(restore_id, partition.uuid),
             )
-            tables.append(RestoredTable(definition=part, primary_terms=_terms(plan, partition, terms)))
+            tables.append(RestoredTable(definition=part, primary_terms=_get_shard_terms(plan, partition, terms)))
             entries.append(part.uuid)
     restore = RunningRestore(
         id=restore_id,
@@ -117,7 +117,7 @@ def restore_command(
     return command
 
 
-def _chosen_tables(plan: RestoreSnapshotPlan, contents: SnapshotContents) -> list[_Chosen]:
+def _select_tables(plan: RestoreSnapshotPlan, contents: SnapshotContents) -> list[_Selection]:
     """Return the snapshot's tables and partitions that the statement names, or all of them if it names none."""
     relations = {table.name: table for table in contents.tables if table.partition is None}
     partitions: dict[str, dict[PartitionValues, TableDefinition]] = {table.uuid: {} for table in relations.values()}
@@ -125,8 +125,8 @@ def _chosen_tables(plan: RestoreSnapshotPlan, contents: SnapshotContents) -> lis
         if table.partition is not None:
             partitions[table.partition.table_uuid][table.partition.values] = table
     if plan.tables is None:
-        return [_Chosen(table, tuple(partitions[table.uuid].values()), False) for table in relations.values()]
-    by_name: dict[RelationName, _Chosen] = {}
+        return [_Selection(table, tuple(partitions[table.uuid].values()), False) for table in relations.values()]
+    by_name: dict[RelationName, _Selection] = {}
     for wanted in plan.tables:
         found = relations.get(wanted.name)
         if found is None:
@@ -135,23 +135,23 @@ def _chosen_tables(plan: RestoreSnapshotPlan, contents: SnapshotContents) -> lis
             continue
         known = partitions[found.uuid]
         if not wanted.partition:
-            by_name[found.name] = _Chosen(found, tuple(known.values()), False)
+            by_name[found.name] = _Selection(found, tuple(known.values()), False)
             continue
-        values = _values(found, wanted)
+        values = _parse_partition_values(found, wanted)
         part = known.get(values)
         if part is None:
             if not plan.ignores_missing:
-                raise PartitionUnknown(f"{no_partition(found.name, values).message} in the snapshot")
+                raise PartitionUnknown(f"{unknown_partition_error(found.name, values).message} in the snapshot")
             continue
         before = by_name.get(found.name)
         if before is None:
-            by_name[found.name] = _Chosen(found, (part,), True)
+            by_name[found.name] = _Selection(found, (part,), True)
         elif part not in before.partitions:
-            by_name[found.name] = _Chosen(found, (*before.partitions, part), True)
+            by_name[found.name] = _Selection(found, (*before.partitions, part), True)
     return list(by_name.values())
 
 
-def _values(table: TableDefinition, wanted: ChosenTable) -> PartitionValues:
+def _parse_partition_values(table: TableDefinition, wanted: ChosenTable) -> PartitionValues:
     """Return the values of a PARTITION clause as strings, in the order of the partition columns.
 
     Raises SQLParseError or ConversionError.
@@ -170,32 +170,34 @@ def _values(table: TableDefinition, wanted: ChosenTable) -> PartitionValues:
     return tuple(texts)
 
 
-def _primary_terms(contents: SnapshotContents) -> Mapping[tuple[str, int], int]:
+def _index_primary_terms(contents: SnapshotContents) -> Mapping[tuple[str, int], int]:
     return {(manifest.table_uuid, manifest.shard): manifest.primary_term for manifest in contents.shards}
 
 
-def _terms(plan: RestoreSnapshotPlan, table: TableDefinition, known: Mapping[tuple[str, int], int]) -> tuple[int, ...]:
+def _get_shard_terms(
+    plan: RestoreSnapshotPlan, table: TableDefinition, known: Mapping[tuple[str, int], int]
+) -> tuple[int, ...]:
     """Return the primary term of each of the table's shards. Raises RestoreFailed if the snapshot lacks a shard."""
     missing = [shard for shard in range(table.shards) if (table.uuid, shard) not in known]
     if missing:
         raise RestoreFailed(
             f"[{plan.repository}:{plan.name}] index [{table.name}] wasn't fully snapshotted - cannot restore: shards "
-            f"{_listed(missing)} are missing. Other tables of the snapshot can be restored by name"
+            f"{_format_shard_list(missing)} are missing. Other tables of the snapshot can be restored by name"
         )
     return tuple(known[table.uuid, shard] for shard in range(table.shards))
 
 
-def _listed(shards: Iterable[int]) -> str:
+def _format_shard_list(shards: Iterable[int]) -> str:
     return ", ".join(map(str, shards))
 
 
-def _renamed(plan: RestoreSnapshotPlan, name: RelationName) -> RelationName:
+def _rename_relation(plan: RestoreSnapshotPlan, name: RelationName) -> RelationName:
     """Apply the statement's rename patterns to a relation name, and validate the result."""
-    renamed = RelationName(_replaced(plan.schemas, name.schema), _replaced(plan.names, name.name))
+    renamed = RelationName(_apply_renaming(plan.schemas, name.schema), _apply_renaming(plan.names, name.name))
     if renamed != name:
         check_relation_name(renamed)
     return renamed
 
 
-def _replaced(renaming: Renaming, text: str) -> str:
+def _apply_renaming(renaming: Renaming, text: str) -> str:
     return text if renaming == Renaming() else regexp_replace(text, renaming.pattern, renaming.replacement, "g")

@@ -37,7 +37,7 @@ class SnapshotHistory:
     #: The last definitions of the snapshot's tables and partitions that have been dropped, by uuid.
     dropped: dict[str, TableDefinition] = field(default_factory=dict)
 
-    def note_drops(self, snapshot: RunningSnapshot, old: ClusterState, new: ClusterState) -> None:
+    def record_drops(self, snapshot: RunningSnapshot, old: ClusterState, new: ClusterState) -> None:
         """Remember the definitions that the new state no longer has."""
         if new.tables is not old.tables:
             for uuid in (old.tables.keys() - new.tables.keys()).intersection((*snapshot.relations, *snapshot.entries)):
@@ -52,7 +52,7 @@ class SnapshotHistory:
         newest = self.dropped.get(uuid) if table is None else table.definition
         if first is None or newest is None:
             return None
-        return replace(newest.detached(), name=first.definition.name)
+        return replace(newest.make_standalone(), name=first.definition.name)
 
     def describe(self, uuid: str) -> str:
         """Return the label of a table or partition for the list of failures."""
@@ -96,7 +96,7 @@ def gather_contents(
         views=tuple(view for view in first.views.values() if not is_temporary(view.name.schema)),
         roles=tuple(first.roles.values()),
         analyzers=tuple(first.analyzers.values()),
-        objects=(*first.defined(UserType), *first.defined(UserFunction)),
+        objects=(*first.objects_of_kind(UserType), *first.objects_of_kind(UserFunction)),
         settings=first.settings_persistent,
     )
     return contents, failures

@@ -40,7 +40,7 @@ logger = logging.getLogger(__name__)
 
 
 @dataclass(slots=True)
-class _Sent:
+class _UploadResult:
     """The outcome of uploading the shards of a snapshot."""
 
     manifests: list[Manifest]
@@ -49,7 +49,7 @@ class _Sent:
     total: int
 
 
-class SnapshotMaker:
+class SnapshotCreator:
     """The background task that creates running snapshots and cleans up aborted ones, while this node is the master."""
 
     def __init__(self, *, cluster: ClusterService, repositories: Repositories, clock: Clock) -> None:
@@ -58,7 +58,7 @@ class SnapshotMaker:
         self._clock = clock
         #: The cancel scopes of the running tasks, by snapshot id and state. Aborting a snapshot starts a different
         #: task.
-        self._working: dict[tuple[str, SnapshotState], trio.CancelScope] = {}
+        self._tasks: dict[tuple[str, SnapshotState], trio.CancelScope] = {}
         #: The history of each snapshot in progress, by id.
         self._histories: dict[str, SnapshotHistory] = {}
         cluster.add_applier(self._on_state)
@@ -68,7 +68,7 @@ class SnapshotMaker:
         running = [snapshot for snapshot in new.snapshots.values() if snapshot.state == "IN_PROGRESS"]
         self._histories = {one.id: self._histories.get(one.id) or SnapshotHistory(new) for one in running}
         for snapshot in running:
-            self._histories[snapshot.id].note_drops(snapshot, old, new)
+            self._histories[snapshot.id].record_drops(snapshot, old, new)
 
     async def run(self) -> None:
         """Run a task for each running snapshot while this node is the master, until cancelled."""
@@ -80,16 +80,16 @@ class SnapshotMaker:
                     for snapshot in (state.snapshots.values() if self._cluster.is_master else ())
                     if snapshot.is_running
                 }
-                for key in [key for key in self._working if key not in wanted]:
-                    self._working.pop(key).cancel()
+                for key in [key for key in self._tasks if key not in wanted]:
+                    self._tasks.pop(key).cancel()
                 for key, snapshot in wanted.items():
-                    if key not in self._working:
-                        scope = self._working[key] = trio.CancelScope()
-                        work = self._make if snapshot.state == "IN_PROGRESS" else self._remove
-                        nursery.start_soon(self._work, scope, work, snapshot)
+                    if key not in self._tasks:
+                        scope = self._tasks[key] = trio.CancelScope()
+                        work = self._create if snapshot.state == "IN_PROGRESS" else self._clean_up_aborted
+                        nursery.start_soon(self._run_cancellable, scope, work, snapshot)
                 await self._cluster.wait_for(other_than(state), timeout_s=float("inf"))
 
-    async def _work(
+    async def _run_cancellable(
         self, scope: trio.CancelScope, work: Callable[[RunningSnapshot], Awaitable[None]], snapshot: RunningSnapshot
     ) -> None:
         with scope:
@@ -97,7 +97,7 @@ class SnapshotMaker:
 
     # --- ending a snapshot ---
 
-    async def _end(self, snapshot: RunningSnapshot, state: SnapshotState, reason: str = "") -> None:
+    async def _record_outcome(self, snapshot: RunningSnapshot, state: SnapshotState, reason: str = "") -> None:
         """Record the snapshot's final state in the cluster state, and retry until that succeeds.
 
         The task is cancelled if this node stops being the master.
@@ -114,29 +114,29 @@ class SnapshotMaker:
                 )
             await trio.sleep(limits.SNAPSHOT_RETRY_S)
 
-    async def _remove(self, snapshot: RunningSnapshot) -> None:
+    async def _clean_up_aborted(self, snapshot: RunningSnapshot) -> None:
         """Delete the uploaded files of an aborted snapshot, and record that it has ended."""
         try:
-            library = await self._repositories.ask(self._repositories.named, snapshot.repository)
-            await self._repositories.ask(self._remove_now, library, snapshot)
+            library = await self._repositories.run_in_thread(self._repositories.get_library, snapshot.repository)
+            await self._repositories.run_in_thread(self._delete_files, library, snapshot)
         except CrateError as error:
             logger.warning(
                 "could not delete the files of snapshot [%s]; they remain until another snapshot is dropped: %s",
                 snapshot.name,
                 error.message,
             )
-        await self._end(snapshot, "ABORTED")
+        await self._record_outcome(snapshot, "ABORTED")
 
-    def _remove_now(self, library: SnapshotLibrary, snapshot: RunningSnapshot) -> None:
+    def _delete_files(self, library: SnapshotLibrary, snapshot: RunningSnapshot) -> None:
         # The snapshot may have been completed just before it was aborted.
         library.store.delete([head_key(snapshot.name, snapshot.id)])
         cleaned = clean(library, id=self._clock.new_id(), clock=self._clock)
-        if cleaned.hindrance:
-            logger.info("the cleanup of repository [%s] is postponed: %s", snapshot.repository, cleaned.hindrance)
+        if cleaned.skip_reason:
+            logger.info("the cleanup of repository [%s] is postponed: %s", snapshot.repository, cleaned.skip_reason)
 
     # --- creating a snapshot ---
 
-    async def _make(self, snapshot: RunningSnapshot) -> None:
+    async def _create(self, snapshot: RunningSnapshot) -> None:
         """Create a snapshot, retrying after repository errors, and record its outcome."""
         logger.info("snapshot [%s:%s] begins", snapshot.repository, snapshot.name)
         history = self._histories.get(snapshot.id)
@@ -145,7 +145,7 @@ class SnapshotMaker:
         problem = ""
         for _ in range(limits.SNAPSHOT_SHARD_ATTEMPTS):
             try:
-                state, reason = await self._attempt(snapshot, history)
+                state, reason = await self._try_create(snapshot, history)
             except RepositoryFailed as error:
                 problem = error.message
                 logger.warning("snapshot [%s:%s]: %s", snapshot.repository, snapshot.name, problem)
@@ -154,17 +154,17 @@ class SnapshotMaker:
                 problem = error.message
                 break
             else:
-                await self._end(snapshot, state, reason)
+                await self._record_outcome(snapshot, state, reason)
                 return
-        await self._end(snapshot, "FAILED", problem)
+        await self._record_outcome(snapshot, "FAILED", problem)
 
-    async def _attempt(self, snapshot: RunningSnapshot, history: SnapshotHistory) -> tuple[SnapshotState, str]:
+    async def _try_create(self, snapshot: RunningSnapshot, history: SnapshotHistory) -> tuple[SnapshotState, str]:
         """Make one attempt to create the snapshot. Return its final state and a description of any failures.
 
         Raises RepositoryFailed if the attempt may be retried, and another CrateError otherwise.
         """
-        ask = self._repositories.ask
-        library = await ask(self._repositories.named, snapshot.repository)
+        ask = self._repositories.run_in_thread
+        library = await ask(self._repositories.get_library, snapshot.repository)
         key = head_key(snapshot.name, snapshot.id)
         if key in await ask(library.head_keys):
             head = await ask(library.head, key)  # An earlier master finished it but could not record that.
@@ -172,22 +172,22 @@ class SnapshotMaker:
         attempt = self._clock.new_id()
         claim = Claim(library.store, "snapshot", id=f"{snapshot.id}-{attempt}", clock=self._clock)
         try:
-            await self._wait_uncleaned(claim)
-            sent = await self._sent(snapshot, attempt, claim)
-            return await self._write(snapshot, history, library, attempt, claim, sent)
+            await self._wait_for_cleanup(claim)
+            sent = await self._upload_shards(snapshot, attempt, claim)
+            return await self._write_metadata(snapshot, history, library, attempt, claim, sent)
         finally:
             with trio.CancelScope(shield=True):
                 await ask(_release, claim)
 
-    async def _wait_uncleaned(self, claim: Claim) -> None:
+    async def _wait_for_cleanup(self, claim: Claim) -> None:
         """Wait until no cleanup is deleting files from the repository. Raises RepositoryFailed on timeout."""
         deadline = trio.current_time() + limits.REPOSITORY_CLEANING_WAIT_S
-        while others := await self._repositories.ask(claim.others, "cleaning"):
+        while others := await self._repositories.run_in_thread(claim.other_claims, "cleaning"):
             if trio.current_time() > deadline:
                 raise RepositoryFailed(f"the repository is still being cleaned ({others[0]}); try again later")
             await trio.sleep(limits.REPOSITORY_CLAIM_LOOK_S)
 
-    async def _sent(self, snapshot: RunningSnapshot, attempt: str, claim: Claim) -> _Sent:
+    async def _upload_shards(self, snapshot: RunningSnapshot, attempt: str, claim: Claim) -> _UploadResult:
         """Have all shards uploaded, several at a time, and keep renewing the claim on the repository meanwhile."""
         state = self._cluster.state
         waiting = [
@@ -196,13 +196,13 @@ class SnapshotMaker:
             if entry in state.tables
             for routing in state.tables[entry].routing
         ]
-        sent = _Sent([], [], len(waiting))
+        sent = _UploadResult([], [], len(waiting))
         remaining = iter(waiting)
 
         async def send() -> None:
             for request in remaining:
                 name = _shard_name(state, request)
-                outcome = await self._send(request)
+                outcome = await self._upload_shard(request)
                 if isinstance(outcome, Manifest):
                     sent.manifests.append(outcome)
                 else:
@@ -213,7 +213,7 @@ class SnapshotMaker:
                 await trio.sleep(limits.REPOSITORY_CLAIM_LOOK_S)
                 if claim.is_due:
                     try:
-                        await self._repositories.ask(claim.renew)
+                        await self._repositories.run_in_thread(claim.renew)
                     except RepositoryFailed as error:
                         logger.warning("%s", error.message)  # ``check`` detects a claim that was not renewed in time.
 
@@ -225,13 +225,13 @@ class SnapshotMaker:
             keepers.cancel_scope.cancel()
         return sent
 
-    async def _send(self, request: SendShard) -> Manifest | str:
+    async def _upload_shard(self, request: SendShard) -> Manifest | str:
         """Ask the primary to upload one shard, with retries. Return its manifest, or the reason for the failure."""
         problem = ""
         for number in range(limits.SNAPSHOT_SHARD_ATTEMPTS):
             if number:
                 await trio.sleep(limits.SNAPSHOT_RETRY_S)
-            node_id = await self._primary_node(request)
+            node_id = await self._wait_for_primary_node(request)
             if node_id is None:
                 return (
                     "primary shard is not allocated" if request.table_uuid in self._cluster.state.tables else "dropped"
@@ -250,7 +250,7 @@ class SnapshotMaker:
                 problem = str(error)
         return problem
 
-    async def _primary_node(self, request: SendShard) -> str | None:
+    async def _wait_for_primary_node(self, request: SendShard) -> str | None:
         """Return the id of the node with the shard's primary, waiting a limited time for one.
 
         Return None if there is none.
@@ -268,14 +268,14 @@ class SnapshotMaker:
         primary = None if table is None else table.routing[request.shard].primary
         return None if primary is None else primary.node_id
 
-    async def _write(
+    async def _write_metadata(
         self,
         snapshot: RunningSnapshot,
         history: SnapshotHistory,
         library: SnapshotLibrary,
         attempt: str,
         claim: Claim,
-        sent: _Sent,
+        sent: _UploadResult,
     ) -> tuple[SnapshotState, str]:
         """Write the snapshot's metadata to the repository. Return its final state and a description of any failures."""
         state = self._cluster.state
@@ -317,8 +317,8 @@ class SnapshotMaker:
             library.write(contents, snapshot_id=snapshot.id, attempt=attempt, describe=describe, check=claim.check)
             library.write_index()
 
-        await self._repositories.ask(claim.renew)
-        await self._repositories.ask(write)
+        await self._repositories.run_in_thread(claim.renew)
+        await self._repositories.run_in_thread(write)
         return ("PARTIAL" if failures else "SUCCESS"), reason
 
 

@@ -18,7 +18,7 @@ from cratepy.storage.filesystem import FileSystem
 
 
 @dataclass(frozen=True, slots=True)
-class RepositoryPlaces:
+class RepositoryLocations:
     """The directories and URLs at which this node allows repositories.
 
     Each component of a URL (scheme, host, path, query) may contain the wildcard ``*``.
@@ -29,7 +29,7 @@ class RepositoryPlaces:
     #: The file system of the directories. None means the operating system's.
     files: FileSystem | None = None
 
-    def directory(self, repository: str, location: str) -> Path:
+    def resolve_directory(self, repository: str, location: str) -> Path:
         """Return the directory of an ``fs`` repository, or raise RepositoryFailed if it is outside the allowed
         directories.
 
@@ -45,7 +45,7 @@ class RepositoryPlaces:
             f"[{repository}] location [{location}] doesn't match any of the locations specified by path.repo{why}"
         )
 
-    def url_directory(self, repository: str, url: str) -> Path | None:
+    def resolve_url_directory(self, repository: str, url: str) -> Path | None:
         """Return the directory of a ``url`` repository, or None if it is on a server.
 
         Raises RepositoryFailed if the URL is not allowed.
@@ -53,7 +53,7 @@ class RepositoryPlaces:
         parts = urlsplit(url)
         if parts.scheme == "file":
             try:
-                return self.directory(repository, unquote(parts.path))
+                return self.resolve_directory(repository, unquote(parts.path))
             except RepositoryFailed:
                 if self._is_allowed(url):
                     return Path(unquote(parts.path)).resolve()
@@ -70,15 +70,15 @@ class RepositoryPlaces:
         return None
 
     def _is_allowed(self, url: str) -> bool:
-        given = _parts(url)
-        return any(all(map(fnmatchcase, given, _parts(allowed))) for allowed in self.urls)
+        given = _split_url(url)
+        return any(all(map(fnmatchcase, given, _split_url(allowed))) for allowed in self.urls)
 
 
 #: The default for a node without these settings: no directory and no server is allowed.
-NO_PLACES: Final = RepositoryPlaces()
+NO_LOCATIONS: Final = RepositoryLocations()
 
 
-def _parts(url: str) -> tuple[str, str, str, str]:
+def _split_url(url: str) -> tuple[str, str, str, str]:
     parts = urlsplit(url)
     # Compare the path as the server interprets it: ``/allowed/../secret`` is not below ``/allowed``.
     path = posixpath.normpath(unquote(parts.path) or "/")

@@ -54,7 +54,7 @@ class ShardSent(msgspec.Struct, frozen=True):
 
 
 @dataclass(slots=True)
-class _Sending:
+class _Upload:
     scope: trio.CancelScope = field(default_factory=trio.CancelScope)
     has_ended: trio.Event = field(default_factory=trio.Event)
     outcome: ShardSent = field(default_factory=ShardSent)
@@ -71,7 +71,7 @@ class ShardSender:
         self._workers = workers
         self._repositories = repositories
         self._nursery: trio.Nursery | None = None
-        self._sendings: dict[SendShard, _Sending] = {}
+        self._uploads: dict[SendShard, _Upload] = {}
         cluster.add_applier(self._on_state)
 
     async def run(self) -> None:
@@ -82,9 +82,9 @@ class ShardSender:
 
     def _on_state(self, old: ClusterState, new: ClusterState) -> None:
         """Cancel the uploads of the snapshots that have ended or were aborted in the new cluster state."""
-        if new.snapshots is not old.snapshots and self._sendings:
-            for request in [request for request in self._sendings if not _is_wanted(new, request.snapshot_id)]:
-                self._sendings.pop(request).scope.cancel()
+        if new.snapshots is not old.snapshots and self._uploads:
+            for request in [request for request in self._uploads if not _is_in_progress(new, request.snapshot_id)]:
+                self._uploads.pop(request).scope.cancel()
 
     async def _on_send(self, _source: str, request: SendShard) -> ShardSent:
         """Start the upload unless it is already running, wait briefly for it, and reply with its status."""
@@ -94,26 +94,26 @@ class ShardSender:
             )
         except RequestTimeout:
             return ShardSent(problem="the node does not know of the snapshot yet")
-        if self._nursery is None or not _is_wanted(self._cluster.state, request.snapshot_id):
+        if self._nursery is None or not _is_in_progress(self._cluster.state, request.snapshot_id):
             return ShardSent(problem="the snapshot is not wanted any more")
-        sending = self._sendings.get(request)
+        sending = self._uploads.get(request)
         if sending is None:
-            self._forget_earlier(request)
-            sending = self._sendings[request] = _Sending()
+            self._cancel_earlier_attempts(request)
+            sending = self._uploads[request] = _Upload()
             self._nursery.start_soon(self._run, request, sending)
         with trio.move_on_after(limits.SNAPSHOT_WORD_S):
             await sending.has_ended.wait()
         if sending.outcome.problem:
-            self._sendings.pop(request, None)  # The master's next request starts over.
+            self._uploads.pop(request, None)  # The master's next request starts over.
         return sending.outcome
 
-    def _forget_earlier(self, request: SendShard) -> None:
+    def _cancel_earlier_attempts(self, request: SendShard) -> None:
         """Cancel the uploads that earlier attempts of the same snapshot started."""
-        for other in [other for other in self._sendings if other.snapshot_id == request.snapshot_id]:
+        for other in [other for other in self._uploads if other.snapshot_id == request.snapshot_id]:
             if other.attempt != request.attempt:
-                self._sendings.pop(other).scope.cancel()
+                self._uploads.pop(other).scope.cancel()
 
-    async def _run(self, request: SendShard, sending: _Sending) -> None:
+    async def _run(self, request: SendShard, sending: _Upload) -> None:
         with sending.scope:
             try:
                 sending.outcome = ShardSent(await self._send(request))
@@ -129,26 +129,26 @@ class ShardSender:
         Raises CrateError, StaleRouting or OSError.
         """
         shard = self._store.shard(request.table_uuid, request.shard)
-        if shard is None or not shard.is_leading:
+        if shard is None or not shard.is_primary:
             raise CrateError("the primary is not on this node")
         name = self._cluster.state.snapshots[request.snapshot_id].repository
-        library = await self._repositories.ask(self._repositories.named, name)
-        await self._workers.files(shard.flush)
-        manifest = await self._workers.files(shard.replication.hold)
+        library = await self._repositories.run_in_thread(self._repositories.get_library, name)
+        await self._workers.run_file_io(shard.flush)
+        manifest = await self._workers.run_file_io(shard.replication.pin_files)
         try:
-            missing = await self._repositories.ask(missing_files, library.store, manifest)
+            missing = await self._repositories.run_in_thread(missing_files, library.store, manifest)
             size = sum(file.entry.size for file in missing)
             logger.info("sending %d files (%d bytes) of %s to repository [%s]", len(missing), size, shard, name)
-            pace = self._repositories.pace(name, "max_snapshot_bytes_per_sec")
+            pace = self._repositories.make_rate_limiter(name, "max_snapshot_bytes_per_sec")
 
             def send(file: ShardFile) -> None:
-                pieces = shard.replication.pieces(file.name, limits.REPOSITORY_PIECE_BYTES)
+                pieces = shard.replication.file_chunks(file.name, limits.REPOSITORY_PIECE_BYTES)
                 send_file(library.store, file, pieces, pace=pace)
 
-            await self._repositories.move_all(send, missing)
+            await self._repositories.transfer_all(send, missing)
         finally:
             with trio.CancelScope(shield=True):
-                await self._workers.files(_release, shard)
+                await self._workers.run_file_io(_release, shard)
         return manifest
 
 
@@ -158,11 +158,11 @@ def _release(shard: Shard) -> None:
     A disk error is only logged, because the shard records it itself.
     """
     try:
-        shard.replication.release()
+        shard.replication.unpin_files()
     except OSError as error:
         logger.warning("could not release the retained files of %s; they remain until the next flush: %s", shard, error)
 
 
-def _is_wanted(state: ClusterState, snapshot_id: str) -> bool:
+def _is_in_progress(state: ClusterState, snapshot_id: str) -> bool:
     snapshot = state.snapshots.get(snapshot_id)
     return snapshot is not None and snapshot.state == "IN_PROGRESS"

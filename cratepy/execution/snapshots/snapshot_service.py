@@ -15,15 +15,15 @@ import trio
 
 from cratepy.clock import Clock
 from cratepy.execution.cpu import Workers
-from cratepy.execution.outside import Outside
+from cratepy.execution.outside import ExternalAccessPolicy
 from cratepy.execution.results import Result
 from cratepy.execution.snapshots.access import Repositories
-from cratepy.execution.snapshots.making import SnapshotMaker
-from cratepy.execution.snapshots.places import RepositoryPlaces
+from cratepy.execution.snapshots.making import SnapshotCreator
+from cratepy.execution.snapshots.places import RepositoryLocations
 from cratepy.execution.snapshots.restoring import RestoreWatcher, ShardFetcher
 from cratepy.execution.snapshots.sending import ShardSender
 from cratepy.execution.snapshots.snapshot_statements import SnapshotStatements
-from cratepy.execution.snapshots.verification import Verifier
+from cratepy.execution.snapshots.verification import RepositoryVerifier
 from cratepy.model.plan import CreateSnapshotPlan, DropSnapshotPlan, PutRepositoryPlan, RestoreSnapshotPlan
 from cratepy.storage.repository.layout import SnapshotHead
 
@@ -45,13 +45,13 @@ class SnapshotService:
         store: ShardStore,
         workers: Workers,
         clock: Clock,
-        places: RepositoryPlaces,
-        outside: Outside,
+        places: RepositoryLocations,
+        outside: ExternalAccessPolicy,
     ) -> None:
         self._repositories = Repositories(cluster=cluster, clock=clock, places=places, outside=outside)
-        self._verifier = Verifier(cluster=cluster, repositories=self._repositories, clock=clock)
+        self._verifier = RepositoryVerifier(cluster=cluster, repositories=self._repositories, clock=clock)
         self._sender = ShardSender(cluster=cluster, store=store, workers=workers, repositories=self._repositories)
-        self._maker = SnapshotMaker(cluster=cluster, repositories=self._repositories, clock=clock)
+        self._creator = SnapshotCreator(cluster=cluster, repositories=self._repositories, clock=clock)
         self._watcher = RestoreWatcher(cluster=cluster)
         self._statements = SnapshotStatements(
             cluster=cluster, repositories=self._repositories, verifier=self._verifier, clock=clock
@@ -65,7 +65,7 @@ class SnapshotService:
         self._verifier.register()
         async with trio.open_nursery() as nursery:
             nursery.start_soon(self._sender.run)
-            nursery.start_soon(self._maker.run)
+            nursery.start_soon(self._creator.run)
             nursery.start_soon(self._watcher.run)
 
     async def execute(self, plan: SnapshotPlan, user: str) -> Result:
@@ -80,9 +80,9 @@ class SnapshotService:
             case RestoreSnapshotPlan():
                 return await self._statements.restore_snapshot(plan, user)
 
-    def heads(self, repository: str) -> Iterator[tuple[str, SnapshotHead | CrateError]]:
+    def list_snapshots(self, repository: str) -> Iterator[tuple[str, SnapshotHead | CrateError]]:
         """Return the snapshots of a repository for the system tables, each with its head or the error from reading it.
 
         Call on a worker thread. Raises RepositoryFailed.
         """
-        return self._repositories.named(repository).heads()
+        return self._repositories.get_library(repository).heads()

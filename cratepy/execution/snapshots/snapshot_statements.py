@@ -11,7 +11,7 @@ import logging
 from typing import TYPE_CHECKING
 
 from cratepy.clock import Clock
-from cratepy.cluster.snapshots import known_repository, running_snapshot
+from cratepy.cluster.snapshots import get_repository, running_snapshot
 from cratepy.errors import (
     RepositoryAlreadyExists,
     RepositoryFailed,
@@ -24,14 +24,14 @@ from cratepy.errors import (
 )
 from cratepy.execution.results import Result
 from cratepy.execution.snapshots.access import Repositories
-from cratepy.execution.snapshots.choosing import restore_command
-from cratepy.execution.snapshots.verification import Verifier
+from cratepy.execution.snapshots.choosing import build_restore_command
+from cratepy.execution.snapshots.verification import RepositoryVerifier
 from cratepy.model.commands import AbortSnapshot, BeginRestore, BeginSnapshot, EndSnapshot, PutRepository
 from cratepy.model.plan import CreateSnapshotPlan, DropSnapshotPlan, PutRepositoryPlan, RestoreSnapshotPlan
 from cratepy.model.repositories import REPOSITORY_TYPES
 from cratepy.model.snapshots import RunningSnapshot
 from cratepy.model.state import ClusterState
-from cratepy.storage.repository.cleaning import Cleaned, clean
+from cratepy.storage.repository.cleaning import CleanupResult, clean
 from cratepy.storage.repository.layout import SnapshotHead, SnapshotLibrary
 
 if TYPE_CHECKING:
@@ -44,7 +44,7 @@ class SnapshotStatements:
     """Executes CREATE and ALTER REPOSITORY, and CREATE, DROP and RESTORE SNAPSHOT."""
 
     def __init__(
-        self, *, cluster: ClusterService, repositories: Repositories, verifier: Verifier, clock: Clock
+        self, *, cluster: ClusterService, repositories: Repositories, verifier: RepositoryVerifier, clock: Clock
     ) -> None:
         self._cluster = cluster
         self._repositories = repositories
@@ -71,8 +71,8 @@ class SnapshotStatements:
         Raises SnapshotAlreadyExists or RepositoryFailed. Raises SnapshotFailed if the awaited snapshot failed entirely
         or was aborted.
         """
-        library = await self._library(plan.repository)
-        if await self._repositories.ask(library.head_keys_named, plan.name):
+        library = await self._get_library(plan.repository)
+        if await self._repositories.run_in_thread(library.head_keys_named, plan.name):
             raise SnapshotAlreadyExists(
                 f"[{plan.repository}:{plan.name}] Invalid snapshot name [{plan.name}], snapshot with the same name already exists"
             )
@@ -118,10 +118,10 @@ class SnapshotStatements:
         for restore in state.restores.values():
             if restore.is_running and (restore.repository, restore.snapshot) == (plan.repository, plan.name):
                 raise RepositoryInUse(f"[{plan.repository}:{plan.name}] cannot delete snapshot during a restore")
-        if known_repository(state, plan.repository).is_read_only:
+        if get_repository(state, plan.repository).is_read_only:
             raise RepositoryFailed(f"[{plan.repository}] cannot delete snapshot from a readonly repository")
-        library = await self._library(plan.repository)
-        keys = await self._repositories.ask(library.head_keys_named, plan.name)
+        library = await self._get_library(plan.repository)
+        keys = await self._repositories.run_in_thread(library.head_keys_named, plan.name)
         failed = [
             snapshot.id
             for snapshot in state.snapshots.values()
@@ -130,14 +130,14 @@ class SnapshotStatements:
         if not keys and not failed:
             raise SnapshotUnknown(f"[{plan.repository}:{plan.name}] is missing")
         if keys:
-            cleaned = await self._repositories.ask(self._drop, library, keys)
-            if cleaned.hindrance:
-                logger.info("the cleanup of repository [%s] is postponed: %s", plan.repository, cleaned.hindrance)
+            cleaned = await self._repositories.run_in_thread(self._drop, library, keys)
+            if cleaned.skip_reason:
+                logger.info("the cleanup of repository [%s] is postponed: %s", plan.repository, cleaned.skip_reason)
         for snapshot_id in failed:
             await self._cluster.submit(EndSnapshot(id=snapshot_id, state="ABORTED", ended_ms=self._clock.wall_ms()))
         return Result(rowcount=1)
 
-    def _drop(self, library: SnapshotLibrary, keys: list[str]) -> Cleaned:
+    def _drop(self, library: SnapshotLibrary, keys: list[str]) -> CleanupResult:
         """Delete a snapshot's head objects and then the files that are no longer referenced.
 
         The heads go first, so that the snapshot is gone even if the cleanup fails.
@@ -152,10 +152,10 @@ class SnapshotStatements:
         Raises RestoreFailed, ResourceUnknown, RelationAlreadyExists or a similar error, in which case nothing was
         created.
         """
-        library = await self._library(plan.repository)
-        key, head = await self._repositories.ask(self._newest, library, plan)
-        contents = await self._repositories.ask(library.contents, head)
-        command = restore_command(
+        library = await self._get_library(plan.repository)
+        key, head = await self._repositories.run_in_thread(self._find_newest_snapshot, library, plan)
+        contents = await self._repositories.run_in_thread(library.contents, head)
+        command = build_restore_command(
             plan,
             head,
             contents,
@@ -171,7 +171,7 @@ class SnapshotStatements:
         return Result(rowcount=1)
 
     @staticmethod
-    def _newest(library: SnapshotLibrary, plan: RestoreSnapshotPlan) -> tuple[str, SnapshotHead]:
+    def _find_newest_snapshot(library: SnapshotLibrary, plan: RestoreSnapshotPlan) -> tuple[str, SnapshotHead]:
         """Return the key and head of the latest snapshot with the requested name."""
         found = [(key, library.head(key)) for key in library.head_keys_named(plan.name)]
         if not found:
@@ -191,5 +191,5 @@ class SnapshotStatements:
                 "reason is gone, or for the other tables by name"
             )
 
-    async def _library(self, name: str) -> SnapshotLibrary:
-        return await self._repositories.ask(self._repositories.named, name)
+    async def _get_library(self, name: str) -> SnapshotLibrary:
+        return await self._repositories.run_in_thread(self._repositories.get_library, name)

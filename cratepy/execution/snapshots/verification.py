@@ -35,7 +35,7 @@ class VerifyRepository(msgspec.Struct, frozen=True):
     proof: str
 
 
-class Verifier:
+class RepositoryVerifier:
     """Verifies repositories, and handles the verification requests of other nodes."""
 
     def __init__(self, *, cluster: ClusterService, repositories: Repositories, clock: Clock) -> None:
@@ -51,15 +51,15 @@ class Verifier:
         other nodes cannot.
         """
         proof = "" if repository.is_read_only else f"{_FOLDER}/proof-{self._clock.new_id()}"
-        await self._repositories.ask(self._begin, repository, proof)
+        await self._repositories.run_in_thread(self._write_test_object, repository, proof)
         try:
-            await self._ask_others(VerifyRepository(repository, proof))
+            await self._verify_on_other_nodes(VerifyRepository(repository, proof))
         finally:
             if proof:
                 with trio.CancelScope(shield=True):
-                    await self._repositories.ask(self._end, repository, proof)
+                    await self._repositories.run_in_thread(self._delete_test_object, repository, proof)
 
-    def _begin(self, repository: Repository, proof: str) -> None:
+    def _write_test_object(self, repository: Repository, proof: str) -> None:
         """Write the test object. For a read-only repository, list its snapshots instead."""
         library = self._repositories.open(repository)
         if proof:
@@ -67,10 +67,10 @@ class Verifier:
         else:
             library.head_keys()
 
-    def _end(self, repository: Repository, proof: str) -> None:
+    def _delete_test_object(self, repository: Repository, proof: str) -> None:
         self._repositories.open(repository).store.delete([proof])
 
-    async def _ask_others(self, request: VerifyRepository) -> None:
+    async def _verify_on_other_nodes(self, request: VerifyRepository) -> None:
         problems: dict[str, str] = {}
 
         async def ask(node_id: str, name: str) -> None:
@@ -88,13 +88,13 @@ class Verifier:
                 if node_id != self._cluster.node_id and (node.is_data or node.is_master_eligible):
                     nursery.start_soon(ask, node_id, node.name)
         if problems:
-            told = "; ".join(f"[{name}]: {problem}" for name, problem in sorted(problems.items()))
-            raise RepositoryUnverified(f"[{request.repository.name}] is not accessible on other nodes: {told}")
+            details = "; ".join(f"[{name}]: {problem}" for name, problem in sorted(problems.items()))
+            raise RepositoryUnverified(f"[{request.repository.name}] is not accessible on other nodes: {details}")
 
     async def _on_verify(self, _source: str, request: VerifyRepository) -> None:
-        await self._repositories.ask(self._look, request)
+        await self._repositories.run_in_thread(self._check_access, request)
 
-    def _look(self, request: VerifyRepository) -> None:
+    def _check_access(self, request: VerifyRepository) -> None:
         """Raise a CrateError unless this node can read the test object, or can list a read-only repository."""
         library = self._repositories.open(request.repository)
         if not request.proof:

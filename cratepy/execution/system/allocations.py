@@ -8,7 +8,7 @@ from __future__ import annotations
 from collections.abc import Iterator
 from typing import Any
 
-from cratepy.cluster.allocation import placement, shard_counts
+from cratepy.cluster.allocation import build_placement, shard_counts
 from cratepy.cluster.copies import NODE_LEFT, Placement
 from cratepy.cluster.deciders import Deciders
 from cratepy.execution.system.information_schema import entries_with_shards
@@ -17,7 +17,7 @@ from cratepy.model.partitions import ident_of
 from cratepy.model.schema import TableDefinition
 from cratepy.model.state import ClusterState, ShardCopy, ShardRouting
 
-_Explained = tuple[str | None, list[dict[str, Any]] | None]
+_Explanation = tuple[str | None, list[dict[str, Any]] | None]
 
 
 def allocations(view: SystemView) -> Iterator[Row]:
@@ -26,7 +26,7 @@ def allocations(view: SystemView) -> Iterator[Row]:
     deciders = Deciders(state, shard_counts(state))
     for definition in entries_with_shards(state):
         table = state.tables[definition.uuid]
-        place = placement(table, state, deciders)
+        place = build_placement(table, state, deciders)
         for routing in table.routing:
             for copy in routing.copies:
                 yield _row(state, definition, routing, copy, place)
@@ -36,7 +36,9 @@ def _row(
     state: ClusterState, definition: TableDefinition, routing: ShardRouting, copy: ShardCopy, place: Placement
 ) -> Row:
     explanation, decisions = (
-        _started(state, routing, copy, place) if copy.node_id else _missing(state, routing, copy, place)
+        _explain_assigned(state, routing, copy, place)
+        if copy.node_id
+        else _explain_unassigned(state, routing, copy, place)
     )
     return {
         "table_schema": definition.name.schema,
@@ -51,7 +53,7 @@ def _row(
     }
 
 
-def _started(state: ClusterState, routing: ShardRouting, copy: ShardCopy, place: Placement) -> _Explained:
+def _explain_assigned(state: ClusterState, routing: ShardRouting, copy: ShardCopy, place: Placement) -> _Explanation:
     """Explain whether an assigned shard copy is moving, or should move and cannot.
 
     Return the explanation and the per-node decisions.
@@ -62,17 +64,17 @@ def _started(state: ClusterState, routing: ShardRouting, copy: ShardCopy, place:
         return copy.reason or None, None
     if any(other.replaces == copy.allocation_id for other in routing.copies):
         return "it is moving to another node", None
-    reasons = [*place.deciders.against_remaining(copy, routing.copies)]
+    reasons = [*place.deciders.reasons_to_relocate(copy, routing.copies)]
     if not reasons:
         return None, None
-    if place.best(routing.copies, copy, is_moving=True) is not None:
+    if place.choose_node(routing.copies, copy, is_moving=True) is not None:
         return f"it is about to move away: {'; '.join(reasons)}", None
     return f"it should move away, and no node may take it: {'; '.join(reasons)}", _decisions(
         state, routing, copy, place
     )
 
 
-def _missing(state: ClusterState, routing: ShardRouting, copy: ShardCopy, place: Placement) -> _Explained:
+def _explain_unassigned(state: ClusterState, routing: ShardRouting, copy: ShardCopy, place: Placement) -> _Explanation:
     """Explain why a shard copy is unassigned. Return the explanation and the per-node decisions."""
     if copy.failed_attempts >= place.retries_max:
         return (
@@ -87,7 +89,7 @@ def _missing(state: ClusterState, routing: ShardRouting, copy: ShardCopy, place:
         return f"it waits for a node with its data{_describe_promotion(state, routing)}", [decision]
     if copy.reason == NODE_LEFT and copy.last_node_id is not None and copy.last_node_id not in state.nodes:
         return f"its node {copy.last_node_id} left and is waited for (unassigned.node_left.delayed_timeout)", None
-    forbidden = place.deciders.against_making(is_primary=copy.is_primary)
+    forbidden = place.deciders.reason_allocation_disabled(is_primary=copy.is_primary)
     if forbidden is not None:
         return forbidden, None
     if not copy.is_primary and routing.copies[0].state != "started":
@@ -123,7 +125,7 @@ def _decisions(state: ClusterState, routing: ShardRouting, copy: ShardCopy, plac
         {
             "node_id": node_id,
             "node_name": state.nodes[node_id].name,
-            "explanations": [*place.deciders.against(node_id, routing.copies, moving)],
+            "explanations": [*place.deciders.reasons_against(node_id, routing.copies, moving)],
         }
         for node_id in place.data_nodes
         if node_id != copy.node_id

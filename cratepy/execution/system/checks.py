@@ -28,7 +28,7 @@ PARTITIONS_RECOMMENDED_MAX: Final = 1_000
 #: The node attribute that names a zone.
 ZONE: Final = "zone"
 #: The fraction of ``cluster.max_shards_per_node`` at which a node is reported as nearly full.
-SHARDS_WARNING_SHARE: Final = 0.9
+SHARDS_WARNING_FRACTION: Final = 0.9
 
 
 @dataclass(frozen=True, slots=True)
@@ -44,16 +44,16 @@ class Check:
 def cluster_checks(state: ClusterState) -> tuple[Check, ...]:
     """Run all checks that depend only on the cluster state."""
     return (
-        _partitions(state),
-        _odd_voters(state),
-        _few_voters(state),
-        _spare_voters(state),
-        _zones(state),
-        _one_version(state),
+        _check_partition_count(state),
+        _check_odd_voters(state),
+        _check_max_voters(state),
+        _check_min_voters(state),
+        _check_zones(state),
+        _check_same_version(state),
     )
 
 
-def _partitions(state: ClusterState) -> Check:
+def _check_partition_count(state: ClusterState) -> Check:
     counts = Counter(
         table.definition.partition.table_uuid
         for table in state.tables.values()
@@ -67,26 +67,26 @@ def _voters(state: ClusterState) -> tuple[str, ...]:
     return state.coordination.committed_config
 
 
-def _odd_voters(state: ClusterState) -> Check:
+def _check_odd_voters(state: ClusterState) -> Check:
     voters = len(_voters(state))
     text = f"The number of voting nodes ({voters}) should be odd: an even one survives no more failures than the odd one below it."
     return Check(101, MEDIUM, text, voters % 2 == 1)
 
 
-def _few_voters(state: ClusterState) -> Check:
+def _check_max_voters(state: ClusterState) -> Check:
     voters = len(_voters(state))
     text = f"The number of voting nodes ({voters}) should not be above {VOTERS_RECOMMENDED_MAX}: more make every change slower and nothing safer. Set [node.master] to false on further nodes."
     return Check(102, LOW, text, voters <= VOTERS_RECOMMENDED_MAX)
 
 
-def _spare_voters(state: ClusterState) -> Check:
+def _check_min_voters(state: ClusterState) -> Check:
     """Check that a cluster of several nodes has at least three voters, so that it survives the loss of any node."""
     voters, nodes = len(_voters(state)), len(state.nodes)
     text = f"A cluster of several nodes ({nodes}) should have at least 3 voting nodes, to take changes when one is lost; it has {voters}. Add master-eligible nodes."
     return Check(103, HIGH, text, nodes < 2 or voters >= 3)
 
 
-def _zones(state: ClusterState) -> Check:
+def _check_zones(state: ClusterState) -> Check:
     """Check that, if any node has a zone, all do, and that a majority of voters survives the loss of any zone."""
     named = [node for node in state.nodes.values() if node.attributes.get(ZONE)]
     problem = _zone_problem(state, named) if named else ""
@@ -108,13 +108,13 @@ def _zone_problem(state: ClusterState, named: list[NodeInfo]) -> str:
     return f"Losing zone {', '.join(fatal)} leaves no majority." if fatal and len(state.nodes) > 1 else ""
 
 
-def _one_version(state: ClusterState) -> Check:
+def _check_same_version(state: ClusterState) -> Check:
     versions = sorted({node.version for node in state.nodes.values()})
     text = f"All nodes should run the same version, except while they are upgraded one after the other: {', '.join(versions)}."
     return Check(105, LOW, text, len(versions) <= 1)
 
 
-def _checks(view: SystemView) -> Iterator[Row]:
+def _cluster_check_rows(view: SystemView) -> Iterator[Row]:
     for check in cluster_checks(view.state):
         yield {
             "id": check.id,
@@ -139,15 +139,15 @@ def node_checks(
 ) -> tuple[Check, ...]:
     """Run all checks of one node: its disk (sizes in bytes), its shard count and its dangling directories."""
     return (
-        *_watermarks(state, total=disk_total, free=disk_free),
-        _shards(state, node_id),
-        _disk_works(problem),
-        _dangling(dangling),
-        _reserve(reserved),
+        *_check_watermarks(state, total=disk_total, free=disk_free),
+        _check_shard_count(state, node_id),
+        _check_disk_health(problem),
+        _check_dangling(dangling),
+        _check_state_reserve(reserved),
     )
 
 
-def _watermarks(state: ClusterState, *, total: int, free: int) -> Iterator[Check]:
+def _check_watermarks(state: ClusterState, *, total: int, free: int) -> Iterator[Check]:
     texts = (
         (5, "high", "The high disk watermark is exceeded on the node. The cluster will attempt to relocate shards to another node."),
         (6, "low", "The low disk watermark is exceeded on the node. The cluster will not allocate new shards to the node."),
@@ -163,7 +163,7 @@ def _watermarks(state: ClusterState, *, total: int, free: int) -> Iterator[Check
         yield Check(check, HIGH, f"{text} Please check the node disk usage.", level not in reached)
 
 
-def _shards(state: ClusterState, node_id: str) -> Check:
+def _check_shard_count(state: ClusterState, node_id: str) -> Check:
     allowed = int(state.setting("cluster.max_shards_per_node") or limits.SHARDS_PER_NODE_MAX)
     copies = sum(
         copy.node_id == node_id
@@ -172,28 +172,28 @@ def _shards(state: ClusterState, node_id: str) -> Check:
         for copy in routing.copies
     )
     text = "The amount of shards on the node reached 90 % of the limit of the cluster setting `cluster.max_shards_per_node`. Creating new tables or partitions which would push the number of shards beyond 100 % of the limit will be rejected."
-    return Check(8, MEDIUM, text, copies < SHARDS_WARNING_SHARE * allowed)
+    return Check(8, MEDIUM, text, copies < SHARDS_WARNING_FRACTION * allowed)
 
 
-def _disk_works(problem: str | None) -> Check:
+def _check_disk_health(problem: str | None) -> Check:
     text = (
         "The node's disk should take small durable writes promptly; until it does, the node takes no part in elections."
     )
     return Check(101, HIGH, f"{text} {problem}." if problem else text, problem is None)
 
 
-def _dangling(count: int) -> Check:
+def _check_dangling(count: int) -> Check:
     text = f"Directories of tables that do not exist take space on the node: {count}. `ALTER CLUSTER GC DANGLING ARTIFACTS` deletes those of tables that this cluster has dropped."
     return Check(102, LOW, text, count == 0)
 
 
-def _reserve(reserved: int) -> Check:
+def _check_state_reserve(reserved: int) -> Check:
     """Check that the disk space reserved for the cluster state is still held."""
     text = "The disk should have the space that is reserved for the cluster state; without it tables cannot be dropped when the disk is full. Free some space, and it is taken again."
     return Check(103, HIGH, text, reserved >= limits.STATE_LOG_RESERVE_BYTES // 2)
 
 
-def _node_checks(view: SystemView) -> Iterable[Row]:
+def _node_check_rows(view: SystemView) -> Iterable[Row]:
     local = view.local
     usage = psutil.disk_usage(local.data_path)
     checks = node_checks(
@@ -218,4 +218,4 @@ def _node_checks(view: SystemView) -> Iterable[Row]:
     ]
 
 
-PROVIDERS: Final[Mapping[str, Provider]] = {"checks": _checks, "node_checks": _node_checks}
+PROVIDERS: Final[Mapping[str, Provider]] = {"checks": _cluster_check_rows, "node_checks": _node_check_rows}

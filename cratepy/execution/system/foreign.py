@@ -11,7 +11,7 @@ from typing import Any, Final
 
 from cratepy.execution.system.view import Provider, Row, SystemView
 from cratepy.model.catalog_objects import CatalogObject, ForeignServer, ForeignTable, UserMapping
-from cratepy.model.masking import masked
+from cratepy.model.masking import mask_secrets
 from cratepy.model.names import CATALOG_NAME
 
 
@@ -37,15 +37,19 @@ def _row(known: CatalogObject) -> Row:
     }
 
 
-def _objects(kind: type[Any], view: SystemView) -> Iterator[Row]:
-    return map(_row, view.state.defined(kind))
+def _object_rows(kind: type[Any], view: SystemView) -> Iterator[Row]:
+    return map(_row, view.state.objects_of_kind(kind))
 
 
-def _options(kind: type[Any], view: SystemView) -> Iterator[Row]:
+def _option_rows(kind: type[Any], view: SystemView) -> Iterator[Row]:
     """Yield a row for each option of each catalog object of this class, hiding passwords."""
-    for known in view.state.defined(kind):
+    for known in view.state.objects_of_kind(kind):
         for name, value in known.options.items():
-            yield {**_row(known), "option_name": name, "option_value": None if name == "password" else masked(value)}
+            yield {
+                **_row(known),
+                "option_name": name,
+                "option_value": None if name == "password" else mask_secrets(value),
+            }
 
 
 PROVIDERS: Final[Mapping[str, Provider]] = {
@@ -55,5 +59,5 @@ PROVIDERS: Final[Mapping[str, Provider]] = {
         ("foreign_table", ForeignTable),
         ("user_mapping", UserMapping),
     )
-    for ending, rows in (("s", _objects), ("_options", _options))
+    for ending, rows in (("s", _object_rows), ("_options", _option_rows))
 }

@@ -1,7 +1,7 @@
 """Provides the information_schema tables from the cluster state.
 
 Spellings and quirks follow CrateDB: primary key columns appear as NOT NULL checks in table_constraints, sub-columns of
-objects are columns named ``o['a']``, and the ``data_type`` of an array is spelled like ``integer_array``.
+objects are columns named ``o['a']``, and the ``resolve_type_name`` of an array is spelled like ``integer_array``.
 """
 
 from __future__ import annotations
@@ -20,7 +20,7 @@ from cratepy.model.catalog_objects import ForeignTable, UserFunction
 from cratepy.model.names import BLOB_SCHEMA, CATALOG_NAME, DEFAULT_SCHEMA, RelationName
 from cratepy.model.partitions import partition_ident, typed_values
 from cratepy.model.schema import ColumnDefinition, TableDefinition, primary_key_name
-from cratepy.model.search import part_path
+from cratepy.model.search import subcolumn_path
 from cratepy.model.sequences import shown_default
 from cratepy.model.sql_text import show_view_query
 from cratepy.model.state import ClusterState
@@ -57,7 +57,7 @@ def schema_names(state: ClusterState) -> list[str]:
     return sorted(names)
 
 
-def flat_columns(
+def flatten_columns(
     columns: Iterable[tuple[str, DataType]], *, wraps: bool = True
 ) -> Iterator[tuple[str, tuple[str, ...], DataType]]:
     """Yield (display name, path, type) for each column, followed by the sub-columns of its objects.
@@ -73,7 +73,7 @@ def flat_columns(
             for field in inner.fields:
                 is_array = wraps and data_type.element is not None
                 part = DataType("array", element=field.type) if is_array else field.type
-                yield from parts(part_path(name, field.name), (*path, field.name), part)
+                yield from parts(subcolumn_path(name, field.name), (*path, field.name), part)
 
     for name, data_type in columns:
         yield from parts(name, (name,), data_type)
@@ -103,11 +103,11 @@ def _tables(view: SystemView) -> Iterator[Row]:
             "version": {"created": "6.4.3", "upgraded": None},
         }
     for definition_of_view in sorted(view.state.views.values(), key=lambda found: found.name):
-        yield _plain_table(definition_of_view.name, "VIEW")
-    for foreign in view.state.defined(ForeignTable):
-        yield _plain_table(foreign.name, "FOREIGN")
+        yield _unsharded_table_row(definition_of_view.name, "VIEW")
+    for foreign in view.state.objects_of_kind(ForeignTable):
+        yield _unsharded_table_row(foreign.name, "FOREIGN")
     for name in sorted(system_tables()):
-        yield _plain_table(name, "BASE TABLE")
+        yield _unsharded_table_row(name, "BASE TABLE")
 
 
 def _clustered_by(definition: TableDefinition) -> str:
@@ -136,7 +136,7 @@ def _table_partitions(view: SystemView) -> Iterator[Row]:
         }
 
 
-def _plain_table(name: RelationName, table_type: str) -> Row:
+def _unsharded_table_row(name: RelationName, table_type: str) -> Row:
     """Return the information_schema.tables row for a view, foreign table or system table."""
     return {
         "table_catalog": CATALOG_NAME,
@@ -181,7 +181,7 @@ def table_settings(given: Mapping[str, Any]) -> dict[str, Any]:
     return settings
 
 
-def shown_columns(definition: TableDefinition) -> tuple[tuple[str, DataType], ...]:
+def visible_columns(definition: TableDefinition) -> tuple[tuple[str, DataType], ...]:
     """Return the names and types of a table's user-visible columns. A blob table exposes only its first two."""
     return tuple((c.name, c.type) for c in definition.columns[: 2 if definition.name.schema == BLOB_SCHEMA else None])
 
@@ -189,24 +189,26 @@ def shown_columns(definition: TableDefinition) -> tuple[tuple[str, DataType], ..
 def _columns(view: SystemView) -> Iterator[Row]:
     for definition in user_tables(view.state):
         by_name = {column.name: column for column in definition.columns}
-        flat = flat_columns(shown_columns(definition), wraps=False)
+        flat = flatten_columns(visible_columns(definition), wraps=False)
         places = {path: place for place, path in enumerate(definition.ordinals, start=1)}
         for natural, (printed, path, data_type) in enumerate(flat, start=1):
             column = by_name[path[0]] if len(path) == 1 else None
             ordinal = places.get(printed, natural)
             yield _column_row(definition.name, printed, path, data_type, ordinal, column, definition)
-    foreign = {one.name: tuple((c.name, c.type) for c in one.columns) for one in view.state.defined(ForeignTable)}
+    foreign = {
+        one.name: tuple((c.name, c.type) for c in one.columns) for one in view.state.objects_of_kind(ForeignTable)
+    }
     for name, columns in sorted({**view.describe_views(view.state), **foreign}.items()):
-        for ordinal, (printed, path, data_type) in enumerate(flat_columns(columns), start=1):
+        for ordinal, (printed, path, data_type) in enumerate(flatten_columns(columns), start=1):
             yield _column_row(name, printed, path, data_type, ordinal, None, None)
     required = required_system_columns()
     for name, system_columns in sorted(system_tables().items()):
-        for ordinal, (printed, path, data_type) in enumerate(flat_columns(system_columns), start=1):
+        for ordinal, (printed, path, data_type) in enumerate(flatten_columns(system_columns), start=1):
             row = _column_row(name, printed, path, data_type, ordinal, None, None)
             yield {**row, "is_nullable": "NO"} if printed in required[name] else row
 
 
-def _part_default(definition: TableDefinition | None, path: str) -> str | None:
+def _sub_column_default(definition: TableDefinition | None, path: str) -> str | None:
     """Return the SQL of the default expression of the sub-column at ``path``, or None."""
     if definition is None:
         return None
@@ -240,7 +242,7 @@ def _column_row(
         "generation_expression": column.generated_shown or column.generated_sql if column is not None else None,
         "column_default": shown_default(definition, column)
         if column and definition
-        else _part_default(definition, printed),
+        else _sub_column_default(definition, printed),
         "character_maximum_length": data_type.length,
         "numeric_precision": digits,
         "numeric_precision_radix": None if digits is None else (10 if data_type.kind == "numeric" else 2),
@@ -261,7 +263,7 @@ def _column_row(
 
 
 def type_name(data_type: DataType) -> str:
-    """Return a type's name for the ``data_type`` column: ``varchar(3)`` is ``character varying``, and arrays end in
+    """Return a type's name for the ``resolve_type_name`` column: ``varchar(3)`` is ``character varying``, and arrays end in
     ``_array``.
     """
     if data_type.kind == "text" and data_type.length is not None:
@@ -354,7 +356,7 @@ def _routines(view: SystemView) -> Iterator[Row]:
     for kind, names in kinds:
         for name in sorted(names):
             yield {"routine_name": name, "routine_type": kind, "is_deterministic": False}
-    for function in view.state.defined(UserFunction):
+    for function in view.state.objects_of_kind(UserFunction):
         yield {
             "routine_name": function.name.name,
             "routine_schema": function.name.schema,

@@ -5,7 +5,7 @@ from __future__ import annotations
 from collections.abc import Iterator, Mapping
 from typing import Final
 
-from cratepy.cluster.resizes import waits_for
+from cratepy.cluster.resizes import describe_resize_wait
 from cratepy.execution.system.information_schema import entries_with_shards, user_tables
 from cratepy.execution.system.view import Provider, Row, SystemView
 from cratepy.model.names import SUPERUSER
@@ -36,11 +36,11 @@ def _resizes(view: SystemView) -> Iterator[Row]:
             **row,
             "state": "SWITCHING" if resize.is_sealed else "COPYING",
             "percent": round(sum(one.percent for one in checkpoints if one is not None) / resize.shards, 1),
-            "reason": waits_for(view.whole_state, definition) or None,
+            "reason": describe_resize_wait(view.whole_state, definition) or None,
         }
 
 
-def _published(view: SystemView) -> Iterator[tuple[Publication, TableDefinition]]:
+def _published_tables(view: SystemView) -> Iterator[tuple[Publication, TableDefinition]]:
     """Yield each pair of a publication and a table that it publishes."""
     tables = user_tables(view.state)
     for publication in view.state.publications.values():
@@ -60,7 +60,7 @@ def _publications(view: SystemView) -> Iterator[Row]:
 
 
 def _publication_tables(view: SystemView) -> Iterator[Row]:
-    for publication, table in _published(view):
+    for publication, table in _published_tables(view):
         yield {
             "pubname": publication.name,
             "schemaname": table.name.schema,
@@ -70,7 +70,7 @@ def _publication_tables(view: SystemView) -> Iterator[Row]:
 
 
 def _publication_relations(view: SystemView) -> Iterator[Row]:
-    for publication, table in _published(view):
+    for publication, table in _published_tables(view):
         if publication.tables is not None:
             yield {
                 "oid": constraint_oid(table.oid, f"publication {publication.name}"),
@@ -107,13 +107,13 @@ def _subscription_relations(view: SystemView) -> Iterator[Row]:
         oid = replication_oid("subscription", subscription.name)
         for table in user_tables(view.state):
             if table.subscription == subscription.name:
-                state, reason = _state_of(view, table)
+                state, reason = _subscription_state(view, table)
                 yield {"srsubid": oid, "srrelid": table.oid, "srsubstate": state, "srsubstate_reason": reason}
         if subscription.problem:
             yield {"srsubid": oid, "srsubstate": "e", "srsubstate_reason": subscription.problem}
 
 
-def _state_of(view: SystemView, table: TableDefinition) -> tuple[str, str | None]:
+def _subscription_state(view: SystemView, table: TableDefinition) -> tuple[str, str | None]:
     """Return a subscribed table's state and its reason.
 
     The letters are CrateDB's: i (initializing), d (copying data), r (running), e (error).

@@ -6,7 +6,7 @@ from collections.abc import Iterator, Mapping
 from typing import Any, Final
 
 from cratepy.execution.system.view import Provider, Row, SystemView
-from cratepy.model.search import part_path
+from cratepy.model.search import subcolumn_path
 
 
 def _object_conflicts(view: SystemView) -> Iterator[Row]:
@@ -19,7 +19,7 @@ def _object_conflicts(view: SystemView) -> Iterator[Row]:
         column = next((one for one in columns if one.oid == entry.column_oid), None)
         if table is None or column is None:
             continue
-        path = part_path(column.name, *entry.keys)
+        path = subcolumn_path(column.name, *entry.keys)
         row = rows.setdefault(
             (table.definition.uuid, path, entry.reason),
             {

@@ -10,8 +10,8 @@ from collections.abc import Iterable, Iterator, Mapping
 from functools import cache
 from typing import Any, Final
 
-from cratepy.execution.system.information_schema import schema_names, shown_columns, user_tables
-from cratepy.execution.system.pg_types import relation_of
+from cratepy.execution.system.information_schema import schema_names, user_tables, visible_columns
+from cratepy.execution.system.pg_types import composite_relation_oid
 from cratepy.execution.system.view import Provider, Row, SystemView
 from cratepy.functions.catalog import index_definition
 from cratepy.functions.procedure_texts import pseudo_type_oid
@@ -32,10 +32,10 @@ from cratepy.model.oids import (
 from cratepy.model.schema import TableDefinition, primary_key_name
 from cratepy.model.sequences import shown_default
 from cratepy.model.sql_text import show_view_query
-from cratepy.model.subcolumns import known_key_part, split_path
+from cratepy.model.subcolumns import get_key_column, split_path
 from cratepy.model.system_tables import required_system_columns, system_tables
 from cratepy.model.temporary import is_temporary
-from cratepy.model.types import DataType, facts, type_oid
+from cratepy.model.types import DataType, type_facts, type_oid
 
 _IDENTITIES: Final = {"serial": "", "by default": "d", "always": "a"}
 _INTERNAL_LANGUAGE: Final = 12
@@ -67,15 +67,20 @@ def _pg_database(view: SystemView) -> Iterable[Row]:
 def _relations(view: SystemView) -> Iterator[tuple[int, RelationName, str, tuple[tuple[str, DataType], ...]]]:
     """Yield (oid, name, relkind, columns) for every table, view and composite type."""
     for definition in user_tables(view.state):
-        yield definition.oid, definition.name, "r", shown_columns(definition)
-    for foreign in view.state.defined(ForeignTable):
+        yield definition.oid, definition.name, "r", visible_columns(definition)
+    for foreign in view.state.objects_of_kind(ForeignTable):
         yield foreign.oid, foreign.name, "f", tuple((column.name, column.type) for column in foreign.columns)
     described = view.describe_views(view.state)
     for found in sorted(view.state.views.values(), key=lambda found: found.name):
         yield found.oid, found.name, "v", described.get(found.name, ())
     for of in view.state.user_types():
         if of.kind == "composite":
-            yield relation_of(of), user_type(of).name, "c", tuple((field.name, field.type) for field in of.attributes)
+            yield (
+                composite_relation_oid(of),
+                user_type(of).name,
+                "c",
+                tuple((field.name, field.type) for field in of.attributes),
+            )
     oids = system_relation_oids()
     for name, columns in sorted(system_tables().items()):
         kind = "v" if name.schema == "information_schema" else "r"
@@ -163,7 +168,7 @@ def _pg_attribute(view: SystemView) -> Iterator[Row]:
             )
     for definition in user_tables(view.state):
         for number, name in enumerate(definition.primary_key, start=1):
-            column = known_key_part(definition, name)
+            column = get_key_column(definition, name)
             index_oid = definition.oid + PRIMARY_KEY_INDEX_OFFSET
             yield _attribute_row(
                 index_oid, number, name, column.type, is_required=True, has_default=False, is_generated=False
@@ -187,7 +192,7 @@ def _attribute_row(
         "attname": name,
         "atttypid": type_oid(data_type),
         "attstattarget": -1,
-        "attlen": -1 if is_array else facts(data_type).pg_length,
+        "attlen": -1 if is_array else type_facts(data_type).pg_length,
         "attnum": number,
         "attndims": 1 if is_array else 0,
         "attcacheoff": -1,
@@ -399,7 +404,7 @@ def pg_procs() -> tuple[Row, ...]:
 
 def _pg_proc(view: SystemView) -> Iterable[Row]:
     yield from pg_procs()
-    for function in view.state.defined(UserFunction):
+    for function in view.state.objects_of_kind(UserFunction):
         yield {
             **pg_procs()[0],
             "oid": procedure_oid(function.key),

@@ -7,7 +7,7 @@ from collections.abc import Iterator, Mapping
 from typing import Final
 
 from cratepy.execution.system.view import Provider, Row, SystemView
-from cratepy.execution.upkeep.column_statistics import column_statistics
+from cratepy.execution.upkeep.column_statistics import estimate_column_statistics
 from cratepy.model.names import RelationName
 from cratepy.model.roles import Access
 from cratepy.storage.shard import Shard
@@ -27,15 +27,15 @@ def _pg_stats(view: SystemView) -> Iterator[Row]:
         own = shards.get(name, [])
         rows = sum(segment.rows for shard in own for segment in shard.segments())
         for column in table.definition.columns:
-            if known := column_statistics(own, f"c{column.oid}"):
+            if known := estimate_column_statistics(own, f"c{column.oid}"):
                 yield {
                     "schemaname": name.schema,
                     "tablename": name.name,
                     "attname": column.name,
                     "inherited": False,
-                    "null_frac": known.null_share,
+                    "null_frac": known.null_fraction,
                     "avg_width": math.ceil(known.stored_bytes),
-                    "n_distinct": float(known.distinct) if known.distinct < rows else known.null_share - 1,
+                    "n_distinct": float(known.distinct) if known.distinct < rows else known.null_fraction - 1,
                     "histogram_bounds": known.bounds and [str(bound).lower() for bound in known.bounds],
                 }
 

@@ -42,7 +42,7 @@ def pg_types() -> tuple[Row, ...]:
     return tuple(rows)
 
 
-def relation_of(composite: DataType) -> int:
+def composite_relation_oid(composite: DataType) -> int:
     """Return the oid under which pg_class and pg_attribute list a composite type's attributes."""
     return type_oid(composite) + 2
 
@@ -61,7 +61,7 @@ def _pg_type(view: SystemView) -> Iterator[Row]:
             "typtype": "e" if is_enum else "c",
             "typcategory": "E" if is_enum else "C",
             "typarray": oid + 1,
-            "typrelid": 0 if is_enum else relation_of(kind),
+            "typrelid": 0 if is_enum else composite_relation_oid(kind),
         }
         yield {**like["_uuid"], "oid": oid + 1, "typname": f"_{kind.name}", "typnamespace": schema, "typelem": oid}
 

@@ -25,7 +25,7 @@ MASK: Final = "********"
 _SUPERUSER: Final = Role(name=SUPERUSER, is_user=True)
 
 
-def seen_by(user: str, local: LocalView) -> LocalView:
+def restrict_to_user(user: str, local: LocalView) -> LocalView:
     """Return the node's view filtered to the tables, shards, jobs and sessions that the user may see."""
     access = Access(local.state.roles, user)
     state = filter_visible(local.state, access)
@@ -50,23 +50,23 @@ def seen_by(user: str, local: LocalView) -> LocalView:
     )
 
 
-def _everybody(view: SystemView) -> list[Role]:
+def _all_roles(view: SystemView) -> list[Role]:
     return [_SUPERUSER, *view.state.roles.values()]
 
 
-def _granted(role: Role) -> list[Row]:
+def _granted_roles(role: Role) -> list[Row]:
     return [{"role": granted.name, "grantor": granted.grantor} for granted in role.granted]
 
 
 def _users(view: SystemView) -> Iterator[Row]:
-    for role in _everybody(view):
+    for role in _all_roles(view):
         if role.is_user:
             yield {
                 "name": role.name,
                 "superuser": role is _SUPERUSER,
                 "password": None if role.password is None else MASK,
                 "jwt": None if role.jwt is None else msgspec.to_builtins(role.jwt),
-                "granted_roles": _granted(role),
+                "granted_roles": _granted_roles(role),
                 "session_settings": role.settings,
             }
 
@@ -74,7 +74,7 @@ def _users(view: SystemView) -> Iterator[Row]:
 def _roles(view: SystemView) -> Iterator[Row]:
     for role in view.state.roles.values():
         if not role.is_user:
-            yield {"name": role.name, "granted_roles": _granted(role)}
+            yield {"name": role.name, "granted_roles": _granted_roles(role)}
 
 
 def _privileges(view: SystemView) -> Iterator[Row]:
@@ -115,7 +115,7 @@ def _applicable_roles(view: SystemView) -> Iterator[Row]:
 
 
 def _pg_roles(view: SystemView) -> Iterator[Row]:
-    for role in _everybody(view):
+    for role in _all_roles(view):
         is_superuser = role is _SUPERUSER
         yield {
             "oid": role_oid(role.name),
@@ -133,7 +133,7 @@ def _pg_roles(view: SystemView) -> Iterator[Row]:
 
 
 def _pg_user(view: SystemView) -> Iterator[Row]:
-    for role in _everybody(view):
+    for role in _all_roles(view):
         if role.is_user:
             is_superuser = role is _SUPERUSER
             yield {

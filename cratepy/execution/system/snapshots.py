@@ -17,7 +17,7 @@ from cratepy.model.repositories import REPOSITORY_TYPES, RepositorySetting
 from cratepy.model.roles import Access
 from cratepy.model.snapshots import RunningSnapshot
 from cratepy.model.state import ShardRouting
-from cratepy.storage.repository.layout import SnapshotHead, SnapshotPart, name_of
+from cratepy.storage.repository.layout import SnapshotHead, SnapshotPart, snapshot_name_of
 
 #: Units, largest first.
 _SIZES: Final = {"gb": 1 << 30, "mb": 1 << 20, "kb": 1 << 10, "b": 1}
@@ -49,11 +49,11 @@ def _snapshots(view: SystemView) -> Iterator[Row]:
             if isinstance(head, SnapshotHead):
                 found.add(head.id)
                 if access.may("DDL") or any(access.sees(name.schema, name.name) for name in head.relations):
-                    yield _complete(repository, head, access)
+                    yield _stored_snapshot_row(repository, head, access)
             elif access.may("DDL"):
                 yield {
                     "id": key.rpartition(".")[2],
-                    "name": name_of(key),
+                    "name": snapshot_name_of(key),
                     "repository": repository,
                     "state": "FAILED",
                     "reason": head.message,
@@ -62,10 +62,10 @@ def _snapshots(view: SystemView) -> Iterator[Row]:
     for snapshot in view.state.snapshots.values():
         is_shown = snapshot.is_running or snapshot.state == "FAILED"
         if is_shown and snapshot.id not in found and access.may("DDL"):
-            yield _running(view, snapshot)
+            yield _running_snapshot_row(view, snapshot)
 
 
-def _complete(repository: str, head: SnapshotHead, access: Access) -> Row:
+def _stored_snapshot_row(repository: str, head: SnapshotHead, access: Access) -> Row:
     """Return the sys.snapshots row for a snapshot stored in a repository, without the tables that the
     user may not see.
     """
@@ -96,7 +96,7 @@ def _complete(repository: str, head: SnapshotHead, access: Access) -> Row:
     }
 
 
-def _running(view: SystemView, snapshot: RunningSnapshot) -> Row:
+def _running_snapshot_row(view: SystemView, snapshot: RunningSnapshot) -> Row:
     """Return the sys.snapshots row for a running or failed snapshot that exists only in the cluster state."""
     tables = view.state.tables
     relations = [tables[uuid].definition.name for uuid in snapshot.relations if uuid in tables]

@@ -31,22 +31,22 @@ def _cluster(view: SystemView) -> Iterable[Row]:
             "master_node": state.master_id,
             "state": None,
             "license": None,
-            "settings": _shown_settings(state),
+            "settings": _settings_object(state),
         },
     )
 
 
-def _shown_settings(state: ClusterState) -> dict[str, Any]:
+def _settings_object(state: ClusterState) -> dict[str, Any]:
     """Return all cluster settings, including defaults, as the nested object for sys.cluster."""
     given = {**state.settings_persistent, **state.settings_transient}
     loggers = {name: level for name, level in given.items() if name.partition(".")[0] == "logger"}
     plain = {**_DEFAULTS, **{name: value for name, value in given.items() if name not in loggers}}
-    shown = nested_settings({name: _shown(name, value) for name, value in plain.items()})
+    shown = nest_settings({name: _format_setting(name, value) for name, value in plain.items()})
     shown["logger"] = [{"name": name, "level": str(level).upper()} for name, level in sorted(loggers.items())]
     return shown
 
 
-def _shown(name: str, value: SettingValue) -> Any:
+def _format_setting(name: str, value: SettingValue) -> Any:
     """Convert a setting's value to its form in sys.cluster, adding the unit to times and sizes."""
     known = CLUSTER_SETTINGS.get(name)
     if name == _AWARENESS:
@@ -57,7 +57,7 @@ def _shown(name: str, value: SettingValue) -> Any:
     return f"{value}ms" if known.kind == "time" else f"{value}b" if known.kind == "size" else value
 
 
-def nested_settings(settings: Mapping[str, Any]) -> dict[str, Any]:
+def nest_settings(settings: Mapping[str, Any]) -> dict[str, Any]:
     """Turn dotted setting names into nested dicts: ``{'a.b': 1}`` becomes ``{'a': {'b': 1}}``."""
     nested: dict[str, Any] = {}
     for name, value in sorted(settings.items()):

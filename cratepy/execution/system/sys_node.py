@@ -36,16 +36,16 @@ def _nodes(view: SystemView) -> Iterator[Row]:
     node = local.node
     if node is None:
         return
-    if local.speaks_for_all and view.state.master_id is None:
+    if local.is_only_node_queried and view.state.master_id is None:
         # Without a master the membership is unknown, so list the other nodes as last seen.
-        yield from (_known_node(view, other) for other in view.state.nodes.values() if other.id != node.id)
+        yield from (_node_info_row(view, other) for other in view.state.nodes.values() if other.id != node.id)
     process = psutil.Process()
     resident = process.memory_info().rss
     memory = machine.memory_bytes()
     available = max(0, min(psutil.virtual_memory().available, memory - resident))
     load = os.getloadavg()
     yield {
-        **_known_node(view, node),
+        **_node_info_row(view, node),
         "hostname": socket.gethostname(),
         "cluster_state_version": view.state.version,
         "load": {"1": load[0], "5": load[1], "15": load[2], "probe_timestamp": now},
@@ -99,7 +99,7 @@ def _nodes(view: SystemView) -> Iterator[Row]:
     }
 
 
-def _known_node(view: SystemView, node: NodeInfo) -> Row:
+def _node_info_row(view: SystemView, node: NodeInfo) -> Row:
     """Return the sys.nodes columns that the cluster state knows about a node."""
     roles = [role for role, has in (("data", node.is_data), ("master_eligible", node.is_master_eligible)) if has]
     return {
@@ -162,16 +162,16 @@ def _shards(view: SystemView) -> Iterator[Row]:
                 if copy.node_id == local.node_id:
                     shard = open_shards.get((uuid, routing.shard))
                     row = _shard_row(view, uuid, routing, copy)
-                    row = row if shard is None else row | _shard_figures(shard)
+                    row = row if shard is None else row | _shard_metrics(shard)
                     received = local.recoveries().get((uuid, routing.shard))
                     if received is not None and received.allocation_id == copy.allocation_id:
-                        row["recovery"] = _received(received, copy)
+                        row["recovery"] = _peer_recovery_info(received, copy)
                     yield row
                 elif copy.node_id is None and is_master:
                     yield _shard_row(view, uuid, routing, copy)
 
 
-def _received(progress: RecoveryProgress, copy: ShardCopy) -> dict[str, Any]:
+def _peer_recovery_info(progress: RecoveryProgress, copy: ShardCopy) -> dict[str, Any]:
     """Return the ``recovery`` object of sys.shards for a shard copy that was recovered from another node."""
 
     def figures(used: int, reused: int, recovered: int) -> dict[str, Any]:
@@ -212,13 +212,13 @@ def _shard_row(view: SystemView, uuid: str, routing: ShardRouting, copy: ShardCo
     }
 
 
-def _shard_figures(shard: Shard) -> dict[str, Any]:
+def _shard_metrics(shard: Shard) -> dict[str, Any]:
     """Return the sys.shards columns that come from an open shard's statistics."""
     stats = shard.stats()
     files = sum(segment.files for segment in stats.segments)
     # No files came from another node: they existed when the shard was opened, or were written since.
     found = 0 if stats.was_created else stats.size_bytes
-    figures: dict[str, Any] = {
+    metrics: dict[str, Any] = {
         "num_docs": stats.docs,
         "size": stats.size_bytes,
         "path": stats.path,
@@ -263,7 +263,7 @@ def _shard_figures(shard: Shard) -> dict[str, Any]:
         },
     }
     # The routing still says STARTED until the master learns of the failure.
-    return figures if stats.failure is None else figures | {"state": "FAILED"}
+    return metrics if stats.failure is None else metrics | {"state": "FAILED"}
 
 
 def _segments(view: SystemView) -> Iterator[Row]:
@@ -286,7 +286,7 @@ def _segments(view: SystemView) -> Iterator[Row]:
                 # Columns are memory-mapped, not held on the heap.
                 "memory": -1,
                 "committed": segment.is_committed,
-                "primary": shard.is_leading,
+                "primary": shard.is_primary,
                 "search": True,
                 "version": str(segment.format),
                 "compound": False,

@@ -29,7 +29,7 @@ from cratepy.execution.system import (
     sys_cluster,
     sys_node,
 )
-from cratepy.execution.system.roles import seen_by
+from cratepy.execution.system.roles import restrict_to_user
 from cratepy.execution.system.view import DescribeViews, Provider, SystemView
 from cratepy.model.arrow import arrow_type, to_arrow
 from cratepy.model.names import RelationName
@@ -70,7 +70,7 @@ class SystemTables:
     def __init__(self, *, describe_views: DescribeViews) -> None:
         self._describe_views = describe_views
 
-    def batch(
+    def read_table(
         self, table: RelationName, columns: Sequence[ScanColumn], context: StatementContext, local: LocalView
     ) -> pa.RecordBatch:
         """Return all rows of a system table that the user may see, with the requested columns as fields ``c<id>``.
@@ -84,7 +84,7 @@ class SystemTables:
             described = self._describe_views(local.state)
             return {name: found for name, found in described.items() if str(name) in visible.views}
 
-        view = SystemView(seen_by(context.user, local), context, describe_views, local.state)
+        view = SystemView(restrict_to_user(context.user, local), context, describe_views, local.state)
         rows = [] if provider is None else list(provider(view))
         fields = [pa.field(f"c{column.id}", arrow_type(column.type)) for column in columns]
         if not columns:

@@ -16,26 +16,28 @@ import trio
 from cratepy import machine
 
 #: The weight of the newest round in the moving average. A steady load is known after about 2 / weight rounds.
-_NEWEST: Final = 0.1
+_NEWEST_WEIGHT: Final = 0.1
 #: A load is published again once it has changed by this many points and this many rounds have passed.
-_TOLD_CHANGE: Final = 15
-_TOLD_ROUNDS: Final = 10
+_PUBLISH_MIN_CHANGE: Final = 15
+_PUBLISH_MIN_ROUNDS: Final = 10
 #: A node becomes busy when its load is the first margin above the median, and stays busy until it is less than the
 #: second above.
-_MUCH: Final = 40
-_STILL_MUCH: Final = 20
+_BUSY_MARGIN: Final = 40
+_STILL_BUSY_MARGIN: Final = 20
 #: The number of rounds for which ``nodes`` stays unchanged after a change.
-_KEPT_ROUNDS: Final = 30
+_STABLE_ROUNDS: Final = 30
 
 
-def much_busier(loads: Mapping[str, int], before: Set[str]) -> frozenset[str]:
+def find_busy_nodes(loads: Mapping[str, int], before: Set[str]) -> frozenset[str]:
     """Return the nodes whose load is far above the median.
 
     The nodes in ``before`` were busy until now and have a lower threshold.
     """
     middle = statistics.median_low(loads.values()) if loads else 0
     return frozenset(
-        node_id for node_id, load in loads.items() if load - middle >= (_STILL_MUCH if node_id in before else _MUCH)
+        node_id
+        for node_id, load in loads.items()
+        if load - middle >= (_STILL_BUSY_MARGIN if node_id in before else _BUSY_MARGIN)
     )
 
 
@@ -50,8 +52,8 @@ class BusyNodes:
         self._average = 0.0
         #: The published load of each node, including this one.
         self._loads = {node_id: 0}
-        self._told_rounds = 0
-        self._kept_rounds = _KEPT_ROUNDS
+        self._rounds_since_publish = 0
+        self._rounds_since_change = _STABLE_ROUNDS
         self.nodes: frozenset[str] = frozenset()
 
     @property
@@ -59,35 +61,35 @@ class BusyNodes:
         """The load that this node last published."""
         return self._loads[self._node_id]
 
-    def note_own(self, share: float) -> bool:
+    def record_own_load(self, share: float) -> bool:
         """Record the fraction of the last round in which this node was busy.
 
         Return True if there is a new ``own_load`` to publish.
         """
-        self._average += _NEWEST * (share - self._average)
-        self._told_rounds += 1
+        self._average += _NEWEST_WEIGHT * (share - self._average)
+        self._rounds_since_publish += 1
         load = round(100 * self._average)
-        if self._told_rounds < _TOLD_ROUNDS or abs(load - self.own_load) < _TOLD_CHANGE:
+        if self._rounds_since_publish < _PUBLISH_MIN_ROUNDS or abs(load - self.own_load) < _PUBLISH_MIN_CHANGE:
             return False
         self._loads[self._node_id] = load
-        self._told_rounds = 0
+        self._rounds_since_publish = 0
         return True
 
-    def hear(self, node_id: str, load: int) -> None:
+    def record_load(self, node_id: str, load: int) -> None:
         self._loads[node_id] = load
 
     def forget(self, node_id: str) -> None:
         """Discard the load of a node that has left."""
         self._loads.pop(node_id, None)
 
-    def decide(self) -> bool:
+    def recompute(self) -> bool:
         """Recompute the set of busy nodes and return True if it changed. Call once per round."""
-        self._kept_rounds += 1
-        busy = much_busier(self._loads, self.nodes) if self._kept_rounds >= _KEPT_ROUNDS else self.nodes
+        self._rounds_since_change += 1
+        busy = find_busy_nodes(self._loads, self.nodes) if self._rounds_since_change >= _STABLE_ROUNDS else self.nodes
         if busy == self.nodes:
             return False
         self.nodes = busy
-        self._kept_rounds = 0
+        self._rounds_since_change = 0
         return True
 
 
@@ -101,7 +103,7 @@ class LoadMeter:
         self._last = (trio.current_time(), *machine.processor_seconds())
         self._processors = machine.processors()
 
-    def share(self, planned_s: float) -> float:
+    def measure(self, planned_s: float) -> float:
         """Return the fraction of the time since the last call in which the process was busy. Call on the event loop.
 
         ``planned_s`` is the intended interval between calls; time beyond it counts as busy.

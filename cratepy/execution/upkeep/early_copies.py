@@ -31,7 +31,7 @@ class Assignment:
 
 
 @dataclass(frozen=True, slots=True)
-class Outcome:
+class OpenResult:
     """The result of an attempt to open a copy: the definition that was used (None if the copy is no longer wanted), and
     the reason if it failed.
     """
@@ -40,7 +40,7 @@ class Outcome:
     failure: str | None = None
 
 
-def assignments(table: TableState, node_id: str) -> list[Assignment]:
+def find_assigned_primaries(table: TableState, node_id: str) -> list[Assignment]:
     """Return the table's initializing primaries on this node, in shard order.
 
     Replicas are opened later, when their primary contacts them.
@@ -60,13 +60,13 @@ def assignments(table: TableState, node_id: str) -> list[Assignment]:
 
 
 @dataclass(slots=True)
-class _Early:
+class _UncommittedTable:
     """A table whose creation is not committed yet, with the results of opening its copies."""
 
     definition: TableDefinition
     version: int
     wanted: int
-    outcomes: list[tuple[Assignment, Outcome]] = field(default_factory=list)
+    outcomes: list[tuple[Assignment, OpenResult]] = field(default_factory=list)
 
 
 class EarlyCopies:
@@ -76,34 +76,36 @@ class EarlyCopies:
     """
 
     def __init__(self) -> None:
-        self._tables: dict[str, _Early] = {}
+        self._tables: dict[str, _UncommittedTable] = {}
         #: Tables that were never committed, until their files are deleted.
-        self._going: set[str] = set()
+        self._abandoned: set[str] = set()
 
     def __contains__(self, table_uuid: str) -> bool:
         """Return True if the table is tracked here, in which case no other code may open or remove its copies."""
-        return table_uuid in self._tables or table_uuid in self._going
+        return table_uuid in self._tables or table_uuid in self._abandoned
 
-    def definition(self, table_uuid: str) -> TableDefinition | None:
+    def get_definition(self, table_uuid: str) -> TableDefinition | None:
         """Return the definition of an uncommitted table, or None. Thread-safe."""
         early = self._tables.get(table_uuid)
         return None if early is None else early.definition
 
-    def announce(self, table: TableState, definition: TableDefinition, version: int, node_id: str) -> list[Assignment]:
+    def track_table(
+        self, table: TableState, definition: TableDefinition, version: int, node_id: str
+    ) -> list[Assignment]:
         """Start tracking a table that the uncommitted state ``version`` creates, and return the copies to open early.
 
         ``definition`` is the table's full definition. The list is empty if the table is already tracked or its copies
         start with data.
         """
         uuid = table.definition.uuid
-        wanted = assignments(table, node_id)
+        wanted = find_assigned_primaries(table, node_id)
         is_empty = definition.restored_from is None and not any(assignment.must_exist for assignment in wanted)
         if uuid in self or not wanted or not is_empty:
             return []
-        self._tables[uuid] = _Early(definition, version, len(wanted))
+        self._tables[uuid] = _UncommittedTable(definition, version, len(wanted))
         return wanted
 
-    def keep(self, assignment: Assignment, outcome: Outcome) -> bool:
+    def store_result(self, assignment: Assignment, outcome: OpenResult) -> bool:
         """Store the result of opening a copy of an uncommitted table. Return False if the table is not tracked here."""
         early = self._tables.get(assignment.table_uuid)
         if early is None:
@@ -111,36 +113,36 @@ class EarlyCopies:
         early.outcomes.append((assignment, outcome))
         return True
 
-    def came(self, version: int, tables: Mapping[str, object]) -> list[tuple[Assignment, Outcome]]:
+    def take_committed(self, version: int, tables: Mapping[str, object]) -> list[tuple[Assignment, OpenResult]]:
         """Stop tracking the tables that were committed, and return the results of opening their copies.
 
         The arguments describe the applied cluster state.
         """
         return [
             opened
-            for uuid in self._settled(version, lambda uuid: uuid in tables)
+            for uuid in self._find_resolved(version, lambda uuid: uuid in tables)
             for opened in self._tables.pop(uuid).outcomes
         ]
 
-    def went(self, version: int, tables: Mapping[str, object]) -> list[tuple[str, list[Assignment]]]:
+    def take_abandoned(self, version: int, tables: Mapping[str, object]) -> list[tuple[str, list[Assignment]]]:
         """Return the tables that were never committed, with their opened copies.
 
         They stay reserved until :meth:`forget` is called.
         """
-        gone = self._settled(version, lambda uuid: uuid not in tables)
-        self._going.update(gone)
+        gone = self._find_resolved(version, lambda uuid: uuid not in tables)
+        self._abandoned.update(gone)
         return [(uuid, [assignment for assignment, _ in self._tables.pop(uuid).outcomes]) for uuid in gone]
 
     def forget(self, table_uuid: str) -> None:
         """Release an abandoned table once its files are deleted."""
-        self._going.discard(table_uuid)
+        self._abandoned.discard(table_uuid)
 
-    def _settled(self, version: int, is_such: Callable[[str], bool]) -> list[str]:
+    def _find_resolved(self, version: int, predicate: Callable[[str], bool]) -> list[str]:
         """Return the tables that match the predicate, have no copy still being opened, and whose fate is known at
         ``version``.
         """
         return [
             uuid
             for uuid, early in self._tables.items()
-            if len(early.outcomes) == early.wanted and is_such(uuid) and (version >= early.version)
+            if len(early.outcomes) == early.wanted and predicate(uuid) and (version >= early.version)
         ]

@@ -20,7 +20,7 @@ T = TypeVar("T")
 R = TypeVar("R")
 
 
-class Openings(Generic[T, R]):
+class OpenQueue(Generic[T, R]):
     """A queue of copies to open, with the results in order of completion.
 
     ``open_one`` is called on worker threads and must not raise. ``on_outcome`` is called on the event loop when results
@@ -46,7 +46,7 @@ class Openings(Generic[T, R]):
             self._threads += 1
             nursery.start_soon(self._run)
 
-    def take(self) -> list[tuple[T, R]]:
+    def take_results(self) -> list[tuple[T, R]]:
         """Remove and return the results that are available."""
         taken = []
         while self._outcomes:
@@ -58,7 +58,7 @@ class Openings(Generic[T, R]):
         try:
             # A copy added after the thread saw an empty queue is handled by the next iteration.
             while self._waiting:
-                await self._workers.open(self._open_waiting, trio.lowlevel.current_trio_token())
+                await self._workers.run_shard_opener(self._open_waiting, trio.lowlevel.current_trio_token())
         finally:
             self._threads -= 1
 

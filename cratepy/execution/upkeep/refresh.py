@@ -44,7 +44,7 @@ _UNIT_MS: Final = {"ms": 1, "s": 1_000, "m": 60_000, "h": 3_600_000, "d": 86_400
 _TICK_S_MIN: Final = 0.05
 _TICK_S_MAX: Final = 1.0
 #: The check interval for a replica that is being searched and written to, which is refreshed when its primary was.
-_FOLLOWER_TICK_S: Final = 0.2
+_REPLICA_TICK_S: Final = 0.2
 
 
 def duration_ms(settings: Mapping[str, SettingValue], name: str, default: float) -> float:
@@ -64,7 +64,7 @@ def refresh_interval_ms(settings: Mapping[str, SettingValue]) -> float:
 
 
 @dataclass(slots=True)
-class Due:
+class DueWork:
     """The shards that need each kind of background work now."""
 
     refresh: list[Shard] = field(default_factory=list)
@@ -74,7 +74,7 @@ class Due:
 
 
 @dataclass(slots=True)
-class _Seen:
+class _ShardTimes:
     """The schedule's timestamps and last observed translog position for one shard."""
 
     refreshed_at: float
@@ -82,7 +82,7 @@ class _Seen:
     written_at: float
     position: int
     #: True if there is nothing to do until the next write or the next version of the table definition.
-    is_settled: bool = False
+    is_idle: bool = False
     version: int = 0
 
 
@@ -93,23 +93,23 @@ class Schedule:
     """
 
     def __init__(self) -> None:
-        self._seen: dict[int, _Seen] = {}
+        self._seen: dict[int, _ShardTimes] = {}
 
-    def look(self, shards: Iterable[Shard], now: float) -> tuple[Due, float]:
+    def find_due_work(self, shards: Iterable[Shard], now: float) -> tuple[DueWork, float]:
         """Return the work that is due, and the number of seconds until the next check."""
-        due = Due()
+        due = DueWork()
         wait_s = _TICK_S_MAX
         known, self._seen = self._seen, {}
         for shard in shards:
             if shard.failure is not None or shard.is_closed:
                 continue
-            seen = known.get(id(shard)) or _Seen(now, now, now, shard.position)
+            seen = known.get(id(shard)) or _ShardTimes(now, now, now, shard.position)
             self._seen[id(shard)] = seen
-            if seen.is_settled and shard.position == seen.position and shard.definition.version == seen.version:
+            if seen.is_idle and shard.position == seen.position and shard.definition.version == seen.version:
                 continue  # a thousand idle shards cost one millisecond per second
-            wait_s = min(wait_s, self._look_at(shard, seen, now, due))
+            wait_s = min(wait_s, self._check_shard(shard, seen, now, due))
             seen.version = shard.definition.version
-            seen.is_settled = (
+            seen.is_idle = (
                 shard.buffered_bytes == 0
                 and shard.synced_position >= shard.position
                 and not shard.wants_merge
@@ -117,12 +117,12 @@ class Schedule:
             )
         return due, max(wait_s, _TICK_S_MIN)
 
-    def _look_at(self, shard: Shard, seen: _Seen, now: float, due: Due) -> float:
+    def _check_shard(self, shard: Shard, seen: _ShardTimes, now: float, due: DueWork) -> float:
         """Add the shard to the lists of ``due`` that apply, and return the seconds until it should be checked again."""
         settings = shard.definition.settings
         if shard.position != seen.position:
             seen.position, seen.written_at = shard.position, now
-        if not shard.is_put_off:
+        if not shard.is_maintenance_deferred:
             is_quiet = now - seen.written_at >= limits.SHARD_INACTIVE_S
             is_long = shard.translog_bytes > shard.flush_bytes
             if is_long or shard.wants_space or (is_quiet and shard.is_unflushed):
@@ -135,12 +135,12 @@ class Schedule:
         elif now - seen.synced_at >= sync_s:
             seen.synced_at = now
             due.sync.append(shard)
-        if shard.is_behind and shard.is_searched and not shard.is_put_off:
+        if shard.needs_refresh and shard.was_searched_recently and not shard.is_maintenance_deferred:
             due.refresh.append(shard)
-        if shard.is_following:
-            return _FOLLOWER_TICK_S if shard.is_searched else _TICK_S_MAX
+        if shard.is_replica:
+            return _REPLICA_TICK_S if shard.was_searched_recently else _TICK_S_MAX
         interval_s = refresh_interval_ms(settings) / 1000
-        if interval_s <= 0 or shard.is_search_idle or shard.is_put_off:
+        if interval_s <= 0 or shard.is_search_idle or shard.is_maintenance_deferred:
             seen.refreshed_at = now
             return _TICK_S_MAX
         if now - seen.refreshed_at >= interval_s:
@@ -177,7 +177,7 @@ class Refresher:
                 for shard in shards:
                     if shard.failure is not None:
                         self._on_failed(shard)
-                due, wait_s = schedule.look(shards, self._clock.monotonic())
+                due, wait_s = schedule.find_due_work(shards, self._clock.monotonic())
                 for what, wanted in (
                     (self._refresh, due.refresh),
                     (self._flush, due.flush),
@@ -188,7 +188,7 @@ class Refresher:
                         key = (what.__name__, id(shard))
                         if key not in self._running:
                             self._running.add(key)
-                            nursery.start_soon(self._guarded, what, key, shard)
+                            nursery.start_soon(self._run_job, what, key, shard)
                 for shard in due.sync:
                     self._sync(shard)
                 await trio.sleep(wait_s)
@@ -199,10 +199,10 @@ class Refresher:
         except TooManyRequests:
             logger.warning("the disk is too slow to sync shard [%s][%d]", shard.definition.name, shard.shard)
 
-    async def _guarded(self, what: Callable[..., object], key: tuple[str, int], shard: Shard) -> None:
+    async def _run_job(self, job: Callable[..., object], key: tuple[str, int], shard: Shard) -> None:
         """Run one background job on a shard, and log its errors instead of raising them."""
         try:
-            await what(shard)  # type: ignore[misc]
+            await job(shard)  # type: ignore[misc]
         except DiskFull as error:
             logger.warning("%s", error.message)
         except CopiesBehind as error:
@@ -217,12 +217,12 @@ class Refresher:
             self._running.discard(key)
 
     async def _refresh(self, shard: Shard) -> None:
-        if shard.is_behind and shard.is_following:
-            await self._workers.files(shard.catch_up)
-        await self._workers.files(shard.refresh)
+        if shard.needs_refresh and shard.is_replica:
+            await self._workers.run_file_io(shard.catch_up)
+        await self._workers.run_file_io(shard.refresh)
 
     async def _flush(self, shard: Shard) -> None:
-        await self._workers.files(shard.flush)
+        await self._workers.run_file_io(shard.flush)
 
     async def _merge_small(self, shard: Shard) -> None:
         def merge() -> bool:
@@ -247,19 +247,19 @@ class Refresher:
 
         if await trio.to_thread.run_sync(merge, limiter=self._big_merges):
             # The replaced files stay on disk until a new manifest omits them.
-            await self._workers.files(shard.flush)
+            await self._workers.run_file_io(shard.flush)
 
 
 def _ignore(failure: BaseException | None) -> None:
     """Ignore the result of a sync. The shard records a failure itself, and the next round detects it."""
 
 
-async def wake(shard: Shard) -> None:
+async def prepare_for_search(shard: Shard) -> None:
     """Prepare a shard for a query: record the activity, and refresh the shard first if it is search-idle.
 
     Call on the event loop.
     """
     if shard.is_search_idle:
-        await trio.to_thread.run_sync(shard.wake)
+        await trio.to_thread.run_sync(shard.prepare_for_search)
     else:
-        shard.wake()
+        shard.prepare_for_search()

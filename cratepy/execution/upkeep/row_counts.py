@@ -19,7 +19,7 @@ import msgspec
 import trio
 
 from cratepy.execution.upkeep.busy_nodes import BusyNodes, LoadMeter
-from cratepy.execution.upkeep.column_statistics import column_statistics
+from cratepy.execution.upkeep.column_statistics import estimate_column_statistics
 from cratepy.model.partitions import tables_with_shards
 from cratepy.model.statistics import ColumnStatistics
 
@@ -30,9 +30,9 @@ if TYPE_CHECKING:
 COUNTS: Final = "rows/counts"
 _INTERVAL_S: Final = 1.0
 #: A count is sent again when it has changed by more than this fraction.
-_TOLD_CHANGE: Final = 0.1
+_PUBLISH_MIN_CHANGE: Final = 0.1
 #: Plans are invalidated when a count differs by this factor from the one they were made with.
-_MAGNITUDE: Final = 4
+_REPLAN_FACTOR: Final = 4
 #: Differences below this many rows do not change a plan.
 _FEW_ROWS: Final = 1_000
 
@@ -40,7 +40,7 @@ _FEW_ROWS: Final = 1_000
 Counts = dict[str, tuple[int, int]]
 
 
-class TellCounts(msgspec.Struct, frozen=True):
+class RowCountReport(msgspec.Struct, frozen=True):
     """The row counts of the sender's copies.
 
     If ``is_whole`` is set they replace all earlier ones. A count with 0 shards means that the sender no longer holds
@@ -53,14 +53,14 @@ class TellCounts(msgspec.Struct, frozen=True):
     load: int | None = None
 
 
-class _Looked(Mapping[str, int]):
+class _LazyTotals(Mapping[str, int]):
     """A mapping from table uuid to row count that computes each total on lookup, because a statement needs few of the
     tables.
     """
 
-    def __init__(self, total: Callable[[str], int | None], told: Mapping[str, Counts]) -> None:
+    def __init__(self, total: Callable[[str], int | None], reported: Mapping[str, Counts]) -> None:
         self._total = total
-        self._told = told
+        self._reported = reported
 
     def __getitem__(self, table_uuid: str) -> int:
         rows = self._total(table_uuid)
@@ -69,7 +69,7 @@ class _Looked(Mapping[str, int]):
         return rows
 
     def __iter__(self) -> Iterator[str]:
-        return iter({uuid for counts in list(self._told.values()) for uuid in counts})
+        return iter({uuid for counts in list(self._reported.values()) for uuid in counts})
 
     def __len__(self) -> int:
         return sum(1 for _ in self)
@@ -84,9 +84,9 @@ class RowCounts:
     def __init__(self, *, cluster: ClusterService, store: ShardStore) -> None:
         self._cluster = cluster
         self._store = store
-        self._told: dict[str, Counts] = {}
+        self._reported: dict[str, Counts] = {}
         self._sent: Counts = {}
-        self._unheard: set[str] = set()
+        self._needs_full_report: set[str] = set()
         #: The counts that cached plans were made with. None means that the count was unknown.
         self._planned: dict[str, int | None] = {}
         #: The cached totals of partitioned tables, cleared after each round.
@@ -96,7 +96,7 @@ class RowCounts:
         #: changes.
         self.version = 0
         #: Row counts by table uuid. Only the tables that were looked up here can cause a change of ``version``.
-        self.rows: Mapping[str, int] = _Looked(self._looked_up, self._told)
+        self.rows: Mapping[str, int] = _LazyTotals(self._look_up_for_plan, self._reported)
 
     @property
     def busy_nodes(self) -> frozenset[str]:
@@ -107,33 +107,35 @@ class RowCounts:
         """Estimate the statistics of a table's column from this node's shards, or return None if there are none."""
         state = self._cluster.state
         parts = set(tables_with_shards(state, table_uuid)) if table_uuid in state.tables else ()
-        return column_statistics(
-            [shard for shard in self._store.shards() if shard.table_uuid in parts], source, self._total(table_uuid)
+        return estimate_column_statistics(
+            [shard for shard in self._store.shards() if shard.table_uuid in parts],
+            source,
+            self._estimate_total(table_uuid),
         )
 
-    def _looked_up(self, table_uuid: str) -> int | None:
+    def _look_up_for_plan(self, table_uuid: str) -> int | None:
         """Return a table's estimated row count, and remember it as the count that plans are based on."""
-        rows = self._total(table_uuid)
+        rows = self._estimate_total(table_uuid)
         self._planned.setdefault(table_uuid, rows)
         return rows
 
-    def _total(self, table_uuid: str) -> int | None:
+    def _estimate_total(self, table_uuid: str) -> int | None:
         table = self._cluster.state.tables.get(table_uuid)
         if table is None or not table.definition.partitioned_by:
-            return self._total_of_entry(table_uuid)
+            return self._estimate_entry_total(table_uuid)
         if table_uuid not in self._partitioned:
-            rows = [self._total_of_entry(uuid) for uuid in tables_with_shards(self._cluster.state, table_uuid)]
+            rows = [self._estimate_entry_total(uuid) for uuid in tables_with_shards(self._cluster.state, table_uuid)]
             known = [count for count in rows if count is not None]
             # Partitions that no node has reported yet are assumed to be like the others.
             self._partitioned[table_uuid] = sum(known) * len(rows) // len(known) if known else None if rows else 0
         return self._partitioned[table_uuid]
 
-    def _total_of_entry(self, table_uuid: str) -> int | None:
+    def _estimate_entry_total(self, table_uuid: str) -> int | None:
         """Estimate the rows of one unpartitioned table or one partition by scaling the reported counts to all its
         shards.
         """
         table = self._cluster.state.tables.get(table_uuid)
-        parts = [counts[table_uuid] for counts in list(self._told.values()) if table_uuid in counts]
+        parts = [counts[table_uuid] for counts in list(self._reported.values()) if table_uuid in counts]
         shards = sum(part[1] for part in parts)
         if table is None or not shards:
             return None
@@ -144,55 +146,57 @@ class RowCounts:
     def start(self) -> None:
         """Register the handlers for other nodes' counts and for connection changes."""
         transport = self._cluster.transport
-        transport.register(COUNTS, TellCounts, self._on_counts)
-        transport.on_connect(self._unheard.add)
+        transport.register(COUNTS, RowCountReport, self._on_counts)
+        transport.on_connect(self._needs_full_report.add)
         transport.on_disconnect(self._forget)
 
     async def run(self) -> None:
         """Count the local rows and publish the changes once a second, until cancelled."""
         self.start()
         meter = LoadMeter()
-        self.count()
+        self.run_round()
         while True:
             await trio.sleep(_INTERVAL_S)
-            self.count(busy_share=meter.share(_INTERVAL_S))
+            self.run_round(busy_share=meter.measure(_INTERVAL_S))
 
-    def count(self, *, busy_share: float = 0.0) -> None:
+    def run_round(self, *, busy_share: float = 0.0) -> None:
         """Run one round: count the local rows, publish the changes and update ``version``.
 
         ``busy_share`` is the fraction of the time since the last call in which this node was busy.
         """
-        self._tell(self._busy.own_load if self._busy.note_own(busy_share) else None)
+        self._publish(self._busy.own_load if self._busy.record_own_load(busy_share) else None)
         self._partitioned.clear()
-        self._notice_changes()
-        if self._busy.decide():
+        self._invalidate_stale_plans()
+        if self._busy.recompute():
             self.version += 1
 
     def _forget(self, node_id: str) -> None:
-        self._told.pop(node_id, None)
+        self._reported.pop(node_id, None)
         self._busy.forget(node_id)
 
-    def _tell(self, load: int | None) -> None:
+    def _publish(self, load: int | None) -> None:
         """Send the changed counts to each peer, and all counts to new peers.
 
         ``load`` is this node's load if it has changed.
         """
-        counted = self._counted()
-        self._told[self._cluster.node_id] = counted
-        changed = {uuid: now for uuid, now in counted.items() if _is_news(self._sent.get(uuid), now)}
+        counted = self._count_local_rows()
+        self._reported[self._cluster.node_id] = counted
+        changed = {uuid: now for uuid, now in counted.items() if _has_changed_significantly(self._sent.get(uuid), now)}
         changed |= {uuid: (0, 0) for uuid in self._sent if uuid not in counted}
         self._sent = {uuid: changed.get(uuid, self._sent.get(uuid, now)) for uuid, now in counted.items()}
         transport = self._cluster.transport
         for node_id in transport.peers:
-            if node_id in self._unheard:
-                if transport.notify(node_id, COUNTS, TellCounts(self._sent, is_whole=True, load=self._busy.own_load)):
-                    self._unheard.discard(node_id)
+            if node_id in self._needs_full_report:
+                if transport.notify(
+                    node_id, COUNTS, RowCountReport(self._sent, is_whole=True, load=self._busy.own_load)
+                ):
+                    self._needs_full_report.discard(node_id)
             elif (changed or load is not None) and not transport.notify(
-                node_id, COUNTS, TellCounts(changed, is_whole=False, load=load)
+                node_id, COUNTS, RowCountReport(changed, is_whole=False, load=load)
             ):
-                self._unheard.add(node_id)
+                self._needs_full_report.add(node_id)
 
-    def _counted(self) -> Counts:
+    def _count_local_rows(self) -> Counts:
         counts: Counts = {}
         for shard in self._store.shards():
             if shard.failure is None and not shard.is_closed:
@@ -200,18 +204,18 @@ class RowCounts:
                 counts[shard.table_uuid] = (rows + shard.row_count(), shards + 1)
         return counts
 
-    def _on_counts(self, source: str, request: TellCounts) -> Any:
-        known = {} if request.is_whole else self._told.get(source, {})
-        told = {**known, **request.counts}
-        self._told[source] = {uuid: count for uuid, count in told.items() if count[1]}
+    def _on_counts(self, source: str, request: RowCountReport) -> Any:
+        known = {} if request.is_whole else self._reported.get(source, {})
+        merged = {**known, **request.counts}
+        self._reported[source] = {uuid: count for uuid, count in merged.items() if count[1]}
         if request.load is not None:
-            self._busy.hear(source, request.load)
+            self._busy.record_load(source, request.load)
 
-    def _notice_changes(self) -> None:
+    def _invalidate_stale_plans(self) -> None:
         """Increase ``version`` if a count that plans are based on has changed by an order of magnitude."""
         for uuid, planned in self._planned.copy().items():
-            now = self._total(uuid)
-            if now is not None and _is_other_size(planned, now):
+            now = self._estimate_total(uuid)
+            if now is not None and _needs_replanning(planned, now):
                 self._planned.clear()
                 self.version += 1
                 return
@@ -219,9 +223,9 @@ class RowCounts:
                 del self._planned[uuid]
 
 
-def _is_news(sent: tuple[int, int] | None, now: tuple[int, int]) -> bool:
-    return sent is None or sent[1] != now[1] or abs(sent[0] - now[0]) > _TOLD_CHANGE * sent[0]
+def _has_changed_significantly(sent: tuple[int, int] | None, now: tuple[int, int]) -> bool:
+    return sent is None or sent[1] != now[1] or abs(sent[0] - now[0]) > _PUBLISH_MIN_CHANGE * sent[0]
 
 
-def _is_other_size(planned: int | None, now: int) -> bool:
-    return planned is None or max(now, planned) > max(_FEW_ROWS, _MAGNITUDE * min(now, planned))
+def _needs_replanning(planned: int | None, now: int) -> bool:
+    return planned is None or max(now, planned) > max(_FEW_ROWS, _REPLAN_FACTOR * min(now, planned))

@@ -26,9 +26,9 @@ import trio
 from cratepy import limits
 from cratepy.errors import CrateError, StaleRouting
 from cratepy.execution.cpu import Workers
-from cratepy.execution.distributed.runs import RunTable
-from cratepy.execution.upkeep.early_copies import Assignment, EarlyCopies, Outcome, assignments
-from cratepy.execution.upkeep.openings import Openings
+from cratepy.execution.distributed.runs import QueryRegistry
+from cratepy.execution.upkeep.early_copies import Assignment, EarlyCopies, OpenResult, find_assigned_primaries
+from cratepy.execution.upkeep.openings import OpenQueue
 from cratepy.model.commands import Command, ShardFailed, ShardsStarted, StartedCopy
 from cratepy.model.partitions import full_definition, tables_with_shards
 from cratepy.model.schema import TableDefinition
@@ -47,11 +47,11 @@ logger = logging.getLogger(__name__)
 FetchCopy = Callable[[TableDefinition, Assignment], Awaitable[None]]
 
 
-class ShardKeeper:
+class ShardLifecycle:
     """Opens and removes this node's shards to match the cluster state."""
 
     def __init__(
-        self, *, cluster: ClusterService, store: ShardStore, workers: Workers, runs: RunTable, fetch: FetchCopy
+        self, *, cluster: ClusterService, store: ShardStore, workers: Workers, runs: QueryRegistry, fetch: FetchCopy
     ) -> None:
         """Register as an applier of cluster states.
 
@@ -68,12 +68,12 @@ class ShardKeeper:
         #: The copies that are assigned here and whose outcome the master has not received yet.
         self._opening: set[Assignment] = set()
         #: The copies that are waiting to be opened, and the results that have not been handled yet.
-        self._openings: Openings[Assignment, Outcome] = Openings(
+        self._open_queue: OpenQueue[Assignment, OpenResult] = OpenQueue(
             workers=workers, open_one=self._try_open, on_outcome=self._on_outcome
         )
         #: The copies of tables whose creation is not committed yet.
         self._early = EarlyCopies()
-        self._announced: list[Assignment] = []
+        self._early_assignments: list[Assignment] = []
         self._has_opened = trio.Event()
         self._ready: list[Assignment] = []
         self._is_ready = trio.Event()
@@ -115,10 +115,10 @@ class ShardKeeper:
             part = table.definition.partition
             if table.definition.uuid not in state.tables and (part is None or part.table_uuid in state.tables):
                 definition = full_definition(state, table)
-                wanted = self._early.announce(table, definition, version, self._cluster.node_id)
-                self._announced.extend(wanted)
+                wanted = self._early.track_table(table, definition, version, self._cluster.node_id)
+                self._early_assignments.extend(wanted)
                 self._opening.update(wanted)
-        if self._announced:
+        if self._early_assignments:
             self._changed.set()
 
     async def run(self) -> None:
@@ -130,7 +130,7 @@ class ShardKeeper:
                 await self._changed.wait()
                 self._changed = trio.Event()
                 for assignment, reason in self._failed:
-                    nursery.start_soon(self._fail, assignment, reason)
+                    nursery.start_soon(self._report_runtime_failure, assignment, reason)
                 self._failed.clear()
                 for uuid in sorted(self._gone):
                     nursery.start_soon(self._remove, uuid)
@@ -138,55 +138,55 @@ class ShardKeeper:
                 if not self._is_swept and self._cluster.state.version:
                     self._is_swept = True
                     nursery.start_soon(self.remove_dangling)
-                for assignment, outcome in self._openings.take():
-                    if not self._early.keep(assignment, outcome):
+                for assignment, outcome in self._open_queue.take_results():
+                    if not self._early.store_result(assignment, outcome):
                         self._on_opened(assignment, outcome, nursery)
-                self._settle_early(nursery)
-                if not self._openings.pending:
+                self._resolve_early_copies(nursery)
+                if not self._open_queue.pending:
                     self._has_opened.set()
-                announced, self._announced = self._announced, []
-                self._openings.add([*announced, *self._without_restored(nursery)], nursery)
+                announced, self._early_assignments = self._early_assignments, []
+                self._open_queue.add([*announced, *self._start_restores(nursery)], nursery)
 
-    def _without_restored(self, nursery: trio.Nursery) -> list[Assignment]:
+    def _start_restores(self, nursery: trio.Nursery) -> list[Assignment]:
         """Return the new assignments that can be opened immediately, and start a download for each one that is restored
         from a snapshot.
         """
-        at_once = []
-        for assignment in self._unheard_of():
-            definition = self._wanted(assignment)
+        openable = []
+        for assignment in self._take_new_assignments():
+            definition = self._get_definition_if_assigned(assignment)
             if definition is None or definition.restored_from is None or assignment.must_exist:
-                at_once.append(assignment)
+                openable.append(assignment)
             else:
                 nursery.start_soon(self._restore, definition, assignment, nursery)
-        return at_once
+        return openable
 
     async def _restore(self, definition: TableDefinition, assignment: Assignment, nursery: trio.Nursery) -> None:
         try:
             await self._fetch(definition, assignment)
         except StaleRouting:
-            self._settle(assignment)
+            self._finish_assignment(assignment)
         except (CrateError, OSError) as error:
             reason = error.message if isinstance(error, CrateError) else str(error)
             logger.warning("cannot restore shard [%s][%d]: %s", definition.name, assignment.shard, reason)
-            self._on_opened(assignment, Outcome(definition, reason), nursery)
+            self._on_opened(assignment, OpenResult(definition, reason), nursery)
         else:
-            self._openings.add([assignment], nursery)
+            self._open_queue.add([assignment], nursery)
 
-    def _settle_early(self, nursery: trio.Nursery) -> None:
+    def _resolve_early_copies(self, nursery: trio.Nursery) -> None:
         """Handle the copies that were opened early: report them if their table was committed, and delete them if it was
         not.
         """
         state = self._cluster.state
-        for assignment, outcome in self._early.came(state.version, state.tables):
+        for assignment, outcome in self._early.take_committed(state.version, state.tables):
             self._touched[assignment.table_uuid] = None
             self._on_opened(assignment, outcome, nursery)
-        for uuid, opened in self._early.went(state.version, state.tables):
-            nursery.start_soon(self._give_up, uuid, opened)
+        for uuid, opened in self._early.take_abandoned(state.version, state.tables):
+            nursery.start_soon(self._discard_early_copies, uuid, opened)
 
-    async def _give_up(self, table_uuid: str, opened: Sequence[Assignment]) -> None:
+    async def _discard_early_copies(self, table_uuid: str, opened: Sequence[Assignment]) -> None:
         """Delete the early copies of a table whose creation was never committed. They never held any data."""
         try:
-            await self._workers.files(self._store.remove_table, table_uuid)
+            await self._workers.run_file_io(self._store.remove_table, table_uuid)
         except OSError as error:
             logger.error("cannot delete the files of table %s, whose creation was not committed: %s", table_uuid, error)
         self._opening.difference_update(opened)
@@ -194,7 +194,7 @@ class ShardKeeper:
         self._touched[table_uuid] = None
         self._changed.set()
 
-    def _unheard_of(self) -> list[Assignment]:
+    def _take_new_assignments(self) -> list[Assignment]:
         """Return the assignments of the changed tables that are not being opened yet, and mark them as being opened."""
         touched, self._touched = self._touched, {}
         tables = self._cluster.state.tables
@@ -202,7 +202,7 @@ class ShardKeeper:
             assignment
             for uuid in touched
             if uuid in tables and uuid not in self._early
-            for assignment in assignments(tables[uuid], self._cluster.node_id)
+            for assignment in find_assigned_primaries(tables[uuid], self._cluster.node_id)
             if assignment not in self._opening
         ]
         self._opening.update(found)
@@ -233,24 +233,24 @@ class ShardKeeper:
             self._failed.append((assignment, shard.failure or "failed"))
             self._changed.set()
 
-    async def _fail(self, assignment: Assignment, reason: str) -> None:
-        if not await self._report_failed(assignment, reason):
+    async def _report_runtime_failure(self, assignment: Assignment, reason: str) -> None:
+        if not await self._submit_failure(assignment, reason):
             await trio.sleep(limits.SHARD_RETRY_S)
         self._failing.discard((assignment.allocation_id, assignment.primary_term))
 
     def _on_outcome(self) -> None:
         self._changed.set()
 
-    def _on_opened(self, assignment: Assignment, outcome: Outcome, nursery: trio.Nursery) -> None:
+    def _on_opened(self, assignment: Assignment, outcome: OpenResult, nursery: trio.Nursery) -> None:
         """Handle the result of opening a copy.
 
         A success is reported in the next batch and a failure immediately. A copy that is no longer wanted is not
         reported.
         """
         if outcome.definition is None:
-            self._settle(assignment)
+            self._finish_assignment(assignment)
         elif outcome.failure is not None:
-            nursery.start_soon(self._tell_failed, assignment, outcome.failure)
+            nursery.start_soon(self._report_open_failure, assignment, outcome.failure)
         else:
             table = self._cluster.state.tables.get(assignment.table_uuid)
             definition = None if table is None else full_definition(self._cluster.state, table)
@@ -260,14 +260,14 @@ class ShardKeeper:
             self._ready.append(assignment)
             self._is_ready.set()
 
-    async def _tell_failed(self, assignment: Assignment, reason: str) -> None:
+    async def _report_open_failure(self, assignment: Assignment, reason: str) -> None:
         """Report that a copy could not be opened, and retry until the cluster state no longer waits for it."""
-        while self._wanted(assignment) is not None:
-            is_told = await self._report_failed(assignment, reason)
-            if is_told and self._wanted(assignment) is None:
+        while self._get_definition_if_assigned(assignment) is not None:
+            is_submitted = await self._submit_failure(assignment, reason)
+            if is_submitted and self._get_definition_if_assigned(assignment) is None:
                 break
             await trio.sleep(limits.SHARD_RETRY_S)
-        self._settle(assignment)
+        self._finish_assignment(assignment)
 
     async def _report_started(self, nursery: trio.Nursery) -> None:
         """Report opened copies to the master in batches, until cancelled.
@@ -277,18 +277,20 @@ class ShardKeeper:
         while True:
             await self._is_ready.wait()
             with trio.move_on_after(limits.SHARD_REPORT_GATHER_S):
-                while self._openings.pending:
+                while self._open_queue.pending:
                     self._has_opened = trio.Event()
                     await self._has_opened.wait()
             self._is_ready = trio.Event()
             ready, self._ready = self._ready, []
             for start in range(0, len(ready), limits.SHARD_REPORT_COPIES_MAX):
-                nursery.start_soon(self._tell_started, ready[start : start + limits.SHARD_REPORT_COPIES_MAX])
+                nursery.start_soon(self._submit_started, ready[start : start + limits.SHARD_REPORT_COPIES_MAX])
 
-    async def _tell_started(self, opened: list[Assignment]) -> None:
+    async def _submit_started(self, opened: list[Assignment]) -> None:
         """Report copies as started, and retry until the cluster state no longer waits for any of them."""
-        while wanted := [assignment for assignment in opened if self._wanted(assignment) is not None]:
-            is_told = await self._submit(
+        while wanted := [
+            assignment for assignment in opened if self._get_definition_if_assigned(assignment) is not None
+        ]:
+            is_submitted = await self._submit(
                 ShardsStarted(
                     tuple(
                         StartedCopy(
@@ -301,12 +303,14 @@ class ShardKeeper:
                     )
                 )
             )
-            if not is_told or any(self._wanted(assignment) is not None for assignment in wanted):
+            if not is_submitted or any(
+                self._get_definition_if_assigned(assignment) is not None for assignment in wanted
+            ):
                 await trio.sleep(limits.SHARD_RETRY_S)
         for assignment in opened:
-            self._settle(assignment)
+            self._finish_assignment(assignment)
 
-    def _settle(self, assignment: Assignment) -> None:
+    def _finish_assignment(self, assignment: Assignment) -> None:
         """Stop tracking an assignment, and have its table inspected again against the newest cluster state."""
         self._opening.discard(assignment)
         if assignment.table_uuid in self._cluster.state.tables:
@@ -315,7 +319,7 @@ class ShardKeeper:
             self._gone.add(assignment.table_uuid)
         self._changed.set()
 
-    def _wanted(self, assignment: Assignment) -> TableDefinition | None:
+    def _get_definition_if_assigned(self, assignment: Assignment) -> TableDefinition | None:
         """Return the table's full definition if the copy is still initializing on this node in the same primary term,
         otherwise None.
         """
@@ -332,32 +336,35 @@ class ShardKeeper:
                 return full_definition(state, table) if is_here else None
         return None
 
-    def _try_open(self, assignment: Assignment) -> Outcome:
+    def _try_open(self, assignment: Assignment) -> OpenResult:
         """Open a copy and return the result instead of raising. Runs on a file thread."""
-        definition = self._early.definition(assignment.table_uuid) or self._wanted(assignment)
+        definition = self._early.get_definition(assignment.table_uuid) or self._get_definition_if_assigned(assignment)
         if definition is None:
-            return Outcome(None)
+            return OpenResult(None)
         try:
-            self._open_now(definition, assignment)
+            self._open_shard(definition, assignment)
         except StaleRouting:
-            return Outcome(None)
+            return OpenResult(None)
         except Exception as error:  # the master and the operator must learn of any error here
             if not self._is_wanted(assignment):
-                return Outcome(None)  # its table was dropped meanwhile and is being deleted
+                return OpenResult(None)  # its table was dropped meanwhile and is being deleted
             logger.error("cannot open shard [%s][%d]", definition.name, assignment.shard, exc_info=error)
-            return Outcome(
+            return OpenResult(
                 definition, error.message if isinstance(error, CrateError) else f"{type(error).__name__}: {error}"
             )
-        return Outcome(definition)
+        return OpenResult(definition)
 
     def _is_wanted(self, assignment: Assignment) -> bool:
         """Return True if the copy belongs to an uncommitted table or the cluster state still waits for it.
 
         Thread-safe.
         """
-        return self._early.definition(assignment.table_uuid) is not None or self._wanted(assignment) is not None
+        return (
+            self._early.get_definition(assignment.table_uuid) is not None
+            or self._get_definition_if_assigned(assignment) is not None
+        )
 
-    def _open_now(self, definition: TableDefinition, assignment: Assignment) -> None:
+    def _open_shard(self, definition: TableDefinition, assignment: Assignment) -> None:
         self._store.open_shard(
             definition,
             assignment.shard,
@@ -367,7 +374,7 @@ class ShardKeeper:
             is_wanted=lambda: self._is_wanted(assignment),
         )
 
-    async def _report_failed(self, assignment: Assignment, reason: str) -> bool:
+    async def _submit_failure(self, assignment: Assignment, reason: str) -> bool:
         """Send a shard failure to the master once. Return False if that failed."""
         return await self._submit(
             ShardFailed(
@@ -395,7 +402,7 @@ class ShardKeeper:
         may have been bootstrapped again from a node that never knew the table. Any other such directory is logged and
         kept.
         """
-        on_disk = await self._workers.files(self._store.table_uuids_on_disk)
+        on_disk = await self._workers.run_file_io(self._store.table_uuids_on_disk)
         # read after the listing, so every new directory belongs to a table in it or to an uncommitted one
         state = self._cluster.state
         unknown = [uuid for uuid in on_disk if uuid not in state.tables and uuid not in self._early]
@@ -404,15 +411,15 @@ class ShardKeeper:
     async def _remove(self, table_uuid: str) -> bool:
         """Delete a dropped table's local files, after waiting for its readers. Return True if they were deleted."""
         with trio.move_on_after(limits.TABLE_READERS_WAIT_S):
-            await self._runs.wait_unread(table_uuid)
+            await self._runs.wait_table_released(table_uuid)
         state = self._cluster.state
         if table_uuid in state.tables or table_uuid in self._early:
             return False
         try:
             if table_uuid in state.dropped:
-                await self._workers.files(self._store.remove_table, table_uuid)
+                await self._workers.run_file_io(self._store.remove_table, table_uuid)
                 return True
-            await self._workers.files(self._store.close_table, table_uuid)
+            await self._workers.run_file_io(self._store.close_table, table_uuid)
         except OSError as error:
             logger.error("cannot delete the files of table %s: %s", table_uuid, error)
             return False

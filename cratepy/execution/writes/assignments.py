@@ -16,7 +16,7 @@ import pyarrow as pa
 from cratepy.errors import BadRequest, CrateError
 from cratepy.execution.engine.engine import Engine
 from cratepy.execution.writes.coercion import coerce_column
-from cratepy.execution.writes.column_changes import find_cut_fractions
+from cratepy.execution.writes.column_changes import reject_truncated_fractions
 from cratepy.execution.writes.guesses import target_values
 from cratepy.execution.writes.layout import TableLayout
 from cratepy.execution.writes.objects import holds_objects
@@ -31,36 +31,36 @@ from cratepy.model.expressions import Cast, Column, Expression, Literal, Paramet
 from cratepy.model.guesses import is_guessed_at, takes_raw_values, types_by_keys
 from cratepy.model.plan import StatementContext
 from cratepy.model.relations import Item
-from cratepy.model.types import DataType, is_open
+from cratepy.model.types import DataType, is_undetermined
 from cratepy.records import dataclass
 
 _PART: Final = re.compile(r"\['((?:[^']|'')*)'\]|\[(-?\d+)\]")
 
 
 @dataclass(frozen=True, slots=True)
-class Target:
+class AssignmentTarget:
     """The target of an assignment: a column, and a path of keys and array indexes inside it."""
 
     column: str
     path: tuple[str | int, ...]
 
 
-def target_of(name: str, layout: TableLayout) -> Target:
+def parse_assignment_target(name: str, layout: TableLayout) -> AssignmentTarget:
     """Parse an assignment target such as ``o['a'][1]`` into the column ``o`` and the path ``('a', 1)``.
 
     A column whose own name contains brackets takes precedence.
     """
     found = _PART.search(name)
     if name in layout.position_by_name or found is None:
-        return Target(name, ())
+        return AssignmentTarget(name, ())
     start = found.start()
     path = tuple(int(index) if index else key.replace("''", "'") for key, index in _PART.findall(name[start:]))
-    return Target(name[:start], path)
+    return AssignmentTarget(name[:start], path)
 
 
 def is_raw_target(name: str, layout: TableLayout) -> bool:
     """Return True if an assignment takes raw (uncast) values, because the type of its column or key is inferred."""
-    target = target_of(name, layout)
+    target = parse_assignment_target(name, layout)
     column = layout.find(target.column)
     keys = tuple(step for step in target.path if isinstance(step, str))
     if not keys:
@@ -68,7 +68,7 @@ def is_raw_target(name: str, layout: TableLayout) -> bool:
     return column is not None and is_guessed_at(column, keys)
 
 
-def changed_rows(
+def apply_changes(
     layout: TableLayout,
     image: Mapping[int, pa.Array],
     count: int,
@@ -92,23 +92,23 @@ def changed_rows(
     are_raw = [is_raw_target(item.name, layout) for item in changes.assignments]
     if values is None:
         computed = [item for item in changes.assignments if not isinstance(item.expression, Column)]
-        find_cut_fractions(computed, columns, layout, block.errors)
-        values = _new_values(changes.assignments, are_raw, columns, count, engine, context, block.errors)
+        reject_truncated_fractions(computed, columns, layout, block.errors)
+        values = _evaluate_assignments(changes.assignments, are_raw, columns, count, engine, context, block.errors)
     grown: dict[str, DataType] = {}
     parts: dict[str, list[tuple[tuple[str | int, ...], list[Any]]]] = {}
     for item, array, is_raw in zip(changes.assignments, values, are_raw, strict=True):
-        target = target_of(item.name, layout)
+        target = parse_assignment_target(item.name, layout)
         column = layout.find(target.column)
-        if target.path or column is None or is_open(column.type) or holds_objects(column.type):
-            new_values = _plain(array, item.expression, layout)
+        if target.path or column is None or is_undetermined(column.type) or holds_objects(column.type):
+            new_values = _to_sql_values(array, item.expression, layout)
             if is_raw and not isinstance(array, list):
                 new_values = [raw_value(value, item.expression.type) for value in new_values]
             parts.setdefault(target.column, []).append((target.path, new_values))
         else:
-            told = item.expression.type if is_raw or item.expression.type.kind == "undefined" else None
-            coerce_column(block, column.name, array, told, grown, is_raw=False)
+            source_type = item.expression.type if is_raw or item.expression.type.kind == "undefined" else None
+            coerce_column(block, column.name, array, source_type, grown, is_raw=False)
     for name, sets in parts.items():
-        coerce_column(block, name, _with_parts(block, name, sets), None, grown, is_raw=True)
+        coerce_column(block, name, _apply_path_assignments(block, name, sets), None, grown, is_raw=True)
     if grown:
         return block, grown
     if block.conflicts:
@@ -116,7 +116,7 @@ def changed_rows(
     add_generated(block, changes.generated, {item.name for item in changes.assignments}, engine, context)
     check_columns(block)
     run_checks(block, changes.checks, engine, context, shown=layout.columns)
-    find_cut_fractions(changes.returning, block.columns, layout, block.errors)
+    reject_truncated_fractions(changes.returning, block.columns, layout, block.errors)
     return block, grown
 
 
@@ -125,7 +125,7 @@ def _forget_earlier_conflicts(block: RowBlock, changes: Changes) -> None:
 
     The others were counted when they were written.
     """
-    targets = [target_of(item.name, block.layout) for item in changes.assignments]
+    targets = [parse_assignment_target(item.name, block.layout) for item in changes.assignments]
     paths = [(one.column, *(step for step in one.path if isinstance(step, str))) for one in targets]
 
     def is_assigned(found: tuple[str, ...], reason: str) -> bool:
@@ -141,7 +141,7 @@ def _forget_earlier_conflicts(block: RowBlock, changes: Changes) -> None:
     block.conflicts = {key: rows for key, rows in block.conflicts.items() if is_assigned((key[0], *key[1]), key[2])}
 
 
-def _new_values(
+def _evaluate_assignments(
     items: tuple[Item, ...],
     are_raw: Sequence[bool],
     columns: dict[int, pa.Array],
@@ -155,7 +155,7 @@ def _new_values(
     Constants and columns bypass the engine.
     """
     pairs = list(zip(items, are_raw, strict=True))
-    computed = tuple(item for item, is_raw in pairs if not _is_direct(item.expression, is_raw=is_raw))
+    computed = tuple(item for item, is_raw in pairs if not _bypasses_engine(item.expression, is_raw=is_raw))
     arrays = iter(evaluate(engine, computed, columns, count, context, errors))
     given = [(item.expression, is_raw) for item, is_raw in pairs if is_constant(item.expression)]
     constants = iter(target_values([one for one, _ in given], [is_raw for _, is_raw in given], context))
@@ -169,7 +169,7 @@ def _new_values(
                 continue
             one = column_of_values([value], expression.type)
             result.append(one if count == 1 else one.take(pa.array([0] * count)))
-        elif _is_direct(expression, is_raw=is_raw):
+        elif _bypasses_engine(expression, is_raw=is_raw):
             assert isinstance(expression, Column)
             array = columns.get(expression.id)
             result.append([None] * count if array is None else array)
@@ -178,20 +178,20 @@ def _new_values(
     return result
 
 
-def _is_direct(expression: Expression, *, is_raw: bool) -> bool:
+def _bypasses_engine(expression: Expression, *, is_raw: bool) -> bool:
     """Return True if an expression can bypass the engine: it is a constant, or a column whose type may have changed.
 
     ``excluded.n`` has no type yet if the statement adds the column, and a different type if the statement widens it.
     """
-    return is_constant(expression) or (isinstance(expression, Column) and (is_raw or is_open(expression.type)))
+    return is_constant(expression) or (isinstance(expression, Column) and (is_raw or is_undetermined(expression.type)))
 
 
-def _plain(array: pa.Array | list[Any], expression: Expression, layout: TableLayout) -> list[Any]:
+def _to_sql_values(array: pa.Array | list[Any], expression: Expression, layout: TableLayout) -> list[Any]:
     """Convert an assignment's values to a list of SQL values."""
     if isinstance(array, list):
         return array
     data_type = expression.type
-    if is_open(data_type) and isinstance(expression, Column):
+    if is_undetermined(data_type) and isinstance(expression, Column):
         # The column had no type when the statement was planned, but has one now.
         column = layout.find(expression.name)
         data_type = data_type if column is None else column.type
@@ -207,7 +207,9 @@ def is_constant(expression: Expression) -> bool:
     return isinstance(expression, Literal | Parameter | SubqueryValue)
 
 
-def _with_parts(block: RowBlock, name: str, sets: list[tuple[tuple[str | int, ...], list[Any]]]) -> list[Any]:
+def _apply_path_assignments(
+    block: RowBlock, name: str, sets: list[tuple[tuple[str | int, ...], list[Any]]]
+) -> list[Any]:
     """Return a column's values after applying assignments, each given as a path and one new value per row."""
     column = block.layout.find(name)
     stored = None if column is None else block.columns.get(column.oid)
@@ -217,13 +219,13 @@ def _with_parts(block: RowBlock, name: str, sets: list[tuple[tuple[str | int, ..
     for path, new_values in sets:
         for row, new_value in enumerate(new_values):
             try:
-                values[row] = _with_part(values[row], path, new_value)
+                values[row] = _replace_at_path(values[row], path, new_value)
             except CrateError as error:
                 block.errors.setdefault(row, error)
     return values
 
 
-def _with_part(value: Any, path: tuple[str | int, ...], new_value: Any) -> Any:
+def _replace_at_path(value: Any, path: tuple[str | int, ...], new_value: Any) -> Any:
     """Return a copy of an object or array with the element at ``path`` replaced. The original is not modified."""
     if not path:
         return new_value
@@ -233,10 +235,10 @@ def _with_part(value: Any, path: tuple[str | int, ...], new_value: Any) -> Any:
         if not 1 <= step <= _ELEMENTS_MAX:
             raise BadRequest(f"Array index must be in range 1 to {_ELEMENTS_MAX}, got {step}")
         elements.extend([None] * (step - len(elements)))
-        elements[step - 1] = _with_part(elements[step - 1], rest, new_value)
+        elements[step - 1] = _replace_at_path(elements[step - 1], rest, new_value)
         return elements
     parts = dict(value) if isinstance(value, dict) else {}
-    parts[step] = _with_part(parts.get(step), rest, new_value)
+    parts[step] = _replace_at_path(parts.get(step), rest, new_value)
     return parts
 
 

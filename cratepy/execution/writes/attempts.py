@@ -30,22 +30,22 @@ from cratepy.errors import (
 )
 from cratepy.execution.access.primaries import may_decide_writes
 from cratepy.execution.access.primary_routing import newer_than
-from cratepy.execution.writes.parts import Part
+from cratepy.execution.writes.parts import ShardBatch
 from cratepy.execution.writes.primary import PrimaryWriter
-from cratepy.execution.writes.requests import WRITE, ShardWrite, ShardWritten, encode_rows, written
-from cratepy.model.partitions import no_partition
+from cratepy.execution.writes.requests import WRITE, ShardWrite, ShardWritten, encode_rows, make_done_reply
+from cratepy.model.partitions import unknown_partition_error
 from cratepy.model.schema import TableDefinition
 from cratepy.model.state import ClusterState, ShardRouting
 from cratepy.model.table_health import has_active_copies
 from cratepy.records import dataclass
-from cratepy.storage.plain_rows import PlainRow
-from cratepy.storage.schemas import KnownSchemas
+from cratepy.storage.plain_rows import TupleRow
+from cratepy.storage.schemas import SchemaCache
 
 WAIT_FOR_ACTIVE: Final = "write.wait_for_active_shards"
 
 
 @dataclass(frozen=True, slots=True)
-class Target:
+class PrimaryTarget:
     """The location and term of a shard's primary, according to this node's cluster state."""
 
     node_id: str
@@ -53,32 +53,38 @@ class Target:
     primary_term: int
 
 
-class WriteRequests:
+class WriteRequestBuilder:
     """Builds the write requests for primaries on other nodes."""
 
     def __init__(self, cluster: ClusterService) -> None:
         self._cluster = cluster
-        self._schemas = KnownSchemas()
+        self._schemas = SchemaCache()
 
     def make(
-        self, part: Part, target: Target, op_id: str, *, sent_ms_ago: int = 0, encoded: bytes | None = None
+        self,
+        shard_batch: ShardBatch,
+        target: PrimaryTarget,
+        op_id: str,
+        *,
+        sent_ms_ago: int = 0,
+        encoded: bytes | None = None,
     ) -> ShardWrite:
         """Build the `ShardWrite` request for a shard batch.
 
         ``encoded`` reuses the serialized Arrow rows of an earlier attempt.
         """
-        writes, schema = part.writes, None
+        writes, schema = shard_batch.writes, None
         rows = writes.rows
-        if isinstance(rows, PlainRow):
-            if self._cluster.transport.messages(target.node_id) >= 2:
-                schema, encoded = self._schemas.encode(rows.schema), rows.serialized()
+        if isinstance(rows, TupleRow):
+            if self._cluster.transport.message_version(target.node_id) >= 2:
+                schema, encoded = self._schemas.encode(rows.schema), rows.serialize()
             else:
                 encoded = encode_rows(rows.batch())
         elif rows is not None and encoded is None:
             encoded = encode_rows(rows)
         return ShardWrite(
             table_uuid=writes.definition.uuid,
-            shard=part.shard,
+            shard=shard_batch.shard,
             allocation_id=target.allocation_id,
             primary_term=target.primary_term,
             definition_version=writes.definition.version,
@@ -92,17 +98,17 @@ class WriteRequests:
         )
 
 
-class Attempts:
+class RetryingWrite:
     """The retry loop for writing one shard batch. All attempts share one request id and one deadline."""
 
     def __init__(
         self,
-        part: Part,
+        shard_batch: ShardBatch,
         *,
         cluster: ClusterService,
         primary: PrimaryWriter,
         clock: Clock,
-        requests: WriteRequests,
+        requests: WriteRequestBuilder,
         op_id: str = "",
         sent_at: float | None = None,
     ) -> None:
@@ -113,7 +119,7 @@ class Attempts:
         self._primary = primary
         self._clock = clock
         self._requests = requests
-        self._part = part
+        self._shard_batch = shard_batch
         self._op_id = op_id or clock.new_id()
         self._deadline = clock.monotonic() + limits.WRITE_RETRY_TIMEOUT_S
         self._pause_s = limits.WRITE_RETRY_FIRST_S
@@ -137,13 +143,13 @@ class Attempts:
         while True:
             state = self._cluster.state
             routing = self._routing(state)
-            target = target_of(state, routing)
+            target = find_primary_target(state, routing)
             if target is not None or routing.opening is not None:
                 self._primary_seen = self._clock.monotonic()
             elif self._first_sent is not None:
-                raise self._unknown()  # No shard copy is left that could know the outcome.
+                raise self._unknown_outcome_error()  # No shard copy is left that could know the outcome.
             if target is not None and self._first_sent is None:
-                self._lacks_copies = not has_enough_copies(routing, self._part.writes.definition)
+                self._lacks_copies = not has_enough_copies(routing, self._shard_batch.writes.definition)
             # Without a master no replica can be promoted, so an in-doubt write cannot be resolved.
             is_known_soon = self._cluster.has_master or self._first_sent is None
             if target is not None and not self._lacks_copies and is_known_soon:
@@ -161,51 +167,53 @@ class Attempts:
                     # The failed copy may have applied the write. Another copy is about to be promoted.
                     if self._first_sent is None:
                         raise
-            await self._wait_for_news(state)
+            await self._wait_before_retry(state)
 
     def _routing(self, state: ClusterState) -> ShardRouting:
-        definition = self._part.writes.definition
+        definition = self._shard_batch.writes.definition
         table = state.tables.get(definition.uuid)
         if table is None:
             if self._first_sent is not None:
-                raise self._unknown()
+                raise self._unknown_outcome_error()
             if definition.partition is not None:
-                raise no_partition(definition.name, definition.partition.values)
+                raise unknown_partition_error(definition.name, definition.partition.values)
             raise RelationUnknown(f"Relation '{definition.name}' unknown")
-        return table.routing[self._part.shard]
+        return table.routing[self._shard_batch.shard]
 
-    async def _attempt(self, target: Target) -> ShardWritten:
+    async def _attempt(self, target: PrimaryTarget) -> ShardWritten:
         if target.node_id == self._cluster.node_id and self._first_sent is None:
-            return await self._write_here(target)
+            return await self._write_locally(target)
         age_s = 0.0 if self._first_sent is None else self._clock.monotonic() - self._first_sent
         request = self._requests.make(
-            self._part,
+            self._shard_batch,
             target,
             self._op_id,
             sent_ms_ago=0 if self._first_sent is None else max(1, round(age_s * 1000)),
             encoded=self._encoded,
         )
-        if isinstance(self._part.writes.rows, pa.RecordBatch):
+        if isinstance(self._shard_batch.writes.rows, pa.RecordBatch):
             self._encoded = request.rows
         reply: ShardWritten = await self._cluster.transport.request(
             target.node_id, WRITE, request, reply_type=ShardWritten, timeout_s=limits.REQUEST_TIMEOUT_S
         )
-        return check_written(reply, self._part, target.node_id)
+        return check_write_reply(reply, self._shard_batch, target.node_id)
 
-    async def _write_here(self, target: Target) -> ShardWritten:
+    async def _write_locally(self, target: PrimaryTarget) -> ShardWritten:
         """Write the batch to a primary on this node, wait until it is durable, and return the reply."""
-        copy = self._primary.local_shard(self._part.writes.definition.uuid, self._part.shard, target.allocation_id)
+        copy = self._primary.local_shard(
+            self._shard_batch.writes.definition.uuid, self._shard_batch.shard, target.allocation_id
+        )
         if not may_decide_writes(self._cluster, copy):
             raise StaleRouting(f"{copy} may not be the primary any more")
-        operation = self._op_id if copy.confirmation is not None else ""
-        result = await self._primary.write(copy, self._part.batch(target.primary_term, operation))
+        operation = self._op_id if copy.global_checkpoint is not None else ""
+        result = await self._primary.write(copy, self._shard_batch.batch(target.primary_term, operation))
         try:
             await self._primary.wait_durable([(copy, result.position)])
         except OutcomeUnknown as error:
             if operation:
                 raise PeerUnavailable(target.node_id, sent=True) from error
             raise
-        return written(result)
+        return make_done_reply(result)
 
     def _mark_sent(self, at: float) -> None:
         """Record the time of the first attempt that may have been applied."""
@@ -213,7 +221,7 @@ class Attempts:
             # A retry spends some time in transit, and must not appear younger than it is when it arrives.
             self._first_sent = at - limits.WRITE_REPEAT_MARGIN_S
 
-    async def _wait_for_news(self, state: ClusterState) -> None:
+    async def _wait_before_retry(self, state: ClusterState) -> None:
         """Wait for a newer cluster state or for a backoff pause, or raise an error if the write has waited too long.
 
         The pause is needed because a broken connection can recover without a new cluster state.
@@ -224,11 +232,11 @@ class Attempts:
         is_missing = now - self._primary_seen >= limits.WRITE_MISSING_PRIMARY_S
         if now >= self._deadline or is_missing or is_cut_off:
             if self._first_sent is not None:
-                raise self._unknown()
+                raise self._unknown_outcome_error()
             if is_cut_off:
                 raise NoMaster(NO_MASTER)
-            name, shard = self._part.writes.definition.name, self._part.shard
-            table = state.tables.get(self._part.writes.definition.uuid)
+            name, shard = self._shard_batch.writes.definition.name, self._shard_batch.shard
+            table = state.tables.get(self._shard_batch.writes.definition.uuid)
             if table is not None and table.definition.restored_from is not None:
                 raise ShardUnavailable(
                     f"[{name}][{shard}] takes no writes until its restore has ended; nothing was written"
@@ -245,11 +253,11 @@ class Attempts:
         with trio.move_on_after(pause_s):
             await self._cluster.wait_for(newer_than(state), timeout_s=limits.WRITE_RETRY_TIMEOUT_S)
 
-    def _unknown(self) -> OutcomeUnknown:
-        return unknown_outcome(self._part)
+    def _unknown_outcome_error(self) -> OutcomeUnknown:
+        return unknown_outcome(self._shard_batch)
 
 
-def check_written(reply: ShardWritten, part: Part, node_id: str) -> ShardWritten:
+def check_write_reply(reply: ShardWritten, shard_batch: ShardBatch, node_id: str) -> ShardWritten:
     """Return a primary's reply if it has processed the rows, and otherwise raise the exception for its status.
 
     PeerUnavailable means that the write may have been applied and should be resent, StaleRouting that it was not
@@ -261,17 +269,17 @@ def check_written(reply: ShardWritten, part: Part, node_id: str) -> ShardWritten
         case "moved":
             raise PeerUnavailable(node_id, sent=True)
         case "stale":
-            raise StaleRouting(f"[{part.writes.definition.name}][{part.shard}] is not at {node_id}")
+            raise StaleRouting(f"[{shard_batch.writes.definition.name}][{shard_batch.shard}] is not at {node_id}")
         case "unknown":
-            raise unknown_outcome(part)
+            raise unknown_outcome(shard_batch)
         case other:
             raise InternalError(f"node {node_id} answered a write with status {other}")
 
 
-def unknown_outcome(part: Part) -> OutcomeUnknown:
+def unknown_outcome(shard_batch: ShardBatch) -> OutcomeUnknown:
     """Return the error for a shard batch whose primary was lost with the write in flight."""
     return OutcomeUnknown(
-        f"The node with the primary of [{part.writes.definition.name}][{part.shard}] went away with the write in flight; "
+        f"The node with the primary of [{shard_batch.writes.definition.name}][{shard_batch.shard}] went away with the write in flight; "
         "it may or may not have been done"
     )
 
@@ -282,10 +290,10 @@ def has_enough_copies(routing: ShardRouting, definition: TableDefinition) -> boo
     return wanted is None or wanted == "1" or has_active_copies(routing, wanted)
 
 
-def target_of(state: ClusterState, routing: ShardRouting) -> Target | None:
+def find_primary_target(state: ClusterState, routing: ShardRouting) -> PrimaryTarget | None:
     """Return the location of a shard's primary, or None if it has no started primary on a node in the cluster."""
     primary = routing.primary
     node = None if primary is None or primary.node_id is None else state.nodes.get(primary.node_id)
     if primary is None or node is None:
         return None
-    return Target(node.id, primary.allocation_id, routing.primary_term)
+    return PrimaryTarget(node.id, primary.allocation_id, routing.primary_term)

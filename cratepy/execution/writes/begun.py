@@ -17,50 +17,50 @@ import trio
 
 from cratepy.cluster.pending_reply import PendingReply
 from cratepy.errors import CrateError, PeerUnavailable, RequestTimeout, StaleRouting
-from cratepy.execution.writes.attempts import check_written
-from cratepy.execution.writes.parts import Part
-from cratepy.execution.writes.primary import PrimaryWriter, unconfirmed
+from cratepy.execution.writes.attempts import check_write_reply
+from cratepy.execution.writes.parts import ShardBatch
+from cratepy.execution.writes.primary import PrimaryWriter, as_outcome_unknown
 from cratepy.execution.writes.requests import ShardWritten
 from cratepy.records import dataclass
 from cratepy.storage.shard import Shard
 
 #: The result for the client: a row count or an error. None means that nothing was written and the general path must
 #: run.
-Told = int | CrateError | None
+RowWriteResult = int | CrateError | None
 #: Maps whether the shard rejected the row (True) or wrote it (False) to the result for the client.
-OutcomeOf = Callable[[bool], Told]
+OutcomeOf = Callable[[bool], RowWriteResult]
 #: Determines the result of an in-doubt write. Raises CrateError.
-Settle = Callable[[], Awaitable[Told]]
+Resolver = Callable[[], Awaitable[RowWriteResult]]
 
 
 @dataclass(frozen=True, slots=True)
-class Unsettled:
+class InDoubt:
     """The outcome of a write whose primary was lost, so that it may or may not have been applied."""
 
-    settle: Settle
+    resolve: Resolver
 
 
-Outcome = Told | Unsettled
-Done = Callable[[Outcome], None]
+Outcome = RowWriteResult | InDoubt
+OutcomeCallback = Callable[[Outcome], None]
 
 
-class BegunWrite(Protocol):
+class PendingWrite(Protocol):
     """A single-row write in flight, which reports its outcome to a callback."""
 
-    def when_done(self, done: Done) -> None:
+    def when_done(self, done: OutcomeCallback) -> None:
         """Register the only callback for the outcome. It is called on the event loop, possibly before this returns."""
 
 
-class LoggedRow:
+class PendingLocalWrite:
     """A single-row write to a local primary that waits for durability.
 
     A rejection waits too, because the row that caused it may not be durable yet.
     """
 
-    __slots__ = ("_done", "_primary", "_settle", "copy", "outcome", "position")
+    __slots__ = ("_done", "_primary", "_resolve", "copy", "outcome", "position")
 
     def __init__(
-        self, primary: PrimaryWriter, copy: Shard, position: int, outcome: int | CrateError, settle: Settle | None
+        self, primary: PrimaryWriter, copy: Shard, position: int, outcome: int | CrateError, resolve: Resolver | None
     ) -> None:
         """Track a write up to translog ``position``.
 
@@ -71,49 +71,53 @@ class LoggedRow:
         #: Valid only once the position is durable.
         self.outcome = outcome
         self._primary = primary
-        self._settle = settle
+        self._resolve = resolve
 
-    def when_done(self, done: Done) -> None:
+    def when_done(self, done: OutcomeCallback) -> None:
         self._done = done
         try:
             self._primary.when_durable(self.copy, self.position, self)
         except CrateError as error:
-            self.arrive(error)
+            self.complete(error)
 
-    def arrive(self, failure: BaseException | None) -> None:
+    def complete(self, failure: BaseException | None) -> None:
         """Report the outcome once the position is durable, or report the write as in doubt if the wait failed."""
         if failure is None:
             self._done(self.outcome)
-        elif self._settle is not None:
-            self._done(Unsettled(self._settle))
+        elif self._resolve is not None:
+            self._done(InDoubt(self._resolve))
         else:
             assert isinstance(failure, CrateError), "a failed sync is reported as a CrateError"
-            self._done(unconfirmed(failure))
+            self._done(as_outcome_unknown(failure))
 
 
-class SentRow:
+class PendingRemoteWrite:
     """A single-row write that was sent to a primary on another node and waits for the reply."""
 
-    __slots__ = ("_done", "_node_id", "_outcome_of", "_part", "_reply", "_settle")
+    __slots__ = ("_done", "_node_id", "_outcome_of", "_reply", "_resolve", "_shard_batch")
 
-    def __init__(self, part: Part, node_id: str, reply: PendingReply, outcome_of: OutcomeOf, settle: Settle) -> None:
-        self._part = part
+    def __init__(
+        self, shard_batch: ShardBatch, node_id: str, reply: PendingReply, outcome_of: OutcomeOf, resolve: Resolver
+    ) -> None:
+        self._shard_batch = shard_batch
         self._node_id = node_id
         self._reply = reply
         self._outcome_of = outcome_of
-        self._settle = settle
+        self._resolve = resolve
 
-    def when_done(self, done: Done) -> None:
+    def when_done(self, done: OutcomeCallback) -> None:
         self._done = done
-        self._reply.when_complete(self._arrive)
+        self._reply.when_complete(self._on_reply)
 
-    def _arrive(self, reply: ShardWritten, error: BaseException | None) -> None:
+    def _on_reply(self, reply: ShardWritten, error: BaseException | None) -> None:
         try:
             if error is not None:
                 raise error
-            outcome: Outcome = self._outcome_of(bool(check_written(reply, self._part, self._node_id).failures))
+            outcome: Outcome = self._outcome_of(
+                bool(check_write_reply(reply, self._shard_batch, self._node_id).failures)
+            )
         except (PeerUnavailable, RequestTimeout):
-            outcome = Unsettled(self._settle)
+            outcome = InDoubt(self._resolve)
         except StaleRouting:
             outcome = None
         except CrateError as refusal:
@@ -121,23 +125,23 @@ class SentRow:
         self._done(outcome)
 
 
-async def run_again() -> None:
+async def resolve_as_not_written() -> None:
     """Return None, which makes the caller rerun the statement on the general path.
 
     This resolves a write that changed nothing.
     """
 
 
-async def run_at_once(begin: Callable[[], BegunWrite | None]) -> int | None:
+async def try_single_row_write(begin: Callable[[], PendingWrite | None]) -> int | None:
     """Start a single-row write with ``begin``, wait for it in the calling task, and return its row count.
 
     Return None if nothing was written and the statement must run on the general path. Raises CrateError.
     """
     try:
-        begun = begin()
+        pending = begin()
     except StaleRouting:
         return None
-    if begun is None:
+    if pending is None:
         return None
     is_done, outcomes = trio.Event(), list[Outcome]()
 
@@ -145,17 +149,17 @@ async def run_at_once(begin: Callable[[], BegunWrite | None]) -> int | None:
         outcomes.append(outcome)
         is_done.set()
 
-    begun.when_done(done)
+    pending.when_done(done)
     await is_done.wait()
-    return await settled(outcomes[0])
+    return await resolve_outcome(outcomes[0])
 
 
-async def settled(outcome: Outcome) -> int | None:
+async def resolve_outcome(outcome: Outcome) -> int | None:
     """Return the row count of a pending write's outcome, first resolving it if it is in doubt, or raise its error.
 
     Return None if nothing was written and the statement must run on the general path.
     """
-    told = await outcome.settle() if isinstance(outcome, Unsettled) else outcome
-    if isinstance(told, CrateError):
-        raise told
-    return told
+    result = await outcome.resolve() if isinstance(outcome, InDoubt) else outcome
+    if isinstance(result, CrateError):
+        raise result
+    return result

@@ -24,26 +24,26 @@ from cratepy.execution.engine.engine import Engine
 from cratepy.execution.sequences import Sequences
 from cratepy.execution.writes.coercion import coerce_column
 from cratepy.execution.writes.conflicts import ConflictCounts
-from cratepy.execution.writes.growth import SchemaGrowth, definition_of, has_older_nodes, make_partitions
-from cratepy.execution.writes.identity import place_rows
-from cratepy.execution.writes.layout import Layouts, TableLayout
+from cratepy.execution.writes.growth import SchemaEvolution, create_partitions, definition_of, has_older_nodes
+from cratepy.execution.writes.identity import assign_partition_shards
+from cratepy.execution.writes.layout import LayoutCache, TableLayout
 from cratepy.execution.writes.parts import RowWrites
 from cratepy.execution.writes.program import WriteProgram
 from cratepy.execution.writes.returning import WrittenRows
-from cratepy.execution.writes.router import Begun, WriteReport, WriteRouter
+from cratepy.execution.writes.router import StartedWrite, WriteReport, WriteRouter
 from cratepy.execution.writes.row_block import RowBlock, TargetValues
-from cratepy.execution.writes.steps import NumbersWanted, add_numbers
+from cratepy.execution.writes.steps import SequenceValuesNeeded, add_sequence_values
 from cratepy.execution.writes.updater import Candidates, Updater
 from cratepy.model.arrow import stored_type
-from cratepy.model.partitions import locate
+from cratepy.model.partitions import resolve_shard_key
 from cratepy.model.plan import StatementContext
-from cratepy.model.routing import IdMaker
+from cratepy.model.routing import IdGenerator
 from cratepy.model.schema import NEW_COLUMN_IDS
 from cratepy.model.types import DataType
 from cratepy.records import dataclass
 from cratepy.storage.ids import ids_at
 
-DUPLICATE_WORDS = "A document with the same primary key exists already"
+DUPLICATE_KEY_MESSAGE = "A document with the same primary key exists already"
 
 #: Produces the target columns on the thread that completes the rows, adding unreadable rows to the given errors. It is
 #: called again if the schema has to change first.
@@ -76,8 +76,8 @@ class BlockWriter:
         clock: Clock,
         router: WriteRouter,
         updater: Updater,
-        layouts: Layouts,
-        growth: SchemaGrowth,
+        layouts: LayoutCache,
+        growth: SchemaEvolution,
         conflicts: ConflictCounts,
         sequences: Sequences | None,
     ) -> None:
@@ -90,7 +90,7 @@ class BlockWriter:
         self._growth = growth
         self._conflicts = conflicts
         self._sequences = sequences
-        self.ids = IdMaker(clock)
+        self.ids = IdGenerator(clock)
         self._threads = trio.CapacityLimiter(limits.WRITE_THREADS_MAX)
 
     # --- building ----------------------------------------------------------------------------------------------------
@@ -111,11 +111,11 @@ class BlockWriter:
         ``errors`` has the rows that have already failed, and ``absent`` has, for each target, the rows that omit it.
         """
         block, _ = await self._build(
-            program, lambda _: columns, count, context, is_raw=is_raw, errors=errors, absent=absent, begins=False
+            program, lambda _: columns, count, context, is_raw=is_raw, errors=errors, absent=absent, starts_write=False
         )
         return block
 
-    async def build_and_begin(
+    async def build_and_start_write(
         self,
         program: WriteProgram,
         read: ReadColumns,
@@ -124,7 +124,7 @@ class BlockWriter:
         *,
         is_raw: bool,
         only_if_new: bool = False,
-    ) -> tuple[RowBlock, Begun | None]:
+    ) -> tuple[RowBlock, StartedWrite | None]:
         """Build complete rows like `build`, and on the same thread write them to their shards if all are valid and
         local.
 
@@ -133,7 +133,15 @@ class BlockWriter:
         too. The caller must call `write` afterwards in either case.
         """
         return await self._build(
-            program, read, count, context, is_raw=is_raw, errors=None, absent=None, begins=True, only_if_new=only_if_new
+            program,
+            read,
+            count,
+            context,
+            is_raw=is_raw,
+            errors=None,
+            absent=None,
+            starts_write=True,
+            only_if_new=only_if_new,
         )
 
     async def _build(
@@ -146,9 +154,9 @@ class BlockWriter:
         is_raw: bool,
         errors: dict[int, CrateError] | None,
         absent: Mapping[str, Sequence[int]] | None,
-        begins: bool,
+        starts_write: bool,
         only_if_new: bool = False,
-    ) -> tuple[RowBlock, Begun | None]:
+    ) -> tuple[RowBlock, StartedWrite | None]:
         definition = definition_of(self._cluster, program.table_uuid, program.table)
         is_small = count <= limits.WRITE_INLINE_ROWS and count * len(program.targets) <= limits.BULK_INLINE_VALUES
         numbers: dict[str, list[int]] = {}
@@ -160,7 +168,7 @@ class BlockWriter:
             for name, sequence in program.numbered:
                 if missing := wanted.pop(name, 0):
                     assert self._sequences is not None
-                    numbers[name] = await self._sequences.draw(sequence, missing, context.drawn)
+                    numbers[name] = await self._sequences.allocate(sequence, missing, context.drawn)
             unnamed = {
                 layout.column(name).oid: frozenset(rows)
                 for name, rows in (absent or {}).items()
@@ -170,32 +178,32 @@ class BlockWriter:
                 layout, count, {}, dict(errors or {}), unnamed, has_older_nodes=has_older_nodes(self._cluster)
             )
             fill = partial(self._fill, block, program, read, numbers, context, is_raw=is_raw)
-            begun: Begun | None = None
+            started: StartedWrite | None = None
             try:
                 if is_small and not context.calls_user_functions:
                     grown = fill()
-                elif begins:
-                    work = partial(self._fill_and_begin, fill, program, block, only_if_new=only_if_new)
-                    grown, begun = await trio.to_thread.run_sync(work, limiter=self._threads)
+                elif starts_write:
+                    work = partial(self._fill_and_start_write, fill, program, block, only_if_new=only_if_new)
+                    grown, started = await trio.to_thread.run_sync(work, limiter=self._threads)
                 else:
                     grown = await trio.to_thread.run_sync(fill, limiter=self._threads)
-            except NumbersWanted as lacking:
+            except SequenceValuesNeeded as lacking:
                 wanted = lacking.counts
                 continue
             if not grown:
-                if begun is None:
-                    place_rows(block, self._cluster.state)
-                return block, begun
-            definition = await self._growth.grow(definition, grown, block.large_integers)
+                if started is None:
+                    assign_partition_shards(block, self._cluster.state)
+                return block, started
+            definition = await self._growth.evolve(definition, grown, block.large_integers)
         raise VersionConflict(f"Other writers changed the columns of {program.table} again and again")
 
-    async def _place(self, block: RowBlock) -> None:
+    async def _assign_shards(self, block: RowBlock) -> None:
         """Assign each valid row of a partitioned table to its shard, creating missing partitions."""
         for _ in range(limits.DYNAMIC_ROUNDS_MAX):
-            missing = place_rows(block, self._cluster.state)
+            missing = assign_partition_shards(block, self._cluster.state)
             if not missing:
                 return
-            await make_partitions(self._cluster, block.layout.definition, missing, self._clock.new_id)
+            await create_partitions(self._cluster, block.layout.definition, missing, self._clock.new_id)
         raise VersionConflict(f"Partitions of {block.layout.definition.name} were dropped by others again and again")
 
     def _fill(
@@ -210,25 +218,25 @@ class BlockWriter:
     ) -> dict[str, DataType]:
         """Complete the block's rows. If columns must first be added or widened, return their new types instead."""
         grown: dict[str, DataType] = {}
-        told = {field.name: field.type for field in program.new_columns}
+        planned_types = {field.name: field.type for field in program.new_columns}
         for name, values in zip(program.targets, read(block.errors), strict=True):
-            coerce_column(block, name, values, told.get(name), grown, is_raw=is_raw)
+            coerce_column(block, name, values, planned_types.get(name), grown, is_raw=is_raw)
         if not grown:
-            add_numbers(block, dict(program.numbered), numbers)
+            add_sequence_values(block, dict(program.numbered), numbers)
             program.complete(block, self._engine, context, self.ids.take)
         return grown
 
-    def _fill_and_begin(
+    def _fill_and_start_write(
         self, fill: Callable[[], dict[str, DataType]], program: WriteProgram, block: RowBlock, *, only_if_new: bool
-    ) -> tuple[dict[str, DataType], Begun | None]:
+    ) -> tuple[dict[str, DataType], StartedWrite | None]:
         """Complete the block with ``fill``, and write it to local shards if it needs no schema change and has no
         errors.
         """
         grown = fill()
-        if grown or block.errors or place_rows(block, self._cluster.state):
+        if grown or block.errors or assign_partition_shards(block, self._cluster.state):
             return grown, None
-        writes = _writes_of(program, block, block.batch(), block.ids, block.shards)
-        return grown, self._router.begin(writes, only_if_new=only_if_new)
+        writes = _make_row_writes(program, block, block.batch(), block.ids, block.shards)
+        return grown, self._router.start_local_write(writes, only_if_new=only_if_new)
 
     # --- writing -----------------------------------------------------------------------------------------------------
 
@@ -239,49 +247,49 @@ class BlockWriter:
         context: StatementContext,
         *,
         wants_rows: bool = False,
-        begun: Begun | None = None,
+        started: StartedWrite | None = None,
     ) -> BlockOutcome:
         """Write the valid rows of a completed block, handle duplicate keys, and return the outcome of every row.
 
         The outcome includes the errors that the block already has.
         """
-        if begun is None:
-            await self._place(block)
+        if started is None:
+            await self._assign_shards(block)
         outcome = BlockOutcome(block.count, block.layout, dict(block.errors))
         good = block.good_rows()
-        places: Sequence[int] = range(block.count) if good is None else good.tolist()
-        if not places:
+        block_rows: Sequence[int] = range(block.count) if good is None else good.tolist()
+        if not block_rows:
             return outcome
-        assert begun is None or good is None
-        begun_rows = None if begun is None else begun.writes.rows
+        assert started is None or good is None
+        begun_rows = None if started is None else started.writes.rows
         batch = begun_rows if isinstance(begun_rows, pa.RecordBatch) else block.batch()
         ids, shards = block.ids, block.shards
         if good is not None:
             batch, ids, shards = batch.take(pa.array(good)), ids_at(ids, good), shards[good]
-        writes = _writes_of(program, block, batch, ids, shards) if begun is None else begun.writes
+        writes = _make_row_writes(program, block, batch, ids, shards) if started is None else started.writes
         pending: Sequence[int] = range(len(ids))
         for _ in range(limits.WRITE_CONFLICT_ROUNDS_MAX):
             try:
-                report = await self._router.write(writes, wants_versions=wants_rows, begun=begun)
+                report = await self._router.write(writes, wants_versions=wants_rows, started=started)
             except PartitionUnknown:
                 report = WriteReport()
                 dropped = list(pending)
             else:
                 dropped = [pending[row] for row, error in report.errors.items() if self._is_dropped(error, writes, row)]
                 if wants_rows:
-                    _keep_written(
-                        outcome, block, writes, places, pending, report.refused, report.errors, report.versions
+                    _collect_returning_rows(
+                        outcome, block, writes, block_rows, pending, report.refused, report.errors, report.versions
                     )
-            begun = None
+            started = None
             others = set(dropped)
             for row, error in report.errors.items():
                 if pending[row] not in others:
-                    outcome.errors[places[pending[row]]] = error
+                    outcome.errors[block_rows[pending[row]]] = error
             duplicates = [pending[row] for row in sorted(report.refused)]
             gone: list[int] = []
             if duplicates:
-                gone = await self._settle(
-                    program, block, batch, ids, shards, places, duplicates, context, outcome, wants_rows
+                gone = await self._handle_duplicates(
+                    program, block, batch, ids, shards, block_rows, duplicates, context, outcome, wants_rows
                 )
             if not gone and not dropped:
                 if block.conflicts:
@@ -289,12 +297,12 @@ class BlockWriter:
                 return outcome
             if dropped:
                 # Their partition was dropped before they were written, so create it again.
-                await self._place(block)
+                await self._assign_shards(block)
                 shards = block.shards if good is None else block.shards[good]
             # The conflicting rows were deleted concurrently after the insert was rejected, so insert again.
             pending = sorted([*gone, *dropped])
             rows = batch.take(pa.array(pending, type=pa.int64()))
-            writes = _writes_of(program, block, rows, ids_at(ids, pending), shards[np.asarray(pending)])
+            writes = _make_row_writes(program, block, rows, ids_at(ids, pending), shards[np.asarray(pending)])
         raise VersionConflict(f"Rows of {program.table} were deleted by other writers again and again")
 
     def _is_dropped(self, error: CrateError, writes: RowWrites, row: int) -> bool:
@@ -302,19 +310,19 @@ class BlockWriter:
         if not isinstance(error, ShardFailed):
             return isinstance(error, PartitionUnknown)
         try:
-            locate(self._cluster.state, writes.definition, int(writes.shards[row]))
+            resolve_shard_key(self._cluster.state, writes.definition, int(writes.shards[row]))
         except PartitionUnknown:
             return True
         return False
 
-    async def _settle(
+    async def _handle_duplicates(
         self,
         program: WriteProgram,
         block: RowBlock,
         batch: pa.RecordBatch,
         ids: Sequence[str],
         shards: np.ndarray[Any, np.dtype[np.int64]],
-        places: Sequence[int],
+        block_rows: Sequence[int],
         duplicates: list[int],
         context: StatementContext,
         outcome: BlockOutcome,
@@ -326,10 +334,10 @@ class BlockWriter:
         """
         conflict = program.conflict
         if conflict is None:
-            outcome.errors.update({places[i]: DuplicateKey(DUPLICATE_WORDS) for i in duplicates})
+            outcome.errors.update({block_rows[i]: DuplicateKey(DUPLICATE_KEY_MESSAGE) for i in duplicates})
             return []
         if not conflict.assignments:
-            outcome.skipped.update(places[i] for i in duplicates)
+            outcome.skipped.update(block_rows[i] for i in duplicates)
             return []
         rows = batch.take(pa.array(duplicates, type=pa.int64()))
         changed = await self._updater.update(
@@ -340,16 +348,16 @@ class BlockWriter:
             ),
             conflict,
             context,
-            proposed=_proposed(program, block.layout, rows),
+            proposed=_excluded_columns(program, block.layout, rows),
             wants_rows=wants_rows,
         )
         for position, error in changed.errors.items():
-            outcome.errors[places[duplicates[position]]] = error
+            outcome.errors[block_rows[duplicates[position]]] = error
         left_alone = changed.read - changed.written - changed.missing - changed.errors.keys()
-        outcome.skipped.update(places[duplicates[position]] for position in left_alone)
+        outcome.skipped.update(block_rows[duplicates[position]] for position in left_alone)
         outcome.pieces.extend(
             WrittenRows(
-                positions=[places[duplicates[p]] for p in piece.positions],
+                positions=[block_rows[duplicates[p]] for p in piece.positions],
                 columns=piece.columns,
                 ids=piece.ids,
                 versions=piece.versions,
@@ -359,7 +367,7 @@ class BlockWriter:
         return [duplicates[position] for position in sorted(changed.missing)]
 
 
-def _writes_of(
+def _make_row_writes(
     program: WriteProgram,
     block: RowBlock,
     batch: pa.RecordBatch,
@@ -375,7 +383,7 @@ def _writes_of(
     )
 
 
-def _proposed(program: WriteProgram, layout: TableLayout, rows: pa.RecordBatch) -> dict[int, pa.Array]:
+def _excluded_columns(program: WriteProgram, layout: TableLayout, rows: pa.RecordBatch) -> dict[int, pa.Array]:
     """Return the columns of ``excluded`` by oid.
 
     Columns that were new at planning time also appear under their provisional ids.
@@ -389,11 +397,11 @@ def _proposed(program: WriteProgram, layout: TableLayout, rows: pa.RecordBatch) 
     return proposed
 
 
-def _keep_written(
+def _collect_returning_rows(
     outcome: BlockOutcome,
     block: RowBlock,
     writes: RowWrites,
-    places: Sequence[int],
+    block_rows: Sequence[int],
     pending: Sequence[int],
     refused: dict[int, str],
     errors: dict[int, CrateError],
@@ -407,7 +415,7 @@ def _keep_written(
     batch = writes.rows.take(pa.array(done, type=pa.int64()))
     outcome.pieces.append(
         WrittenRows(
-            positions=[places[pending[row]] for row in done],
+            positions=[block_rows[pending[row]] for row in done],
             columns={column.oid: batch.column(i) for i, column in enumerate(block.layout.columns)},
             ids=list(ids_at(writes.ids, done)),
             versions=[versions[row] for row in done],

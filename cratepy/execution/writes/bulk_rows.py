@@ -21,10 +21,10 @@ from cratepy.execution.writes.row_block import TargetValues
 from cratepy.execution.writes.row_expressions import evaluate, parameter_column_id, with_columns_for_parameters
 from cratepy.execution.writes.values import (
     all_exact,
-    at_rest,
     column_of_raw_values,
     column_of_values,
-    values_of,
+    evaluate_constants,
+    to_storage_array,
 )
 from cratepy.functions.evaluate import is_volatile, subexpressions
 from cratepy.functions.exact_values import raw_value
@@ -57,7 +57,7 @@ def bulk_columns(
         return [list(values) * items for values in plan.columns_data], {}
     assert plan.rows is not None
     width = len(plan.rows)
-    bulk = _Bulk(given, items, engine, context, {}, {})
+    bulk = _BulkEvaluator(given, items, engine, context, {}, {})
     raw = raw_targets(plan, layout)
     # Objects and the values of inferred columns stay as lists, and are fitted to their types later.
     rows = [
@@ -101,7 +101,7 @@ def bulk_values(
     A column is a list of raw values where ``are_raw`` is True, and otherwise an array of the expression's type.
     """
     errors: dict[int, CrateError] = {}
-    bulk = _Bulk(columns_of_rows(parameter_rows), len(parameter_rows), engine, context, errors, errors)
+    bulk = _BulkEvaluator(columns_of_rows(parameter_rows), len(parameter_rows), engine, context, errors, errors)
     _check_parameters(expressions, len(bulk.given))
     arrays: list[TargetValues] = []
     for expression, is_raw in zip(expressions, are_raw, strict=True):
@@ -116,7 +116,7 @@ def bulk_values(
 
 
 @dataclass(frozen=True, slots=True)
-class _Bulk:
+class _BulkEvaluator:
     """Evaluates expressions over the parameter columns of a bulk request, and collects the errors of
     individual rows.
     """
@@ -140,16 +140,22 @@ class _Bulk:
                 return list(values_of_column(self.given[expression.index]))
             case Parameter():
                 return column_of_raw_values(self.given[expression.index], data_type, self.errors)
-            case Cast(Parameter() as inner, cast_type) if cast_type == data_type and self._is_converted(
+            case Cast(Parameter() as inner, cast_type) if cast_type == data_type and self._cast_is_conversion(
                 inner, data_type
             ):
                 return column_of_raw_values(self.given[inner.index], data_type, self.errors)
             case Cast(Parameter()) if holds_objects(data_type):
-                array = _Bulk(self.given, self.count, self.engine, self.context, self.refused, {})._computed(expression)
+                array = _BulkEvaluator(self.given, self.count, self.engine, self.context, self.refused, {})._evaluate(
+                    expression
+                )
                 return from_arrow(array, expression.type)
             case _:
-                array = self._computed(expression)
-                return from_arrow(array, expression.type) if holds_objects(data_type) else at_rest(array, data_type)
+                array = self._evaluate(expression)
+                return (
+                    from_arrow(array, expression.type)
+                    if holds_objects(data_type)
+                    else to_storage_array(array, data_type)
+                )
 
     def raw_column(self, expression: Expression) -> TargetValues:
         """Evaluate an expression for all parameter rows, as raw values for a column of inferred type.
@@ -167,11 +173,11 @@ class _Bulk:
                     return pa.array(given)
                 values = list(values_of_column(given))
             case _:
-                values = from_arrow(self._computed(expression), expression.type)
+                values = from_arrow(self._evaluate(expression), expression.type)
         is_numeric = innermost(expression.type).kind == "numeric"
         return [raw_value(value, expression.type) for value in values] if is_numeric else values
 
-    def _is_converted(self, parameter: Parameter, data_type: DataType) -> bool:
+    def _cast_is_conversion(self, parameter: Parameter, data_type: DataType) -> bool:
         """Return True if casting the parameter to the type is the same as converting its raw values, which needs no
         engine.
 
@@ -179,15 +185,16 @@ class _Bulk:
         """
         if parameter.type.kind == "text" and data_type.is_timestamp:
             return all_exact(values_of_column(self.given[parameter.index]), "text")
-        return _is_plain(parameter.type) and _is_plain(data_type)
+        return _is_number_or_timestamp(parameter.type) and _is_number_or_timestamp(data_type)
 
-    def _computed(self, expression: Expression) -> pa.Array:
+    def _evaluate(self, expression: Expression) -> pa.Array:
         """Evaluate an expression for all parameter rows with the engine, and return an array."""
         named = {part.index: part.type for part in subexpressions(expression) if isinstance(part, Parameter)}
         if not named:
             # A volatile expression, such as a random value or a new id, differs in each row.
             values = [
-                values_of((expression,), self.context)[0] for _ in range(self.count if is_volatile(expression) else 1)
+                evaluate_constants((expression,), self.context)[0]
+                for _ in range(self.count if is_volatile(expression) else 1)
             ]
             return column_of_values(values * (self.count // len(values)), expression.type)
         arrays = {
@@ -198,7 +205,7 @@ class _Bulk:
         return evaluate(self.engine, (item,), arrays, self.count, self.context, self.errors)[0]
 
 
-def _is_plain(data_type: DataType) -> bool:
+def _is_number_or_timestamp(data_type: DataType) -> bool:
     return data_type.is_integer or data_type.is_timestamp or data_type.kind in ("real", "double precision")
 
 

@@ -22,27 +22,32 @@ from cratepy.execution.access.row_reader import RowReader
 from cratepy.execution.engine.engine import Engine
 from cratepy.execution.results import UNKNOWN_ROWS, BulkItem, Result
 from cratepy.execution.writes.assignments import is_constant, is_raw_target
-from cratepy.execution.writes.begun import BegunWrite, run_at_once
+from cratepy.execution.writes.begun import PendingWrite, try_single_row_write
 from cratepy.execution.writes.block_writer import first_error
 from cratepy.execution.writes.bulk_rows import bulk_values
 from cratepy.execution.writes.column_changes import restart_if_widened
-from cratepy.execution.writes.found_rows import FoundRows, Pace, piece_of_found, piece_of_newer
+from cratepy.execution.writes.found_rows import (
+    BatchSizer,
+    FoundRows,
+    returning_rows_from_reread,
+    returning_rows_from_search,
+)
 from cratepy.execution.writes.growth import definition_of
-from cratepy.execution.writes.inserts import RunQuery, one_by_one
-from cratepy.execution.writes.layout import Layouts, TableLayout
+from cratepy.execution.writes.inserts import RunQuery, execute_one_by_one
+from cratepy.execution.writes.layout import LayoutCache, TableLayout
 from cratepy.execution.writes.parts import RowWrites
 from cratepy.execution.writes.program import update_changes
-from cratepy.execution.writes.recheck import recheck_of
+from cratepy.execution.writes.recheck import extract_recheck
 from cratepy.execution.writes.returning import WrittenRows, returning_result
 from cratepy.execution.writes.router import WriteRouter
-from cratepy.execution.writes.row_expressions import computed
-from cratepy.execution.writes.single_changes import SingleChanges, is_by_one_key
+from cratepy.execution.writes.row_expressions import compute_inline_or_in_thread
+from cratepy.execution.writes.single_changes import SingleRowChanges, is_by_one_key
 from cratepy.execution.writes.updater import Candidates, ReadRows, UpdateOutcome, Updater
-from cratepy.execution.writes.values import at_rest, values_of
+from cratepy.execution.writes.values import evaluate_constants, to_storage_array
 from cratepy.functions.partition_filters import whole_partitions
 from cratepy.model.arrow import from_arrow, to_arrow
 from cratepy.model.commands import DropPartitions
-from cratepy.model.partitions import place_of, place_of_id, successor, tables_with_shards
+from cratepy.model.partitions import find_resize_successor, shard_key_of_id, shard_key_of_row, tables_with_shards
 from cratepy.model.plan import DeletePlan, StatementContext, UpdatePlan, key_read
 from cratepy.model.relations import Scan
 from cratepy.model.routing import key_text, shards_of
@@ -50,11 +55,11 @@ from cratepy.model.schema import TableDefinition
 from cratepy.model.state import ClusterState
 from cratepy.model.subcolumns import Subcolumn
 from cratepy.model.table_blocks import check_blocks
-from cratepy.model.types import is_open
+from cratepy.model.types import is_undetermined
 from cratepy.storage.stored_subcolumns import shred
 
 
-class Changer:
+class UpdateDeleteExecutor:
     """Executes UPDATE and DELETE statements, singly and in bulk."""
 
     def __init__(
@@ -66,9 +71,9 @@ class Changer:
         updater: Updater,
         reader: RowReader,
         key_reads: KeyReads,
-        layouts: Layouts,
+        layouts: LayoutCache,
         run_query: RunQuery,
-        singles: SingleChanges,
+        singles: SingleRowChanges,
     ) -> None:
         self._cluster = cluster
         self._engine = engine
@@ -84,41 +89,43 @@ class Changer:
 
     async def update(self, plan: UpdatePlan, context: StatementContext) -> Result:
         """Execute an UPDATE, and return the number of changed rows or the rows of RETURNING."""
-        single = await run_at_once(lambda: self.update_nowait(plan, context))
+        single = await try_single_row_write(lambda: self.update_nowait(plan, context))
         if single is not None:
             return Result(rowcount=single)
         changes = update_changes(plan)
         pieces: list[WrittenRows] = []
         changed = read = 0
         before = self._cluster.state
-        pace = Pace()
-        async for block in self._find(plan, context):
-            for found in pace.parts(block):
+        sizer = BatchSizer()
+        async for block in self._find_rows(plan, context):
+            for found in sizer.split(block):
                 candidates = await self._candidates(plan, found)
                 outcome = await self._updater.update(candidates, changes, context, wants_rows=bool(plan.returning))
-                pace.note(len(outcome.written), outcome.written_bytes)
+                sizer.record_batch_size(len(outcome.written), outcome.written_bytes)
                 changed += len(outcome.written)
-                pieces.extend(piece.moved(read) for piece in outcome.pieces)
+                pieces.extend(piece.shift_positions(read) for piece in outcome.pieces)
                 read += len(found.ids)
                 if outcome.errors:
                     if not changed:
                         restart_if_widened(first_error(outcome.errors), plan.table_columns, self._layout(plan))
-                    raise _told(outcome.errors, changed=changed)
+                    raise _error_with_row_count(outcome.errors, changed=changed)
         if not changed and self._lost_version_to_resize(plan, before):
             return await self.update(plan, context)
         if plan.returning:
             layout = self._layout(plan)
-            return await computed(context, returning_result, plan.returning, pieces, layout, self._engine, context)
+            return await compute_inline_or_in_thread(
+                context, returning_result, plan.returning, pieces, layout, self._engine, context
+            )
         return Result(rowcount=changed)
 
-    def update_nowait(self, plan: UpdatePlan, context: StatementContext) -> BegunWrite | None:
+    def update_nowait(self, plan: UpdatePlan, context: StatementContext) -> PendingWrite | None:
         """Start a single-row UPDATE by key without waiting.
 
         Return None if nothing was done and `update` must be used.
         """
         return self._singles.begin_update(plan, self._layout(plan), context)
 
-    def delete_nowait(self, plan: DeletePlan, context: StatementContext) -> BegunWrite | None:
+    def delete_nowait(self, plan: DeletePlan, context: StatementContext) -> PendingWrite | None:
         """Start a single-row DELETE by key without waiting.
 
         Return None if nothing was done and `delete` must be used.
@@ -129,7 +136,7 @@ class Changer:
 
     async def delete(self, plan: DeletePlan, context: StatementContext) -> Result:
         """Execute a DELETE, and return the number of deleted rows or, with RETURNING, the rows as they were."""
-        single = await run_at_once(lambda: self.delete_nowait(plan, context))
+        single = await try_single_row_write(lambda: self.delete_nowait(plan, context))
         if single is not None:
             return Result(rowcount=single)
         if plan.drops_partitions:
@@ -138,7 +145,7 @@ class Changer:
         deleted = read = 0
         before = self._cluster.state
         read_by_key = key_read(plan.find)
-        async for found in self._find(plan, context):
+        async for found in self._find_rows(plan, context):
             candidates = await self._candidates(plan, found)
             # A delete by key removes whichever row has the key now. A search or RETURNING refers to the version seen.
             is_by_key = read_by_key is not None and read_by_key.filter is None and not plan.returning
@@ -146,15 +153,15 @@ class Changer:
             deleted += len(outcome.written)
             if plan.returning and outcome.written:
                 again = {position for piece in outcome.pieces for position in piece.positions}
-                as_found = piece_of_found(found, sorted(outcome.written - again), self._layout(plan))
-                pieces.extend(piece.moved(read) for piece in (as_found, *outcome.pieces) if piece.ids)
+                as_found = returning_rows_from_search(found, sorted(outcome.written - again), self._layout(plan))
+                pieces.extend(piece.shift_positions(read) for piece in (as_found, *outcome.pieces) if piece.ids)
             read += len(found.ids)
             if outcome.errors:
-                raise _told(outcome.errors, changed=deleted)
+                raise _error_with_row_count(outcome.errors, changed=deleted)
         if not deleted and self._lost_version_to_resize(plan, before):
             return await self.delete(plan, context)
         if plan.returning:
-            return await computed(
+            return await compute_inline_or_in_thread(
                 context, returning_result, plan.returning, pieces, self._layout(plan), self._engine, context
             )
         return Result(rowcount=deleted)
@@ -169,7 +176,7 @@ class Changer:
         if not plan.expects_version or state is before:
             return False
         entries = tables_with_shards(before, before.current_uuid(plan.table_uuid))
-        return any(uuid in before.tables and successor(state, uuid) is not None for uuid in entries)
+        return any(uuid in before.tables and find_resize_successor(state, uuid) is not None for uuid in entries)
 
     async def _drop_partitions(self, plan: DeletePlan, context: StatementContext) -> Result:
         """Execute a DELETE by dropping the whole partitions that its WHERE matches. The row count is unknown.
@@ -196,7 +203,7 @@ class Changer:
         newer: ReadRows | None = None
         if candidates.seen is not None and not is_by_key:
             expected = dict(enumerate(candidates.seen))
-        async with self._updater.settled(candidates, outcome):
+        async with self._updater.ensure_reads_durable(candidates, outcome):
             for _ in range(limits.WRITE_CONFLICT_ROUNDS_MAX):
                 report = await self._router.write(
                     RowWrites(
@@ -223,11 +230,13 @@ class Changer:
                         case _:
                             conflicts.append(position)
                 if newer is not None and done:
-                    outcome.pieces.append(piece_of_newer(newer.kept(done), candidates.ids))
+                    outcome.pieces.append(returning_rows_from_reread(newer.take(done), candidates.ids))
                 if not conflicts or candidates.is_pinned:
                     return outcome
                 newer = await self._updater.read_rows(candidates, conflicts, outcome)
-                newer = await computed(context, self._updater.still_wanted, candidates, newer, context)
+                newer = await compute_inline_or_in_thread(
+                    context, self._updater.filter_still_matching, candidates, newer, context
+                )
                 pending = newer.positions
                 if not pending:
                     return outcome
@@ -238,13 +247,13 @@ class Changer:
 
     # --- finding -----------------------------------------------------------------------------------------------------
 
-    async def _find(self, plan: UpdatePlan | DeletePlan, context: StatementContext) -> Any:
+    async def _find_rows(self, plan: UpdatePlan | DeletePlan, context: StatementContext) -> Any:
         """Yield the rows that the statement's WHERE matches, in `FoundRows` batches.
 
         Only this module iterates this async generator, and always until it ends or fails.
         """
         if key_read(plan.find) is not None:
-            rows = await self._key_reads.find(plan.find, context)
+            rows = await self._key_reads.read_for_update(plan.find, context)
             if not rows:
                 return
             columns = list(zip(*rows, strict=True))
@@ -275,18 +284,18 @@ class Changer:
         results: dict[int, pa.Array] = {}
         if isinstance(plan, UpdatePlan):
             # The oid of a column that was added since the statement was compiled may be the id of a subquery's result.
-            results = found.computed(plan.find.columns, plan.table_columns or definition.columns)
+            results = found.subquery_columns(plan.find.columns, plan.table_columns or definition.columns)
         return Candidates(
             definition=definition,
             ids=found.ids,
-            shards=await self._shards(definition, found),
+            shards=await self._find_shards(definition, found),
             seen=found.seen,
-            recheck=recheck_of(plan.find),
+            recheck=extract_recheck(plan.find),
             is_pinned=plan.expects_version,
             computed=results,
         )
 
-    async def _shards(self, definition: TableDefinition, found: FoundRows) -> list[int]:
+    async def _find_shards(self, definition: TableDefinition, found: FoundRows) -> list[int]:
         """Return the shard of each found row.
 
         It is derived from the id, the first component of a composite id or the routing column, or else found by asking
@@ -294,18 +303,18 @@ class Changer:
         """
         layout = self._layouts.of(definition)
         if layout.partitioned_by:
-            return self._places(layout, found)
+            return self._find_partitioned_shards(layout, found)
         if layout.routing is None or definition.shards == 1:
             return shards_of(found.ids, definition).tolist()
         if layout.clustered_position is not None:
-            return shards_of([_first_part(row_id) for row_id in found.ids], definition).tolist()
+            return shards_of([_routing_value_of_id(row_id) for row_id in found.ids], definition).tolist()
         if layout.routing in found.columns:
             given = _column_texts(found, layout, layout.routing, layout.routing_leaf)
             texts = [text if text is not None else row_id for text, row_id in zip(given, found.ids, strict=True)]
             return shards_of(texts, definition).tolist()
-        return await self._probe(definition, found.ids)
+        return await self._probe_all_shards(definition, found.ids)
 
-    def _places(self, layout: TableLayout, found: FoundRows) -> list[int]:
+    def _find_partitioned_shards(self, layout: TableLayout, found: FoundRows) -> list[int]:
         """Return the shard key of each found row of a partitioned table.
 
         It is derived from the primary key, which includes the partition values, or else from columns that the search
@@ -313,18 +322,18 @@ class Changer:
         """
         definition, state = layout.definition, self._cluster.state
         if layout.key:
-            return [place_of_id(state, definition, row_id) for row_id in found.ids]
-        texts = [_column_texts(found, layout, part.oid, part.leaf) for part in layout.partitioned_by]
+            return [shard_key_of_id(state, definition, row_id) for row_id in found.ids]
+        texts = [_column_texts(found, layout, part.oid, part.subcolumn) for part in layout.partitioned_by]
         routings = found.ids
         if layout.routing is not None:
             given = _column_texts(found, layout, layout.routing, layout.routing_leaf)
             routings = [text if text is not None else row_id for text, row_id in zip(given, found.ids, strict=True)]
         return [
-            place_of(state, definition, values, routing)
+            shard_key_of_row(state, definition, values, routing)
             for values, routing in zip(zip(*texts, strict=True), routings, strict=True)
         ]
 
-    async def _probe(self, definition: TableDefinition, ids: Sequence[str]) -> list[int]:
+    async def _probe_all_shards(self, definition: TableDefinition, ids: Sequence[str]) -> list[int]:
         """Find the shard of each id by reading it from all shards.
 
         This is needed for a table that has no primary key and routes by a column, so that the id does not determine the
@@ -361,10 +370,12 @@ class Changer:
         omitted.
         """
         values = [item.expression for item in plan.assignments]
-        if not is_by_one_key(plan) or not all(is_constant(value) and not is_open(value.type) for value in values):
-            items = await one_by_one(self.update, plan, context, parameter_rows, stops_at_error=stops_at_error)
-            return _with_missing(plan, items, context, parameter_rows)
-        ids, candidates = self._keys(plan, context, parameter_rows)
+        if not is_by_one_key(plan) or not all(
+            is_constant(value) and not is_undetermined(value.type) for value in values
+        ):
+            items = await execute_one_by_one(self.update, plan, context, parameter_rows, stops_at_error=stops_at_error)
+            return _mark_missing_keys(plan, items, context, parameter_rows)
+        ids, candidates = self._bulk_candidates(plan, context, parameter_rows)
         are_raw = [is_raw_target(item.name, self._layout(plan)) for item in plan.assignments]
         assigned, errors = bulk_values(values, are_raw, parameter_rows, self._engine, context)
         if errors and not stops_at_error:
@@ -373,7 +384,7 @@ class Changer:
         outcome = await self._updater.update(
             candidates, changes, context, assigned=assigned, refused=errors, stops_at_error=stops_at_error
         )
-        return _items(ids, outcome)
+        return _to_bulk_items(ids, outcome)
 
     async def delete_bulk(
         self,
@@ -388,12 +399,12 @@ class Changer:
         A delete by key does not depend on the row's content, so only a shard failure can fail it.
         """
         if not is_by_one_key(plan):
-            items = await one_by_one(self.delete, plan, context, parameter_rows, stops_at_error=stops_at_error)
-            return _with_missing(plan, items, context, parameter_rows)
-        ids, candidates = self._keys(plan, context, parameter_rows)
-        return _items(ids, await self._delete(candidates, context, is_by_key=True))
+            items = await execute_one_by_one(self.delete, plan, context, parameter_rows, stops_at_error=stops_at_error)
+            return _mark_missing_keys(plan, items, context, parameter_rows)
+        ids, candidates = self._bulk_candidates(plan, context, parameter_rows)
+        return _to_bulk_items(ids, await self._delete(candidates, context, is_by_key=True))
 
-    def _keys(
+    def _bulk_candidates(
         self, plan: UpdatePlan | DeletePlan, context: StatementContext, parameter_rows: Sequence[Sequence[Any]]
     ) -> tuple[list[str], Candidates]:
         """Return the row id addressed by each parameter row, and the same rows as candidates.
@@ -405,7 +416,7 @@ class Changer:
         return ids, Candidates(definition=definition, ids=ids, shards=shards)
 
 
-def _items(ids: list[str], outcome: UpdateOutcome) -> list[BulkItem]:
+def _to_bulk_items(ids: list[str], outcome: UpdateOutcome) -> list[BulkItem]:
     """Convert the outcome of a bulk write by key to one item per id. An id that was not found gives DocumentMissing."""
     items = []
     for position, row_id in enumerate(ids):
@@ -418,7 +429,7 @@ def _items(ids: list[str], outcome: UpdateOutcome) -> list[BulkItem]:
     return items
 
 
-def _with_missing(
+def _mark_missing_keys(
     plan: UpdatePlan | DeletePlan,
     items: list[BulkItem],
     context: StatementContext,
@@ -431,38 +442,38 @@ def _with_missing(
     read = key_read(plan.find)
     if read is None or plan.expects_version or read.filter is not None or not read.keys:
         return items
-    told = []
+    marked = []
     for item, parameters in zip(items, parameter_rows, strict=False):  # fewer items if it stopped at an error
         if item.error is None and item.rowcount == 0:
-            keys = values_of([part for key in read.keys for part in key], context.with_parameters(parameters))
+            keys = evaluate_constants([part for key in read.keys for part in key], context.with_parameters(parameters))
             item = replace(item, error=DocumentMissing(f"[{', '.join(map(str, keys))}]: document missing"))
-        told.append(item)
-    return told
+        marked.append(item)
+    return marked
 
 
 def _column_texts(found: FoundRows, layout: TableLayout, oid: int, leaf: Subcolumn | None) -> list[str | None]:
     """Return the key strings of a column that the search returned, or of its sub-column ``leaf``."""
     array, data_type = found.columns[oid], layout.by_oid[oid].type
     if leaf is not None:
-        array, data_type = shred(at_rest(array, data_type), [leaf])[0], leaf.type
+        array, data_type = shred(to_storage_array(array, data_type), [leaf])[0], leaf.type
     return [None if value is None else key_text(value, data_type) for value in from_arrow(array, data_type)]
 
 
-def _first_part(id: str) -> str:
+def _routing_value_of_id(id: str) -> str:
     """Decode the first component of a composite row id, which is the CLUSTERED BY value as a string."""
     data = base64.b64decode(id)
     length = shift = 0
-    place = 1
+    offset = 1
     while True:
-        byte = data[place]
+        byte = data[offset]
         length |= (byte & 0x7F) << shift
-        place += 1
+        offset += 1
         shift += 7
         if byte < 0x80:
-            return data[place : place + length].decode()
+            return data[offset : offset + length].decode()
 
 
-def _told(errors: dict[int, CrateError], *, changed: int) -> CrateError:
+def _error_with_row_count(errors: dict[int, CrateError], *, changed: int) -> CrateError:
     """Return the first error of a failed statement, adding the number of rows already changed to its message."""
     error = first_error(errors)
     if changed == 0 or isinstance(error, UnsupportedFeature):

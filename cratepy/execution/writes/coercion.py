@@ -13,21 +13,21 @@ from typing import Any
 import pyarrow as pa
 
 from cratepy.errors import ColumnUnknown, InvalidColumnName
-from cratepy.execution.writes.guesses import Guesses, keep_column, raw_values
+from cratepy.execution.writes.guesses import InferredTypeTracker, convert_inferred_column, raw_values
 from cratepy.execution.writes.objects import fit_objects, guess_type, holds_objects
-from cratepy.execution.writes.row_block import RowBlock, TargetValues, json_texts
-from cratepy.execution.writes.values import at_rest, column_of_raw_values, column_of_values
+from cratepy.execution.writes.row_block import RowBlock, TargetValues, encode_json_column
+from cratepy.execution.writes.values import column_of_raw_values, column_of_values, to_storage_array
 from cratepy.model.arrow import from_arrow
 from cratepy.model.names import check_column_name
 from cratepy.model.schema import SYSTEM_COLUMNS, too_many_columns
-from cratepy.model.types import UNDEFINED, DataType, innermost, is_open
+from cratepy.model.types import UNDEFINED, DataType, innermost, is_undetermined
 
 
 def coerce_column(
     block: RowBlock,
     name: str,
     values: TargetValues,
-    told: DataType | None,
+    source_type: DataType | None,
     grown: dict[str, DataType],
     *,
     is_raw: bool,
@@ -42,47 +42,54 @@ def coerce_column(
     """
     column = block.layout.find(name)
     if column is not None and holds_objects(column.type):
-        objects = values if isinstance(values, list) else from_arrow(values, told or column.type)
+        objects = values if isinstance(values, list) else from_arrow(values, source_type or column.type)
         fitted, data_type = fit_objects(
-            objects, name=name, data_type=column.type, errors=block.errors, guesses=Guesses(name, block), block=block
+            objects,
+            name=name,
+            data_type=column.type,
+            errors=block.errors,
+            guesses=InferredTypeTracker(name, block),
+            block=block,
         )
         is_text = column.type.kind == "object"
-        block.columns[column.oid] = json_texts(fitted) if is_text else column_of_values(fitted, column.type)
-    elif column is None or is_open(column.type):
-        values = raw_values(values, told, UNDEFINED)
-        found = _type_of_new(block, name, values, told or UNDEFINED)
-        if found.kind != "undefined" and (column is None or not is_open(found)):
+        block.columns[column.oid] = encode_json_column(fitted) if is_text else column_of_values(fitted, column.type)
+    elif column is None or is_undetermined(column.type):
+        values = raw_values(values, source_type, UNDEFINED)
+        found = _infer_new_column_type(block, name, values, source_type or UNDEFINED)
+        if found.kind != "undefined" and (column is None or not is_undetermined(found)):
             grown[name] = found
         elif column is not None:
             block.columns[column.oid] = column_of_raw_values(values, column.type, block.errors)
         return
     elif column.is_guessed:
-        kept = keep_column(block, column, values, told)
+        kept = convert_inferred_column(block, column, values, source_type)
         data_type = kept if isinstance(kept, DataType) else column.type
         if not isinstance(kept, DataType):
             block.columns[column.oid] = kept
     else:
-        block.columns[column.oid] = _cast_column(block, column.type, values, told, is_raw=is_raw)
+        block.columns[column.oid] = _cast_column(block, column.type, values, source_type, is_raw=is_raw)
         return
     if data_type is not column.type or any(owner == name for owner, _ in block.large_integers):
         grown[name] = data_type
 
 
 def _cast_column(
-    block: RowBlock, data_type: DataType, values: TargetValues, told: DataType | None, *, is_raw: bool
+    block: RowBlock, data_type: DataType, values: TargetValues, source_type: DataType | None, *, is_raw: bool
 ) -> pa.Array:
     """Cast values to a column's declared type, and return them as an array in the storage representation."""
-    if told is not None:
+    if source_type is not None:
         # The column was declared after the statement had been planned.
-        values = [str(value) if type(value) is Decimal else value for value in raw_values(values, told, data_type)]
+        values = [
+            str(value) if type(value) is Decimal else value for value in raw_values(values, source_type, data_type)
+        ]
     elif not isinstance(values, list):
-        return at_rest(values, data_type)
+        return to_storage_array(values, data_type)
     elif not is_raw:
         return column_of_values(values, data_type)
     return column_of_raw_values(values, data_type, block.errors)
 
 
-def _type_of_new(block: RowBlock, name: str, values: list[Any], told: DataType) -> DataType:
+def _infer_new_column_type(block: RowBlock, name: str, values: list[Any], source_type: DataType) -> DataType:
     """Infer the type of a new or still untyped column from its values. Return the undefined type if no valid row has a
     value.
 
@@ -101,10 +108,10 @@ def _type_of_new(block: RowBlock, name: str, values: list[Any], told: DataType) 
     if is_new and not block.reserve_column():
         block.errors.update(dict.fromkeys(rows, too_many_columns(block.layout.definition)))
         return UNDEFINED
-    element = innermost(told)
+    element = innermost(source_type)
     # A parameter whose values are of several types is planned as text.
-    is_mixed = told.kind == "text" and type(values[rows[0]]) is not str
+    is_mixed = source_type.kind == "text" and type(values[rows[0]]) is not str
     if is_mixed or element.kind in ("undefined", "object") or (element.kind == "numeric" and element.precision is None):
         found = guess_type(values, name=name, errors=block.errors, block=block)
         return UNDEFINED if all(row in block.errors for row in rows) else found
-    return told
+    return source_type

@@ -13,14 +13,14 @@ import pyarrow as pa
 
 from cratepy.errors import CrateError, StaleRouting, VersionConflict
 from cratepy.execution.writes.layout import TableLayout
-from cratepy.execution.writes.row_expressions import columns_of
+from cratepy.execution.writes.row_expressions import referenced_columns
 from cratepy.functions.evaluate import subexpressions
 from cratepy.model.arrow import from_arrow
 from cratepy.model.expressions import Expression, Literal
 from cratepy.model.guesses import find_widened
 from cratepy.model.relations import Item
 from cratepy.model.schema import ColumnDefinition, Keys
-from cratepy.model.search import part_path
+from cratepy.model.search import subcolumn_path
 
 
 def find_column_conflict(
@@ -39,7 +39,7 @@ def find_column_conflict(
     """
     if planned is layout.columns:
         return None
-    read = columns_of(computed)
+    read = referenced_columns(computed)
     written = _base_names((*targets, *(item.name for item in computed)))
     defaulted = _base_names(item.name for item in defaults)
     for column in planned:
@@ -52,7 +52,7 @@ def find_column_conflict(
     return None
 
 
-def find_cut_fractions(
+def reject_truncated_fractions(
     items: Collection[Item], columns: Mapping[int, pa.Array], layout: TableLayout, errors: dict[int, CrateError]
 ) -> None:
     """Add an error for each row in which an expression would read a fraction from a column that it was compiled to read
@@ -61,7 +61,7 @@ def find_cut_fractions(
     This happens when a column or key is widened after compilation. ``columns`` are keyed by id, with negative ids for
     ``excluded``.
     """
-    for column_id, planned in columns_of(items).items():
+    for column_id, planned in referenced_columns(items).items():
         current, array = layout.by_oid.get(abs(column_id)), columns.get(column_id)
         if current is None or array is None or not (current.is_guessed or current.guessed_keys):
             continue
@@ -72,7 +72,7 @@ def find_cut_fractions(
         for keys in (keys for keys in widened if not keys or keys[-1] in named):
             for row, value in enumerate(from_arrow(array, current.type)):
                 if _has_fraction(value, keys):
-                    errors.setdefault(row, column_conflict(part_path(current.name, *keys), "changed its type"))
+                    errors.setdefault(row, column_conflict(subcolumn_path(current.name, *keys), "changed its type"))
 
 
 def restart_if_widened(error: CrateError, planned: tuple[ColumnDefinition, ...], layout: TableLayout) -> None:

@@ -13,7 +13,7 @@ from cratepy import limits
 from cratepy.execution.writes.layout import TableLayout
 from cratepy.execution.writes.returning import WrittenRows
 from cratepy.execution.writes.updater import ReadRows
-from cratepy.execution.writes.values import at_rest
+from cratepy.execution.writes.values import to_storage_array
 from cratepy.model.relations import OutputColumn
 from cratepy.model.schema import ColumnDefinition
 from cratepy.records import dataclass
@@ -31,19 +31,21 @@ class FoundRows:
     seen: list[tuple[int, int]] = field(default_factory=list)
     columns: dict[int, pa.Array] = field(default_factory=dict)
 
-    def part(self, start: int, rows: int) -> FoundRows:
+    def slice(self, start: int, rows: int) -> FoundRows:
         """Return ``rows`` of the rows, starting at index ``start``."""
         columns = {key: array.slice(start, rows) for key, array in self.columns.items()}
         return FoundRows(self.ids[start : start + rows], self.seen[start : start + rows], columns)
 
-    def computed(self, columns: Sequence[OutputColumn], table: Sequence[ColumnDefinition]) -> dict[int, pa.Array]:
+    def subquery_columns(
+        self, columns: Sequence[OutputColumn], table: Sequence[ColumnDefinition]
+    ) -> dict[int, pa.Array]:
         """Return the found columns that are not table columns (subquery results), in the storage representation."""
         stored = {column.oid for column in table}
         types = {column.id: column.type for column in columns}
-        return {key: at_rest(array, types[key]) for key, array in self.columns.items() if key not in stored}
+        return {key: to_storage_array(array, types[key]) for key, array in self.columns.items() if key not in stored}
 
 
-class Pace:
+class BatchSizer:
     """Chooses how many rows an UPDATE holds in memory at once: about ``UPDATE_BYTES``, estimated from the previous
     batch.
     """
@@ -51,42 +53,42 @@ class Pace:
     def __init__(self) -> None:
         self._rows = limits.UPDATE_FIRST_ROWS
 
-    def parts(self, found: FoundRows) -> Iterator[FoundRows]:
+    def split(self, found: FoundRows) -> Iterator[FoundRows]:
         """Yield slices of the found rows, each sized by the current estimate."""
         start = 0
         while start < len(found.ids):
             rows = self._rows
-            yield found if rows >= len(found.ids) and start == 0 else found.part(start, rows)
+            yield found if rows >= len(found.ids) and start == 0 else found.slice(start, rows)
             start += rows
 
-    def note(self, rows: int, size: int) -> None:
+    def record_batch_size(self, rows: int, size: int) -> None:
         """Update the batch size, given that ``rows`` rows took ``size`` bytes."""
         if rows:
             self._rows = max(1, min(limits.WRITE_BATCH_ROWS, limits.UPDATE_BYTES * rows // max(size, 1)))
 
 
-def piece_of_found(found: FoundRows, places: list[int], layout: TableLayout) -> WrittenRows:
+def returning_rows_from_search(found: FoundRows, indexes: list[int], layout: TableLayout) -> WrittenRows:
     """Return the found rows at the given indexes, as the search saw them, for the RETURNING of a DELETE.
 
     The search has already supplied every system column that RETURNING reads.
     """
-    rows = pa.array(places, type=pa.int64())
+    rows = pa.array(indexes, type=pa.int64())
     columns = {}
     for key, array in found.columns.items():
         if key in layout.by_oid:
-            array = at_rest(array, layout.by_oid[key].type)
+            array = to_storage_array(array, layout.by_oid[key].type)
         # Arrow cannot take from string views. Only ``_raw`` and ``_doc`` are views here.
         columns[key] = (array.cast(pa.string()) if array.type == pa.string_view() else array).take(rows)
     return WrittenRows(
-        positions=places,
+        positions=indexes,
         columns=columns,
-        ids=[found.ids[i] for i in places],
+        ids=[found.ids[i] for i in indexes],
         # ``_version`` is a column if it is read.
-        versions=[(*found.seen[i], 0) for i in places],
+        versions=[(*found.seen[i], 0) for i in indexes],
     )
 
 
-def piece_of_newer(rows: ReadRows, ids: Sequence[str]) -> WrittenRows:
+def returning_rows_from_reread(rows: ReadRows, ids: Sequence[str]) -> WrittenRows:
     """Convert deleted rows that were re-read, because they had changed since the search, for RETURNING."""
     return WrittenRows(
         positions=rows.positions,

@@ -29,7 +29,7 @@ from cratepy.model.commands import AddColumns, CreatePartitions, NewPartition
 from cratepy.model.guesses import find_widened
 from cratepy.model.partitions import PartitionValues, tables_with_shards
 from cratepy.model.schema import ColumnDefinition, Keys, TableDefinition
-from cratepy.model.search import part_path
+from cratepy.model.search import subcolumn_path
 from cratepy.model.types import DataType
 from cratepy.storage.shard import Shard
 from cratepy.storage.store import ShardStore
@@ -50,11 +50,12 @@ def has_older_nodes(cluster: ClusterService) -> bool:
     """Return True if a connected node is too old to widen inferred types."""
     transport = cluster.transport
     return any(
-        transport.messages(node) < _MESSAGES_NEEDED and transport.connected(node) for node in cluster.state.nodes
+        transport.message_version(node) < _MESSAGES_NEEDED and transport.is_connected(node)
+        for node in cluster.state.nodes
     )
 
 
-async def make_partitions(
+async def create_partitions(
     cluster: ClusterService, definition: TableDefinition, missing: Sequence[PartitionValues], new_id: Callable[[], str]
 ) -> None:
     """Ask the master to create the missing partitions in one cluster state change.
@@ -68,7 +69,7 @@ async def make_partitions(
     )
 
 
-class SchemaGrowth:
+class SchemaEvolution:
     """Asks the master for new columns, new keys and wider types."""
 
     def __init__(self, *, cluster: ClusterService, store: ShardStore, transport: Transport) -> None:
@@ -76,7 +77,7 @@ class SchemaGrowth:
         self._store = store
         self._transport = transport
 
-    async def grow(
+    async def evolve(
         self,
         definition: TableDefinition,
         grown: dict[str, DataType],
@@ -93,11 +94,13 @@ class SchemaGrowth:
         widened = [
             (name, keys) for name in grown if name in columns for keys in find_widened(columns[name].type, grown[name])
         ]
-        sources = {part_path(f"c{columns[name].oid}", *keys): (name, keys) for name, keys in widened}
+        sources = {subcolumn_path(f"c{columns[name].oid}", *keys): (name, keys) for name, keys in widened}
         if sources and (found := await self._find_large_integers(definition, list(sources))):
             large_integers = [sources[source] for source in found]
             grown, widened = {name: columns[name].type for name, _ in large_integers}, []
-        return await grow(self._cluster, definition, grown, widened=widened, large_integers=large_integers)
+        return await submit_inferred_columns(
+            self._cluster, definition, grown, widened=widened, large_integers=large_integers
+        )
 
     async def _find_large_integers(self, definition: TableDefinition, sources: list[str]) -> set[str]:
         """Return the columns among ``sources`` in which some shard stores a large integer that the schema does not
@@ -148,7 +151,7 @@ def _stores_large_integer(copy: Shard, source: str) -> bool:
         return False  # The copy has failed or moved away. The other copies of its shard answer.
 
 
-async def grow(
+async def submit_inferred_columns(
     cluster: ClusterService,
     definition: TableDefinition,
     grown: dict[str, DataType],

@@ -16,31 +16,37 @@ import pyarrow as pa
 from cratepy.errors import ConversionError, CrateError
 from cratepy.execution.writes.layout import TableLayout
 from cratepy.execution.writes.row_block import RowBlock, TargetValues
-from cratepy.execution.writes.values import ByRow, all_exact, by_row, column_of_values, values_of
+from cratepy.execution.writes.values import (
+    ValueConverter,
+    all_exact,
+    column_of_values,
+    evaluate_constants,
+    value_converter,
+)
 from cratepy.functions.exact_values import (
     EXACT_INTEGER_MAX,
     NeedsDouble,
     ValueChanged,
+    changed_value_error,
     has_large_integer,
     holds_large_integers,
     keep_value,
     raw_value,
     read_string,
-    refusal,
 )
 from cratepy.model.arrow import arrow_type, from_arrow, stored_type, to_arrow
 from cratepy.model.expressions import Expression, Parameter
 from cratepy.model.guesses import find_widening_obstacle, is_guessed_at, takes_raw_values, types_by_keys, widen
 from cratepy.model.plan import InsertPlan, StatementContext
 from cratepy.model.schema import ColumnDefinition, Keys
-from cratepy.model.types import DataType, innermost, is_open
+from cratepy.model.types import DataType, innermost, is_undetermined
 
 _ARROW_ERRORS: Final = (pa.ArrowException, OverflowError, ValueError)
 #: A checked cast between these Arrow types either preserves every value or fails.
 _CHECKED_NUMBERS: Final = frozenset({pa.int8(), pa.int16(), pa.int32(), pa.int64(), pa.float64()})
 
 
-class Guesses:
+class InferredTypeTracker:
     """Tracks the inferred types of one column, possibly a new one, while a block's rows are fitted to it."""
 
     def __init__(self, name: str, block: RowBlock | None = None) -> None:
@@ -58,8 +64,8 @@ class Guesses:
         """Return True if integers beyond 2**53 have been registered for the column or key."""
         return keys in self._large
 
-    def keep(self, value: Any, data_type: DataType, keys: Keys = ()) -> tuple[Any, DataType]:
-        """Convert a raw value losslessly, and return it with the type that holds it: ``data_type`` itself or a widened
+    def convert_or_widen(self, value: Any, data_type: DataType, keys: Keys = ()) -> tuple[Any, DataType]:
+        """Convert a raw value losslessly, and return it with the type that holds it: ``resolve_type_name`` itself or a widened
         type.
 
         Raises ConversionError, naming the column and the value, if the row must be rejected.
@@ -72,19 +78,19 @@ class Guesses:
                     raise ValueChanged(f"it cannot become double precision because {obstacle}") from None
                 return keep_value(value, widen(data_type)), widen(data_type)
         except ValueChanged as changed:
-            raise refusal(self._name, keys, value, data_type, changed.reason) from None
+            raise changed_value_error(self._name, keys, value, data_type, changed.reason) from None
         if keys not in self._large and innermost(data_type).is_integer and has_large_integer(kept):
-            self.note_large(keys)
+            self.record_large_integer(keys)
         return kept, data_type
 
-    def note_large(self, keys: Keys) -> None:
+    def record_large_integer(self, keys: Keys) -> None:
         """Record that a large integer at this path must be registered with the master before the block is written."""
         self._large.add(keys)
         # An older master would not record it, which is why stored rows are checked before any widening.
         if self._block is not None and not self._block.has_older_nodes:
             self._block.large_integers.add((self._name, keys))
 
-    def forget_large(self, keys: Keys) -> None:
+    def discard_large_integers(self, keys: Keys) -> None:
         """Discard the large integers recorded at and below a new key that will not be added after all."""
         for inner in [one for one in self._large if one[: len(keys)] == keys]:
             self._large.discard(inner)
@@ -97,7 +103,7 @@ class Guesses:
             return "it has held an integer that is too large for double precision"
         if self._block is None or self._column is None or not is_guessed_at(self._column, keys):
             return None
-        if is_open(dict(types_by_keys(self._column.type))[keys]):
+        if is_undetermined(dict(types_by_keys(self._column.type))[keys]):
             return None
         if self._block.has_older_nodes:
             return "the cluster still has nodes of an older version"
@@ -112,10 +118,12 @@ def raw_targets(plan: InsertPlan, layout: TableLayout) -> set[str]:
 def target_values(expressions: Sequence[Expression], are_raw: Sequence[bool], context: StatementContext) -> list[Any]:
     """Evaluate constant expressions, giving raw values where ``are_raw`` is True and SQL values elsewhere."""
     if not any(are_raw):
-        return values_of(expressions, context)
+        return evaluate_constants(expressions, context)
     # Parameters are taken as the client sent them. All other expressions are computed together.
     given = [is_raw and type(one) is Parameter for one, is_raw in zip(expressions, are_raw, strict=True)]
-    others = iter(values_of([one for one, is_given in zip(expressions, given, strict=True) if not is_given], context))
+    others = iter(
+        evaluate_constants([one for one, is_given in zip(expressions, given, strict=True) if not is_given], context)
+    )
     values = []
     for expression, is_raw, is_given in zip(expressions, are_raw, given, strict=True):
         value = context.parameters[expression.index] if is_given and isinstance(expression, Parameter) else next(others)
@@ -123,8 +131,8 @@ def target_values(expressions: Sequence[Expression], are_raw: Sequence[bool], co
     return values
 
 
-def keep_column(
-    block: RowBlock, column: ColumnDefinition, values: TargetValues, told: DataType | None
+def convert_inferred_column(
+    block: RowBlock, column: ColumnDefinition, values: TargetValues, source_type: DataType | None
 ) -> pa.Array | DataType:
     """Convert values losslessly for an inferred column that holds no objects, or return the wider type that it needs
     first.
@@ -132,21 +140,21 @@ def keep_column(
     A list holds raw values. An array has the type ``source_type``, if that is known. Rejected rows go to
     ``block.errors``.
     """
-    guesses, data_type = Guesses(column.name, block), column.type
-    array = _keep_whole_column(values, data_type, told)
+    guesses, data_type = InferredTypeTracker(column.name, block), column.type
+    array = _convert_whole_column(values, data_type, source_type)
     if array is not None:
         if innermost(data_type).is_integer and not guesses.may_be_large(()) and holds_large_integers(array):
-            guesses.note_large(())
+            guesses.record_large_integer(())
         return array
     kept: list[Any] = []
-    for row, value in enumerate(raw_values(values, told, data_type)):
+    for row, value in enumerate(raw_values(values, source_type, data_type)):
         if value is None or row in block.errors:
             kept.append(None)
             continue
         if type(value) is str:
             value = read_string(value, data_type)
         try:
-            value, wider = guesses.keep(value, data_type)
+            value, wider = guesses.convert_or_widen(value, data_type)
         except CrateError as error:
             block.errors[row] = error
             value, wider = None, data_type
@@ -156,22 +164,22 @@ def keep_column(
     return column_of_values(kept, data_type)
 
 
-def raw_values(values: TargetValues, told: DataType | None, column_type: DataType) -> list[Any]:
+def raw_values(values: TargetValues, source_type: DataType | None, column_type: DataType) -> list[Any]:
     """Return values as a list of raw values.
 
     An array is decoded as ``source_type``, or else as the column's type if its Arrow type matches.
     """
     if isinstance(values, list):
         return values
-    if told is None or told.kind == "undefined":
+    if source_type is None or source_type.kind == "undefined":
         if values.type not in (stored_type(column_type), arrow_type(column_type)):
             return list(values.to_pylist())
-        told = column_type
-    plain = from_arrow(values, told)
-    return [raw_value(value, told) for value in plain] if innermost(told).kind == "numeric" else plain
+        source_type = column_type
+    plain = from_arrow(values, source_type)
+    return [raw_value(value, source_type) for value in plain] if innermost(source_type).kind == "numeric" else plain
 
 
-def _keep_whole_column(values: TargetValues, data_type: DataType, told: DataType | None) -> pa.Array | None:
+def _convert_whole_column(values: TargetValues, data_type: DataType, source_type: DataType | None) -> pa.Array | None:
     """Convert all values to a stored array in one step if that certainly changes none of them.
 
     Otherwise return None.
@@ -184,8 +192,8 @@ def _keep_whole_column(values: TargetValues, data_type: DataType, told: DataType
                 elements = [element for value in values if value is not None for element in value]
                 is_exact = data_type.element.kind != "date" and all_exact(elements, data_type.element.kind)
             # Arrow rejects an integer that is out of range, or that a double may not hold exactly.
-            return to_arrow(values, data_type, at_rest=True) if is_exact else None
-        if values.type in (wanted, arrow_type(data_type)) and told in (None, data_type):
+            return to_arrow(values, data_type, for_storage=True) if is_exact else None
+        if values.type in (wanted, arrow_type(data_type)) and source_type in (None, data_type):
             return values if values.type == wanted else values.cast(wanted)
         if values.type in _CHECKED_NUMBERS and wanted in _CHECKED_NUMBERS:
             array = values.cast(wanted)
@@ -195,14 +203,14 @@ def _keep_whole_column(values: TargetValues, data_type: DataType, told: DataType
     return None
 
 
-def keep_by_row(column: ColumnDefinition) -> ByRow | None:
+def column_value_converter(column: ColumnDefinition) -> ValueConverter | None:
     """Return a function that converts one value for storage in the column, or None if its type has no single-row
     converter.
 
     For an inferred column the function takes a raw value. It raises ValueError if the schema must change first or the
     row must be rejected, and the row then takes the columnar path.
     """
-    fit, data_type = by_row(column.type), column.type
+    fit, data_type = value_converter(column.type), column.type
     if fit is None or not column.is_guessed:
         return fit
     announces_large = innermost(data_type).is_integer and () not in column.large_integers

@@ -17,25 +17,25 @@ from cratepy.execution.writes.layout import TableLayout
 from cratepy.execution.writes.row_block import PartitionedRows, RowBlock
 from cratepy.model import compute as pc
 from cratepy.model.arrow import from_arrow
-from cratepy.model.partitions import NOWHERE, PartitionValues, partitions_of, place_of, shard_place
+from cratepy.model.partitions import NO_SHARD, PartitionValues, make_shard_key, partitions_of, shard_key_of_row
 from cratepy.model.routing import composite_id, key_array, key_text, key_texts, routing_hashes, shards_of
 from cratepy.model.state import ClusterState
 from cratepy.model.subcolumns import Subcolumn
 from cratepy.model.types import DataType
 from cratepy.storage.ids import IdArray
-from cratepy.storage.plain_rows import PlainRow
+from cratepy.storage.plain_rows import TupleRow
 from cratepy.storage.stored_subcolumns import shred
 
 #: Generates the given number of new row ids.
 TakeIds = Callable[[int], list[str]]
 
 
-def id_by_row(layout: TableLayout) -> Callable[[Sequence[Any], TakeIds], str]:
+def make_row_id_function(layout: TableLayout) -> Callable[[Sequence[Any], TakeIds], str]:
     """Return a function that computes one row's id from its primary key, or generates one.
 
     The key must not contain NULL.
     """
-    places = layout.key_places
+    places = layout.key_positions
     types = layout.key_types
     if not places:
         return lambda _, take_ids: take_ids(1)[0]
@@ -52,18 +52,18 @@ def id_by_row(layout: TableLayout) -> Callable[[Sequence[Any], TakeIds], str]:
     return composite
 
 
-def is_placed_by_row(layout: TableLayout) -> bool:
+def supports_single_row_routing(layout: TableLayout) -> bool:
     """Return True if `make_row_router` supports the table.
 
     It does not if an unpartitioned table routes by a column rather than by id, or if a sub-column routes or partitions
     rows.
     """
     if layout.partitioned_by:
-        return layout.routing_leaf is None and all(part.leaf is None for part in layout.partitioned_by)
+        return layout.routing_leaf is None and all(part.subcolumn is None for part in layout.partitioned_by)
     return layout.routing is None
 
 
-def place_by_row(layout: TableLayout) -> Callable[[ClusterState, str, PlainRow], int]:
+def make_row_router(layout: TableLayout) -> Callable[[ClusterState, str, TupleRow], int]:
     """Return a function that computes one row's shard key, or NOWHERE if the row's partition does not exist yet."""
     if not layout.partitioned_by:
         return lambda _state, row_id, _row: layout.shard_of(row_id)
@@ -71,13 +71,13 @@ def place_by_row(layout: TableLayout) -> Callable[[ClusterState, str, PlainRow],
     wanted = [(places[part.oid], part.type) for part in layout.partitioned_by]
     routing = None if layout.routing is None else places[layout.routing]
 
-    def place(state: ClusterState, row_id: str, row: PlainRow) -> int:
+    def place(state: ClusterState, row_id: str, row: TupleRow) -> int:
         given = row.values
         values = tuple(None if given[at] is None else key_text(given[at], kind) for at, kind in wanted)
         text = row_id
         if routing is not None and given[routing] is not None:
             text = key_text(given[routing], layout.columns[routing].type)
-        return place_of(state, layout.definition, values, text)
+        return shard_key_of_row(state, layout.definition, values, text)
 
     return place
 
@@ -90,10 +90,10 @@ def set_ids(block: RowBlock, take_ids: TakeIds) -> None:
         block.ids = take_ids(block.count)
     elif len(layout.key) == 1 and is_big:
         array = key_column(block, layout.key[0], layout.key_leaves[0])
-        block.ids = IdArray(_text_array(array, layout.key_types[0], block.count))
+        block.ids = IdArray(_key_string_array(array, layout.key_types[0], block.count))
     else:
         texts = [
-            _texts(key_column(block, oid, leaf), data_type, block.count)
+            _key_strings(key_column(block, oid, leaf), data_type, block.count)
             for oid, leaf, data_type in zip(layout.key, layout.key_leaves, layout.key_types, strict=True)
         ]
         if len(texts) == 1:
@@ -104,13 +104,13 @@ def set_ids(block: RowBlock, take_ids: TakeIds) -> None:
     if is_big:
         block.ids = IdArray.of(block.ids)
     if layout.partitioned_by:
-        block.partitioned = _partitioned(block, routing_hashes(_routings(block)))
+        block.partitioned = _group_by_partition(block, routing_hashes(_routing_values(block)))
     else:
-        block.shards = shards_of(_routings(block), layout.definition)
+        block.shards = shards_of(_routing_values(block), layout.definition)
     assert len(block.ids) == block.count or errors
 
 
-def _routings(block: RowBlock) -> Sequence[str] | pa.StringArray:
+def _routing_values(block: RowBlock) -> Sequence[str] | pa.StringArray:
     """Return the routing value of each row: the CLUSTERED BY value as a string, or the id if there is none."""
     oid = block.layout.routing
     leaf = block.layout.routing_leaf
@@ -120,14 +120,14 @@ def _routings(block: RowBlock) -> Sequence[str] | pa.StringArray:
     data_type = block.layout.by_oid[oid].type if leaf is None else leaf.type
     if not array.null_count and isinstance(block.ids, IdArray):
         return key_array(array, data_type)
-    texts = _texts(array, data_type, block.count)
+    texts = _key_strings(array, data_type, block.count)
     if not array.null_count:
         return texts
     valid = array.is_valid().to_pylist()
     return [text if is_valid else row_id for text, row_id, is_valid in zip(texts, block.ids, valid, strict=True)]
 
 
-def _partitioned(block: RowBlock, hashes: np.ndarray[Any, np.dtype[np.int64]]) -> PartitionedRows:
+def _group_by_partition(block: RowBlock, hashes: np.ndarray[Any, np.dtype[np.int64]]) -> PartitionedRows:
     """Group a block's valid rows by their partition values.
 
     Failed rows are ignored, so that they create no partition.
@@ -138,12 +138,12 @@ def _partitioned(block: RowBlock, hashes: np.ndarray[Any, np.dtype[np.int64]]) -
     found: np.ndarray[Any, np.dtype[np.int64]] = np.zeros(len(rows), dtype=np.int64)
     values: list[PartitionValues] = [()]
     for part in layout.partitioned_by:
-        array = key_column(block, part.oid, part.leaf)
+        array = key_column(block, part.oid, part.subcolumn)
         if array is None:
             values = [(*known, None) for known in values]
             continue
         encoded = (array if good is None else array.take(pa.array(good))).dictionary_encode("encode")
-        texts = _texts_or_nulls(encoded.dictionary, part.type)
+        texts = _key_strings_or_nulls(encoded.dictionary, part.type)
         # Number each combination of values that occurs.
         pairs = found * len(texts) + encoded.indices.to_numpy(zero_copy_only=False).astype(np.int64)
         occurring, found = np.unique(pairs, return_inverse=True)
@@ -153,11 +153,11 @@ def _partitioned(block: RowBlock, hashes: np.ndarray[Any, np.dtype[np.int64]]) -
     return PartitionedRows(values=values if len(rows) else [], codes=codes, hashes=hashes)
 
 
-def _texts_or_nulls(array: pa.Array, data_type: DataType) -> list[str | None]:
+def _key_strings_or_nulls(array: pa.Array, data_type: DataType) -> list[str | None]:
     return [None if value is None else key_text(value, data_type) for value in from_arrow(array, data_type)]
 
 
-def place_rows(block: RowBlock, state: ClusterState) -> list[PartitionValues]:
+def assign_partition_shards(block: RowBlock, state: ClusterState) -> list[PartitionValues]:
     """Set the shard key of each row of a partitioned table, and return the missing partitions that valid rows need."""
     partitioned = block.partitioned
     if partitioned is None or not partitioned.values:
@@ -168,9 +168,13 @@ def place_rows(block: RowBlock, state: ClusterState) -> list[PartitionValues]:
     definitions = [None if uuid is None else state.tables[uuid].definition for uuid in found]
     layouts = np.array(
         [
-            (NOWHERE, 1, 1)
+            (NO_SHARD, 1, 1)
             if partition is None
-            else (shard_place(partition.oid, 0), partition.routing_shards, partition.routing_shards // partition.shards)
+            else (
+                make_shard_key(partition.oid, 0),
+                partition.routing_shards,
+                partition.routing_shards // partition.shards,
+            )
             for partition in definitions
         ],
         dtype=np.int64,
@@ -184,7 +188,7 @@ def place_rows(block: RowBlock, state: ClusterState) -> list[PartitionValues]:
     return [partitioned.values[code] for code in needed.tolist() if found[code] is None]
 
 
-def _texts(array: pa.Array | None, data_type: Any, count: int) -> list[str]:
+def _key_strings(array: pa.Array | None, data_type: Any, count: int) -> list[str]:
     """Convert a key column to a list of key strings, with "" for NULL (in rows that failed or that route by id)."""
     if array is None:
         return [""] * count
@@ -197,7 +201,7 @@ def _texts(array: pa.Array | None, data_type: Any, count: int) -> list[str]:
     return texts
 
 
-def _text_array(array: pa.Array | None, data_type: Any, count: int) -> pa.StringArray:
+def _key_string_array(array: pa.Array | None, data_type: Any, count: int) -> pa.StringArray:
     """Convert a key column to an Arrow array of key strings, with "" for NULL."""
     if array is None:
         return pa.array([""] * count, pa.string())

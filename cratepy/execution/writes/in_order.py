@@ -22,7 +22,7 @@ from cratepy.storage.ids import ids_at
 _NOT_RUN: Final = InternalError("A statement before this one has failed")
 
 
-async def leave_out_after_failure(
+async def skip_rows_after_failure(
     block: RowBlock, reader: RowReader, *, rows_per_statement: int, refuses_duplicates: bool
 ) -> None:
     """Mark as failed the rows of all statements after the first one that has an error or would hit a duplicate key."""

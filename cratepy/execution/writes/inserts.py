@@ -22,10 +22,10 @@ from cratepy.errors import CrateError, DuplicateKey, OutcomeUnknown, StaleRoutin
 from cratepy.execution.access.row_reader import RowReader
 from cratepy.execution.engine.engine import Engine
 from cratepy.execution.results import BulkItem, Result
-from cratepy.execution.rows.unnested_arrays import BATCH_ROWS, UnnestedArrays, unnested_arrays
-from cratepy.execution.writes.begun import BegunWrite, run_at_once
+from cratepy.execution.rows.unnested_arrays import BATCH_ROWS, UnnestedArrays, as_unnested_arrays
+from cratepy.execution.writes.begun import PendingWrite, try_single_row_write
 from cratepy.execution.writes.block_writer import (
-    DUPLICATE_WORDS,
+    DUPLICATE_KEY_MESSAGE,
     BlockOutcome,
     BlockWriter,
     ReadColumns,
@@ -35,14 +35,14 @@ from cratepy.execution.writes.bulk_rows import bulk_columns
 from cratepy.execution.writes.column_changes import restart_if_widened
 from cratepy.execution.writes.growth import definition_of
 from cratepy.execution.writes.guesses import raw_targets, target_values
-from cratepy.execution.writes.in_order import leave_out_after_failure
-from cratepy.execution.writes.layout import Layouts, TableLayout
-from cratepy.execution.writes.program import RowPrograms, insert_program, row_insert
+from cratepy.execution.writes.in_order import skip_rows_after_failure
+from cratepy.execution.writes.layout import LayoutCache, TableLayout
+from cratepy.execution.writes.program import RowProgramCache, compile_row_insert, insert_program
 from cratepy.execution.writes.returning import WrittenRows, returning_result
 from cratepy.execution.writes.router import WriteRouter
 from cratepy.execution.writes.row_block import TargetValues
-from cratepy.execution.writes.row_expressions import computed
-from cratepy.execution.writes.single_changes import SingleChanges
+from cratepy.execution.writes.row_expressions import compute_inline_or_in_thread
+from cratepy.execution.writes.single_changes import SingleRowChanges
 from cratepy.model.access_paths import AccessPath, is_open
 from cratepy.model.plan import InsertPlan, QueryPlan, StatementContext
 
@@ -50,7 +50,7 @@ from cratepy.model.plan import InsertPlan, QueryPlan, StatementContext
 RunQuery = Callable[[QueryPlan, StatementContext], Awaitable[Result]]
 
 
-class Inserter:
+class InsertExecutor:
     """Executes INSERT statements, singly and in bulk."""
 
     def __init__(
@@ -60,10 +60,10 @@ class Inserter:
         engine: Engine,
         router: WriteRouter,
         blocks: BlockWriter,
-        layouts: Layouts,
+        layouts: LayoutCache,
         run_query: RunQuery,
         reader: RowReader,
-        changes: SingleChanges,
+        changes: SingleRowChanges,
     ) -> None:
         self._cluster = cluster
         self._engine = engine
@@ -72,19 +72,19 @@ class Inserter:
         self._layouts = layouts
         self._run_query = run_query
         self._reader = reader
-        self._singles = RowPrograms(row_insert)
+        self._singles = RowProgramCache(compile_row_insert)
         self._changes = changes
 
     async def insert(self, plan: InsertPlan, context: StatementContext) -> Result:
         """Execute an INSERT, and return the number of rows written or the rows of RETURNING."""
-        written = await run_at_once(lambda: self.insert_nowait(plan, context))
+        written = await try_single_row_write(lambda: self.insert_nowait(plan, context))
         if written is not None:
             return Result(rowcount=written)
         if plan.query is not None:
             return await self._insert_query(plan, plan.query, context)
         return await self._insert_values(plan, context)
 
-    def insert_nowait(self, plan: InsertPlan, context: StatementContext) -> BegunWrite | None:
+    def insert_nowait(self, plan: InsertPlan, context: StatementContext) -> PendingWrite | None:
         """Start a single-row INSERT without waiting. Return None if nothing was done and `insert` must be used.
 
         Raises CrateError, or StaleRouting if nothing was written.
@@ -93,32 +93,36 @@ class Inserter:
             return None
         layout = self._layout(plan)
         insert = self._singles.of(plan, layout)
-        row = None if insert is None else insert.row(context, self._blocks.ids.take)
+        row = None if insert is None else insert.build_row(context, self._blocks.ids.take)
         if insert is None or row is None:
             return None
         if insert.change is not None:
             return self._changes.begin_upsert(insert, row[0], row[1], context)
-        outcome_of = _skipped if insert.skips_duplicates else _refused
-        place = insert.place_of(self._cluster.state, *row)
-        return self._router.begin_row(layout.definition, place, "insert", *row, outcome_of)
+        outcome_of = _duplicate_is_skipped if insert.skips_duplicates else _duplicate_is_error
+        shard_key = insert.shard_key_of(self._cluster.state, *row)
+        return self._router.write_row_nowait(layout.definition, shard_key, "insert", *row, outcome_of)
 
     async def _insert_values(self, plan: InsertPlan, context: StatementContext) -> Result:
-        columns, count = await computed(context, _values, plan, self._layout(plan), context)
+        columns, count = await compute_inline_or_in_thread(
+            context, _evaluate_values_list, plan, self._layout(plan), context
+        )
         program = insert_program(plan)
         # Parameters come as the client sent them.
-        block, begun = await self._blocks.build_and_begin(
+        block, started = await self._blocks.build_and_start_write(
             program, lambda _: columns, count, context, is_raw=plan.rows is not None
         )
         if block.errors:
             restart_if_widened(first_error(block.errors), plan.table_columns, block.layout)
             raise first_error(block.errors)
-        outcome = await self._blocks.write(program, block, context, wants_rows=bool(plan.returning), begun=begun)
+        outcome = await self._blocks.write(program, block, context, wants_rows=bool(plan.returning), started=started)
         if outcome.errors:
             if not outcome.written:
                 restart_if_widened(first_error(outcome.errors), plan.table_columns, self._layout(plan))
-            raise _told(first_error(outcome.errors), written=outcome.written, count=count)
+            raise _error_with_row_count(first_error(outcome.errors), written=outcome.written, count=count)
         if plan.returning:
-            return await computed(context, self._returning, plan, outcome.pieces, outcome.layout, context)
+            return await compute_inline_or_in_thread(
+                context, self._returning, plan, outcome.pieces, outcome.layout, context
+            )
         return Result(rowcount=outcome.written)
 
     def _layout(self, plan: InsertPlan) -> TableLayout:
@@ -146,15 +150,17 @@ class Inserter:
         async def write(read_columns: ReadColumns, count: int, first_row: int) -> None:
             nonlocal written
             try:
-                block, begun = await self._blocks.build_and_begin(program, read_columns, count, context, is_raw=False)
+                block, started = await self._blocks.build_and_start_write(
+                    program, read_columns, count, context, is_raw=False
+                )
                 if block.errors:
                     failures.append(first_error(block.errors))
                     return
                 outcome = await self._blocks.write(
-                    program, block, context, wants_rows=bool(plan.returning), begun=begun
+                    program, block, context, wants_rows=bool(plan.returning), started=started
                 )
                 written += outcome.written
-                pieces.extend(piece.moved(first_row) for piece in outcome.pieces)
+                pieces.extend(piece.shift_positions(first_row) for piece in outcome.pieces)
                 if outcome.errors:
                     failures.append(first_error(outcome.errors))
             except CrateError as error:
@@ -173,7 +179,7 @@ class Inserter:
                             gate.release()
                             break
                         columns: list[TargetValues] = list(batch.columns)
-                        nursery.start_soon(write, partial(_same, columns), batch.num_rows, read)
+                        nursery.start_soon(write, partial(_read_given_columns, columns), batch.num_rows, read)
                         read += batch.num_rows
             finally:
                 await batches.aclose()
@@ -181,22 +187,22 @@ class Inserter:
         async def write_elements(arrays: UnnestedArrays) -> bool:
             await gate.acquire()
             try:
-                await write(partial(_elements, arrays, context), max(arrays.lengths(context)), 0)
-            except _NotAsTheyAre:
+                await write(partial(_read_unnested_columns, arrays, context), max(arrays.lengths(context)), 0)
+            except _NeedsQuery:
                 return False
             return True
 
-        arrays = _one_batch(query, context)
+        arrays = _single_batch_unnest(query, context)
         if arrays is None or not await write_elements(arrays):
             await write_batches()
         if failures:
             if not written and not any(isinstance(error, OutcomeUnknown) for error in failures):
                 restart_if_widened(failures[0], plan.table_columns, self._layout(plan))
-            raise _told(failures[0], written=written, count=None)
+            raise _error_with_row_count(failures[0], written=written, count=None)
         if not plan.returning:
             return Result(rowcount=written)
         layout = self._layout(plan)
-        return await computed(context, self._returning, plan, pieces, layout, context)
+        return await compute_inline_or_in_thread(context, self._returning, plan, pieces, layout, context)
 
     # --- bulk --------------------------------------------------------------------------------------------------------
 
@@ -215,7 +221,7 @@ class Inserter:
         if not parameter_rows:
             return []
         if plan.query is not None:
-            return await one_by_one(self.insert, plan, context, parameter_rows, stops_at_error=stops_at_error)
+            return await execute_one_by_one(self.insert, plan, context, parameter_rows, stops_at_error=stops_at_error)
         width = len(plan.columns_data[0]) if plan.columns_data is not None else len(plan.rows or ())
         count = width * len(parameter_rows)
         program = insert_program(plan)
@@ -223,21 +229,21 @@ class Inserter:
         read = partial(self._read_bulk, plan, context, parameter_rows, stops_at_error)
         refuses_duplicates = plan.conflict is None and bool(definition.primary_key)
         # A completed row can fail only on a duplicate key, so keys are checked before any row is written.
-        block, begun = await self._blocks.build_and_begin(
+        block, started = await self._blocks.build_and_start_write(
             program, read, count, context, is_raw=True, only_if_new=stops_at_error and refuses_duplicates
         )
-        if stops_at_error and begun is None:
-            await leave_out_after_failure(
+        if stops_at_error and started is None:
+            await skip_rows_after_failure(
                 block, self._reader, rows_per_statement=width, refuses_duplicates=refuses_duplicates
             )
         for row in () if stops_at_error else sorted(block.errors):
             if block.errors[row].message == "A primary key value must not be NULL":
                 raise block.errors[row]
-        outcome = await self._blocks.write(program, block, context, begun=begun)
+        outcome = await self._blocks.write(program, block, context, started=started)
         if not outcome.errors and not outcome.skipped:
             # Repeat one object, which `run_length_encode` exploits.
             return [BulkItem(width)] * len(parameter_rows)
-        return [_item(outcome, range(start, start + width)) for start in range(0, count, width)]
+        return [_to_bulk_item(outcome, range(start, start + width)) for start in range(0, count, width)]
 
     def _read_bulk(
         self,
@@ -259,21 +265,21 @@ class Inserter:
         return columns
 
 
-class _NotAsTheyAre(Exception):
+class _NeedsQuery(Exception):
     """Raised when array elements cannot be written directly, so that the query must compute them or
     report the error.
     """
 
 
-def _one_batch(query: QueryPlan, context: StatementContext) -> UnnestedArrays | None:
+def _single_batch_unnest(query: QueryPlan, context: StatementContext) -> UnnestedArrays | None:
     """Return the arrays of a query that only unnests arrays into at most one batch of rows, or None for any other
     query.
     """
-    arrays = None if len(query.phases) != 1 or query.subplans else unnested_arrays(query.phases[0].relation, context)
+    arrays = None if len(query.phases) != 1 or query.subplans else as_unnested_arrays(query.phases[0].relation, context)
     return arrays if arrays is not None and 0 < max(arrays.lengths(context)) <= BATCH_ROWS else None
 
 
-def _elements(
+def _read_unnested_columns(
     arrays: UnnestedArrays, context: StatementContext, _refused: dict[int, CrateError]
 ) -> Sequence[TargetValues]:
     """Return the elements of unnested arrays as target columns, or raise `_NeedsQuery`.
@@ -282,28 +288,30 @@ def _elements(
     """
     columns = arrays.arrays(context, at_rest=True)
     if columns is None:
-        raise _NotAsTheyAre
+        raise _NeedsQuery
     return columns
 
 
-def _same(columns: Sequence[TargetValues], _refused: dict[int, CrateError]) -> Sequence[TargetValues]:
+def _read_given_columns(columns: Sequence[TargetValues], _refused: dict[int, CrateError]) -> Sequence[TargetValues]:
     """Return ``columns`` unchanged. This adapts ready columns to the `ReadColumns` interface."""
     return columns
 
 
-def _refused(is_refused: bool) -> int | CrateError:
+def _duplicate_is_error(is_refused: bool) -> int | CrateError:
     """Return the result of a single-row INSERT: DuplicateKey if the shard rejected it, and otherwise a count of 1."""
-    return DuplicateKey(DUPLICATE_WORDS) if is_refused else 1
+    return DuplicateKey(DUPLICATE_KEY_MESSAGE) if is_refused else 1
 
 
-def _skipped(is_refused: bool) -> int | CrateError:
+def _duplicate_is_skipped(is_refused: bool) -> int | CrateError:
     """Return the row count of a single-row INSERT … ON CONFLICT DO NOTHING: 0 if the shard rejected it, and otherwise
     1.
     """
     return 0 if is_refused else 1
 
 
-def _values(plan: InsertPlan, layout: TableLayout, context: StatementContext) -> tuple[list[TargetValues], int]:
+def _evaluate_values_list(
+    plan: InsertPlan, layout: TableLayout, context: StatementContext
+) -> tuple[list[TargetValues], int]:
     """Evaluate a VALUES list, and return its target columns and its number of rows."""
     if plan.columns_data is not None:
         return list(plan.columns_data), len(plan.columns_data[0])
@@ -315,7 +323,7 @@ def _values(plan: InsertPlan, layout: TableLayout, context: StatementContext) ->
     return [values[i::width] for i in range(width)], len(plan.rows)
 
 
-def _told(error: CrateError, *, written: int, count: int | None) -> CrateError:
+def _error_with_row_count(error: CrateError, *, written: int, count: int | None) -> CrateError:
     """Return the error with the number of rows written added to its message.
 
     It is unchanged for a single-row insert, and for a query that has written nothing.
@@ -326,7 +334,7 @@ def _told(error: CrateError, *, written: int, count: int | None) -> CrateError:
     return type(error)(f"{error.message} ({done} were written)")
 
 
-def _item(outcome: BlockOutcome, rows: range) -> BulkItem:
+def _to_bulk_item(outcome: BlockOutcome, rows: range) -> BulkItem:
     """Return the bulk item for a range of rows: their first error, or the number written."""
     for row in rows:
         error = outcome.errors.get(row)
@@ -346,7 +354,7 @@ class StaleInBulk(StaleRouting):
         self.items = items
 
 
-async def one_by_one(
+async def execute_one_by_one(
     execute: Callable[[Any, StatementContext], Awaitable[Result]],
     plan: Any,
     context: StatementContext,

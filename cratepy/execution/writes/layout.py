@@ -13,7 +13,7 @@ from cratepy.model.arrow import stored_type
 from cratepy.model.partitions import partition_columns
 from cratepy.model.routing import clustered_position, routing_column, shard_router
 from cratepy.model.schema import ColumnDefinition, TableDefinition
-from cratepy.model.subcolumns import KeyPart, Subcolumn, known_key_part
+from cratepy.model.subcolumns import KeyColumn, Subcolumn, get_key_column
 from cratepy.model.types import DataType
 from cratepy.records import dataclass
 from cratepy.storage.text.fields import costly_fields
@@ -33,7 +33,7 @@ class TableLayout:
     key: tuple[int, ...]
     key_types: tuple[DataType, ...]
     #: The indexes of the primary key columns in ``columns``.
-    key_places: tuple[int, ...]
+    key_positions: tuple[int, ...]
     #: For each key column, its sub-column if the key is inside an object. The oid is then that of the object.
     key_leaves: tuple[Subcolumn | None, ...]
     #: The index of the CLUSTERED BY column in the primary key, for composite ids.
@@ -43,7 +43,7 @@ class TableLayout:
     #: The sub-column that routes rows, if that column is an object.
     routing_leaf: Subcolumn | None
     #: The PARTITIONED BY columns.
-    partitioned_by: tuple[KeyPart, ...]
+    partitioned_by: tuple[KeyColumn, ...]
     required: tuple[ColumnDefinition, ...]
     #: True if an analyzer of the table may reject a string.
     has_costly_analyzers: bool
@@ -54,11 +54,11 @@ class TableLayout:
 
     def find(self, name: str) -> ColumnDefinition | None:
         """Return the column with this name, or None."""
-        place = self.position_by_name.get(name)
-        return None if place is None else self.columns[place]
+        position = self.position_by_name.get(name)
+        return None if position is None else self.columns[position]
 
 
-class Layouts:
+class LayoutCache:
     """A bounded cache of the layout of each table's most recently used definition."""
 
     def __init__(self) -> None:
@@ -83,7 +83,7 @@ _LAYOUTS_MAX: Final = limits.PLAN_CACHE_ENTRIES_MAX
 def make_layout(definition: TableDefinition) -> TableLayout:
     columns = definition.columns
     schema = pa.schema([pa.field(f"c{column.oid}", stored_type(column.type)) for column in columns])
-    key = tuple(known_key_part(definition, name) for name in definition.primary_key)
+    key = tuple(get_key_column(definition, name) for name in definition.primary_key)
     clustered = routing_column(definition)
     return TableLayout(
         definition=definition,
@@ -93,11 +93,11 @@ def make_layout(definition: TableDefinition) -> TableLayout:
         by_oid={column.oid: column for column in columns},
         key=tuple(column.oid for column in key),
         key_types=tuple(column.type for column in key),
-        key_places=tuple([column.oid for column in columns].index(column.oid) for column in key),
-        key_leaves=tuple(column.leaf for column in key),
+        key_positions=tuple([column.oid for column in columns].index(column.oid) for column in key),
+        key_leaves=tuple(column.subcolumn for column in key),
         clustered_position=clustered_position(definition),
         routing=None if clustered is None else clustered.oid,
-        routing_leaf=None if clustered is None else clustered.leaf,
+        routing_leaf=None if clustered is None else clustered.subcolumn,
         partitioned_by=partition_columns(definition),
         required=tuple(c for c in columns if not c.is_nullable and c.name not in definition.primary_key),
         has_costly_analyzers=bool(costly_fields(definition)),

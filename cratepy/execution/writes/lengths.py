@@ -14,7 +14,7 @@ import pyarrow as pa
 
 from cratepy import limits
 from cratepy.errors import BadRequest, ConversionError, CrateError, SQLParseError, UnsupportedFeature
-from cratepy.functions.casts import plain_text
+from cratepy.functions.casts import format_for_message
 from cratepy.functions.result_sizes import check_result, reserve
 from cratepy.model import compute as pc
 from cratepy.model.schema import ColumnDefinition
@@ -23,7 +23,7 @@ from cratepy.model.schema import ColumnDefinition
 _SAFE_CHARACTERS: Final = limits.TEXT_BYTES_MAX // 4
 
 
-def text_by_row(length: int | None) -> Callable[[Any], str]:
+def make_text_checker(length: int | None) -> Callable[[Any], str]:
     """Return a function that passes through a string that certainly fits ``length``, and raises ValueError for anything
     else.
     """
@@ -39,12 +39,12 @@ def text_by_row(length: int | None) -> Callable[[Any], str]:
     return checked
 
 
-def character_by_row(length: int | None) -> Callable[[Any], str]:
+def make_character_padder(length: int | None) -> Callable[[Any], str]:
     """Return a function that pads a string with spaces to ``char(length)``, and raises ValueError unless it certainly
     fits.
     """
     characters = length or 1
-    checked = text_by_row(characters)
+    checked = make_text_checker(characters)
 
     def padded(value: Any) -> str:
         if characters > _SAFE_CHARACTERS:
@@ -54,7 +54,7 @@ def character_by_row(length: int | None) -> Callable[[Any], str]:
     return padded
 
 
-def is_limited(column: ColumnDefinition) -> bool:
+def has_length_limit(column: ColumnDefinition) -> bool:
     """Return True if the column has a length limit for `enforce_length` to check."""
     kind = column.type.kind
     if kind in ("text", "character", "bit"):
@@ -62,7 +62,7 @@ def is_limited(column: ColumnDefinition) -> bool:
     return kind in ("geo_point", "float_vector")
 
 
-def limited(array: pa.Array, column: ColumnDefinition, errors: dict[int, CrateError]) -> pa.Array:
+def enforce_length(array: pa.Array, column: ColumnDefinition, errors: dict[int, CrateError]) -> pa.Array:
     """Return the array with values truncated or padded to the column's length, adding rows that do not fit to
     ``errors``.
     """
@@ -70,24 +70,24 @@ def limited(array: pa.Array, column: ColumnDefinition, errors: dict[int, CrateEr
     match column.type.kind:
         case "text":
             if length is not None:
-                array = _varchar(array, length, errors)
+                array = _fit_varchar(array, length, errors)
             if _is_keyword(column):
                 _check_bytes(array, column.name, errors)
         case "character":
-            array = _character(array, length or 1, errors)
+            array = _fit_character(array, length or 1, errors)
         case "bit" if length is not None:
-            for row in _rows(pc.not_equal(pc.utf8_length(array), length)):
+            for row in _true_indexes(pc.not_equal(pc.utf8_length(array), length)):
                 found = len(array[row].as_py())
                 errors.setdefault(row, SQLParseError(f"bit string length {found} does not match type bit({length})"))
         case "float_vector":
-            for row in [] if length is None else _rows(pc.not_equal(pc.list_value_length(array), length)):
+            for row in [] if length is None else _true_indexes(pc.not_equal(pc.list_value_length(array), length)):
                 errors.setdefault(row, SQLParseError("The number of vector dimensions does not match the field type"))
-            for row in _with_nulls(array):
+            for row in _rows_with_null_elements(array):
                 errors.setdefault(row, UnsupportedFeature("null values are not allowed for float_vector"))
         case "geo_point":
             # A stored point with another length would make the table unreadable.
-            for row in {*_rows(pc.not_equal(pc.list_value_length(array), 2)), *_with_nulls(array)}:
-                shown = plain_text(array[row].as_py())
+            for row in {*_true_indexes(pc.not_equal(pc.list_value_length(array), 2)), *_rows_with_null_elements(array)}:
+                shown = format_for_message(array[row].as_py())
                 errors.setdefault(row, ConversionError(f"Cannot cast value `{shown}` to type `geo_point`"))
         case _:
             pass
@@ -98,13 +98,13 @@ def _is_keyword(column: ColumnDefinition) -> bool:
     return column.index == "plain" and column.has_columnstore
 
 
-def _rows(condition: pa.Array) -> list[int]:
+def _true_indexes(condition: pa.Array) -> list[int]:
     """Return the indexes at which a boolean array is true."""
     rows: list[int] = pc.indices_nonzero(pc.fill_null(condition, False)).to_pylist()
     return rows
 
 
-def _with_nulls(array: pa.ListArray) -> list[int]:
+def _rows_with_null_elements(array: pa.ListArray) -> list[int]:
     """Return the indexes of the lists that contain a NULL element."""
     elements = array.flatten()
     if not elements.null_count:
@@ -113,9 +113,9 @@ def _with_nulls(array: pa.ListArray) -> list[int]:
     return rows
 
 
-def _varchar(array: pa.Array, length: int, errors: dict[int, CrateError]) -> pa.Array:
+def _fit_varchar(array: pa.Array, length: int, errors: dict[int, CrateError]) -> pa.Array:
     """Truncate strings to ``length`` characters. A row fails if anything other than spaces would be cut off."""
-    if not _rows(pc.greater(pc.utf8_length(array), length)):
+    if not _true_indexes(pc.greater(pc.utf8_length(array), length)):
         return array
     values = array.to_pylist()
     for row, value in enumerate(values):
@@ -126,7 +126,7 @@ def _varchar(array: pa.Array, length: int, errors: dict[int, CrateError]) -> pa.
     return pa.array(values, type=pa.string())
 
 
-def _character(array: pa.Array, length: int, errors: dict[int, CrateError]) -> pa.Array:
+def _fit_character(array: pa.Array, length: int, errors: dict[int, CrateError]) -> pa.Array:
     """Pad or truncate strings to exactly ``length`` characters.
 
     A row fails if anything other than spaces would be cut off.
@@ -150,7 +150,7 @@ def _check_bytes(array: pa.Array, name: str, errors: dict[int, CrateError]) -> N
     longest = pc.max(pc.binary_length(array)).as_py()
     if longest is None or longest <= limits.TEXT_BYTES_MAX:
         return
-    for row in _rows(pc.greater(pc.binary_length(array), limits.TEXT_BYTES_MAX)):
+    for row in _true_indexes(pc.greater(pc.binary_length(array), limits.TEXT_BYTES_MAX)):
         errors.setdefault(
             row,
             BadRequest(

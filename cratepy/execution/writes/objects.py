@@ -21,11 +21,11 @@ import msgspec
 
 from cratepy import limits
 from cratepy.errors import BadRequest, ConversionError, CrateError, InvalidColumnName, SQLParseError
-from cratepy.execution.writes.guesses import Guesses
+from cratepy.execution.writes.guesses import InferredTypeTracker
 from cratepy.execution.writes.row_block import RowBlock
 from cratepy.execution.writes.values import convert_raw
-from cratepy.functions.casts import json_value_as, plain_text
-from cratepy.functions.exact_values import EXACT_INTEGER_MAX, ValueChanged, keep_value, refusal
+from cratepy.functions.casts import cast_json_value, format_for_message
+from cratepy.functions.exact_values import EXACT_INTEGER_MAX, ValueChanged, changed_value_error, keep_value
 from cratepy.functions.operators import array_depth
 from cratepy.functions.stored_keys import read_stored_value
 from cratepy.functions.values import INTEGER_RANGES
@@ -44,7 +44,7 @@ from cratepy.model.types import (
     Field,
     array_of,
     innermost,
-    is_open,
+    is_undetermined,
     numeric,
     stored_common_type,
 )
@@ -84,21 +84,21 @@ class _Array:
 
 
 @dataclass(slots=True)
-class _Guessed:
+class _InferredKey:
     """A non-object key whose type was inferred. The type is replaced when a value widens it."""
 
     type: DataType
     keys: Keys
 
 
-_Shape = DataType | _Object | _Array | _Guessed
+_Shape = DataType | _Object | _Array | _InferredKey
 
 
 class _Mismatch(Exception):
     """A nested value does not fit its type. As in CrateDB, the error message names the outermost key."""
 
 
-class _NoRoom(Exception):
+class _ColumnLimitReached(Exception):
     """A table that keeps conflicts has reached its column limit."""
 
 
@@ -116,7 +116,7 @@ def fit_objects(
     name: str,
     data_type: DataType,
     errors: dict[int, CrateError],
-    guesses: Guesses | None = None,
+    guesses: InferredTypeTracker | None = None,
     block: RowBlock | None = None,
 ) -> tuple[list[Any], DataType]:
     """Fit objects to a column's type. Return the fitted values, and the type extended by their new and widened keys.
@@ -124,8 +124,8 @@ def fit_objects(
     The returned type is the same object if nothing changed. Without ``guesses`` the column is new and all its keys are
     inferred. ``block`` supplies the table's column limit and its setting for conflicts.
     """
-    guesses = guesses or Guesses(name)
-    shape = _shape(data_type, (), guesses)
+    guesses = guesses or InferredTypeTracker(name)
+    shape = _type_to_shape(data_type, (), guesses)
     fitter = _Fitter(name, guesses, block)
     fitted: list[Any] = []
     for row, value in enumerate(values):
@@ -136,14 +136,16 @@ def fit_objects(
             fitted.append(fitter.fit_column(value, shape))
         except (CrateError, _Mismatch) as error:
             if isinstance(error, _Mismatch):
-                errors[row] = ConversionError(f"Cannot cast value `{plain_text(value)}` to type `{data_type.name}`")
+                errors[row] = ConversionError(
+                    f"Cannot cast value `{format_for_message(value)}` to type `{data_type.name}`"
+                )
             else:
                 errors[row] = error
             fitted.append(None)
             fitter.undo()
         if fitter.new_keys or fitter.conflicts:
             fitter.finish_row(row)
-    grown = _grown(shape, data_type) if fitter.has_new_parts else data_type
+    grown = _shape_to_type(shape, data_type) if fitter.has_new_parts else data_type
     return fitted, data_type if grown == data_type else grown
 
 
@@ -161,22 +163,22 @@ def guess_type(
         return long_decimals
     if len(kinds) == 1:
         plain = _NEW_TYPES.get(next(iter(kinds)))
-        if plain == BIGINT and any(value is not None and _is_long(value) for value in values):
+        if plain == BIGINT and any(value is not None and _exceeds_bigint(value) for value in values):
             return LONG_INTEGER
         if plain is not None:
             return plain
-    fitter = _Fitter(name, Guesses(name))
+    fitter = _Fitter(name, InferredTypeTracker(name))
     shape: _Shape = UNDEFINED
     for row, value in enumerate(values):
         if value is None or row in errors:
             continue
         try:
-            shape = _widened(shape, fitter.shape_of(value))
+            shape = _merge_column_shape(shape, fitter.shape_of(value))
         except _Mismatch:
-            errors[row] = ConversionError(f"Cannot detect the type of the values of `{plain_text(value)}`")
+            errors[row] = ConversionError(f"Cannot detect the type of the values of `{format_for_message(value)}`")
         except CrateError as error:
             errors[row] = error
-    data_type = _grown(shape, None)
+    data_type = _shape_to_type(shape, None)
     if holds_objects(data_type):
         data_type = fit_objects(values, name=name, data_type=data_type, errors=errors, block=block)[1]
     return data_type
@@ -194,13 +196,13 @@ def _type_of_long_decimals(values: list[Any]) -> DataType | None:
     return None
 
 
-def _widened(known: _Shape, new: _Shape) -> _Shape:
+def _merge_column_shape(known: _Shape, new: _Shape) -> _Shape:
     """Merge the shape of one more value into a column's shape.
 
     The first type wins, except that numeric types are widened.
     """
     if isinstance(known, _Array) and isinstance(new, _Array):
-        return _Array(_widened(known.element, new.element))
+        return _Array(_merge_column_shape(known.element, new.element))
     if isinstance(known, DataType):
         if known.kind == "undefined":
             return new
@@ -214,12 +216,14 @@ class _Fitter:
     undone.
     """
 
-    def __init__(self, name: str, guesses: Guesses, block: RowBlock | None = None) -> None:
+    def __init__(self, name: str, guesses: InferredTypeTracker, block: RowBlock | None = None) -> None:
         self._name = name
         self._guesses = guesses
         self._block = block
         self._has_older_nodes = block is not None and block.has_older_nodes
-        self._keeps = block is not None and keeps_conflicts(block.layout.definition) and not self._has_older_nodes
+        self._keeps_conflicts = (
+            block is not None and keeps_conflicts(block.layout.definition) and not self._has_older_nodes
+        )
         self.has_new_parts = False
         #: The keys that the current row gives a type: the owning object, the key, and its previous shape, if any.
         self.new_keys: list[tuple[_Object, str, _Shape | None]] = []
@@ -241,7 +245,7 @@ class _Fitter:
         del self.conflicts[conflicts_before:]
         while len(self.new_keys) > keys_before:
             owner, key, before = self.new_keys.pop()
-            self._guesses.forget_large((*owner.keys, key))
+            self._guesses.discard_large_integers((*owner.keys, key))
             if before is not None:
                 owner.parts[key] = before
                 continue
@@ -253,7 +257,7 @@ class _Fitter:
         """Fit one whole, non-null value of the column to its shape and return it. Raises CrateError or _Mismatch."""
         match shape:
             case _Object():
-                if type(value) is dict and _fits_as_it_is(value, shape):
+                if type(value) is dict and _fits_unchanged(value, shape):
                     return value
                 return self._fit_object(_as_object(value), shape, self._name, depth=1)
             case _Array(element):
@@ -265,27 +269,27 @@ class _Fitter:
 
     def _fit_object(self, value: dict[str, Any], shape: _Object, path: str, *, depth: int) -> dict[str, Any]:
         if depth > limits.OBJECT_DEPTH_MAX:
-            raise self._too_deep()
-        if not self._keeps:
+            raise self._too_deep_error()
+        if not self._keeps_conflicts:
             return self._fit_keys(value, shape, path, depth=depth)
         return {key: self._fit_or_keep(key, part, shape, path, depth=depth) for key, part in value.items()}
 
     def _fit_or_keep(self, key: str, part: Any, shape: _Object, path: str, *, depth: int) -> Any:
         """Return the fitted value of one key. If it does not fit, return it unchanged and record a conflict."""
         single = {key: part}
-        if _fits_as_it_is(single, shape):
+        if _fits_unchanged(single, shape):
             return part
         before = len(self.new_keys), len(self.conflicts)
         try:
             return self._fit_keys(single, shape, path, depth=depth)[key]
-        except _NoRoom:
+        except _ColumnLimitReached:
             self.undo(*before)
             self.conflicts.append((shape.keys, "field limit"))
-            return self._ignored(part, depth)
+            return self._store_untyped(part, depth)
         except (ConversionError, InvalidColumnName, _Mismatch):
             self.undo(*before)
-            known, kept = shape.parts.get(key), self._ignored(part, depth)
-            if known is not None and not _reads_as_null(kept, _grown(known, None)):
+            known, kept = shape.parts.get(key), self._store_untyped(part, depth)
+            if known is not None and not _reads_as_null(kept, _shape_to_type(known, None)):
                 raise
             self.conflicts.append((shape.keys, "no type") if known is None else ((*shape.keys, key), "other type"))
             return kept
@@ -299,12 +303,14 @@ class _Fitter:
                 fitted[key] = self._fit_new(key, part, shape, path, depth=depth)
             elif part is None:
                 fitted[key] = None
-            elif type(known) is DataType and is_open(known):
+            elif type(known) is DataType and is_undetermined(known):
                 fitted[key] = self._fit_new(key, part, shape, path, depth=depth)
-            elif type(known) is _Guessed:
-                fitted[key] = self._keep(part, known, shape)
+            elif type(known) is _InferredKey:
+                fitted[key] = self._fit_inferred(part, known, shape)
             elif type(known) is not DataType and self._guesses.is_guessed((*shape.keys, key)):
-                fitted[key] = self._keep_objects(part, known, (*shape.keys, key), f"{path}['{key}']", depth=depth)
+                fitted[key] = self._fit_inferred_objects(
+                    part, known, (*shape.keys, key), f"{path}['{key}']", depth=depth
+                )
             elif depth > 1:
                 fitted[key] = self._fit(part, known, f"{path}['{key}']", depth=depth)
             else:
@@ -312,7 +318,7 @@ class _Fitter:
                     fitted[key] = self._fit(part, known, f"{path}['{key}']", depth=depth)
                 except _Mismatch:
                     raise ConversionError(
-                        f"Cannot cast object element `{key}` with value `{plain_text(part)}` to type "
+                        f"Cannot cast object element `{key}` with value `{format_for_message(part)}` to type "
                         f"`{_type_name(known)}`"
                     ) from None
         return fitted
@@ -325,36 +331,36 @@ class _Fitter:
         if is_new and shape.policy == "strict":
             raise SQLParseError(f"Cannot add column `{key}` to strict object `{path}`")
         if is_new and shape.policy == "ignored":
-            return self._ignored(part, depth)
+            return self._store_untyped(part, depth)
         if is_new:
             check_key_name(key, has_older_nodes=self._has_older_nodes)
             if self._block is not None and not self._block.reserve_column():
-                raise _NoRoom if self._keeps else too_many_columns(self._block.layout.definition)
+                raise _ColumnLimitReached if self._keeps_conflicts else too_many_columns(self._block.layout.definition)
         self.new_keys.append((shape, key, shape.parts.get(key)))
         keys = (*shape.keys, key)
-        told = UNDEFINED if part is None else _grown(self.shape_of(part), None)
+        inferred = UNDEFINED if part is None else _shape_to_type(self.shape_of(part), None)
         before = shape.parts.get(key)
-        if type(before) is DataType and array_depth(told) < array_depth(before):
+        if type(before) is DataType and array_depth(inferred) < array_depth(before):
             # The key has held only empty arrays so far.
-            if not is_open(told):
-                raise refusal(self._name, keys, part, before, "the value is of another type")
-            told = before
-        found: _Shape = told
+            if not is_undetermined(inferred):
+                raise changed_value_error(self._name, keys, part, before, "the value is of another type")
+            inferred = before
+        found: _Shape = inferred
         fitted = part
-        if holds_objects(told):
-            found = _shape(told, keys, self._guesses)
-            fitted = self._keep_objects(part, found, keys, f"{path}['{key}']", depth=depth)
-        elif not is_open(told):
-            found = _Guessed(told, keys)
-            fitted = self._keep(part, found, shape)
+        if holds_objects(inferred):
+            found = _type_to_shape(inferred, keys, self._guesses)
+            fitted = self._fit_inferred_objects(part, found, keys, f"{path}['{key}']", depth=depth)
+        elif not is_undetermined(inferred):
+            found = _InferredKey(inferred, keys)
+            fitted = self._fit_inferred(part, found, shape)
         if found != shape.parts.get(key):
             shape.parts[key] = found
             self.has_new_parts = True
         return fitted
 
-    def _keep(self, value: Any, guessed: _Guessed, owner: _Object) -> Any:
+    def _fit_inferred(self, value: Any, guessed: _InferredKey, owner: _Object) -> Any:
         """Convert the value of a key with an inferred type to its JSON form, widening the type if necessary."""
-        kept, data_type = self._guesses.keep(value, guessed.type, guessed.keys)
+        kept, data_type = self._guesses.convert_or_widen(value, guessed.type, guessed.keys)
         if data_type is not guessed.type:
             guessed.type = data_type
             owner.exact.pop(guessed.keys[-1], None)
@@ -363,7 +369,7 @@ class _Fitter:
             return _as_integers(kept)  # JSON has integers of any size.
         return spell_non_finite(kept)
 
-    def _keep_objects(self, value: Any, shape: _Shape, keys: Keys, path: str, *, depth: int) -> Any:
+    def _fit_inferred_objects(self, value: Any, shape: _Shape, keys: Keys, path: str, *, depth: int) -> Any:
         """Fit the value of a key that was inferred to be an object or an array of objects.
 
         Strings are not parsed as JSON.
@@ -372,10 +378,12 @@ class _Fitter:
             return self._fit_object(value, shape, path, depth=depth + 1)
         if type(shape) is _Array and type(value) is list:
             element = shape.element
-            return [None if v is None else self._keep_objects(v, element, keys, path, depth=depth) for v in value]
-        raise refusal(self._name, keys, value, _grown(shape, None), "the value is of another type")
+            return [
+                None if v is None else self._fit_inferred_objects(v, element, keys, path, depth=depth) for v in value
+            ]
+        raise changed_value_error(self._name, keys, value, _shape_to_type(shape, None), "the value is of another type")
 
-    def _ignored(self, value: Any, depth: int) -> Any:
+    def _store_untyped(self, value: Any, depth: int) -> Any:
         """Return an untyped value for storage, after checking its nesting depth and converting non-finite floats to
         strings.
 
@@ -384,12 +392,12 @@ class _Fitter:
         if not isinstance(value, dict | list):
             return spell_non_finite(value)
         if depth >= limits.OBJECT_DEPTH_MAX:
-            raise self._too_deep()
+            raise self._too_deep_error()
         if isinstance(value, list):
-            return [self._ignored(part, depth + 1) for part in value]
-        return {key: self._ignored(part, depth + 1) for key, part in value.items()}
+            return [self._store_untyped(part, depth + 1) for part in value]
+        return {key: self._store_untyped(part, depth + 1) for key, part in value.items()}
 
-    def _too_deep(self) -> BadRequest:
+    def _too_deep_error(self) -> BadRequest:
         return BadRequest(f"Objects in column `{self._name}` are nested deeper than {limits.OBJECT_DEPTH_MAX} levels")
 
     def _fit(self, value: Any, shape: _Shape, path: str, *, depth: int) -> Any:
@@ -401,7 +409,7 @@ class _Fitter:
                 if not isinstance(value, list):
                     raise _Mismatch
                 return [None if item is None else self._fit(item, element, path, depth=depth) for item in value]
-            case _Guessed():
+            case _InferredKey():
                 raise AssertionError("a guessed key is fitted by its object")
             case DataType():
                 if _NEW_TYPES.get(type(value)) == shape:
@@ -410,8 +418,8 @@ class _Fitter:
                     return value if type(value) is not float else spell_non_finite(value)
                 try:
                     fitted = convert_raw(value, shape)
-                    if self._keeps and innermost(shape).length is not None:
-                        json_value_as(fitted, shape, is_implicit=True)  # No cast of the plan has checked the length.
+                    if self._keeps_conflicts and innermost(shape).length is not None:
+                        cast_json_value(fitted, shape, is_implicit=True)  # No cast of the plan has checked the length.
                     if shape.kind == "numeric" and type(value) is int:
                         return value  # JSON has integers of any size.
                     if shape == LONG_INTEGER:
@@ -433,12 +441,12 @@ class _Fitter:
             element: _Shape = UNDEFINED
             for item in value:
                 if item is not None:
-                    element = _joined(element, self.shape_of(item, depth=depth + 1))
+                    element = _merge_element_shapes(element, self.shape_of(item, depth=depth + 1))
             return _Array(element)
         found = _NEW_TYPES.get(type(value))
         if found is None:
             raise _Mismatch
-        return LONG_INTEGER if found == BIGINT and _is_long(value) else found
+        return LONG_INTEGER if found == BIGINT and _exceeds_bigint(value) else found
 
 
 def _reads_as_null(kept: Any, data_type: DataType) -> bool:
@@ -446,7 +454,7 @@ def _reads_as_null(kept: Any, data_type: DataType) -> bool:
 
     Otherwise the sub-column would show a changed value, and the row must be rejected.
     """
-    if is_open(data_type):
+    if is_undetermined(data_type):
         return True
     stored = msgspec.json.decode(msgspec.json.encode(kept))
     return innermost(data_type).kind not in _UNCHECKED_KINDS and read_stored_value(stored, data_type) is None
@@ -458,12 +466,12 @@ def _as_integers(value: Any) -> Any:
     return None if value is None else int(value)
 
 
-def _is_long(value: int) -> bool:
+def _exceeds_bigint(value: int) -> bool:
     """Return True if an integer is outside the range of bigint."""
     return not -_BIGINT_LIMIT <= value < _BIGINT_LIMIT
 
 
-def _fits_as_it_is(value: dict[str, Any], shape: _Object) -> bool:
+def _fits_unchanged(value: dict[str, Any], shape: _Object) -> bool:
     """Return True if every key of an object is known and already has its exact type, so that no conversion is needed.
 
     This takes 0.1 µs per key, a tenth of the cost of fitting it.
@@ -483,17 +491,17 @@ def _fits_as_it_is(value: dict[str, Any], shape: _Object) -> bool:
                 return False
         else:
             known = shape.parts.get(key)
-            if kind is not dict or type(known) is not _Object or not _fits_as_it_is(part, known):
+            if kind is not dict or type(known) is not _Object or not _fits_unchanged(part, known):
                 return False
     return True
 
 
-def _joined(left: _Shape, right: _Shape) -> _Shape:
+def _merge_element_shapes(left: _Shape, right: _Shape) -> _Shape:
     """Return the common shape of two elements of one array. Raises _Mismatch if they are incompatible."""
     if isinstance(left, DataType) and isinstance(right, DataType):
         return stored_common_type(left, right)
     if isinstance(left, _Array) and isinstance(right, _Array):
-        return _Array(_joined(left.element, right.element))
+        return _Array(_merge_element_shapes(left.element, right.element))
     if isinstance(left, _Object) and isinstance(right, _Object):
         return left
     if isinstance(left, DataType) and left.kind == "undefined":
@@ -515,38 +523,38 @@ def _as_object(value: Any) -> dict[str, Any]:
 # --- types and shapes ------------------------------------------------------------------------------------------------
 
 
-def _shape(data_type: DataType, keys: Keys, guesses: Guesses) -> _Shape:
+def _type_to_shape(data_type: DataType, keys: Keys, guesses: InferredTypeTracker) -> _Shape:
     """Build the mutable shape that fitting uses from the type at the path ``keys``."""
     if data_type.kind == "object":
         shape = _Object(data_type.policy or "dynamic", {}, {}, keys)
         for part in data_type.fields:
             inner = (*keys, part.name)
-            known = shape.parts[part.name] = _shape(part.type, inner, guesses)
-            if part.type.kind == "bigint" and type(known) is _Guessed and not guesses.may_be_large(inner):
+            known = shape.parts[part.name] = _type_to_shape(part.type, inner, guesses)
+            if part.type.kind == "bigint" and type(known) is _InferredKey and not guesses.may_be_large(inner):
                 shape.exact[part.name] = (int, EXACT_INTEGER_MAX)
             elif part.type.kind in _EXACT and part.type.length is None:
                 shape.exact[part.name] = _EXACT[part.type.kind]
         return shape
     if data_type.kind == "array" and holds_objects(data_type):
         assert data_type.element is not None
-        return _Array(_shape(data_type.element, keys, guesses))
-    return _Guessed(data_type, keys) if guesses.is_guessed(keys) and not is_open(data_type) else data_type
+        return _Array(_type_to_shape(data_type.element, keys, guesses))
+    return _InferredKey(data_type, keys) if guesses.is_guessed(keys) and not is_undetermined(data_type) else data_type
 
 
-def _grown(shape: _Shape, data_type: DataType | None) -> DataType:
+def _shape_to_type(shape: _Shape, data_type: DataType | None) -> DataType:
     """Convert a shape back to a type, preserving details of the declared type such as lengths and the order of keys."""
     match shape:
         case _Object(policy, parts):
             before = {} if data_type is None else {part.name: part.type for part in data_type.fields}
-            fields = tuple(Field(name, _grown(part, before.get(name))) for name, part in parts.items())
+            fields = tuple(Field(name, _shape_to_type(part, before.get(name))) for name, part in parts.items())
             return DataType("object", fields=fields, policy=policy)
         case _Array(element):
-            return array_of(_grown(element, None if data_type is None else data_type.element))
-        case _Guessed(guessed):
+            return array_of(_shape_to_type(element, None if data_type is None else data_type.element))
+        case _InferredKey(guessed):
             return guessed
         case DataType():
             return shape
 
 
 def _type_name(shape: _Shape) -> str:
-    return _grown(shape, None).name
+    return _shape_to_type(shape, None).name

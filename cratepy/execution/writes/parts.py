@@ -12,19 +12,19 @@ import numpy as np
 import pyarrow as pa
 
 from cratepy import limits
-from cratepy.model.partitions import locate
+from cratepy.model.partitions import resolve_shard_key
 from cratepy.model.routing import possible_shards, shards_of
 from cratepy.model.schema import TableDefinition
 from cratepy.model.state import ClusterState
 from cratepy.records import dataclass
 from cratepy.storage.ids import IdArray, ids_at
 from cratepy.storage.operations import WriteBatch
-from cratepy.storage.plain_rows import PlainRow
+from cratepy.storage.plain_rows import TupleRow
 from cratepy.storage.row_routing import routing_texts
 
 Kind = Literal["insert", "index", "delete"]
 #: If a shard gets less than this fraction (1/n) of the rows, each batch is copied instead of sliced.
-_SLICED_PART: Final = 16
+_SLICE_RATIO_MAX: Final = 16
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)
@@ -35,12 +35,12 @@ class RowWrites:
     kind: Kind
     ids: Sequence[str]
     shards: Sequence[int] | np.ndarray[Any, np.dtype[np.int64]]
-    rows: pa.RecordBatch | PlainRow | None
+    rows: pa.RecordBatch | TupleRow | None
     expected: Sequence[tuple[int, int] | None] | None = None
 
 
 @dataclass(frozen=True, slots=True)
-class Part:
+class ShardBatch:
     """The rows of a write that go to one shard. ``positions`` are their indexes in the whole write, or None if they are
     all of it.
 
@@ -65,21 +65,21 @@ class Part:
         )
 
 
-def located(part: Part, state: ClusterState) -> Part:
+def resolve_partition(shard_batch: ShardBatch, state: ClusterState) -> ShardBatch:
     """Return the batch addressed to the table or partition that owns its shard key. Raises PartitionUnknown."""
-    definition, shard = locate(state, part.writes.definition, part.shard)
-    if definition is part.writes.definition:
-        return part
-    return Part(shard, part.positions, replace(part.writes, definition=definition))
+    definition, shard = resolve_shard_key(state, shard_batch.writes.definition, shard_batch.shard)
+    if definition is shard_batch.writes.definition:
+        return shard_batch
+    return ShardBatch(shard, shard_batch.positions, replace(shard_batch.writes, definition=definition))
 
 
-def placed_again(writes: RowWrites, resized: TableDefinition) -> tuple[list[int], RowWrites]:
+def reroute_after_resize(writes: RowWrites, resized: TableDefinition) -> tuple[list[int], RowWrites]:
     """Reassign rows to the shards of a table or partition that has been resized.
 
     Return the index in ``writes`` of each new row, and the new rows. A delete may be sent to several shards.
     """
     if writes.rows is not None:
-        batch = writes.rows.batch() if isinstance(writes.rows, PlainRow) else writes.rows
+        batch = writes.rows.batch() if isinstance(writes.rows, TupleRow) else writes.rows
         texts = routing_texts(resized, IdArray.of(writes.ids).array, batch)
         return list(range(len(texts))), replace(writes, definition=resized, shards=shards_of(texts, resized))
     rows, shards = possible_shards(writes.ids, resized)
@@ -87,37 +87,41 @@ def placed_again(writes: RowWrites, resized: TableDefinition) -> tuple[list[int]
     return rows, replace(writes, definition=resized, ids=ids_at(writes.ids, rows), shards=shards, expected=expected)
 
 
-def split(writes: RowWrites) -> list[Part]:
+def split_by_shard(writes: RowWrites) -> list[ShardBatch]:
     """Split rows into batches by shard, preserving their order. Each batch has at most ``WRITE_BATCH_ROWS`` rows."""
     count = len(writes.ids)
     if count == 1:
-        return [Part(int(writes.shards[0]), None, writes)]
+        return [ShardBatch(int(writes.shards[0]), None, writes)]
     shards = np.asarray(writes.shards, dtype=np.int64)
     if (shards[0] == shards).all():
         positions = np.arange(count)
         return [
-            _part(writes, int(shards[0]), positions[start : start + limits.WRITE_BATCH_ROWS], is_all=count)
+            _take_shard_batch(
+                writes, int(shards[0]), positions[start : start + limits.WRITE_BATCH_ROWS], total_rows=count
+            )
             for start in range(0, count, limits.WRITE_BATCH_ROWS)
         ]
     order = np.argsort(shards, kind="stable")
     bounds: np.ndarray[Any, Any] = np.flatnonzero(np.diff(shards[order])) + 1
     starts = [0, *bounds.tolist(), count]
-    ordered = _ordered(writes, order, smallest=min(map(sub, starts[1:], starts)))
-    parts = []
+    ordered = _reorder_for_slicing(writes, order, smallest=min(map(sub, starts[1:], starts)))
+    shard_batches = []
     for first, end in pairwise(starts):
         for start in range(first, end, limits.WRITE_BATCH_ROWS):
             stop = min(end, start + limits.WRITE_BATCH_ROWS)
             positions = order[start:stop]
             shard = int(shards[positions[0]])
             if ordered is None:
-                parts.append(_part(writes, shard, positions, is_all=0))
+                shard_batches.append(_take_shard_batch(writes, shard, positions, total_rows=0))
             else:
                 ids, rows = ordered
-                parts.append(_part_of(writes, shard, positions, ids[start:stop], rows.slice(start, stop - start)))
-    return parts
+                shard_batches.append(
+                    _make_shard_batch(writes, shard, positions, ids[start:stop], rows.slice(start, stop - start))
+                )
+    return shard_batches
 
 
-def _ordered(
+def _reorder_for_slicing(
     writes: RowWrites, order: np.ndarray[Any, Any], *, smallest: int
 ) -> tuple[Sequence[str], pa.RecordBatch] | None:
     """Reorder all ids and rows so that each shard's batch is a slice, which is a quarter of the work of copying each
@@ -126,8 +130,8 @@ def _ordered(
     Return None for deletes, or if a batch is so small that its slice would pin the other rows in memory until the next
     refresh.
     """
-    assert not isinstance(writes.rows, PlainRow), "a single row is not split"
-    if writes.rows is None or smallest * _SLICED_PART < len(order):
+    assert not isinstance(writes.rows, TupleRow), "a single row is not split"
+    if writes.rows is None or smallest * _SLICE_RATIO_MAX < len(order):
         return None
     ids = writes.ids
     if isinstance(ids, IdArray):
@@ -136,27 +140,27 @@ def _ordered(
     return ids_at(ids, order), writes.rows.take(pa.array(order))
 
 
-def _part(writes: RowWrites, shard: int, positions: np.ndarray[Any, Any], *, is_all: int) -> Part:
+def _take_shard_batch(writes: RowWrites, shard: int, positions: np.ndarray[Any, Any], *, total_rows: int) -> ShardBatch:
     """Build a shard's batch by copying the rows at ``positions``, or reuse ``writes`` if they number ``total_rows``."""
-    if is_all == len(positions):
-        return Part(shard, None, writes)
-    assert not isinstance(writes.rows, PlainRow), "a single row is not split"
+    if total_rows == len(positions):
+        return ShardBatch(shard, None, writes)
+    assert not isinstance(writes.rows, TupleRow), "a single row is not split"
     rows = None if writes.rows is None else writes.rows.take(pa.array(positions))
-    return _part_of(writes, shard, positions, ids_at(writes.ids, positions), rows)
+    return _make_shard_batch(writes, shard, positions, ids_at(writes.ids, positions), rows)
 
 
-def _part_of(
+def _make_shard_batch(
     writes: RowWrites, shard: int, positions: np.ndarray[Any, Any], ids: Sequence[str], rows: pa.RecordBatch | None
-) -> Part:
+) -> ShardBatch:
     """Build a shard's batch from ids and rows that have already been selected."""
-    places: list[int] = positions.tolist()
+    indexes: list[int] = positions.tolist()
     expected = writes.expected
-    part = RowWrites(
+    shard_batch = RowWrites(
         definition=writes.definition,
         kind=writes.kind,
         ids=ids,
         shards=(shard,),
         rows=rows,
-        expected=None if expected is None else [expected[i] for i in places],
+        expected=None if expected is None else [expected[i] for i in indexes],
     )
-    return Part(shard, places, part)
+    return ShardBatch(shard, indexes, shard_batch)

@@ -19,7 +19,7 @@ from cratepy.execution.durability import Durability, Waiter
 from cratepy.model.schema import TableDefinition
 from cratepy.model.table_blocks import check_blocks
 from cratepy.storage.operations import WriteBatch, WriteResult
-from cratepy.storage.plain_rows import PlainRow
+from cratepy.storage.plain_rows import TupleRow
 from cratepy.storage.shard import Shard
 from cratepy.storage.store import ShardStore
 
@@ -41,9 +41,9 @@ class PrimaryWriter:
         self._unchecked_bytes = 0
         #: For each kind of write, the last table definition found to have no block against it.
         self._unblocked: dict[str, TableDefinition] = {}
-        self._relief = trio.CapacityLimiter(1)
+        self._refresh_limiter = trio.CapacityLimiter(1)
         #: The allocation ids of the shard copies that a small write is currently refreshing.
-        self._relieved: set[str] = set()
+        self._refreshing: set[str] = set()
 
     def local_shard(self, table_uuid: str, shard: int, allocation_id: str) -> Shard:
         """Return the open shard copy with this allocation id. Raises StaleRouting if it is not on this node."""
@@ -64,18 +64,18 @@ class PrimaryWriter:
 
         Return None, writing nothing, if the buffer is full.
         """
-        if copy.is_above_share or self._looks_full(is_small=True):
+        if copy.is_over_quota or self._looks_full(is_small=True):
             return None
         return self._write_row(copy, batch)
 
     def insert_nowait(
-        self, copy: Shard, id: str, row: PlainRow, *, primary_term: int, operation: str = ""
+        self, copy: Shard, id: str, row: TupleRow, *, primary_term: int, operation: str = ""
     ) -> tuple[int, bool] | None:
         """Insert one row inline, and return its translog position and whether it was rejected as a duplicate.
 
         Return None, writing nothing, if the buffer is full.
         """
-        if copy.is_above_share or self._looks_full(is_small=True):
+        if copy.is_over_quota or self._looks_full(is_small=True):
             return None
         self._check_blocks(copy.definition, "insert")
         before = copy.position
@@ -113,20 +113,22 @@ class PrimaryWriter:
         This first waits for buffer capacity. Small writes run on the event loop and others on a worker thread.
         """
         rows = sum(len(batch.ids) for _, batch in batches)
-        is_small = rows <= limits.WRITE_INLINE_ROWS and _are_light(batches)
+        is_small = rows <= limits.WRITE_INLINE_ROWS and _fit_inline(batches)
         for copy, _ in batches if is_small else batches[:1]:
-            await self._make_room(copy, is_small=is_small)
+            await self._wait_for_capacity(copy, is_small=is_small)
         if is_small:
             return _write_each(batches, self._begin_no_sync)
         # A write that has started is never abandoned, because its outcome would be unknown.
         return await trio.to_thread.run_sync(_write_each, batches, self._begin_sync, limiter=self._threads)
 
     @property
-    def has_room(self) -> bool:
+    def has_capacity(self) -> bool:
         """Return True if the node's write buffer can take rows without waiting for a refresh."""
         return not self._is_full()
 
-    def write_here(self, batches: Sequence[tuple[Shard, WriteBatch]]) -> list[WriteResult | CrateError | StaleRouting]:
+    def write_on_current_thread(
+        self, batches: Sequence[tuple[Shard, WriteBatch]]
+    ) -> list[WriteResult | CrateError | StaleRouting]:
         """Write batches to local primaries on the calling worker thread.
 
         The caller must have checked `has_capacity`.
@@ -140,7 +142,7 @@ class PrimaryWriter:
         """
         if copy.is_synchronous:
             try:
-                self._store.when_durable(copy, position, _nothing)
+                self._store.when_durable(copy, position, _ignore_sync_result)
             except TooManyRequests:
                 # The same limit will reject the caller when it waits for durability.
                 return
@@ -154,18 +156,18 @@ class PrimaryWriter:
         try:
             await self._durability.wait(written)
         except CrateError as error:
-            raise unconfirmed(error) from error
+            raise as_outcome_unknown(error) from error
 
     def when_durable(self, copy: Shard, position: int, waiter: Waiter) -> None:
         """Complete ``waiter`` once a translog position is durable. See `Durability.when_durable`."""
         self._durability.when_durable(copy, position, waiter)
 
-    async def _make_room(self, copy: Shard, *, is_small: bool) -> None:
+    async def _wait_for_capacity(self, copy: Shard, *, is_small: bool) -> None:
         """Apply back-pressure before a write if the node's buffer is full or the shard is over its quota."""
         if self._looks_full(is_small=is_small):
             await self._wait_for_buffer(copy)
-        if is_small and copy.is_above_share:
-            await self._relieve_share(copy)
+        if is_small and copy.is_over_quota:
+            await self._refresh_over_quota(copy)
 
     def _looks_full(self, *, is_small: bool) -> bool:
         """Return True if the node's write buffer is full.
@@ -180,31 +182,33 @@ class PrimaryWriter:
         self._unchecked_writes = self._unchecked_bytes = 0
         return self._is_full()
 
-    async def _relieve_share(self, copy: Shard) -> None:
+    async def _refresh_over_quota(self, copy: Shard) -> None:
         """Refresh or flush, on a thread, a shard that is over its buffer quota. Raises TooManyRequests if that takes
         too long.
 
         Only the first writer waits. The others continue until the shard is 50% over its quota and then wait too, so
         that no write on the event loop ever has to refresh inline.
         """
-        is_first = copy.allocation_id not in self._relieved
-        if not is_first and not _is_urgent(copy):
+        is_first = copy.allocation_id not in self._refreshing
+        if not is_first and not _is_far_over_quota(copy):
             return
-        self._relieved.add(copy.allocation_id)
+        self._refreshing.add(copy.allocation_id)
         try:
             with trio.move_on_after(limits.WRITE_BUFFER_WAIT_S):
-                while is_first or _is_urgent(copy):
+                while is_first or _is_far_over_quota(copy):
                     is_first = False
-                    await trio.to_thread.run_sync(_relieve_shard, copy, limiter=self._relief, abandon_on_cancel=True)
-                    if copy.is_put_off:
+                    await trio.to_thread.run_sync(
+                        _refresh_or_flush, copy, limiter=self._refresh_limiter, abandon_on_cancel=True
+                    )
+                    if copy.is_maintenance_deferred:
                         # The disk is full. The write itself will find out whether there is space for the row.
                         return
                 return
         finally:
-            self._relieved.discard(copy.allocation_id)
-        if _is_urgent(copy):
+            self._refreshing.discard(copy.allocation_id)
+        if _is_far_over_quota(copy):
             what = f"[write_buffer] Rows of [{copy.definition.name}][{copy.shard}] that wait for a refresh"
-            raise _overloaded(what, self._store.buffered_bytes_max)
+            raise _overload_error(what, self._store.buffered_bytes_max)
 
     async def _wait_for_buffer(self, copy: Shard) -> None:
         """Apply back-pressure until the node's write buffer has capacity, refreshing this shard while other writers
@@ -214,24 +218,26 @@ class PrimaryWriter:
         """
         with trio.move_on_after(limits.WRITE_BUFFER_WAIT_S):
             while self._is_full():
-                await trio.to_thread.run_sync(self._relieve, copy, limiter=self._relief, abandon_on_cancel=True)
+                await trio.to_thread.run_sync(
+                    self._refresh_if_full, copy, limiter=self._refresh_limiter, abandon_on_cancel=True
+                )
                 await trio.sleep(limits.WRITE_BUFFER_POLL_S)
             return
-        raise _overloaded("[write_buffer] Rows that wait for a refresh", self._store.buffered_bytes_max)
+        raise _overload_error("[write_buffer] Rows that wait for a refresh", self._store.buffered_bytes_max)
 
     def _is_full(self) -> bool:
         return self._store.buffered_bytes > self._store.buffered_bytes_max
 
-    def _relieve(self, copy: Shard) -> None:
+    def _refresh_if_full(self, copy: Shard) -> None:
         """Refresh a shard copy if the node's write buffer is still full. Runs on a worker thread."""
         if self._is_full():
             try:
                 copy.refresh()
             except CopiesBehind:
-                assert copy.is_put_off, "a refresh that waits for replicas is deferred and retried"
+                assert copy.is_maintenance_deferred, "a refresh that waits for replicas is deferred and retried"
 
 
-def unconfirmed(error: CrateError) -> OutcomeUnknown:
+def as_outcome_unknown(error: CrateError) -> OutcomeUnknown:
     """Convert an error from after a write reached the translog into OutcomeUnknown.
 
     The row may survive on another copy, or on this one after a restart.
@@ -249,7 +255,7 @@ def _check_writable(definition: TableDefinition, kind: str) -> None:
         raise StaleRouting(f"{definition.name} is being restored")
 
 
-def _is_urgent(copy: Shard) -> bool:
+def _is_far_over_quota(copy: Shard) -> bool:
     """Return True if a shard's buffer or translog is 50% over its limit.
 
     A write might then have to refresh or flush first, which must not happen on the event loop.
@@ -257,24 +263,24 @@ def _is_urgent(copy: Shard) -> bool:
     return 2 * copy.buffered_bytes > 3 * copy.buffer_bytes_max or 2 * copy.translog_bytes > 3 * copy.flush_bytes
 
 
-def _overloaded(what: str, limit: int) -> TooManyRequests:
+def _overload_error(what: str, limit: int) -> TooManyRequests:
     return TooManyRequests(
         f"{what} exceed the limit of [{limit}/{limit // limits.MIB}mb] of the node, or their share of it, since "
         f"{limits.WRITE_BUFFER_WAIT_S:g}s; nothing was written, try again later"
     )
 
 
-def _relieve_shard(copy: Shard) -> None:
+def _refresh_or_flush(copy: Shard) -> None:
     """Flush or refresh a shard copy that is over its quota, unless that has been deferred."""
-    if copy.is_put_off or not copy.is_above_share:
+    if copy.is_maintenance_deferred or not copy.is_over_quota:
         return
     try:
         copy.flush() if copy.translog_bytes > copy.flush_bytes else copy.refresh()
     except (DiskFull, CopiesBehind):
-        assert copy.is_put_off, "a failed refresh or flush is deferred and retried"
+        assert copy.is_maintenance_deferred, "a failed refresh or flush is deferred and retried"
 
 
-def _are_light(batches: Sequence[tuple[Shard, WriteBatch]]) -> bool:
+def _fit_inline(batches: Sequence[tuple[Shard, WriteBatch]]) -> bool:
     """Return True if the batches are small enough in bytes to write on the event loop. Even a few rows can be huge."""
     rows = [batch.rows for _, batch in batches if isinstance(batch.rows, pa.RecordBatch)]
     return sum(batch.get_total_buffer_size() for batch in rows) <= limits.WRITE_INLINE_BYTES
@@ -299,5 +305,5 @@ def _write_each(
     return results
 
 
-def _nothing(_failure: BaseException | None) -> None:
+def _ignore_sync_result(_failure: BaseException | None) -> None:
     """Ignore the result of an early sync. The caller that waits for durability gets any failure itself."""

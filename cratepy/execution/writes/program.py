@@ -18,11 +18,17 @@ import pyarrow as pa
 
 from cratepy import limits
 from cratepy.errors import CrateError, VersionConflict
-from cratepy.execution.engine.constants import constant_values
+from cratepy.execution.engine.constants import compute_constants
 from cratepy.execution.engine.engine import Engine
-from cratepy.execution.writes.column_changes import find_column_conflict, find_cut_fractions, has_widened
-from cratepy.execution.writes.guesses import keep_by_row
-from cratepy.execution.writes.identity import TakeIds, id_by_row, is_placed_by_row, place_by_row, set_ids
+from cratepy.execution.writes.column_changes import find_column_conflict, has_widened, reject_truncated_fractions
+from cratepy.execution.writes.guesses import column_value_converter
+from cratepy.execution.writes.identity import (
+    TakeIds,
+    make_row_id_function,
+    make_row_router,
+    set_ids,
+    supports_single_row_routing,
+)
 from cratepy.execution.writes.layout import TableLayout
 from cratepy.execution.writes.row_block import RowBlock
 from cratepy.execution.writes.steps import (
@@ -31,15 +37,15 @@ from cratepy.execution.writes.steps import (
     add_generated,
     check_columns,
     check_key,
-    check_texts,
-    checks_by_row,
-    generated_by_row,
-    is_computed_by_row,
-    required_by_row,
+    check_utf8,
+    compile_check_step,
+    compile_generated_step,
+    is_single_row_evaluable,
+    required_positions,
     run_checks,
 )
-from cratepy.execution.writes.values import ByRow, convert_raw, exact_types
-from cratepy.functions.evaluate import value_of
+from cratepy.execution.writes.values import ValueConverter, convert_raw, exact_types
+from cratepy.functions.evaluate import evaluate_expression
 from cratepy.functions.exact_values import raw_value
 from cratepy.functions.result_sizes import TooLargeForEventLoop, call_on_event_loop
 from cratepy.model.expressions import Expression, Literal, Parameter
@@ -51,12 +57,12 @@ from cratepy.model.sequences import SequenceDefinition
 from cratepy.model.state import ClusterState
 from cratepy.model.types import UNDEFINED, DataType, Field, innermost
 from cratepy.records import dataclass
-from cratepy.storage.plain_rows import PlainRow
+from cratepy.storage.plain_rows import TupleRow
 
 #: The Python types of raw values, which a column of inferred type accepts without a cast.
 _RAW_TYPES: Final = frozenset[type]({bool, int, float, decimal.Decimal, str, list, dict})
 #: The exceptions by which a single-row step signals that the row must take the columnar path.
-_NOT_BY_ROW: Final = (
+_FALLBACK_ERRORS: Final = (
     TooLargeForEventLoop,
     CrateError,
     ValueError,
@@ -135,7 +141,7 @@ class WriteProgram:
 
         Invalid rows are added to ``block.errors``.
         """
-        check_texts(block)
+        check_utf8(block)
         add_defaults(block, self.defaults, engine, context)
         given = {block.layout.by_oid[oid].name for oid in block.columns}
         add_generated(block, self.generated, given, engine, context)
@@ -143,7 +149,7 @@ class WriteProgram:
         check_columns(block)
         shown = [column for column in map(block.layout.find, self.targets) if column is not None]
         run_checks(block, self.checks, engine, context, shown=shown)
-        find_cut_fractions(self.returning, block.columns, block.layout, block.errors)
+        reject_truncated_fractions(self.returning, block.columns, block.layout, block.errors)
         set_ids(block, take_ids)
 
 
@@ -184,39 +190,39 @@ class RowChange:
 
     layout: TableLayout
     #: For each assignment: its index in the row, its expression, and the converter for its value.
-    assignments: tuple[tuple[int, Expression, ByRow], ...]
+    assignments: tuple[tuple[int, Expression, ValueConverter], ...]
     #: Generated columns, then checks.
     steps: tuple[RowStep, ...]
     required: tuple[int, ...]
 
-    def row(
+    def apply(
         self, context: StatementContext, before: Sequence[Any], proposed: Sequence[Any] | None = None
-    ) -> PlainRow | None:
+    ) -> TupleRow | None:
         """Return the row ``before`` with the changes applied, or None if it must take the columnar path.
 
         ``proposed`` is the ``excluded`` row of an upsert.
         """
         named: dict[int, Any] = {}
-        for place, column in enumerate(self.layout.columns):
-            named[column.oid] = before[place]
+        for position, column in enumerate(self.layout.columns):
+            named[column.oid] = before[position]
             if proposed is not None:
-                named[-column.oid] = proposed[place]
+                named[-column.oid] = proposed[position]
         row = list(before)
         try:
-            for place, expression, fit in self.assignments:
+            for position, expression, fit in self.assignments:
                 if isinstance(expression, Parameter):
-                    value = _given(context.parameters[expression.index], expression.type)
+                    value = _convert_parameter(context.parameters[expression.index], expression.type)
                 else:
-                    value = call_on_event_loop(value_of, expression, named, context)
-                row[place] = None if value is None else fit(value)
+                    value = call_on_event_loop(evaluate_expression, expression, named, context)
+                row[position] = None if value is None else fit(value)
             for step in self.steps:
                 step(row, context)
-        except _NOT_BY_ROW:
+        except _FALLBACK_ERRORS:
             return None
-        for place in self.required:
-            if row[place] is None:
+        for position in self.required:
+            if row[position] is None:
                 return None
-        return PlainRow(self.layout.schema, row)
+        return TupleRow(self.layout.schema, row)
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)
@@ -228,20 +234,20 @@ class RowInsert:
     literals: tuple[Any, ...]
     #: For each parameter: its index in the row, its number, its type, the Python types that need no cast, and its
     #: converter.
-    parameters: tuple[tuple[int, int, DataType, Set[type], ByRow], ...]
+    parameters: tuple[tuple[int, int, DataType, Set[type], ValueConverter], ...]
     #: For each other expression: its index in the row, the expression, and its converter.
-    computed: tuple[tuple[int, Expression, ByRow], ...]
+    computed: tuple[tuple[int, Expression, ValueConverter], ...]
     #: Generated columns, then checks.
     steps: tuple[RowStep, ...]
     required: tuple[int, ...]
     id_of: Callable[[Sequence[Any], TakeIds], str]
     #: Computes the row's shard key from its id and values.
-    place_of: Callable[[ClusterState, str, PlainRow], int]
+    shard_key_of: Callable[[ClusterState, str, TupleRow], int]
     skips_duplicates: bool
     #: ON CONFLICT DO UPDATE.
     change: RowChange | None
 
-    def row(self, context: StatementContext, take_ids: TakeIds) -> tuple[str, PlainRow] | None:
+    def build_row(self, context: StatementContext, take_ids: TakeIds) -> tuple[str, TupleRow] | None:
         """Build the complete row from the statement's parameters.
 
         Return its id and the row, or None if it must take the columnar path.
@@ -249,45 +255,45 @@ class RowInsert:
         row = list(self.literals)
         given = context.parameters
         try:
-            for place, number, data_type, exact, fit in self.parameters:
+            for position, number, data_type, exact, fit in self.parameters:
                 value = given[number]
                 if value is not None:
-                    row[place] = fit(value if type(value) in exact else convert_raw(value, data_type))
+                    row[position] = fit(value if type(value) in exact else convert_raw(value, data_type))
             if self.computed:
-                values = call_on_event_loop(constant_values, [one for _, one, _ in self.computed], context)
-                for (place, _, fit), value in zip(self.computed, values, strict=True):
-                    row[place] = None if value is None else fit(value)
+                values = call_on_event_loop(compute_constants, [one for _, one, _ in self.computed], context)
+                for (position, _, fit), value in zip(self.computed, values, strict=True):
+                    row[position] = None if value is None else fit(value)
             for step in self.steps:
                 step(row, context)
-        except _NOT_BY_ROW:
+        except _FALLBACK_ERRORS:
             return None
-        for place in self.required:
-            if row[place] is None:
+        for position in self.required:
+            if row[position] is None:
                 return None
-        return self.id_of(row, take_ids), PlainRow(self.layout.schema, row)
+        return self.id_of(row, take_ids), TupleRow(self.layout.schema, row)
 
 
-def _given(value: Any, data_type: DataType) -> Any:
+def _convert_parameter(value: Any, data_type: DataType) -> Any:
     """Convert a parameter's value to its SQL type, unless it already has that type or the type is undefined."""
     is_exact = value is None or type(value) in exact_types(data_type.kind) or data_type is UNDEFINED
     return value if is_exact else convert_raw(value, data_type)
 
 
-def _on_raw_value(keep: ByRow, data_type: DataType) -> ByRow:
+def _on_raw_value(keep: ValueConverter, data_type: DataType) -> ValueConverter:
     """Adapt ``keep``, a converter of raw values, so that it accepts SQL values of the given type."""
     if innermost(data_type).kind != "numeric":
         return keep
     return lambda value: keep(raw_value(value, data_type))
 
 
-def row_insert(plan: InsertPlan, layout: TableLayout) -> RowInsert | None:
+def compile_row_insert(plan: InsertPlan, layout: TableLayout) -> RowInsert | None:
     """Compile an INSERT for the single-row path against this table version.
 
     Return None if it needs the columnar path.
     """
     if plan.rows is None or len(plan.rows) != 1 or plan.returning or plan.new_columns or plan.numbered:
         return None
-    if not is_placed_by_row(layout) or any(layout.key_leaves) or layout.has_costly_analyzers:
+    if not supports_single_row_routing(layout) or any(layout.key_leaves) or layout.has_costly_analyzers:
         return None
     program = insert_program(plan)
     if program.find_conflict(layout) is not None:
@@ -301,9 +307,9 @@ def row_insert(plan: InsertPlan, layout: TableLayout) -> RowInsert | None:
     parameters = []
     computed = []
     for name, expression in values.items():
-        place = layout.position_by_name[name]
-        column = layout.columns[place]
-        fit = keep_by_row(column)
+        position = layout.position_by_name[name]
+        column = layout.columns[position]
+        fit = column_value_converter(column)
         if fit is None:
             return None
         if column.is_guessed:
@@ -311,20 +317,20 @@ def row_insert(plan: InsertPlan, layout: TableLayout) -> RowInsert | None:
         match expression:
             case Literal():
                 try:
-                    literals[place] = None if expression.value is None else fit(expression.value)
-                except _NOT_BY_ROW:
+                    literals[position] = None if expression.value is None else fit(expression.value)
+                except _FALLBACK_ERRORS:
                     return None
             case Parameter(index, data_type):
                 exact = _RAW_TYPES if column.is_guessed else exact_types(data_type.kind)
-                parameters.append((place, index, data_type, exact, fit))
+                parameters.append((position, index, data_type, exact, fit))
             case _:
-                computed.append((place, expression, fit))
-    steps = _row_steps(plan.generated, plan.checks, values.keys(), layout)
+                computed.append((position, expression, fit))
+    steps = _compile_row_steps(plan.generated, plan.checks, values.keys(), layout)
     if steps is None:
         return None
     change = None
     if program.conflict is not None and program.conflict.assignments:
-        change = row_change(program.conflict, layout)
+        change = compile_row_change(program.conflict, layout)
         if change is None or program.conflict.condition is not None:
             return None
     return RowInsert(
@@ -333,24 +339,28 @@ def row_insert(plan: InsertPlan, layout: TableLayout) -> RowInsert | None:
         parameters=tuple(parameters),
         computed=tuple(computed),
         steps=steps,
-        required=required_by_row(layout),
-        id_of=id_by_row(layout),
-        place_of=place_by_row(layout),
+        required=required_positions(layout),
+        id_of=make_row_id_function(layout),
+        shard_key_of=make_row_router(layout),
         skips_duplicates=plan.conflict is not None,
         change=change,
     )
 
 
-def row_change(changes: Changes, layout: TableLayout) -> RowChange | None:
+def compile_row_change(changes: Changes, layout: TableLayout) -> RowChange | None:
     """Compile changes for the single-row path against this table version.
 
     Return None if they need the columnar path.
     """
-    if not is_placed_by_row(layout) or layout.has_costly_analyzers or changes.find_conflict(layout) is not None:
+    if (
+        not supports_single_row_routing(layout)
+        or layout.has_costly_analyzers
+        or changes.find_conflict(layout) is not None
+    ):
         return None
     if has_widened(changes.table_columns, layout):
         return None
-    fits = {column.name: keep_by_row(column) for column in layout.columns}
+    fits = {column.name: column_value_converter(column) for column in layout.columns}
     # The columns of ``excluded`` have negative ids.
     known = {*layout.by_oid, *(-oid for oid in layout.by_oid)}
     assignments = []
@@ -359,28 +369,28 @@ def row_change(changes: Changes, layout: TableLayout) -> RowChange | None:
         if fit is None or column is None:
             return None
         expression = item.expression
-        if not is_computed_by_row(expression, expression.type if column.is_guessed else column.type, known):
+        if not is_single_row_evaluable(expression, expression.type if column.is_guessed else column.type, known):
             return None
         if column.is_guessed:
             fit = _on_raw_value(fit, expression.type)
             if isinstance(expression, Parameter):
                 expression = Parameter(expression.index, UNDEFINED)
         assignments.append((layout.position_by_name[item.name], expression, fit))
-    steps = _row_steps(changes.generated, changes.checks, {item.name for item in changes.assignments}, layout)
+    steps = _compile_row_steps(changes.generated, changes.checks, {item.name for item in changes.assignments}, layout)
     if steps is None or None in fits.values():
         return None
-    return RowChange(layout=layout, assignments=tuple(assignments), steps=steps, required=required_by_row(layout))
+    return RowChange(layout=layout, assignments=tuple(assignments), steps=steps, required=required_positions(layout))
 
 
-def _row_steps(
+def _compile_row_steps(
     generated: Sequence[Item], checks: Sequence[Item], given: Set[str], layout: TableLayout
 ) -> tuple[RowStep, ...] | None:
     """Compile generated columns and checks into single-row steps. Return None if one needs the columnar path."""
     steps = []
     if generated:
-        steps.append(generated_by_row(generated, given, layout))
+        steps.append(compile_generated_step(generated, given, layout))
     if checks:
-        steps.append(checks_by_row(checks, layout))
+        steps.append(compile_check_step(checks, layout))
     found = tuple(step for step in steps if step is not None)
     return found if len(found) == len(steps) else None
 
@@ -389,7 +399,7 @@ _Plan = TypeVar("_Plan")
 _Program = TypeVar("_Program")
 
 
-class RowPrograms(Generic[_Plan, _Program]):
+class RowProgramCache(Generic[_Plan, _Program]):
     """A bounded cache of single-row programs, keyed by plan identity. It holds each plan so that its id stays valid."""
 
     def __init__(self, compile_plan: Callable[[_Plan, TableLayout], _Program | None]) -> None:

@@ -7,7 +7,7 @@ then written regardless, as CrateDB does for every search.
 
 from __future__ import annotations
 
-from cratepy.execution.writes.row_expressions import columns_of
+from cratepy.execution.writes.row_expressions import referenced_columns
 from cratepy.execution.writes.updater import Recheck
 from cratepy.model.expressions import Call, Expression
 from cratepy.model.plan import QueryPlan, key_read
@@ -16,17 +16,17 @@ from cratepy.model.subcolumns import is_subcolumn_source
 from cratepy.model.types import BOOLEAN
 
 
-def recheck_of(find: QueryPlan) -> Recheck | None:
+def extract_recheck(find: QueryPlan) -> Recheck | None:
     """Return the condition for rechecking a changed row against a search's WHERE, or None if the plan has no usable
     one.
     """
     if find.subplans:
         return None
     scanning = [phase for phase in find.phases if phase.shards or key_read(find) is not None]
-    return _of_relation(scanning[0].relation) if len(scanning) == 1 else None
+    return _recheck_from_relation(scanning[0].relation) if len(scanning) == 1 else None
 
 
-def _of_relation(relation: Relation) -> Recheck | None:
+def _recheck_from_relation(relation: Relation) -> Recheck | None:
     """Return the recheck condition of a scan below filters and projections, or None for any other relation."""
     conditions: list[Expression] = []
     while not isinstance(relation, Scan | KeyRead):
@@ -40,10 +40,10 @@ def _of_relation(relation: Relation) -> Recheck | None:
                 return None
     if relation.filter is not None:
         conditions.append(relation.filter)
-    return _recheck(conditions, {column.id: column.source for column in relation.columns})
+    return _make_recheck(conditions, {column.id: column.source for column in relation.columns})
 
 
-def _recheck(conditions: list[Expression], sources: dict[int, str]) -> Recheck | None:
+def _make_recheck(conditions: list[Expression], sources: dict[int, str]) -> Recheck | None:
     """Combine conditions with AND into a `Recheck`.
 
     Return None if there are none, or if one reads anything but stored columns.
@@ -56,7 +56,7 @@ def _recheck(conditions: list[Expression], sources: dict[int, str]) -> Recheck |
     item = Item(max(sources, default=0) + 1, "condition", condition)
     oids: dict[int, int] = {}
     leaves: dict[int, str] = {}
-    for key in columns_of((item,)):
+    for key in referenced_columns((item,)):
         source = sources.get(key, "")
         if is_subcolumn_source(source):
             leaves[key] = source

@@ -22,13 +22,13 @@ from cratepy.clock import Clock
 from cratepy.cluster.pending_reply import PendingReply
 from cratepy.cluster.service import ClusterService
 from cratepy.errors import CrateError, OutcomeUnknown, StaleRouting
-from cratepy.execution.access.primaries import may_decide_writes, primary_now, started_primary
-from cratepy.execution.writes.primary import PrimaryWriter, unconfirmed
-from cratepy.execution.writes.requests import ShardWrite, ShardWritten, decode_rows, written
+from cratepy.execution.access.primaries import may_decide_writes, primary_nowait, wait_for_primary
+from cratepy.execution.writes.primary import PrimaryWriter, as_outcome_unknown
+from cratepy.execution.writes.requests import ShardWrite, ShardWritten, decode_rows, make_done_reply
 from cratepy.model.partitions import full_definition
 from cratepy.storage.operations import WriteBatch, WriteResult
-from cratepy.storage.plain_rows import decode_plain_row
-from cratepy.storage.schemas import KnownSchemas
+from cratepy.storage.plain_rows import decode_tuple_row
+from cratepy.storage.schemas import SchemaCache
 from cratepy.storage.shard import Shard
 from cratepy.storage.store import ShardStore
 
@@ -41,7 +41,7 @@ class RemoteWrites:
         self._store = store
         self._primary = primary
         self._clock = clock
-        self._schemas = KnownSchemas()
+        self._schemas = SchemaCache()
         #: The replies by request id, including those of writes still in progress.
         self._operations: OrderedDict[str, PendingReply] = OrderedDict()
 
@@ -53,9 +53,9 @@ class RemoteWrites:
         if known is not None:
             return known
         outcome = self._remember(request.op_id)
-        return outcome if self._write_now(request, outcome) else self._write_later(request, outcome)
+        return outcome if self._write_nowait(request, outcome) else self._write_in_task(request, outcome)
 
-    def _write_now(self, request: ShardWrite, outcome: PendingReply) -> bool:
+    def _write_nowait(self, request: ShardWrite, outcome: PendingReply) -> bool:
         """Write a small first-attempt request inline, completing ``outcome`` once it is durable or has failed.
 
         Return False, doing nothing, if the write has to wait for something first.
@@ -65,25 +65,25 @@ class RemoteWrites:
         )
         if request.sent_ms_ago or not is_small:
             return False
-        copy = primary_now(self._cluster, self._store, request.table_uuid, request.shard, request.allocation_id)
+        copy = primary_nowait(self._cluster, self._store, request.table_uuid, request.shard, request.allocation_id)
         if copy is None or copy.definition.version < request.definition_version:
             return False
         if not may_decide_writes(self._cluster, copy):
             return False
         try:
-            result = self._primary.write_nowait(copy, self._batch(request))
+            result = self._primary.write_nowait(copy, self._decode_batch(request))
         except (CrateError, StaleRouting) as error:
             self._fail(request.op_id, outcome, error)
             return True
         if result is None:
             return False
         try:
-            self._primary.when_durable(copy, result.position, _Logged(self, request.op_id, outcome, result))
+            self._primary.when_durable(copy, result.position, _ReplyWaiter(self, request.op_id, outcome, result))
         except CrateError as error:
-            self._fail(request.op_id, outcome, unconfirmed(error))
+            self._fail(request.op_id, outcome, as_outcome_unknown(error))
         return True
 
-    async def _write_later(self, request: ShardWrite, outcome: PendingReply) -> ShardWritten:
+    async def _write_in_task(self, request: ShardWrite, outcome: PendingReply) -> ShardWritten:
         """Write a request in a task and return the reply.
 
         The write is shielded, so it continues if the sender's connection breaks.
@@ -114,13 +114,13 @@ class RemoteWrites:
         else:
             outcome.fail(error)
 
-    def logged(self, op_id: str, outcome: PendingReply, result: WriteResult, failure: BaseException | None) -> None:
+    def on_durable(self, op_id: str, outcome: PendingReply, result: WriteResult, failure: BaseException | None) -> None:
         """Complete a request's reply once its rows are durable, or the wait for durability has failed."""
         if failure is None:
-            outcome.complete(written(result))
+            outcome.complete(make_done_reply(result))
         else:
             assert isinstance(failure, CrateError), "a failed sync or replication is reported as a CrateError"
-            self._fail(op_id, outcome, unconfirmed(failure))
+            self._fail(op_id, outcome, as_outcome_unknown(failure))
 
     async def _write_once(self, request: ShardWrite) -> ShardWritten:
         """Wait for the primary, write the batch and wait for durability.
@@ -134,17 +134,17 @@ class RemoteWrites:
         since = self._clock.monotonic() - request.sent_ms_ago / 1000
         if request.sent_ms_ago and copy.replication.may_have_forgotten(request.op_id, since=since):
             return ShardWritten(status="unknown")
-        result = await self._primary.write(copy, self._batch(request))
+        result = await self._primary.write(copy, self._decode_batch(request))
         await self._primary.wait_durable([(copy, result.position)])
-        return written(result)
+        return make_done_reply(result)
 
-    def _batch(self, request: ShardWrite) -> WriteBatch:
+    def _decode_batch(self, request: ShardWrite) -> WriteBatch:
         if request.rows is None:
             rows = None
         elif request.schema is None:
             rows = decode_rows(request.rows)
         else:
-            rows = decode_plain_row(request.rows, self._schemas.decode(request.schema))
+            rows = decode_tuple_row(request.rows, self._schemas.decode(request.schema))
         return WriteBatch(
             kind=cast(Literal["insert", "index", "delete"], request.kind),
             ids=request.ids,
@@ -155,7 +155,7 @@ class RemoteWrites:
         )
 
     async def _started_copy(self, request: ShardWrite) -> Shard:
-        copy = await started_primary(
+        copy = await wait_for_primary(
             self._cluster, self._store, request.table_uuid, request.shard, request.allocation_id
         )
         if copy is None or not may_decide_writes(self._cluster, copy):
@@ -189,7 +189,7 @@ class RemoteWrites:
         return outcome
 
 
-class _Logged:
+class _ReplyWaiter:
     """A durability waiter that sends the reply to a remote write once its rows are durable."""
 
     __slots__ = ("_op_id", "_outcome", "_result", "_writes")
@@ -200,5 +200,5 @@ class _Logged:
         self._outcome = outcome
         self._result = result
 
-    def arrive(self, failure: BaseException | None) -> None:
-        self._writes.logged(self._op_id, self._outcome, self._result, failure)
+    def complete(self, failure: BaseException | None) -> None:
+        self._writes.on_durable(self._op_id, self._outcome, self._result, failure)

@@ -58,7 +58,7 @@ class ShardWritten(msgspec.Struct, frozen=True, kw_only=True):
     versions: list[int] = []
 
 
-def written(result: WriteResult) -> ShardWritten:
+def make_done_reply(result: WriteResult) -> ShardWritten:
     """Build the ``done`` reply for a write that is durable."""
     return ShardWritten(
         status="done",

@@ -13,7 +13,7 @@ from cratepy.errors import CrateError
 from cratepy.execution.engine.engine import Engine
 from cratepy.execution.results import Result
 from cratepy.execution.writes.layout import TableLayout
-from cratepy.execution.writes.row_expressions import columns_of, evaluate
+from cratepy.execution.writes.row_expressions import evaluate, referenced_columns
 from cratepy.model.arrow import from_arrow, to_arrow
 from cratepy.model.plan import StatementContext
 from cratepy.model.relations import Item, OutputColumn
@@ -34,7 +34,7 @@ class WrittenRows:
     ids: Sequence[str]
     versions: Sequence[tuple[int, int, int] | None]
 
-    def moved(self, rows: int) -> WrittenRows:
+    def shift_positions(self, rows: int) -> WrittenRows:
         """Return the same rows with their positions increased by ``rows``."""
         return replace(self, positions=[position + rows for position in self.positions]) if rows else self
 
@@ -51,22 +51,22 @@ def returning_result(
     context: StatementContext,
 ) -> Result:
     """Evaluate the RETURNING items over the written rows, and return them as a result in statement order."""
-    batches = [_computed(items, piece, layout, engine, context) for piece in pieces]
+    batches = [_evaluate_returning(items, piece, layout, engine, context) for piece in pieces]
     positions = [position for piece in pieces for position in piece.positions]
     order = sorted(range(len(positions)), key=positions.__getitem__)
     if order != list(range(len(positions))):
         # The inserted and updated rows of an upsert interleave. Reorder by slicing, since Arrow cannot take from string
         # views.
         whole = pa.concat_batches(batches)
-        batches = [pa.concat_batches([whole.slice(place, 1) for place in order])]
+        batches = [pa.concat_batches([whole.slice(index, 1) for index in order])]
     return Result(columns=returning_columns(items), batches=[batch for batch in batches if batch.num_rows])
 
 
-def _computed(
+def _evaluate_returning(
     items: tuple[Item, ...], piece: WrittenRows, layout: TableLayout, engine: Engine, context: StatementContext
 ) -> pa.RecordBatch:
     columns = dict(piece.columns)
-    for key, column in columns_of(items).items():
+    for key, column in referenced_columns(items).items():
         if column.name in SYSTEM_COLUMNS and key not in layout.by_oid and key not in columns:
             columns[key] = to_arrow(_system_values(column.name, piece, layout), column.type)
     errors: dict[int, CrateError] = {}

@@ -19,17 +19,30 @@ from cratepy.clock import Clock
 from cratepy.cluster.service import ClusterService
 from cratepy.errors import CrateError, OutcomeUnknown, PartitionUnknown, RelationUnknown, StaleRouting
 from cratepy.execution.access.primaries import may_decide_writes
-from cratepy.execution.writes.attempts import Attempts, WriteRequests, has_enough_copies, target_of
-from cratepy.execution.writes.begun import BegunWrite, LoggedRow, OutcomeOf, SentRow, Told
-from cratepy.execution.writes.parts import Kind, Part, RowWrites, located, placed_again, split
+from cratepy.execution.writes.attempts import RetryingWrite, WriteRequestBuilder, find_primary_target, has_enough_copies
+from cratepy.execution.writes.begun import (
+    OutcomeOf,
+    PendingLocalWrite,
+    PendingRemoteWrite,
+    PendingWrite,
+    RowWriteResult,
+)
+from cratepy.execution.writes.parts import (
+    Kind,
+    RowWrites,
+    ShardBatch,
+    reroute_after_resize,
+    resolve_partition,
+    split_by_shard,
+)
 from cratepy.execution.writes.primary import PrimaryWriter
-from cratepy.execution.writes.requests import WRITE, ShardWritten, written
-from cratepy.model.partitions import locate, successor
+from cratepy.execution.writes.requests import WRITE, ShardWritten, make_done_reply
+from cratepy.model.partitions import find_resize_successor, resolve_shard_key
 from cratepy.model.schema import TableDefinition
 from cratepy.model.state import ClusterState
 from cratepy.records import dataclass
 from cratepy.storage.operations import WriteBatch, WriteResult
-from cratepy.storage.plain_rows import PlainRow
+from cratepy.storage.plain_rows import TupleRow
 from cratepy.storage.shard import Shard
 
 
@@ -50,27 +63,27 @@ class WriteReport:
 
 
 @dataclass(frozen=True, slots=True)
-class _LocalPart:
+class _LocalBatch:
     """A shard batch whose primary is on this node."""
 
-    part: Part
+    shard_batch: ShardBatch
     copy: Shard
     primary_term: int
     #: The request id in the translog, set if a replica may later have to determine the outcome.
     op_id: str
-    begun_at: float
+    started_at: float
 
     @property
     def batch(self) -> WriteBatch:
-        return self.part.batch(self.primary_term, self.op_id)
+        return self.shard_batch.batch(self.primary_term, self.op_id)
 
 
 @dataclass(frozen=True, slots=True)
-class Begun:
+class StartedWrite:
     """A write whose rows are all in the translogs of local primaries, so that only the wait for durability remains."""
 
     writes: RowWrites
-    local: list[_LocalPart]
+    local: list[_LocalBatch]
     results: list[WriteResult | CrateError | StaleRouting]
 
 
@@ -81,27 +94,29 @@ class WriteRouter:
         self._cluster = cluster
         self._primary = primary
         self._clock = clock
-        self._requests = WriteRequests(cluster)
+        self._requests = WriteRequestBuilder(cluster)
 
-    def begin(self, writes: RowWrites, *, only_if_new: bool = False) -> Begun | None:
+    def start_local_write(self, writes: RowWrites, *, only_if_new: bool = False) -> StartedWrite | None:
         """Write all rows on the calling worker thread, if all their primaries are local and the buffer has capacity.
 
         The caller must then pass the result to `write`; this saves one thread switch. Return None if nothing was
         written, in which case `write` does everything. With ``only_if_new``, nothing is written if one of the ids may
         exist.
         """
-        if not self._primary.has_room:
+        if not self._primary.has_capacity:
             return None
         try:
-            local, remote = self._placed(writes)
+            local, remote = self._split_local_and_remote(writes)
         except PartitionUnknown:
             return None
-        if remote or (only_if_new and not all(one.copy.has_none_of(one.part.writes.ids) for one in local)):
+        if remote or (only_if_new and not all(one.copy.are_all_new(one.shard_batch.writes.ids) for one in local)):
             return None
-        return Begun(writes, local, self._primary.write_here([(one.copy, one.batch) for one in local]))
+        return StartedWrite(
+            writes, local, self._primary.write_on_current_thread([(one.copy, one.batch) for one in local])
+        )
 
     async def write(
-        self, writes: RowWrites, *, wants_versions: bool = False, begun: Begun | None = None
+        self, writes: RowWrites, *, wants_versions: bool = False, started: StartedWrite | None = None
     ) -> WriteReport:
         """Write all rows, and return their outcomes once every shard has replied or failed. A shard's error fails its
         rows.
@@ -111,92 +126,98 @@ class WriteRouter:
         report = WriteReport()
         if wants_versions:
             report.versions = [None] * len(writes.ids)
-        logged: list[tuple[_LocalPart, WriteResult]] = []
-        remote: list[Part] = []
-        if begun is None:
-            local, remote = self._placed(writes)
+        logged: list[tuple[_LocalBatch, WriteResult]] = []
+        remote: list[ShardBatch] = []
+        if started is None:
+            local, remote = self._split_local_and_remote(writes)
         else:
-            local = begun.local
+            local = started.local
         if local:
-            if begun is None:
+            if started is None:
                 results = await self._primary.write_all([(one.copy, one.batch) for one in local])
             else:
-                results = begun.results
+                results = started.results
             for one, result in zip(local, results, strict=True):
                 match result:
                     case WriteResult():
                         logged.append((one, result))
                     case StaleRouting():
-                        remote.append(one.part)
+                        remote.append(one.shard_batch)
                     case CrateError():
-                        _fail(report, one.part, result)
+                        _record_error(report, one.shard_batch, result)
         if remote:
             in_flight = trio.Semaphore(limits.WRITE_BATCHES_IN_FLIGHT_MAX)
             async with trio.open_nursery() as nursery:
-                for part in remote:
-                    nursery.start_soon(self._write_part, part, report, in_flight)
+                for shard_batch in remote:
+                    nursery.start_soon(self._write_shard_batch, shard_batch, report, in_flight)
                 await self._finish_local(logged, report)
         else:
             await self._finish_local(logged, report)
         return report
 
-    def begin_row(
+    def write_row_nowait(
         self,
         definition: TableDefinition,
-        place: int,
+        shard_key: int,
         kind: Kind,
         id: str,
-        row: PlainRow | None,
+        row: TupleRow | None,
         outcome_of: OutcomeOf,
-    ) -> BegunWrite | None:
+    ) -> PendingWrite | None:
         """Start a single-row write without waiting: apply it to a local primary, or send it to the primary's node.
 
         Return None if nothing was done. Raises CrateError, or StaleRouting if nothing was written.
         """
         state = self._cluster.state
         try:
-            definition, shard = locate(state, definition, place)
+            definition, shard = resolve_shard_key(state, definition, shard_key)
         except PartitionUnknown:
             return None
-        copy, term = self.local_copy(state, definition, shard)
+        copy, term = self.local_primary(state, definition, shard)
         if copy is not None:
-            return self.log_row(definition, copy, kind, id, row, outcome_of, primary_term=term)
+            return self.write_local_row_nowait(definition, copy, kind, id, row, outcome_of, primary_term=term)
         table = state.tables.get(definition.uuid)
-        target = None if table is None else target_of(state, table.routing[shard])
+        target = None if table is None else find_primary_target(state, table.routing[shard])
         if table is None or target is None or target.node_id == self._cluster.node_id:
             return None
         if not has_enough_copies(table.routing[shard], definition):
             return None
-        part = _one_row(definition, shard, kind, id, row, None)
+        shard_batch = _single_row_batch(definition, shard, kind, id, row, None)
         op_id, sent_at = self._clock.new_id(), self._clock.monotonic()
-        reply = self._cluster.transport.begin(
-            target.node_id, WRITE, self._requests.make(part, target, op_id), reply_type=ShardWritten
+        reply = self._cluster.transport.request_nowait(
+            target.node_id, WRITE, self._requests.make(shard_batch, target, op_id), reply_type=ShardWritten
         )
         if reply is None:
             return None
-        return SentRow(part, target.node_id, reply, outcome_of, lambda: self._settle(part, op_id, sent_at, outcome_of))
+        return PendingRemoteWrite(
+            shard_batch,
+            target.node_id,
+            reply,
+            outcome_of,
+            lambda: self._resolve_in_doubt(shard_batch, op_id, sent_at, outcome_of),
+        )
 
-    def log_row(
+    def write_local_row_nowait(
         self,
         definition: TableDefinition,
         copy: Shard,
         kind: Kind,
         id: str,
-        row: PlainRow | None,
+        row: TupleRow | None,
         outcome_of: OutcomeOf,
         *,
         primary_term: int,
         expected: tuple[int, int] | None = None,
-    ) -> BegunWrite | None:
+    ) -> PendingWrite | None:
         """Apply a single-row write to a local primary without waiting, and return it as pending, or None if nothing was
         written.
 
         ``expected`` is the (seq_no, primary term) that the existing row must have.
         """
-        op_id = "" if copy.confirmation is None else self._clock.new_id()
+        op_id = "" if copy.global_checkpoint is None else self._clock.new_id()
         if kind == "insert":
             assert row is not None
-            begun = self._primary.insert_nowait(copy, id, row, primary_term=primary_term, operation=op_id)
+            started = self._primary.insert_nowait(copy, id, row, primary_term=primary_term, operation=op_id)
         else:
             batch = WriteBatch(
                 kind=kind,
@@ -207,26 +228,39 @@ class WriteRouter:
                 operation=op_id,
             )
             result = self._primary.write_nowait(copy, batch)
-            begun = None if result is None else (result.position, bool(result.failures))
-        if begun is None:
+            started = None if result is None else (result.position, bool(result.failures))
+        if started is None:
             return None
-        position, is_refused = begun
+        position, is_refused = started
         outcome = outcome_of(is_refused)
         if outcome is None:
             return None
         if not op_id:
-            return LoggedRow(self._primary, copy, position, outcome, None)
-        part, sent_at = _one_row(definition, copy.shard, kind, id, row, expected), self._clock.monotonic()
-        return LoggedRow(self._primary, copy, position, outcome, lambda: self._settle(part, op_id, sent_at, outcome_of))
+            return PendingLocalWrite(self._primary, copy, position, outcome, None)
+        shard_batch, sent_at = (
+            _single_row_batch(definition, copy.shard, kind, id, row, expected),
+            self._clock.monotonic(),
+        )
+        return PendingLocalWrite(
+            self._primary,
+            copy,
+            position,
+            outcome,
+            lambda: self._resolve_in_doubt(shard_batch, op_id, sent_at, outcome_of),
+        )
 
-    async def _settle(self, part: Part, op_id: str, sent_at: float, outcome_of: OutcomeOf) -> Told:
+    async def _resolve_in_doubt(
+        self, shard_batch: ShardBatch, op_id: str, sent_at: float, outcome_of: OutcomeOf
+    ) -> RowWriteResult:
         """Determine the result of an in-doubt single-row write by resending it with the same request id."""
-        done = await self._attempts(part, op_id, sent_at).run()
+        done = await self._make_retrying_write(shard_batch, op_id, sent_at).run()
         return outcome_of(bool(done.failures))
 
-    def _attempts(self, part: Part, op_id: str = "", sent_at: float | None = None) -> Attempts:
-        return Attempts(
-            part,
+    def _make_retrying_write(
+        self, shard_batch: ShardBatch, op_id: str = "", sent_at: float | None = None
+    ) -> RetryingWrite:
+        return RetryingWrite(
+            shard_batch,
             cluster=self._cluster,
             primary=self._primary,
             clock=self._clock,
@@ -235,7 +269,7 @@ class WriteRouter:
             sent_at=sent_at,
         )
 
-    async def _finish_local(self, logged: list[tuple[_LocalPart, WriteResult]], report: WriteReport) -> None:
+    async def _finish_local(self, logged: list[tuple[_LocalBatch, WriteResult]], report: WriteReport) -> None:
         """Wait until the local batches are durable, and record their outcomes in the report."""
         if not logged:
             return
@@ -243,12 +277,12 @@ class WriteRouter:
             await self._primary.wait_durable([(one.copy, result.position) for one, result in logged])
         except OutcomeUnknown:
             for one, result in logged:
-                await self._finish_alone(one, result, report)
+                await self._finish_one_local(one, result, report)
         else:
             for one, result in logged:
-                _record(report, one.part, written(result))
+                _record_reply(report, one.shard_batch, make_done_reply(result))
 
-    async def _finish_alone(self, one: _LocalPart, result: WriteResult, report: WriteReport) -> None:
+    async def _finish_one_local(self, one: _LocalBatch, result: WriteResult, report: WriteReport) -> None:
         """Wait for one local batch to be durable after the combined wait has failed, and record its outcome.
 
         If its primary has failed or been demoted, the batch is resent to the new primary where there is one.
@@ -257,30 +291,30 @@ class WriteRouter:
             await self._primary.wait_durable([(one.copy, result.position)])
         except OutcomeUnknown as error:
             if one.op_id:
-                await self._write_part(one.part, report, op_id=one.op_id, sent_at=one.begun_at)
+                await self._write_shard_batch(one.shard_batch, report, op_id=one.op_id, sent_at=one.started_at)
             else:
-                _fail(report, one.part, error)
+                _record_error(report, one.shard_batch, error)
         else:
-            _record(report, one.part, written(result))
+            _record_reply(report, one.shard_batch, make_done_reply(result))
 
-    def _placed(self, writes: RowWrites) -> tuple[list[_LocalPart], list[Part]]:
+    def _split_local_and_remote(self, writes: RowWrites) -> tuple[list[_LocalBatch], list[ShardBatch]]:
         """Split a write by shard, and return the batches with local primaries and the others.
 
         Raises PartitionUnknown.
         """
-        local: list[_LocalPart] = []
-        remote: list[Part] = []
+        local: list[_LocalBatch] = []
+        remote: list[ShardBatch] = []
         state, now = self._cluster.state, self._clock.monotonic()
-        for part in [located(part, state) for part in split(writes)]:
-            copy, term = self.local_copy(state, part.writes.definition, part.shard)
+        for shard_batch in [resolve_partition(shard_batch, state) for shard_batch in split_by_shard(writes)]:
+            copy, term = self.local_primary(state, shard_batch.writes.definition, shard_batch.shard)
             if copy is None:
-                remote.append(part)
+                remote.append(shard_batch)
             else:
-                op_id = "" if copy.confirmation is None else self._clock.new_id()
-                local.append(_LocalPart(part, copy, term, op_id, now))
+                op_id = "" if copy.global_checkpoint is None else self._clock.new_id()
+                local.append(_LocalBatch(shard_batch, copy, term, op_id, now))
         return local, remote
 
-    def local_copy(self, state: ClusterState, definition: TableDefinition, shard: int) -> tuple[Shard | None, int]:
+    def local_primary(self, state: ClusterState, definition: TableDefinition, shard: int) -> tuple[Shard | None, int]:
         """Return a shard's primary and its term if it is open on this node and may accept writes, and otherwise (None,
         0).
         """
@@ -297,9 +331,9 @@ class WriteRouter:
             return None, 0
         return (copy, routing.primary_term) if may_decide_writes(self._cluster, copy) else (None, 0)
 
-    async def _write_part(
+    async def _write_shard_batch(
         self,
-        part: Part,
+        shard_batch: ShardBatch,
         report: WriteReport,
         in_flight: trio.Semaphore | None = None,
         *,
@@ -309,27 +343,27 @@ class WriteRouter:
         """Write one shard batch with retries, following a resize if necessary, and record the outcome in the report."""
         try:
             async with in_flight or trio.Semaphore(1):
-                done = await self._attempts(part, op_id, sent_at).run()
+                done = await self._make_retrying_write(shard_batch, op_id, sent_at).run()
         except (RelationUnknown, PartitionUnknown) as error:
-            resized = successor(self._cluster.state, part.writes.definition.uuid)
+            resized = find_resize_successor(self._cluster.state, shard_batch.writes.definition.uuid)
             if resized is None:
-                _fail(report, part, error)
+                _record_error(report, shard_batch, error)
             else:
-                await self._write_resized(part, resized, report)
+                await self._write_resized(shard_batch, resized, report)
         except CrateError as error:
-            _fail(report, part, error)
+            _record_error(report, shard_batch, error)
         else:
-            _record(report, part, done)
+            _record_reply(report, shard_batch, done)
 
-    async def _write_resized(self, part: Part, resized: TableDefinition, report: WriteReport) -> None:
+    async def _write_resized(self, shard_batch: ShardBatch, resized: TableDefinition, report: WriteReport) -> None:
         """Write a batch that the old shards did not accept to the shards of the resized table, and
         record the outcome.
         """
-        rows, writes = placed_again(part.writes, resized)
+        rows, writes = reroute_after_resize(shard_batch.writes, resized)
         again = WriteReport(versions=[None] * len(rows))
-        for one in split(writes):
-            await self._write_part(one, again)
-        positions = rows if part.positions is None else [part.positions[row] for row in rows]
+        for one in split_by_shard(writes):
+            await self._write_shard_batch(one, again)
+        positions = rows if shard_batch.positions is None else [shard_batch.positions[row] for row in rows]
         # A delete may have gone to every shard. The row is missing only if all of them say so.
         answers = {position: at for at, position in enumerate(positions)}
         answers |= {position: at for at, position in enumerate(positions) if again.refused.get(at) != "missing"}
@@ -343,9 +377,9 @@ class WriteRouter:
                 report.versions[position] = again.versions[at]
 
 
-def _one_row(
-    definition: TableDefinition, shard: int, kind: Kind, id: str, row: PlainRow | None, expected: tuple[int, int] | None
-) -> Part:
+def _single_row_batch(
+    definition: TableDefinition, shard: int, kind: Kind, id: str, row: TupleRow | None, expected: tuple[int, int] | None
+) -> ShardBatch:
     writes = RowWrites(
         definition=definition,
         kind=kind,
@@ -354,25 +388,25 @@ def _one_row(
         rows=row,
         expected=None if expected is None else (expected,),
     )
-    return Part(shard, None, writes)
+    return ShardBatch(shard, None, writes)
 
 
-def _fail(report: WriteReport, part: Part, error: CrateError) -> None:
+def _record_error(report: WriteReport, shard_batch: ShardBatch, error: CrateError) -> None:
     """Record an error for every row of a shard batch."""
-    positions = range(len(part.writes.ids)) if part.positions is None else part.positions
+    positions = range(len(shard_batch.writes.ids)) if shard_batch.positions is None else shard_batch.positions
     report.errors.update(dict.fromkeys(positions, error))
 
 
-def _record(report: WriteReport, part: Part, done: ShardWritten) -> None:
+def _record_reply(report: WriteReport, shard_batch: ShardBatch, done: ShardWritten) -> None:
     """Copy the rejected rows and the versions from a primary's reply into the report."""
-    positions = part.positions
+    positions = shard_batch.positions
     for row, reason in done.failures:
         report.refused[row if positions is None else positions[row]] = reason
     if not report.versions:
         return
     failed = {row for row, _ in done.failures}
     seq_no = done.first_seq_no
-    for row in range(len(part.writes.ids)):
+    for row in range(len(shard_batch.writes.ids)):
         if row in failed:
             continue
         report.versions[row if positions is None else positions[row]] = (seq_no, done.primary_term, done.versions[row])

@@ -96,7 +96,7 @@ class RowBlock:
         return pa.RecordBatch.from_arrays(arrays, schema=self.layout.schema)
 
 
-def json_texts(values: Sequence[Any]) -> pa.Array:
+def encode_json_column(values: Sequence[Any]) -> pa.Array:
     """Encode objects as an array of JSON strings, which is their storage representation."""
     encode = msgspec.json.encode
     return pa.array([None if value is None else encode(value).decode() for value in values], type=pa.string())

@@ -17,7 +17,7 @@ from cratepy import limits
 from cratepy.errors import CircuitBreaking, CrateError, FunctionUnknown, ScriptStopped, VersionConflict
 from cratepy.execution.batches import copied_bytes
 from cratepy.execution.engine.engine import PYTHON_ROWS_MAX, Engine
-from cratepy.execution.engine.substitution import mapped
+from cratepy.execution.engine.substitution import map_expression
 from cratepy.functions.evaluate import subexpressions
 from cratepy.functions.registry import resolve
 from cratepy.functions.result_sizes import TooLargeForEventLoop, call_on_event_loop, reserve
@@ -30,7 +30,7 @@ _Result = TypeVar("_Result")
 _Arguments = TypeVarTuple("_Arguments")
 
 
-async def computed(
+async def compute_inline_or_in_thread(
     context: StatementContext, compute: Callable[[*_Arguments], _Result], *arguments: *_Arguments
 ) -> _Result:
     """Call ``compute`` on the event loop, or on a thread if the statement calls user-defined functions or meets large
@@ -44,7 +44,7 @@ async def computed(
     return await trio.to_thread.run_sync(compute, *arguments, abandon_on_cancel=True)
 
 
-def columns_of(items: Iterable[Item]) -> dict[int, Column]:
+def referenced_columns(items: Iterable[Item]) -> dict[int, Column]:
     """Return the columns that the items' expressions read, keyed by id."""
     return {part.id: part for item in items for part in subexpressions(item.expression) if isinstance(part, Column)}
 
@@ -80,7 +80,7 @@ def with_columns_for_parameters(expression: Expression) -> Expression:
             return None
         return Column(parameter_column_id(part.index), f"${part.index + 1}", part.type)
 
-    return mapped(expression, change)
+    return map_expression(expression, change)
 
 
 def evaluate(
@@ -98,15 +98,15 @@ def evaluate(
     """
     if not items:
         return []
-    named = columns_of(items)
-    arrays = [_in_flight(columns.get(key), column, count) for key, column in named.items()]
+    named = referenced_columns(items)
+    arrays = [_to_execution_type(columns.get(key), column, count) for key, column in named.items()]
     fields = [pa.field(f"c{key}", array.type) for key, array in zip(named, arrays, strict=True)]
     if not arrays:
         # A batch must have a column to have rows.
         arrays, fields = [pa.nulls(count, pa.int64())], [pa.field("c0", pa.int64())]
     batch = pa.RecordBatch.from_arrays(arrays, schema=pa.schema(fields))
     pieces, size = [], 0
-    for piece in _halved(engine, items, batch, context, errors, 0):
+    for piece in _evaluate_bisecting(engine, items, batch, context, errors, 0):
         pieces.append(piece)
         # Rows may share string buffers here, but each is written with its own copy.
         size += sum(map(copied_bytes, piece.columns))
@@ -119,7 +119,7 @@ def evaluate(
     return columns_out
 
 
-def _halved(
+def _evaluate_bisecting(
     engine: Engine,
     items: tuple[Item, ...],
     batch: pa.RecordBatch,
@@ -150,11 +150,11 @@ def _halved(
             )
             return
     middle = batch.num_rows // 2
-    yield from _halved(engine, items, batch.slice(0, middle), context, errors, offset)
-    yield from _halved(engine, items, batch.slice(middle), context, errors, offset + middle)
+    yield from _evaluate_bisecting(engine, items, batch.slice(0, middle), context, errors, offset)
+    yield from _evaluate_bisecting(engine, items, batch.slice(middle), context, errors, offset + middle)
 
 
-def _in_flight(array: pa.Array | None, column: Column, count: int) -> pa.Array:
+def _to_execution_type(array: pa.Array | None, column: Column, count: int) -> pa.Array:
     """Cast a column's array to its execution type, or return NULLs if it is missing.
 
     Raises VersionConflict if its type changed.

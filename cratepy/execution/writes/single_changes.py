@@ -14,18 +14,18 @@ from __future__ import annotations
 from cratepy.cluster.service import ClusterService
 from cratepy.errors import PartitionUnknown
 from cratepy.execution.access.key_reads import KeyReads
-from cratepy.execution.writes.begun import BegunWrite, LoggedRow, run_again
+from cratepy.execution.writes.begun import PendingLocalWrite, PendingWrite, resolve_as_not_written
 from cratepy.execution.writes.layout import TableLayout
 from cratepy.execution.writes.primary import PrimaryWriter
-from cratepy.execution.writes.program import RowChange, RowInsert, RowPrograms, row_change, update_changes
+from cratepy.execution.writes.program import RowChange, RowInsert, RowProgramCache, compile_row_change, update_changes
 from cratepy.execution.writes.router import WriteRouter
 from cratepy.model.access_paths import AccessPath, is_open
-from cratepy.model.partitions import locate, place_of_id
+from cratepy.model.partitions import resolve_shard_key, shard_key_of_id
 from cratepy.model.plan import DeletePlan, StatementContext, UpdatePlan, key_read
-from cratepy.storage.plain_rows import PlainRow
+from cratepy.storage.plain_rows import TupleRow
 
 
-class SingleChanges:
+class SingleRowChanges:
     """The fast path for single-row updates, upserts and deletes. Updates are compiled once per plan."""
 
     def __init__(
@@ -35,9 +35,9 @@ class SingleChanges:
         self._router = router
         self._primary = primary
         self._key_reads = key_reads
-        self._updates = RowPrograms(_row_update)
+        self._updates = RowProgramCache(_compile_row_update)
 
-    def begin_update(self, plan: UpdatePlan, layout: TableLayout, context: StatementContext) -> BegunWrite | None:
+    def begin_update(self, plan: UpdatePlan, layout: TableLayout, context: StatementContext) -> PendingWrite | None:
         """Start a single-row UPDATE on a local primary without waiting. Return None if nothing was done.
 
         Raises CrateError, or StaleRouting if nothing was written.
@@ -49,8 +49,8 @@ class SingleChanges:
         return None if change is None or row_id is None else self._begin(change, row_id, None, context)
 
     def begin_upsert(
-        self, insert: RowInsert, row_id: str, proposed: PlainRow, context: StatementContext
-    ) -> BegunWrite | None:
+        self, insert: RowInsert, row_id: str, proposed: TupleRow, context: StatementContext
+    ) -> PendingWrite | None:
         """Start a single-row INSERT … ON CONFLICT DO UPDATE on a local primary without waiting.
 
         Return None if nothing was done.
@@ -59,35 +59,46 @@ class SingleChanges:
         return self._begin(insert.change, row_id, proposed, context)
 
     def _begin(
-        self, change: RowChange, row_id: str, proposed: PlainRow | None, context: StatementContext
-    ) -> BegunWrite | None:
+        self, change: RowChange, row_id: str, proposed: TupleRow | None, context: StatementContext
+    ) -> PendingWrite | None:
         """Read a row from its local primary and write the changed row, or insert ``proposed`` if it does not exist.
 
         Return None if nothing was done and the general path must run.
         """
         layout, state = change.layout, self._cluster.state
-        place = place_of_id(state, layout.definition, row_id) if layout.partitioned_by else layout.shard_of(row_id)
+        shard_key = (
+            shard_key_of_id(state, layout.definition, row_id) if layout.partitioned_by else layout.shard_of(row_id)
+        )
         try:
-            definition, shard = locate(state, layout.definition, place)
+            definition, shard = resolve_shard_key(state, layout.definition, shard_key)
         except PartitionUnknown:
             return None
-        copy, term = self._router.local_copy(state, definition, shard)
+        copy, term = self._router.local_primary(state, definition, shard)
         if copy is None:
             return None
         (found,) = copy.get((row_id,), ("_seq_no", "_primary_term", *layout.schema.names))
         if found is None and proposed is None:
-            return LoggedRow(self._primary, copy, copy.position, 0, run_again)
+            return PendingLocalWrite(self._primary, copy, copy.position, 0, resolve_as_not_written)
         if found is None:
-            return self._router.log_row(definition, copy, "insert", row_id, proposed, _raced, primary_term=term)
+            return self._router.write_local_row_nowait(
+                definition, copy, "insert", row_id, proposed, _retry_if_rejected, primary_term=term
+            )
         seq_no, seen_term, *before = found
-        changed = change.row(context, before, None if proposed is None else proposed.values)
+        changed = change.apply(context, before, None if proposed is None else proposed.values)
         if changed is None:
             return None
-        return self._router.log_row(
-            definition, copy, "index", row_id, changed, _raced, primary_term=term, expected=(seq_no, seen_term)
+        return self._router.write_local_row_nowait(
+            definition,
+            copy,
+            "index",
+            row_id,
+            changed,
+            _retry_if_rejected,
+            primary_term=term,
+            expected=(seq_no, seen_term),
         )
 
-    def begin_delete(self, plan: DeletePlan, layout: TableLayout, context: StatementContext) -> BegunWrite | None:
+    def begin_delete(self, plan: DeletePlan, layout: TableLayout, context: StatementContext) -> PendingWrite | None:
         """Start a single-row DELETE by key, locally or on another node, without waiting.
 
         Return None if nothing was done.
@@ -99,18 +110,20 @@ class SingleChanges:
         row_id = self._id(plan, context)
         if row_id is None:
             return None
-        return self._router.begin_row(layout.definition, layout.shard_of(row_id), "delete", row_id, None, _deleted)
+        return self._router.write_row_nowait(
+            layout.definition, layout.shard_of(row_id), "delete", row_id, None, _delete_rowcount
+        )
 
     def _id(self, plan: UpdatePlan | DeletePlan, context: StatementContext) -> str | None:
-        return self._key_reads.one_id(plan.find, context)
+        return self._key_reads.single_id(plan.find, context)
 
 
-def _raced(is_refused: bool) -> int | None:
+def _retry_if_rejected(is_refused: bool) -> int | None:
     """Return a row count of 1, or None if a concurrent write caused a rejection and the general path must retry."""
     return None if is_refused else 1
 
 
-def _deleted(is_refused: bool) -> int:
+def _delete_rowcount(is_refused: bool) -> int:
     """Return the row count of a single-row DELETE: 0 if the row was missing, and otherwise 1."""
     return 0 if is_refused else 1
 
@@ -130,5 +143,5 @@ def is_by_one_key(plan: UpdatePlan | DeletePlan) -> bool:
     )
 
 
-def _row_update(plan: UpdatePlan, layout: TableLayout) -> RowChange | None:
-    return row_change(update_changes(plan), layout) if is_by_one_key(plan) else None
+def _compile_row_update(plan: UpdatePlan, layout: TableLayout) -> RowChange | None:
+    return compile_row_change(update_changes(plan), layout) if is_by_one_key(plan) else None

@@ -20,13 +20,19 @@ from cratepy.errors import CheckViolation, CrateError, NotNullViolation, NotUtf8
 from cratepy.execution.engine.engine import Engine
 from cratepy.execution.writes.identity import key_column
 from cratepy.execution.writes.layout import TableLayout
-from cratepy.execution.writes.lengths import is_limited, limited
-from cratepy.execution.writes.row_block import RowBlock, json_texts
+from cratepy.execution.writes.lengths import enforce_length, has_length_limit
+from cratepy.execution.writes.row_block import RowBlock, encode_json_column
 from cratepy.execution.writes.row_expressions import evaluate, is_deterministic
-from cratepy.execution.writes.values import at_rest, by_row, column_of_raw_values, column_of_values, values_of
-from cratepy.functions.casts import plain_text
-from cratepy.functions.evaluate import subexpressions, value_of
-from cratepy.functions.json_documents import document_of
+from cratepy.execution.writes.values import (
+    column_of_raw_values,
+    column_of_values,
+    evaluate_constants,
+    to_storage_array,
+    value_converter,
+)
+from cratepy.functions.casts import format_for_message
+from cratepy.functions.evaluate import evaluate_expression, subexpressions
+from cratepy.functions.json_documents import to_document
 from cratepy.model import compute as pc
 from cratepy.model.arrow import from_arrow
 from cratepy.model.expressions import Column, Expression, Literal, SubqueryValue
@@ -35,7 +41,7 @@ from cratepy.model.relations import Item
 from cratepy.model.schema import ColumnDefinition
 from cratepy.model.subcolumns import split_path
 from cratepy.model.types import BOOLEAN, JSON, DataType, innermost
-from cratepy.model.utf8 import bad_texts, mended
+from cratepy.model.utf8 import escape_invalid_utf8, find_invalid_utf8
 from cratepy.storage.text.fields import refused_rows
 
 #: A single-row step. It modifies the row's values, which are in table column order, and raises ValueError or CrateError
@@ -43,41 +49,41 @@ from cratepy.storage.text.fields import refused_rows
 RowStep: TypeAlias = Callable[[list[Any], StatementContext], None]
 
 
-def is_computed_by_row(expression: Expression, data_type: DataType, columns: Container[int]) -> bool:
+def is_single_row_evaluable(expression: Expression, data_type: DataType, columns: Container[int]) -> bool:
     """Return True if the single-row path can evaluate the expression: it has the given type, reads only ``columns``,
     and has no subquery.
     """
-    return _is_alike(expression.type, data_type) and all(
+    return _is_same_kind(expression.type, data_type) and all(
         part.id in columns if isinstance(part, Column) else not isinstance(part, SubqueryValue)
         for part in subexpressions(expression)
     )
 
 
-def _is_alike(left: DataType, right: DataType) -> bool:
+def _is_same_kind(left: DataType, right: DataType) -> bool:
     """Return True if two types have the same kind at every array level, ignoring lengths, which are checked per row."""
     if left.element is not None and right.element is not None:
-        return _is_alike(left.element, right.element)
+        return _is_same_kind(left.element, right.element)
     return left.kind == right.kind
 
 
-def check_texts(block: RowBlock) -> None:
+def check_utf8(block: RowBlock) -> None:
     """Fail the rows that have a string with invalid UTF-8, and repair the array.
 
     The engine's behaviour on such strings is undefined.
     """
     for oid, array in block.columns.items():
-        bad = bad_texts(array)
+        bad = find_invalid_utf8(array)
         if bad:
             name = block.layout.by_oid[oid].name
             for row, why in bad.items():
                 block.errors.setdefault(row, NotUtf8(f'Column "{name}": {why}'))
-            block.columns[oid] = mended(array)
+            block.columns[oid] = escape_invalid_utf8(array)
 
 
 # --- values that are computed ----------------------------------------------------------------------------------------
 
 
-class NumbersWanted(Exception):
+class SequenceValuesNeeded(Exception):
     """Raised when a block needs more sequence values, with the count per column.
 
     Allocating them may have to wait, which a step cannot do.
@@ -87,20 +93,20 @@ class NumbersWanted(Exception):
         self.counts = counts
 
 
-def add_numbers(block: RowBlock, names: Iterable[str], numbers: Mapping[str, list[int]]) -> None:
+def add_sequence_values(block: RowBlock, names: Iterable[str], numbers: Mapping[str, list[int]]) -> None:
     """Replace the NULLs in the named columns with preallocated sequence values.
 
     Raises SequenceValuesNeeded if there are too few.
     """
     rows = {name: _null_rows(block, block.layout.column(name).oid) for name in names}
     if wanted := {name: len(nulls) for name, nulls in rows.items() if len(nulls) > len(numbers.get(name, ()))}:
-        raise NumbersWanted(wanted)
+        raise SequenceValuesNeeded(wanted)
     for name, nulls in rows.items():
         if nulls:
             column = block.layout.column(name)
             errors: dict[int, CrateError] = {}
             new = column_of_raw_values(numbers[name][: len(nulls)], column.type, errors)
-            block.errors.update({nulls[place]: error for place, error in errors.items()})
+            block.errors.update({nulls[position]: error for position, error in errors.items()})
             given = block.columns.get(column.oid)
             block.columns[column.oid] = new if given is None else pc.replace_with_mask(given, given.is_null(), new)
 
@@ -116,21 +122,21 @@ def add_defaults(block: RowBlock, defaults: Sequence[Item], engine: Engine, cont
         if column.oid in block.columns:
             continue
         if isinstance(item.expression, Literal) or block.count == 1:
-            value = values_of((item.expression,), context)[0]
-            block.columns[column.oid] = _repeated(value, column, block.count)
+            value = evaluate_constants((item.expression,), context)[0]
+            block.columns[column.oid] = _repeat_value(value, column, block.count)
         else:
             computed.append(item)
     for item, array in zip(
         computed, evaluate(engine, tuple(computed), {}, block.count, context, block.errors), strict=True
     ):
         column = layout.column(item.name)
-        block.columns[column.oid] = at_rest(array, column.type)
-    of_parts = [item for item in defaults if item.name not in layout.position_by_name]
-    if of_parts:
-        _add_part_defaults(block, of_parts, engine, context)
+        block.columns[column.oid] = to_storage_array(array, column.type)
+    subcolumn_defaults = [item for item in defaults if item.name not in layout.position_by_name]
+    if subcolumn_defaults:
+        _add_subcolumn_defaults(block, subcolumn_defaults, engine, context)
 
 
-def _add_part_defaults(block: RowBlock, items: Sequence[Item], engine: Engine, context: StatementContext) -> None:
+def _add_subcolumn_defaults(block: RowBlock, items: Sequence[Item], engine: Engine, context: StatementContext) -> None:
     """Set the defaults of sub-columns in non-null objects that omit them."""
     for item in items:
         base, keys = split_path(item.name)
@@ -139,7 +145,7 @@ def _add_part_defaults(block: RowBlock, items: Sequence[Item], engine: Engine, c
         if column is None or array is None or array.null_count == block.count:
             continue
         if isinstance(item.expression, Literal) or block.count == 1:
-            values = values_of((item.expression,), context) * block.count
+            values = evaluate_constants((item.expression,), context) * block.count
         else:
             (computed,) = evaluate(engine, (item,), {}, block.count, context, block.errors)
             values = from_arrow(computed, item.expression.type)
@@ -149,16 +155,16 @@ def _add_part_defaults(block: RowBlock, items: Sequence[Item], engine: Engine, c
                 document = document.setdefault(key, {}) if isinstance(document, dict) else None
             if isinstance(document, dict):
                 document.setdefault(keys[-1], value)
-        block.columns[column.oid] = json_texts(objects)
+        block.columns[column.oid] = encode_json_column(objects)
 
 
-def _repeated(value: Any, column: ColumnDefinition, count: int) -> pa.Array:
+def _repeat_value(value: Any, column: ColumnDefinition, count: int) -> pa.Array:
     """Return a stored array that repeats one SQL value ``count`` times."""
     one = column_of_values([value], column.type)
     return one if count == 1 else one.take(pa.array(np.zeros(count, dtype=np.int64)))
 
 
-def generated_by_row(items: Sequence[Item], given: Set[str], layout: TableLayout) -> RowStep | None:
+def compile_generated_step(items: Sequence[Item], given: Set[str], layout: TableLayout) -> RowStep | None:
     """Compile a single-row step that computes generated columns, or return None if one needs the columnar path.
 
     ``given`` names the columns that already have values, which the step compares with the computed ones.
@@ -166,8 +172,8 @@ def generated_by_row(items: Sequence[Item], given: Set[str], layout: TableLayout
     steps = []
     for item in items:
         column = layout.column(item.name)
-        fit = by_row(column.type)
-        if fit is None or not is_computed_by_row(item.expression, column.type, layout.by_oid):
+        fit = value_converter(column.type)
+        if fit is None or not is_single_row_evaluable(item.expression, column.type, layout.by_oid):
             return None
         is_given = item.name in given
         if not is_given or is_deterministic(item.expression):
@@ -176,12 +182,12 @@ def generated_by_row(items: Sequence[Item], given: Set[str], layout: TableLayout
 
     def generate(row: list[Any], context: StatementContext) -> None:
         named = dict(zip(oids, row, strict=True))
-        for place, expression, fit, is_given in steps:
-            value = value_of(expression, named, context)
+        for position, expression, fit, is_given in steps:
+            value = evaluate_expression(expression, named, context)
             value = None if value is None else fit(value)
-            if is_given and value != row[place]:
+            if is_given and value != row[position]:
                 raise ValueError
-            row[place] = value
+            row[position] = value
 
     return generate
 
@@ -200,7 +206,7 @@ def add_generated(
     arrays = evaluate(engine, tuple(wanted), block.columns, block.count, context, block.errors)
     for item, array in zip(wanted, arrays, strict=True):
         column = layout.column(item.name)
-        computed = at_rest(array, column.type)
+        computed = to_storage_array(array, column.type)
         if item.name in given:
             _compare_generated(block, column, block.columns[column.oid], computed)
         block.columns[column.oid] = computed
@@ -215,8 +221,8 @@ def _compare_generated(block: RowBlock, column: ColumnDefinition, given: pa.Arra
     for row, (left, right) in enumerate(zip(given_values, computed_values, strict=True)):
         if left != right and row not in absent and not (left != left and right != right):
             message = (
-                f"Given value {plain_text(left)} for generated column {column.name} does not match calculation "
-                f"{column.generated_shown or column.generated_sql} = {plain_text(right)}"
+                f"Given value {format_for_message(left)} for generated column {column.name} does not match calculation "
+                f"{column.generated_shown or column.generated_sql} = {format_for_message(right)}"
             )
             block.errors.setdefault(row, SQLParseError(message))
 
@@ -224,16 +230,16 @@ def _compare_generated(block: RowBlock, column: ColumnDefinition, given: pa.Arra
 # --- constraints -----------------------------------------------------------------------------------------------------
 
 
-def required_by_row(layout: TableLayout) -> tuple[int, ...]:
+def required_positions(layout: TableLayout) -> tuple[int, ...]:
     """Return the indexes of the columns that must not be NULL: the primary key and the NOT NULL columns."""
-    return *layout.key_places, *(layout.position_by_name[column.name] for column in layout.required)
+    return *layout.key_positions, *(layout.position_by_name[column.name] for column in layout.required)
 
 
 def check_key(block: RowBlock) -> None:
     """Fail each row that has a NULL in its primary key."""
     layout = block.layout
     for oid, leaf in zip(layout.key, layout.key_leaves, strict=True):
-        for row in _rows_without(key_column(block, oid, leaf), block.count):
+        for row in _null_indexes(key_column(block, oid, leaf), block.count):
             block.errors.setdefault(row, NotNullViolation("A primary key value must not be NULL"))
 
 
@@ -246,8 +252,8 @@ def check_columns(block: RowBlock) -> None:
             block.errors.setdefault(row, NotNullViolation(f'"{column.name}" must not be null'))
     for oid, array in block.columns.items():
         column = block.layout.by_oid[oid]
-        if is_limited(column):
-            block.columns[oid] = limited(array, column, block.errors)
+        if has_length_limit(column):
+            block.columns[oid] = enforce_length(array, column, block.errors)
         if innermost(column.type) == JSON:
             _check_json(block, array, column.type)
     if block.layout.has_costly_analyzers:
@@ -258,16 +264,16 @@ def check_columns(block: RowBlock) -> None:
 def _check_json(block: RowBlock, array: pa.Array, data_type: DataType) -> None:
     for row, value in enumerate(from_arrow(array, data_type)):
         try:
-            document_of(value, data_type)
+            to_document(value, data_type)
         except CrateError as error:
             block.errors.setdefault(row, error)
 
 
 def _null_rows(block: RowBlock, oid: int) -> Sequence[int]:
-    return _rows_without(block.columns.get(oid), block.count)
+    return _null_indexes(block.columns.get(oid), block.count)
 
 
-def _rows_without(array: pa.Array | None, count: int) -> Sequence[int]:
+def _null_indexes(array: pa.Array | None, count: int) -> Sequence[int]:
     """Return the indexes of an array's NULLs, or all ``count`` indexes if the array is None."""
     if array is None:
         return range(count)
@@ -277,18 +283,18 @@ def _rows_without(array: pa.Array | None, count: int) -> Sequence[int]:
     return rows
 
 
-def checks_by_row(checks: Sequence[Item], layout: TableLayout) -> RowStep | None:
+def compile_check_step(checks: Sequence[Item], layout: TableLayout) -> RowStep | None:
     """Compile a single-row step that raises ValueError if a CHECK constraint is false.
 
     Return None if one needs the columnar path.
     """
-    if not all(is_computed_by_row(item.expression, BOOLEAN, layout.by_oid) for item in checks):
+    if not all(is_single_row_evaluable(item.expression, BOOLEAN, layout.by_oid) for item in checks):
         return None
     oids = tuple(layout.by_oid)
 
     def check(row: list[Any], context: StatementContext) -> None:
         named = dict(zip(oids, row, strict=True))
-        if any(value_of(item.expression, named, context) is False for item in checks):
+        if any(evaluate_expression(item.expression, named, context) is False for item in checks):
             raise ValueError
 
     return check
@@ -323,7 +329,7 @@ def run_checks(
                 values = [_value(block, column, row) for column in shown]
                 block.errors[row] = CheckViolation(
                     f"Failed CONSTRAINT {item.name} CHECK ({texts.get(item.name, item.name)}) "
-                    f"for values: {plain_text(values)}"
+                    f"for values: {format_for_message(values)}"
                 )
 
 

@@ -31,17 +31,17 @@ from cratepy.cluster.service import ClusterService
 from cratepy.errors import CrateError, OutcomeUnknown, ShardUnavailable, StaleRouting, VersionConflict
 from cratepy.execution.access.row_reader import Row, RowReader
 from cratepy.execution.engine.engine import Engine
-from cratepy.execution.writes.assignments import changed_rows
+from cratepy.execution.writes.assignments import apply_changes
 from cratepy.execution.writes.column_changes import column_conflict
 from cratepy.execution.writes.conflicts import ConflictCounts
-from cratepy.execution.writes.growth import SchemaGrowth, definition_of, has_older_nodes
-from cratepy.execution.writes.layout import Layouts, TableLayout
+from cratepy.execution.writes.growth import SchemaEvolution, definition_of, has_older_nodes
+from cratepy.execution.writes.layout import LayoutCache, TableLayout
 from cratepy.execution.writes.parts import RowWrites
 from cratepy.execution.writes.program import Changes
 from cratepy.execution.writes.returning import WrittenRows
 from cratepy.execution.writes.router import WriteRouter
 from cratepy.execution.writes.row_block import TargetValues
-from cratepy.execution.writes.row_expressions import columns_of, computed, evaluate
+from cratepy.execution.writes.row_expressions import compute_inline_or_in_thread, evaluate, referenced_columns
 from cratepy.execution.writes.values import column_of_values
 from cratepy.model.plan import StatementContext
 from cratepy.model.relations import Item
@@ -107,17 +107,17 @@ class ReadRows:
     counts: list[int]
     columns: dict[int, pa.Array]
 
-    def kept(self, keep: list[int]) -> ReadRows:
+    def take(self, keep: list[int]) -> ReadRows:
         """Return only the rows at the given indexes."""
         if len(keep) == len(self.positions):
             return self
-        places = pa.array(keep, type=pa.int64())
+        indexes = pa.array(keep, type=pa.int64())
         return ReadRows(
             layout=self.layout,
             positions=[self.positions[i] for i in keep],
             versions=[self.versions[i] for i in keep],
             counts=[self.counts[i] for i in keep],
-            columns={oid: array.take(places) for oid, array in self.columns.items()},
+            columns={oid: array.take(indexes) for oid, array in self.columns.items()},
         )
 
 
@@ -131,8 +131,8 @@ class Updater:
         engine: Engine,
         router: WriteRouter,
         reader: RowReader,
-        layouts: Layouts,
-        growth: SchemaGrowth,
+        layouts: LayoutCache,
+        growth: SchemaEvolution,
         conflicts: ConflictCounts,
     ) -> None:
         self._cluster = cluster
@@ -161,7 +161,7 @@ class Updater:
         that must not be changed. With ``stops_at_error``, no row after the first failure is changed.
         """
         outcome = UpdateOutcome(errors=dict(refused or {}))
-        async with self.settled(candidates, outcome):
+        async with self.ensure_reads_durable(candidates, outcome):
             pending = [position for position in range(len(candidates.ids)) if position not in outcome.errors]
             others = {-oid: array for oid, array in (proposed or {}).items()} | dict(candidates.computed)
             stuck_rounds = 0
@@ -169,35 +169,37 @@ class Updater:
                 if stops_at_error and outcome.errors:
                     first_error = min(outcome.errors)
                     pending = [position for position in pending if position < first_error]
-                now, pending = _first_of_each(pending, candidates.ids, keeps_order=stops_at_error)
+                now, pending = _split_first_occurrences(pending, candidates.ids, keeps_order=stops_at_error)
                 found = await self.read_rows(candidates, now, outcome)
                 layout = found.layout
                 if (conflict := changes.find_conflict(layout)) is not None:
                     outcome.errors.update(dict.fromkeys((*found.positions, *pending), conflict))
                     break
-                found = await computed(context, self.still_wanted, candidates, found, context)
+                found = await compute_inline_or_in_thread(
+                    context, self.filter_still_matching, candidates, found, context
+                )
                 if changes.condition is not None and found.positions:
-                    found = await computed(
-                        context, self._satisfying, changes.condition, found, others, context, outcome
+                    found = await compute_inline_or_in_thread(
+                        context, self._filter_by_condition, changes.condition, found, others, context, outcome
                     )
                 if not found.positions:
                     continue
-                block, grown = await computed(
+                block, grown = await compute_inline_or_in_thread(
                     context,
-                    partial(changed_rows, has_older_nodes=has_older_nodes(self._cluster)),
+                    partial(apply_changes, has_older_nodes=has_older_nodes(self._cluster)),
                     layout,
                     found.columns,
                     len(found.positions),
                     changes,
                     self._engine,
                     context,
-                    _taken(others, found.positions),
+                    _take_columns(others, found.positions),
                     None if assigned is None else [_take_rows(values, found.positions) for values in assigned],
                 )
                 if grown:
-                    await self._growth.grow(layout.definition, grown, block.large_integers)
+                    await self._growth.evolve(layout.definition, grown, block.large_integers)
                     pending = now + pending
-                    stuck_rounds = _counted(stuck_rounds, limits.DYNAMIC_ROUNDS_MAX)
+                    stuck_rounds = _count_retry(stuck_rounds, limits.DYNAMIC_ROUNDS_MAX)
                     continue
                 for row, error in block.errors.items():
                     outcome.errors[found.positions[row]] = error
@@ -210,20 +212,20 @@ class Updater:
                     continue
                 batch = block.batch()
                 if good is not None:
-                    batch, found = batch.take(pa.array(good)), found.kept(keep)
+                    batch, found = batch.take(pa.array(good)), found.take(keep)
                 conflicts = await self._write(candidates, found, batch, outcome, wants_rows=wants_rows)
                 if block.conflicts:
                     written = {row for row, at in zip(keep, found.positions, strict=True) if at in outcome.written}
                     self._conflict_counts.add(block, set(range(block.count)) - written)
                 stuck_rounds = (
-                    0 if len(conflicts) < len(keep) else _counted(stuck_rounds, limits.WRITE_CONFLICT_ROUNDS_MAX)
+                    0 if len(conflicts) < len(keep) else _count_retry(stuck_rounds, limits.WRITE_CONFLICT_ROUNDS_MAX)
                 )
                 if not candidates.is_pinned:
                     pending = sorted(conflicts + pending)
         return outcome
 
     @asynccontextmanager
-    async def settled(self, candidates: Candidates, outcome: UpdateOutcome) -> AsyncIterator[None]:
+    async def ensure_reads_durable(self, candidates: Candidates, outcome: UpdateOutcome) -> AsyncIterator[None]:
         """On leaving the block, wait until the rows that were read but not written are durable in the state that was
         read.
 
@@ -233,11 +235,11 @@ class Updater:
         try:
             yield
         except Exception:
-            await self._settle(candidates, outcome)
+            await self._wait_reads_durable(candidates, outcome)
             raise
-        await self._settle(candidates, outcome)
+        await self._wait_reads_durable(candidates, outcome)
 
-    async def _settle(self, candidates: Candidates, outcome: UpdateOutcome) -> None:
+    async def _wait_reads_durable(self, candidates: Candidates, outcome: UpdateOutcome) -> None:
         """Wait until the state of the rows that were read but not written is durable."""
         unknown = {position for position, error in outcome.errors.items() if isinstance(error, OutcomeUnknown)}
         rest = sorted(outcome.read - outcome.written - unknown)
@@ -245,7 +247,7 @@ class Updater:
             return
         ids, shards = candidates.ids, candidates.shards
         try:
-            await self._reader.settle(candidates.definition, [ids[i] for i in rest], [shards[i] for i in rest])
+            await self._reader.wait_durable(candidates.definition, [ids[i] for i in rest], [shards[i] for i in rest])
         except CrateError as error:
             if outcome.written or unknown:
                 # Any other error would imply that nothing was changed.
@@ -322,7 +324,7 @@ class Updater:
             newest = msgspec.structs.replace(newest, uuid=definition.uuid)
         return self._layouts.of(newest)
 
-    def still_wanted(self, candidates: Candidates, found: ReadRows, context: StatementContext) -> ReadRows:
+    def filter_still_matching(self, candidates: Candidates, found: ReadRows, context: StatementContext) -> ReadRows:
         """Filter out the rows that changed since the search and no longer match the statement's WHERE or expected
         version.
         """
@@ -338,20 +340,20 @@ class Updater:
             return found
         if candidates.is_pinned:
             dropped = set(changed)
-            return found.kept([i for i in range(len(found.positions)) if i not in dropped])
+            return found.take([i for i in range(len(found.positions)) if i not in dropped])
         recheck = candidates.recheck
         if recheck is None:
             return found
-        places = pa.array(changed, type=pa.int64())
-        columns = _recheck_columns(recheck, found, places)
+        indexes = pa.array(changed, type=pa.int64())
+        columns = _recheck_columns(recheck, found, indexes)
         errors: dict[int, CrateError] = {}
         (holds,) = evaluate(self._engine, (recheck.condition,), columns, len(changed), context, errors)
         if errors:
             raise errors[min(errors)]
         dropped = {i for i, is_true in zip(changed, holds.to_pylist(), strict=True) if is_true is not True}
-        return found.kept([i for i in range(len(found.positions)) if i not in dropped])
+        return found.take([i for i in range(len(found.positions)) if i not in dropped])
 
-    def _satisfying(
+    def _filter_by_condition(
         self,
         condition: Item,
         found: ReadRows,
@@ -361,10 +363,10 @@ class Updater:
     ) -> ReadRows:
         """Return the rows for which the ON CONFLICT condition is true, recording evaluation errors in the outcome."""
         errors: dict[int, CrateError] = {}
-        columns = found.columns | _taken(others, found.positions)
+        columns = found.columns | _take_columns(others, found.positions)
         (holds,) = evaluate(self._engine, (condition,), columns, len(found.positions), context, errors)
         outcome.errors.update({found.positions[row]: error for row, error in errors.items()})
-        return found.kept([row for row, is_true in enumerate(holds.to_pylist()) if is_true])
+        return found.take([row for row, is_true in enumerate(holds.to_pylist()) if is_true])
 
     async def _write(
         self,
@@ -403,31 +405,33 @@ class Updater:
         return [positions[i] for i in sorted(report.refused)]
 
 
-def _recheck_columns(recheck: Recheck, found: ReadRows, places: pa.Array) -> dict[int, pa.Array]:
+def _recheck_columns(recheck: Recheck, found: ReadRows, indexes: pa.Array) -> dict[int, pa.Array]:
     """Return the columns and sub-columns that the WHERE names. Raises VersionConflict if one has been dropped."""
-    columns = {key: found.columns[oid].take(places) for key, oid in recheck.oids.items() if oid in found.columns}
+    columns = {key: found.columns[oid].take(indexes) for key, oid in recheck.oids.items() if oid in found.columns}
     if recheck.leaves:
         known = {leaf.source: (column.oid, leaf) for column in found.layout.columns for leaf in subcolumns_of(column)}
         for key, source in recheck.leaves.items():
             if source in known:
                 oid, leaf = known[source]
-                columns[key] = shred(found.columns[oid].take(places), [leaf])[0]
-    for key, column in columns_of((recheck.condition,)).items():
+                columns[key] = shred(found.columns[oid].take(indexes), [leaf])[0]
+    for key, column in referenced_columns((recheck.condition,)).items():
         if key not in columns:
             raise column_conflict(column.name, "was dropped")
     return columns
 
 
-def _taken(columns: Mapping[int, pa.Array], positions: list[int]) -> dict[int, pa.Array]:
-    places = pa.array(positions, type=pa.int64())
-    return {key: array.take(places) for key, array in columns.items()}
+def _take_columns(columns: Mapping[int, pa.Array], positions: list[int]) -> dict[int, pa.Array]:
+    indexes = pa.array(positions, type=pa.int64())
+    return {key: array.take(indexes) for key, array in columns.items()}
 
 
 def _take_rows(values: TargetValues, positions: list[int]) -> TargetValues:
     return [values[row] for row in positions] if isinstance(values, list) else values.take(pa.array(positions))
 
 
-def _first_of_each(pending: list[int], ids: Sequence[str], *, keeps_order: bool) -> tuple[list[int], list[int]]:
+def _split_first_occurrences(
+    pending: list[int], ids: Sequence[str], *, keeps_order: bool
+) -> tuple[list[int], list[int]]:
     """Split the pending positions into the first occurrence of each id and the rest.
 
     With ``keeps_order``, the first list ends at the first repeated id, so that all of it precedes the rest.
@@ -447,7 +451,7 @@ def _first_of_each(pending: list[int], ids: Sequence[str], *, keeps_order: bool)
     return first, rest
 
 
-def _counted(rounds: int, bound: int) -> int:
+def _count_retry(rounds: int, bound: int) -> int:
     """Return ``rounds`` plus one, or raise VersionConflict if that reaches ``bound``."""
     if rounds + 1 >= bound:
         raise VersionConflict(f"Rows changed by other writers in each of {bound} attempts")

@@ -20,9 +20,9 @@ import numpy as np
 import pyarrow as pa
 
 from cratepy.errors import ConversionError, CrateError, ValueConversionError
-from cratepy.execution.engine.constants import constant_values
-from cratepy.execution.writes.lengths import character_by_row, text_by_row
-from cratepy.functions.casts import convert, plain_text
+from cratepy.execution.engine.constants import compute_constants
+from cratepy.execution.writes.lengths import make_character_padder, make_text_checker
+from cratepy.functions.casts import convert, format_for_message
 from cratepy.functions.values import DAY_MS, INTEGER_RANGES, checked_date
 from cratepy.model import compute as pc
 from cratepy.model.arrow import from_arrow, stored_type, to_arrow
@@ -49,7 +49,7 @@ from cratepy.model.types import (
 
 #: Converts a non-null SQL value to the value that a column stores. It raises a Python, Arrow or CrateError exception if
 #: the value needs the columnar path.
-ByRow: TypeAlias = Callable[[Any], Any]
+ValueConverter: TypeAlias = Callable[[Any], Any]
 
 _NONE: Final[type] = type(None)
 _INTEGERS: Final[frozenset[type]] = frozenset[type]({int, _NONE})
@@ -80,16 +80,16 @@ _ARROW_ERRORS: Final = (pa.ArrowInvalid, pa.ArrowTypeError, pa.ArrowNotImplement
 # --- one value -------------------------------------------------------------------------------------------------------
 
 
-def values_of(expressions: Sequence[Expression], context: StatementContext) -> list[Any]:
+def evaluate_constants(expressions: Sequence[Expression], context: StatementContext) -> list[Any]:
     """Evaluate constant expressions to SQL values, converting parameters to their declared types."""
     try:
-        values = constant_values(expressions, context)
+        values = compute_constants(expressions, context)
     except ValueConversionError as error:
         # Report the error of a constant, whatever types the client's parameters have.
         raise ConversionError(error.message) from error
-    for place, expression in enumerate(expressions):
-        if isinstance(expression, Parameter) and type(values[place]) not in exact_types(expression.type.kind):
-            values[place] = convert_raw(values[place], expression.type)
+    for index, expression in enumerate(expressions):
+        if isinstance(expression, Parameter) and type(values[index]) not in exact_types(expression.type.kind):
+            values[index] = convert_raw(values[index], expression.type)
     return values
 
 
@@ -144,7 +144,7 @@ def convert_raw(value: Any, data_type: DataType) -> Any:
         raise ConversionError(error.message) from error
     except (KeyError, TypeError, AttributeError, ValueError) as error:
         # A pair of types for which there is no cast at all.
-        raise ConversionError(f"Cannot cast value `{plain_text(value)}` to type `{data_type.name}`") from error
+        raise ConversionError(f"Cannot cast value `{format_for_message(value)}` to type `{data_type.name}`") from error
 
 
 def _without_bit_quotes(value: Any) -> Any:
@@ -179,40 +179,40 @@ def raw_type(value: Any) -> DataType:
             raise ConversionError(f"Cannot detect the type of the value: {value!r}")
 
 
-def by_row(data_type: DataType) -> ByRow | None:
+def value_converter(data_type: DataType) -> ValueConverter | None:
     """Return a function that converts one SQL value to the value that a column of this type would store.
 
     Return None if the type is supported only on the columnar path.
     """
     kind, element = data_type.kind, data_type.element
     if kind == "date":
-        return _date
+        return _convert_date
     if kind in INTEGER_RANGES and kind in _EXACT:
-        return partial(_whole, *INTEGER_RANGES[kind])
+        return partial(_check_integer, *INTEGER_RANGES[kind])
     if kind in ("text", "ip", "jsonb") or kind in ORDERED_AS_TEXT or data_type.named is not None:
-        return text_by_row(data_type.length)
+        return make_text_checker(data_type.length)
     if kind == "numeric" and data_type.scale is not None:
-        return partial(_decimal, data_type)
+        return partial(_convert_decimal, data_type)
     if kind == "array" and element is not None and element.kind in _ELEMENTS:
-        each = by_row(element)
-        return None if each is None else partial(_array, each)
+        each = value_converter(element)
+        return None if each is None else partial(_convert_array, each)
     if kind == "float_vector":
-        return partial(_numbers, _real, data_type.length)
-    return _BY_ROW.get(kind) if kind != "character" else character_by_row(data_type.length)
+        return partial(_convert_number_list, _convert_real, data_type.length)
+    return _VALUE_CONVERTERS.get(kind) if kind != "character" else make_character_padder(data_type.length)
 
 
-def _whole(low: int, high: int, value: Any) -> int:
+def _check_integer(low: int, high: int, value: Any) -> int:
     """Return the value if it is an int from ``low`` to ``high``, and raise ValueError otherwise."""
     if type(value) is not int or not low <= value <= high:
         raise ValueError
     return value
 
 
-def _date(value: Any) -> int:
-    return checked_date(_whole(*INTEGER_RANGES["date"], value) // DAY_MS * DAY_MS)
+def _convert_date(value: Any) -> int:
+    return checked_date(_check_integer(*INTEGER_RANGES["date"], value) // DAY_MS * DAY_MS)
 
 
-def _double(value: Any) -> float:
+def _convert_double(value: Any) -> float:
     if type(value) is float:
         return value
     if type(value) is not int:
@@ -220,28 +220,28 @@ def _double(value: Any) -> float:
     return float(value)
 
 
-def _real(value: Any) -> float:
-    single: float = _SINGLE.unpack(_SINGLE.pack(_double(value)))[0]
+def _convert_real(value: Any) -> float:
+    single: float = _SINGLE.unpack(_SINGLE.pack(_convert_double(value)))[0]
     return single
 
 
-def _boolean(value: Any) -> bool:
+def _check_boolean(value: Any) -> bool:
     if type(value) is not bool:
         raise ValueError
     return value
 
 
-def _decimal(data_type: DataType, value: Any) -> Any:
-    return from_arrow(to_arrow([value], data_type, at_rest=True), data_type)[0]
+def _convert_decimal(data_type: DataType, value: Any) -> Any:
+    return from_arrow(to_arrow([value], data_type, for_storage=True), data_type)[0]
 
 
-def _array(each: ByRow, value: Any) -> list[Any]:
+def _convert_array(each: ValueConverter, value: Any) -> list[Any]:
     if type(value) is not list:
         raise ValueError
     return [None if item is None else each(item) for item in value]
 
 
-def _numbers(each: ByRow, length: int | None, value: Any) -> list[float]:
+def _convert_number_list(each: ValueConverter, length: int | None, value: Any) -> list[float]:
     """Convert a list of exactly ``length`` numbers (any length if None) with ``each``.
 
     Raises ValueError for anything else.
@@ -251,11 +251,11 @@ def _numbers(each: ByRow, length: int | None, value: Any) -> list[float]:
     return [each(item) for item in value]
 
 
-_BY_ROW: Final[dict[str, ByRow]] = {
-    "boolean": _boolean,
-    "real": _real,
-    "double precision": _double,
-    "geo_point": partial(_numbers, _double, 2),
+_VALUE_CONVERTERS: Final[dict[str, ValueConverter]] = {
+    "boolean": _check_boolean,
+    "real": _convert_real,
+    "double precision": _convert_double,
+    "geo_point": partial(_convert_number_list, _convert_double, 2),
 }
 
 
@@ -268,7 +268,7 @@ def column_of_values(values: list[Any], data_type: DataType) -> pa.Array:
     Raises ConversionError if one does not fit after all.
     """
     try:
-        return to_arrow(values, data_type, at_rest=True)
+        return to_arrow(values, data_type, for_storage=True)
     except _ARROW_ERRORS as error:
         raise ConversionError(f"Cannot convert a value to type `{data_type.name}`: {error}") from error
 
@@ -279,7 +279,7 @@ def column_of_raw_values(values: ParameterColumn, data_type: DataType, errors: d
     Rows that cannot be converted are NULL and are added to ``errors``.
     """
     if isinstance(values, np.ndarray):
-        numbers = _of_numbers(values, data_type)
+        numbers = _from_numpy(values, data_type)
         if numbers is not None:
             return numbers
         values = values.tolist()
@@ -288,7 +288,7 @@ def column_of_raw_values(values: ParameterColumn, data_type: DataType, errors: d
             return values
         values = values.to_pylist()
     values = values if isinstance(values, list) else list(values)
-    array = _as_they_are(values, data_type)
+    array = _convert_directly(values, data_type)
     if array is not None:
         return array
     converted: list[Any] = []
@@ -299,12 +299,12 @@ def column_of_raw_values(values: ParameterColumn, data_type: DataType, errors: d
             errors.setdefault(row, error)
             converted.append(None)
     try:
-        return to_arrow(converted, data_type, at_rest=True)
+        return to_arrow(converted, data_type, for_storage=True)
     except _ARROW_ERRORS:
-        return _one_by_one(converted, data_type, errors)
+        return _build_isolating_errors(converted, data_type, errors)
 
 
-def _of_numbers(values: np.ndarray, data_type: DataType) -> pa.Array | None:
+def _from_numpy(values: np.ndarray, data_type: DataType) -> pa.Array | None:
     """Convert a NumPy array to a stored array in one step. Return None if its values must be converted individually."""
     of, kind = values.dtype.kind, data_type.kind
     if of == "i" and data_type.is_timestamp:
@@ -321,7 +321,7 @@ def _of_numbers(values: np.ndarray, data_type: DataType) -> pa.Array | None:
         return None
 
 
-def _as_they_are(values: list[Any], data_type: DataType) -> pa.Array | None:
+def _convert_directly(values: list[Any], data_type: DataType) -> pa.Array | None:
     """Build a stored array directly if the values need no conversion, or one that Arrow does as CrateDB does.
 
     Otherwise return None.
@@ -339,20 +339,20 @@ def _as_they_are(values: list[Any], data_type: DataType) -> pa.Array | None:
                 return None
             if not {type(element) for value in values if value is not None for element in value} <= exact:
                 return None
-            return to_arrow(values, data_type, at_rest=True)
+            return to_arrow(values, data_type, for_storage=True)
         if exact is not None and types <= exact:
-            array = to_arrow(values, data_type, at_rest=True)
+            array = to_arrow(values, data_type, for_storage=True)
             if kind == "real" and pc.any(pc.is_inf(array)).as_py():
                 return None
             return array
         if data_type.is_timestamp and types <= _TEXTS:
-            return text_column(pa.array(values, type=pa.string()), data_type)
+            return cast_string_array(pa.array(values, type=pa.string()), data_type)
     except _ARROW_ERRORS:
         return None
     return None
 
 
-def text_column(array: pa.Array, data_type: DataType) -> pa.Array | None:
+def cast_string_array(array: pa.Array, data_type: DataType) -> pa.Array | None:
     """Cast a string array to a type with Arrow.
 
     Return None if Arrow's rules differ from CrateDB's or a value does not fit.
@@ -362,7 +362,7 @@ def text_column(array: pa.Array, data_type: DataType) -> pa.Array | None:
         if kind == "text":
             return array
         if data_type.is_timestamp:
-            return _timestamps(array, data_type)
+            return _parse_timestamps(array, data_type)
         if data_type.is_integer or kind in ("real", "double precision"):
             # Arrow rejects spaces, signs and unknown words. The values are then converted individually.
             return _cast(array, stored_type(data_type))
@@ -384,7 +384,7 @@ _TRIED_FIRST: Final = 16
 _NO_TIMESTAMP: Final = r"[T ](?:\d{1,2}(?:[Zz+-].*)?|.*[+-](?:18:?(?:0[1-9]|[1-5]\d)|19|2\d)(?::?\d\d)?)$"
 
 
-def _timestamps(array: pa.Array, data_type: DataType) -> pa.Array:
+def _parse_timestamps(array: pa.Array, data_type: DataType) -> pa.Array:
     """Parse strings as timestamps with Arrow. Raises ArrowInvalid if they must be converted individually."""
     if pc.any(pc.match_substring_regex(array, _NO_TIMESTAMP)).as_py():
         raise pa.ArrowInvalid("a timestamp string needs individual conversion")
@@ -401,7 +401,7 @@ def _timestamps(array: pa.Array, data_type: DataType) -> pa.Array:
         return _cast(array, pa.timestamp("ms", tz="UTC")).cast(pa.timestamp("ms"))
 
 
-def _one_by_one(values: list[Any], data_type: DataType, errors: dict[int, CrateError]) -> pa.Array:
+def _build_isolating_errors(values: list[Any], data_type: DataType, errors: dict[int, CrateError]) -> pa.Array:
     """Build a stored array after testing each value alone.
 
     Values that Arrow rejects become NULL and are added to ``errors``.
@@ -409,16 +409,16 @@ def _one_by_one(values: list[Any], data_type: DataType, errors: dict[int, CrateE
     kept = list(values)
     for row, value in enumerate(values):
         try:
-            to_arrow([value], data_type, at_rest=True)
+            to_arrow([value], data_type, for_storage=True)
         except _ARROW_ERRORS:
             errors.setdefault(
-                row, ConversionError(f"Cannot cast value `{plain_text(value)}` to type `{data_type.name}`")
+                row, ConversionError(f"Cannot cast value `{format_for_message(value)}` to type `{data_type.name}`")
             )
             kept[row] = None
-    return to_arrow(kept, data_type, at_rest=True)
+    return to_arrow(kept, data_type, for_storage=True)
 
 
-def at_rest(array: pa.Array, data_type: DataType) -> pa.Array:
+def to_storage_array(array: pa.Array, data_type: DataType) -> pa.Array:
     """Cast an array from the execution representation of a type to its storage representation."""
     wanted = stored_type(data_type)
     return array if array.type == wanted else array.cast(wanted)

@@ -33,22 +33,22 @@ from cratepy.errors import (
 )
 from cratepy.execution.access.key_reads import KeyReads
 from cratepy.execution.access.primary_routing import newer_than
-from cratepy.execution.access.routing_waits import wait_routing
+from cratepy.execution.access.routing_waits import wait_for_routing
 from cratepy.execution.access.row_reader import RowReader
 from cratepy.execution.cpu import Workers
 from cratepy.execution.durability import Durability
 from cratepy.execution.engine.engine import Engine
 from cratepy.execution.files.progress import CopyProgress
-from cratepy.execution.outside import Outside
+from cratepy.execution.outside import ExternalAccessPolicy
 from cratepy.execution.results import BulkItem, Result
 from cratepy.execution.sequences import Sequences
-from cratepy.execution.writes.begun import BegunWrite
+from cratepy.execution.writes.begun import PendingWrite
 from cratepy.execution.writes.block_writer import BlockWriter
-from cratepy.execution.writes.changes import Changer
+from cratepy.execution.writes.changes import UpdateDeleteExecutor
 from cratepy.execution.writes.conflicts import ConflictCounts
-from cratepy.execution.writes.growth import SchemaGrowth
-from cratepy.execution.writes.inserts import Inserter, RunQuery
-from cratepy.execution.writes.layout import Layouts
+from cratepy.execution.writes.growth import SchemaEvolution
+from cratepy.execution.writes.inserts import InsertExecutor, RunQuery
+from cratepy.execution.writes.layout import LayoutCache
 from cratepy.execution.writes.primary import PrimaryWriter
 from cratepy.execution.writes.remote import RemoteWrites
 from cratepy.execution.writes.requests import (
@@ -63,7 +63,7 @@ from cratepy.execution.writes.requests import (
     ShardWrite,
 )
 from cratepy.execution.writes.router import WriteRouter
-from cratepy.execution.writes.single_changes import SingleChanges
+from cratepy.execution.writes.single_changes import SingleRowChanges
 from cratepy.execution.writes.updater import Updater
 from cratepy.model.partitions import tables_with_shards
 from cratepy.model.plan import (
@@ -81,7 +81,7 @@ from cratepy.storage.shard import Shard
 from cratepy.storage.store import ShardStore
 
 if TYPE_CHECKING:
-    from cratepy.execution.files.copy_from import Copier
+    from cratepy.execution.files.copy_from import CopyFromExecutor
 
 #: Asks a node to perform an action on shards, and returns the shards that it does not have.
 _Ask = Callable[[str, list[tuple[str, int]]], Awaitable[list[tuple[str, int]]]]
@@ -101,7 +101,7 @@ class WriteService:
         transport: Transport | None = None,
         clock: Clock | None = None,
         sequences: Sequences | None = None,
-        outside: Outside | None = None,
+        outside: ExternalAccessPolicy | None = None,
     ) -> None:
         clock = SystemClock() if clock is None else clock
         self._cluster = cluster
@@ -112,13 +112,13 @@ class WriteService:
         #: OPTIMIZE rewrites whole shards, so it runs on one at a time, with its own limiter so as not to delay
         #: refreshes.
         self._optimizing = trio.CapacityLimiter(1)
-        layouts = Layouts()
+        layouts = LayoutCache()
         self._durability = Durability(store)
         reader = RowReader(cluster=cluster, store=store, durability=self._durability)
         self._primary = PrimaryWriter(store=store, durability=self._durability)
         self._remote = RemoteWrites(cluster=cluster, store=store, primary=self._primary, clock=clock)
         router = WriteRouter(cluster=cluster, primary=self._primary, clock=clock)
-        self._growth = SchemaGrowth(cluster=cluster, store=store, transport=self._transport)
+        self._growth = SchemaEvolution(cluster=cluster, store=store, transport=self._transport)
         self.conflicts = ConflictCounts(cluster, clock)
         updater = Updater(
             cluster=cluster,
@@ -141,8 +141,8 @@ class WriteService:
             sequences=sequences,
         )
         key_reads = KeyReads(cluster=cluster, store=store, engine=engine, workers=Workers())
-        singles = SingleChanges(cluster=cluster, router=router, primary=self._primary, key_reads=key_reads)
-        self._inserter = Inserter(
+        singles = SingleRowChanges(cluster=cluster, router=router, primary=self._primary, key_reads=key_reads)
+        self._inserter = InsertExecutor(
             cluster=cluster,
             engine=engine,
             router=router,
@@ -152,7 +152,7 @@ class WriteService:
             reader=reader,
             changes=singles,
         )
-        self._changer = Changer(
+        self._update_delete = UpdateDeleteExecutor(
             cluster=cluster,
             engine=engine,
             router=router,
@@ -164,8 +164,8 @@ class WriteService:
             singles=singles,
         )
         self._blocks = blocks
-        self._outside = outside or Outside()
-        self._copier: Copier | None = None
+        self._outside = outside or ExternalAccessPolicy()
+        self._copier: CopyFromExecutor | None = None
 
     def register(self) -> None:
         """Register the handlers for other nodes' write, refresh and optimize requests.
@@ -183,7 +183,9 @@ class WriteService:
         """Execute an INSERT, and return the number of rows written or the rows of RETURNING."""
         return await self._inserter.insert(plan, context)
 
-    def begin(self, plan: InsertPlan | UpdatePlan | DeletePlan, context: StatementContext) -> BegunWrite | None:
+    def write_nowait(
+        self, plan: InsertPlan | UpdatePlan | DeletePlan, context: StatementContext
+    ) -> PendingWrite | None:
         """Start a single-row INSERT, UPDATE or DELETE without waiting. Return None if nothing was done and it needs a
         task.
 
@@ -193,26 +195,26 @@ class WriteService:
             case InsertPlan():
                 return self._inserter.insert_nowait(plan, context)
             case UpdatePlan():
-                return self._changer.update_nowait(plan, context)
+                return self._update_delete.update_nowait(plan, context)
             case DeletePlan():
-                return self._changer.delete_nowait(plan, context)
+                return self._update_delete.delete_nowait(plan, context)
             case _:
                 assert_never(plan)
 
     async def update(self, plan: UpdatePlan, context: StatementContext) -> Result:
         """Execute an UPDATE, and return the number of changed rows or the rows of RETURNING."""
-        return await self._changer.update(plan, context)
+        return await self._update_delete.update(plan, context)
 
     async def delete(self, plan: DeletePlan, context: StatementContext) -> Result:
         """Execute a DELETE, and return the number of deleted rows or the rows of RETURNING."""
-        return await self._changer.delete(plan, context)
+        return await self._update_delete.delete(plan, context)
 
     async def copy_from(self, plan: CopyFromPlan, context: StatementContext) -> Result:
         """Execute COPY FROM for this node's share of the files, and return the row count or the summary."""
         if self._copier is None:
-            from cratepy.execution.files.copy_from import Copier  # most nodes never need the file readers
+            from cratepy.execution.files.copy_from import CopyFromExecutor  # most nodes never need the file readers
 
-            self._copier = Copier(cluster=self._cluster, blocks=self._blocks, outside=self._outside)
+            self._copier = CopyFromExecutor(cluster=self._cluster, blocks=self._blocks, outside=self._outside)
         return await self._copier.copy_from(plan, context)
 
     def copy_progress(self, job_id: str) -> CopyProgress | None:
@@ -239,9 +241,13 @@ class WriteService:
             case InsertPlan():
                 return await self._inserter.insert_bulk(plan, context, parameter_rows, stops_at_error=stops_at_error)
             case UpdatePlan():
-                return await self._changer.update_bulk(plan, context, parameter_rows, stops_at_error=stops_at_error)
+                return await self._update_delete.update_bulk(
+                    plan, context, parameter_rows, stops_at_error=stops_at_error
+                )
             case DeletePlan():
-                return await self._changer.delete_bulk(plan, context, parameter_rows, stops_at_error=stops_at_error)
+                return await self._update_delete.delete_bulk(
+                    plan, context, parameter_rows, stops_at_error=stops_at_error
+                )
             case _:
                 raise UnsupportedFeature(f"Bulk operation not supported for {type(plan).__name__}")
 
@@ -262,7 +268,7 @@ class WriteService:
             request = ShardsOf(shards=shards)
             if node_id == self._cluster.node_id:
                 return (await self._on_refresh(node_id, request)).missing
-            return await self._ask(node_id, REFRESH, request, timeout_s=limits.REQUEST_TIMEOUT_S)
+            return await self._request_shard_action(node_id, REFRESH, request, timeout_s=limits.REQUEST_TIMEOUT_S)
 
         return await self._on_all_shards(plan.tables, ask)
 
@@ -285,7 +291,7 @@ class WriteService:
             )
             if node_id == self._cluster.node_id:
                 return (await self._on_optimize(node_id, request)).missing
-            return await self._ask(node_id, OPTIMIZE, request, timeout_s=limits.OPTIMIZE_TIMEOUT_S)
+            return await self._request_shard_action(node_id, OPTIMIZE, request, timeout_s=limits.OPTIMIZE_TIMEOUT_S)
 
         return await self._on_all_shards(plan.tables, ask, with_replicas=True)
 
@@ -331,12 +337,12 @@ class WriteService:
                 return Result(rowcount=len(tables))
             pending = set(missing)
             if attempt + 1 < limits.ROUTING_RETRIES_MAX:
-                await wait_routing(self._cluster, newer_than(state), timeout_s=limits.WRITE_RETRY_MAX_S)
+                await wait_for_routing(self._cluster, newer_than(state), timeout_s=limits.WRITE_RETRY_MAX_S)
             if self._cluster.is_cut_off:
                 break
         raise ShardUnavailable(f"[{missing[0][0]}][{missing[0][1]}] could not be reached")
 
-    async def _ask(
+    async def _request_shard_action(
         self, node_id: str, action: str, request: ShardsOf | OptimizeShards, *, timeout_s: float
     ) -> list[tuple[str, int]]:
         """Send a request about shards to a node, and return the shards that it does not have, or all of them if it does
@@ -350,7 +356,7 @@ class WriteService:
             return list(request.shards)
         return list(reply.missing)
 
-    async def _work(
+    async def _run_on_local_shards(
         self,
         shards: Sequence[tuple[str, int]],
         find: Callable[[str, int], Shard | None],
@@ -387,7 +393,7 @@ class WriteService:
 
         The reply lists the shards for which this was not possible.
         """
-        missing = await self._work(request.shards, self._store.shard, Shard.refresh, self._threads)
+        missing = await self._run_on_local_shards(request.shards, self._store.shard, Shard.refresh, self._threads)
         for uuid, number in set(request.shards).difference(missing):
             copy = self._store.shard(uuid, number)
             if copy is None or not await self._show_everywhere(copy):
@@ -403,5 +409,7 @@ class WriteService:
             )
 
         # A killed OPTIMIZE returns immediately, and the current shard finishes in the background.
-        missing = await self._work(request.shards, self._store.copy, optimize, self._optimizing, may_be_abandoned=True)
+        missing = await self._run_on_local_shards(
+            request.shards, self._store.copy, optimize, self._optimizing, may_be_abandoned=True
+        )
         return Counted(missing=missing)

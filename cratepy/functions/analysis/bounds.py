@@ -43,7 +43,7 @@ class AnalysisTooCostly(BadRequest):
     """Analyzing a string exceeds the limit on time, tokens or characters."""
 
 
-class _Spent:
+class _Budget:
     """The remaining time, tokens and characters for analyzing one string."""
 
     __slots__ = ("characters", "seconds", "tokens")
@@ -54,27 +54,27 @@ class _Spent:
         self.characters = limits.ANALYSIS_CHARACTERS_MAX
 
 
-_spent: ContextVar[_Spent | None] = ContextVar("spent", default=None)
+_current_budget: ContextVar[_Budget | None] = ContextVar("spent", default=None)
 
 
 @contextlib.contextmanager
 def bounded_analysis(*, patience: float = 1.0) -> Iterator[None]:
     """Make all analysis steps inside this context share one budget. ``patience`` multiplies its time limit."""
-    token = _spent.set(_Spent(patience))
+    token = _current_budget.set(_Budget(patience))
     try:
         yield
     finally:
-        _spent.reset(token)
+        _current_budget.reset(token)
 
 
-def bounded(made: Iterable[_T], length: Callable[[_T], int]) -> list[_T]:
+def collect_within_budget(made: Iterable[_T], length: Callable[[_T], int]) -> list[_T]:
     """Collect tokens into a list and charge their number and length to the budget.
 
     Raise AnalysisTooCostly if it runs out.
     """
-    spent = _spent.get() or _Spent(1.0)
+    budget = _current_budget.get() or _Budget(1.0)
     found: list[_T] = []
-    tokens, characters = spent.tokens, spent.characters
+    tokens, characters = budget.tokens, budget.characters
     for one in made:
         found.append(one)
         characters -= length(one)
@@ -83,11 +83,11 @@ def bounded(made: Iterable[_T], length: Callable[[_T], int]) -> list[_T]:
                 f"a text became more than {limits.ANALYSIS_TOKENS_MAX} words or "
                 f"{limits.ANALYSIS_CHARACTERS_MAX} characters of words"
             )
-    spent.tokens, spent.characters = tokens - len(found), characters
+    budget.tokens, budget.characters = tokens - len(found), characters
     return found
 
 
-class Expression:
+class BoundedRegex:
     """A user-supplied regular expression whose matching is charged to the analysis budget."""
 
     __slots__ = ("_pattern", "groups", "pattern")
@@ -110,9 +110,11 @@ class Expression:
         """Return all matches in the string. Raise AnalysisTooCostly if the budget runs out."""
 
         def find(seconds: float, concurrent: bool) -> list[regex.Match[str]]:
-            return bounded(self._pattern.finditer(text, timeout=seconds, concurrent=concurrent), lambda match: 0)
+            return collect_within_budget(
+                self._pattern.finditer(text, timeout=seconds, concurrent=concurrent), lambda match: 0
+            )
 
-        return self._limited(find, text)
+        return self._match_within_budget(find, text)
 
     def split(self, text: str) -> list[str]:
         """Split the string at the matches. Raise AnalysisTooCostly if the budget runs out."""
@@ -122,7 +124,7 @@ class Expression:
             end = found.end()
         return [*parts, text[end:]]
 
-    def replaced(self, text: str, replacement: Callable[[regex.Match[str]], Iterable[str]]) -> str:
+    def replace(self, text: str, replacement: Callable[[regex.Match[str]], Iterable[str]]) -> str:
         """Replace each match by the strings that ``replacement`` yields.
 
         Raise AnalysisTooCostly if the budget runs out.
@@ -139,9 +141,9 @@ class Expression:
                 end = found.end()
             yield text[end:]
 
-        return "".join(bounded(parts(), len))
+        return "".join(collect_within_budget(parts(), len))
 
-    def template(self, replacement: str) -> Callable[[regex.Match[str]], list[str]]:
+    def compile_replacement(self, replacement: str) -> Callable[[regex.Match[str]], list[str]]:
         """Compile a replacement string with ``$1`` references into a function for :meth:`replace`.
 
         Raises BadRequest if it refers to a group that the pattern does not have.
@@ -156,21 +158,21 @@ class Expression:
             )
         return lambda found: [part if isinstance(part, str) else found.group(part) or "" for part in parts]
 
-    def _limited(self, match: Callable[[float, bool], _T], text: str) -> _T:
+    def _match_within_budget(self, match: Callable[[float, bool], _T], text: str) -> _T:
         """Run a match within the remaining time budget, and charge the time that exceeds its free allowance."""
-        spent = _spent.get() or _Spent(1.0)
+        budget = _current_budget.get() or _Budget(1.0)
         free = _CALL_S + limits.REGEX_CHARACTER_S * len(text)
-        left = spent.seconds + free
+        left = budget.seconds + free
         started = _clock.monotonic()
         try:
             if left <= _CALL_S:
                 raise TimeoutError
             return match_within(left, match, text)
         except TimeoutError:
-            spent.seconds = 0.0
+            budget.seconds = 0.0
             raise AnalysisTooCostly(
                 f"the pattern '{self.pattern}' of an analyzer takes more than {limits.REGEX_S} s for a text of "
                 f"{len(text)} characters"
             ) from None
         finally:
-            spent.seconds = min(spent.seconds, spent.seconds - (_clock.monotonic() - started - free))
+            budget.seconds = min(budget.seconds, budget.seconds - (_clock.monotonic() - started - free))

@@ -21,11 +21,11 @@ from cratepy.functions.analysis.filters import (
     COSTLY_FILTERS,
     FILTER_ALIASES,
     TOKEN_FILTERS,
-    char_filter,
-    token_filter,
+    build_char_filter,
+    build_token_filter,
 )
 from cratepy.functions.analysis.languages import ELISIONS, LANGUAGES, STEMMERS, STOP_LANGUAGES
-from cratepy.functions.analysis.tokenizers import COSTLY_TOKENIZERS, TOKENIZER_ALIASES, TOKENIZERS, Split
+from cratepy.functions.analysis.tokenizers import COSTLY_TOKENIZERS, TOKENIZER_ALIASES, TOKENIZERS, Tokenizer
 from cratepy.model.search import AnalyzerDefinition
 
 DEFAULT_ANALYZER: Final = "standard"
@@ -34,7 +34,7 @@ _Settings = tuple[tuple[str, str], ...]
 _LOWERCASE: Final[tuple[str, _Settings]] = ("lowercase", ())
 
 
-def _language(name: str) -> AnalyzerDefinition:
+def _language_analyzer(name: str) -> AnalyzerDefinition:
     """Build the definition of the built-in analyzer for a language."""
     filters: list[tuple[str, _Settings]] = []
     if name in ELISIONS:
@@ -70,7 +70,7 @@ BUILTIN_ANALYZERS: Final[Mapping[str, AnalyzerDefinition]] = {
     "fingerprint": AnalyzerDefinition(
         name="fingerprint", token_filters=(_LOWERCASE, ("asciifolding", ()), ("fingerprint", ()))
     ),
-    **{name: _language(name) for name in LANGUAGES},
+    **{name: _language_analyzer(name) for name in LANGUAGES},
 }
 
 #: The names that CREATE ANALYZER accepts.
@@ -136,19 +136,19 @@ def check_analyzer(definition: AnalyzerDefinition) -> None:
     """Raise BadRequest or UnsupportedFeature if an analyzer's tokenizer or filters are unknown or have invalid
     settings.
     """
-    tokenizer(definition)
+    build_tokenizer(definition)
     for filters in (definition.token_filters, definition.char_filters):
         if len(filters) > limits.ANALYZER_FILTERS_MAX:
             raise BadRequest(
                 f"an analyzer may have {limits.ANALYZER_FILTERS_MAX} filters of a kind, not {len(filters)}"
             )
     for name, settings in definition.token_filters:
-        token_filter(name, dict(settings))
+        build_token_filter(name, dict(settings))
     for name, settings in definition.char_filters:
-        char_filter(name, dict(settings))
+        build_char_filter(name, dict(settings))
 
 
-def tokenizer(definition: AnalyzerDefinition) -> Split:
+def build_tokenizer(definition: AnalyzerDefinition) -> Tokenizer:
     """Build the function that splits a string for an analyzer. Raise UnsupportedFeature for an unknown tokenizer."""
     settings = dict(definition.tokenizer_settings)
     name = tokenizer_kind(definition)

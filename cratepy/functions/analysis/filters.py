@@ -14,16 +14,16 @@ from collections.abc import Callable, Iterable, Iterator, Mapping, Sequence
 from typing import Final, Literal
 
 from cratepy.errors import BadRequest, UnsupportedFeature
-from cratepy.functions.analysis.bounds import Expression, bounded
+from cratepy.functions.analysis.bounds import BoundedRegex, collect_within_budget
 from cratepy.functions.analysis.languages import STEMMERS, STOP_LANGUAGES, STOP_WORDS
-from cratepy.functions.analysis.markup import without_markup
+from cratepy.functions.analysis.markup import strip_html
 from cratepy.functions.analysis.tokenizers import (
     Settings,
     Token,
-    boolean,
+    boolean_setting,
     gram_sizes,
-    listed,
-    whole_number,
+    integer_setting,
+    parse_list_setting,
 )
 from cratepy.records import dataclass
 
@@ -49,7 +49,7 @@ TokenFilter = Callable[[list[Token]], list[Token]]
 CharFilter = Callable[[str], str]
 
 
-def token_filter(name: str, settings: Settings) -> NativeFilter | TokenFilter:
+def build_token_filter(name: str, settings: Settings) -> NativeFilter | TokenFilter:
     """Build a token filter. Raise UnsupportedFeature for an unknown name, and BadRequest for invalid settings."""
     name = settings.get("type", name)
     name = FILTER_ALIASES.get(name, name)
@@ -59,7 +59,7 @@ def token_filter(name: str, settings: Settings) -> NativeFilter | TokenFilter:
     return make(settings)
 
 
-def char_filter(name: str, settings: Settings) -> CharFilter:
+def build_char_filter(name: str, settings: Settings) -> CharFilter:
     name = settings.get("type", name)
     make = CHAR_FILTERS.get(name)
     if make is None:
@@ -68,7 +68,7 @@ def char_filter(name: str, settings: Settings) -> CharFilter:
 
 
 @dataclass(frozen=True, slots=True)
-class EachWord:
+class PerTokenFilter:
     """A token filter that transforms each token independently and drops those that become empty."""
 
     change: Callable[[str], str]
@@ -80,8 +80,8 @@ class EachWord:
         return [Token(text, token.position) for token in tokens if (text := change(token.text))]
 
 
-def _each(change: Callable[[str], str]) -> TokenFilter:
-    return EachWord(change)
+def _per_token(change: Callable[[str], str]) -> TokenFilter:
+    return PerTokenFilter(change)
 
 
 # --- filters of the index --------------------------------------------------------------------------------------------
@@ -90,7 +90,7 @@ def _each(change: Callable[[str], str]) -> TokenFilter:
 def stop_filter(settings: Settings, default: str = "_english_") -> NativeFilter:
     language: list[str] = []
     words: list[str] = []
-    for item in listed(settings.get("stopwords", default)):
+    for item in parse_list_setting(settings.get("stopwords", default)):
         if item.startswith("_") and item.endswith("_"):
             language.append(item.strip("_"))
         else:
@@ -102,7 +102,7 @@ def stop_filter(settings: Settings, default: str = "_english_") -> NativeFilter:
             words.extend(STOP_WORDS[name])
         elif name not in STOP_LANGUAGES:
             raise BadRequest(f"no stop words for '{name}'")
-    if boolean(settings, "ignore_case", False):
+    if boolean_setting(settings, "ignore_case", False):
         words.extend([word.lower() for word in words])
     if len(words) > WORDS_MAX:
         raise BadRequest(f"{len(words)} stop words are more than {WORDS_MAX}")
@@ -123,24 +123,24 @@ def stemmer_filter(settings: Settings) -> NativeFilter:
 # --- filters over tokens ---------------------------------------------------------------------------------------------
 
 
-def _counted(tokens: Iterable[Token]) -> list[Token]:
+def _collect_tokens(tokens: Iterable[Token]) -> list[Token]:
     """Collect the output of a filter that multiplies tokens, charging it to the analysis budget."""
-    return bounded(tokens, lambda token: len(token.text))
+    return collect_within_budget(tokens, lambda token: len(token.text))
 
 
-def _length(settings: Settings) -> TokenFilter:
-    low = whole_number(settings, "min", 0, low=0, high=1 << 30)
-    high = whole_number(settings, "max", 1 << 30, low=0, high=1 << 30)
+def _length_filter(settings: Settings) -> TokenFilter:
+    low = integer_setting(settings, "min", 0, low=0, high=1 << 30)
+    high = integer_setting(settings, "max", 1 << 30, low=0, high=1 << 30)
     return lambda tokens: [token for token in tokens if low <= len(token.text) <= high]
 
 
-def _truncate(settings: Settings) -> TokenFilter:
-    length = whole_number(settings, "length", 10, low=1, high=1 << 20)
-    return _each(lambda text: text[:length])
+def _truncate_filter(settings: Settings) -> TokenFilter:
+    length = integer_setting(settings, "length", 10, low=1, high=1 << 20)
+    return _per_token(lambda text: text[:length])
 
 
-def _unique(settings: Settings) -> TokenFilter:
-    only_same_position = boolean(settings, "only_on_same_position", False)
+def _unique_filter(settings: Settings) -> TokenFilter:
+    only_same_position = boolean_setting(settings, "only_on_same_position", False)
 
     def apply(tokens: list[Token]) -> list[Token]:
         seen: set[tuple[str, int]] = set()
@@ -155,17 +155,17 @@ def _unique(settings: Settings) -> TokenFilter:
     return apply
 
 
-def _limit(settings: Settings) -> TokenFilter:
-    count = whole_number(settings, "max_token_count", 1, low=1, high=1 << 30)
+def _limit_filter(settings: Settings) -> TokenFilter:
+    count = integer_setting(settings, "max_token_count", 1, low=1, high=1 << 30)
     return lambda tokens: tokens[:count]
 
 
-def _keep(settings: Settings) -> TokenFilter:
-    words = set(listed(settings.get("keep_words", "")))
+def _keep_filter(settings: Settings) -> TokenFilter:
+    words = set(parse_list_setting(settings.get("keep_words", "")))
     return lambda tokens: [token for token in tokens if token.text in words]
 
 
-def _grams(settings: Settings, *, is_edge: bool) -> TokenFilter:
+def _ngram_filter(settings: Settings, *, is_edge: bool) -> TokenFilter:
     low, high = gram_sizes(settings, (1, 2))
     is_back = settings.get("side", "front") == "back"
 
@@ -176,13 +176,15 @@ def _grams(settings: Settings, *, is_edge: bool) -> TokenFilter:
         starts = range(len(text))
         return [text[at : at + size] for at in starts for size in range(low, min(high, len(text) - at) + 1)]
 
-    return lambda tokens: _counted(Token(piece, token.position) for token in tokens for piece in pieces(token.text))
+    return lambda tokens: _collect_tokens(
+        Token(piece, token.position) for token in tokens for piece in pieces(token.text)
+    )
 
 
-def _shingle(settings: Settings) -> TokenFilter:
-    low = whole_number(settings, "min_shingle_size", 2, low=2, high=16)
-    high = whole_number(settings, "max_shingle_size", max(low, 2), low=low, high=16)
-    has_unigrams = boolean(settings, "output_unigrams", True)
+def _shingle_filter(settings: Settings) -> TokenFilter:
+    low = integer_setting(settings, "min_shingle_size", 2, low=2, high=16)
+    high = integer_setting(settings, "max_shingle_size", max(low, 2), low=low, high=16)
+    has_unigrams = boolean_setting(settings, "output_unigrams", True)
     separator = settings.get("token_separator", " ")
 
     def joined(tokens: list[Token]) -> Iterator[Token]:
@@ -192,15 +194,15 @@ def _shingle(settings: Settings) -> TokenFilter:
             for size in range(low, min(high, len(tokens) - at) + 1):
                 yield Token(separator.join(other.text for other in tokens[at : at + size]), token.position)
 
-    return lambda tokens: _counted(joined(tokens))
+    return lambda tokens: _collect_tokens(joined(tokens))
 
 
-def _synonym(settings: Settings) -> TokenFilter:
+def _synonym_filter(settings: Settings) -> TokenFilter:
     """Build a synonym filter from Solr's rules: ``a, b, c`` are equivalent, and ``a, b => c`` replaces.
 
     Only single words are supported, not phrases.
     """
-    ignore_case = boolean(settings, "ignore_case", False)
+    ignore_case = boolean_setting(settings, "ignore_case", False)
     table: dict[str, dict[str, None]] = {}
     rules = [
         rule.strip()
@@ -227,17 +229,17 @@ def _synonym(settings: Settings) -> TokenFilter:
             found = table.get(token.text.lower() if ignore_case else token.text)
             yield from (token,) if found is None else (Token(word, token.position) for word in found)
 
-    return lambda tokens: _counted(replaced(tokens))
+    return lambda tokens: _collect_tokens(replaced(tokens))
 
 
-def _pattern_replace(settings: Settings) -> CharFilter:
-    pattern = Expression(settings.get("pattern", ""), settings.get("flags", ""))
-    replacement = pattern.template(settings.get("replacement", ""))
-    return lambda text: pattern.replaced(text, replacement)
+def _pattern_replace_filter(settings: Settings) -> CharFilter:
+    pattern = BoundedRegex(settings.get("pattern", ""), settings.get("flags", ""))
+    replacement = pattern.compile_replacement(settings.get("replacement", ""))
+    return lambda text: pattern.replace(text, replacement)
 
 
-def _elision(settings: Settings) -> TokenFilter:
-    articles = listed(settings.get("articles", "l,m,t,qu,n,s,j,d,c,jusqu,quoiqu,lorsqu,puisqu"))
+def _elision_filter(settings: Settings) -> TokenFilter:
+    articles = parse_list_setting(settings.get("articles", "l,m,t,qu,n,s,j,d,c,jusqu,quoiqu,lorsqu,puisqu"))
     return elide(articles)
 
 
@@ -249,7 +251,7 @@ def elide(articles: Sequence[str]) -> TokenFilter:
         at = min((place for mark in "'\u2019" if (place := text.find(mark)) >= 0), default=-1)
         return text[at + 1 :] if 0 < at < len(text) - 1 and text[:at].lower() in known else text
 
-    return EachWord(change, keeps_words=True)
+    return PerTokenFilter(change, keeps_words=True)
 
 
 def _apostrophe(text: str) -> str:
@@ -265,15 +267,15 @@ def _classic(text: str) -> str:
     return text.replace(".", "") if re.fullmatch(r"(?:[^\W\d_]\.)+[^\W\d_]?", text) else text
 
 
-def _decimal_digit(text: str) -> str:
+def _fold_digits(text: str) -> str:
     return "".join(str(unicodedata.digit(char)) if char.isdecimal() else char for char in text)
 
 
-def _scandinavian(text: str) -> str:
+def _fold_scandinavian(text: str) -> str:
     return text.translate(str.maketrans("åäæöøÅÄÆÖØ", "aaaooAAAOO"))
 
 
-def _german(text: str) -> str:
+def _normalize_german(text: str) -> str:
     return re.sub("ae|oe|(?<![aeq])ue", lambda m: m.group()[0], text.replace("ß", "ss")).translate(
         str.maketrans("äöü", "aou")
     )
@@ -281,7 +283,7 @@ def _german(text: str) -> str:
 
 #: The token filter factories by CrateDB's names.
 TOKEN_FILTERS: Final[Mapping[str, Callable[[Settings], NativeFilter | TokenFilter]]] = {
-    "standard": lambda settings: _each(str),
+    "standard": lambda settings: _per_token(str),
     "lowercase": lambda settings: NativeFilter("lowercase"),
     "asciifolding": lambda settings: NativeFilter("ascii_fold"),
     "stop": stop_filter,
@@ -294,27 +296,27 @@ TOKEN_FILTERS: Final[Mapping[str, Callable[[Settings], NativeFilter | TokenFilte
     "french_stem": lambda settings: NativeFilter("stemmer", language="french"),
     "german_stem": lambda settings: NativeFilter("stemmer", language="german"),
     "russian_stem": lambda settings: NativeFilter("stemmer", language="russian"),
-    "uppercase": lambda settings: _each(str.upper),
-    "reverse": lambda settings: _each(lambda text: text[::-1]),
-    "trim": lambda settings: _each(str.strip),
-    "apostrophe": lambda settings: _each(_apostrophe),
-    "classic": lambda settings: _each(_classic),
-    "decimal_digit": lambda settings: _each(_decimal_digit),
-    "scandinavian_folding": lambda settings: _each(_scandinavian),
-    "german_normalization": lambda settings: _each(_german),
-    "cjk_width": lambda settings: _each(lambda text: unicodedata.normalize("NFKC", text)),
-    "pattern_replace": lambda settings: _each(_pattern_replace(settings)),
-    "elision": _elision,
-    "length": _length,
-    "truncate": _truncate,
-    "unique": _unique,
-    "remove_duplicates": lambda settings: _unique({"only_on_same_position": "true"}),
-    "limit": _limit,
-    "keep": _keep,
-    "ngram": lambda settings: _grams(settings, is_edge=False),
-    "edge_ngram": lambda settings: _grams(settings, is_edge=True),
-    "shingle": _shingle,
-    "synonym": _synonym,
+    "uppercase": lambda settings: _per_token(str.upper),
+    "reverse": lambda settings: _per_token(lambda text: text[::-1]),
+    "trim": lambda settings: _per_token(str.strip),
+    "apostrophe": lambda settings: _per_token(_apostrophe),
+    "classic": lambda settings: _per_token(_classic),
+    "decimal_digit": lambda settings: _per_token(_fold_digits),
+    "scandinavian_folding": lambda settings: _per_token(_fold_scandinavian),
+    "german_normalization": lambda settings: _per_token(_normalize_german),
+    "cjk_width": lambda settings: _per_token(lambda text: unicodedata.normalize("NFKC", text)),
+    "pattern_replace": lambda settings: _per_token(_pattern_replace_filter(settings)),
+    "elision": _elision_filter,
+    "length": _length_filter,
+    "truncate": _truncate_filter,
+    "unique": _unique_filter,
+    "remove_duplicates": lambda settings: _unique_filter({"only_on_same_position": "true"}),
+    "limit": _limit_filter,
+    "keep": _keep_filter,
+    "ngram": lambda settings: _ngram_filter(settings, is_edge=False),
+    "edge_ngram": lambda settings: _ngram_filter(settings, is_edge=True),
+    "shingle": _shingle_filter,
+    "synonym": _synonym_filter,
     "cjk_bigram": lambda settings: cjk_bigrams,
     "fingerprint": lambda settings: _fingerprint,
 }
@@ -358,9 +360,9 @@ def _fingerprint(tokens: list[Token]) -> list[Token]:
 # --- char filters ----------------------------------------------------------------------------------------------------
 
 
-def _mapping(settings: Settings) -> CharFilter:
+def _mapping_filter(settings: Settings) -> CharFilter:
     table: dict[str, str] = {}
-    for rule in listed(settings.get("mappings", "")):
+    for rule in parse_list_setting(settings.get("mappings", "")):
         left, arrow, right = rule.partition("=>")
         if not arrow or not left.strip():
             raise BadRequest(f"Invalid Mapping Rule : [{rule}]")
@@ -370,13 +372,13 @@ def _mapping(settings: Settings) -> CharFilter:
     if len(table) > WORDS_MAX:
         raise BadRequest(f"{len(table)} mappings are more than {WORDS_MAX}")
     # The longest rule wins, as in Lucene.
-    pattern = Expression("|".join(re.escape(key) for key in sorted(table, key=len, reverse=True)))
-    return lambda text: pattern.replaced(text, lambda found: (table[found.group()],))
+    pattern = BoundedRegex("|".join(re.escape(key) for key in sorted(table, key=len, reverse=True)))
+    return lambda text: pattern.replace(text, lambda found: (table[found.group()],))
 
 
 CHAR_FILTERS: Final[Mapping[str, Callable[[Settings], CharFilter]]] = {
-    "mapping": _mapping,
-    "html_strip": lambda settings: without_markup,
-    "htmlStrip": lambda settings: without_markup,
-    "pattern_replace": _pattern_replace,
+    "mapping": _mapping_filter,
+    "html_strip": lambda settings: strip_html,
+    "htmlStrip": lambda settings: strip_html,
+    "pattern_replace": _pattern_replace_filter,
 }

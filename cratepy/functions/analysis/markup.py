@@ -21,7 +21,7 @@ _ENDS: Final = {
 _TAGS: Final = re.compile(r"</?[A-Za-z!?][^<>]*>")
 
 
-def _without_blocks(text: str) -> str:
+def _strip_blocks(text: str) -> str:
     """Replace scripts, styles, comments and word-separating tags by newlines, in linear time."""
     parts: list[str] = []
     done = at = 0
@@ -41,8 +41,8 @@ def _without_blocks(text: str) -> str:
     return "\n".join([*parts, text[done:]])
 
 
-def without_markup(text: str) -> str:
+def strip_html(text: str) -> str:
     """Remove the HTML tags from a string and decode its entities."""
     from html import unescape  # imported late, because it loads a table of 2,000 names
 
-    return unescape(_TAGS.sub("", _without_blocks(text)))
+    return unescape(_TAGS.sub("", _strip_blocks(text)))

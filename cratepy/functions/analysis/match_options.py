@@ -102,54 +102,54 @@ def _match_options(kind: str | None, options: tuple[tuple[str, str], ...]) -> Ma
     given = {name.lower(): value for name, value in options}
     for name in ("rewrite", "fuzzy_rewrite"):
         if name in given and not _REWRITE.fullmatch(given[name]):
-            raise _invalid(name, given[name])
+            raise _invalid_option_error(name, given[name])
     if "cutoff_frequency" in given:
-        _number(given, "cutoff_frequency", 0.0, low=0.0, high=1e18)
-    fuzziness = _fuzziness(given)
+        _parse_number(given, "cutoff_frequency", 0.0, low=0.0, high=1e18)
+    fuzziness = _parse_fuzziness(given)
     if fuzziness is not None and kind == "cross_fields":
         raise BadRequest("Fuzziness not allowed for type [cross_fields]")
     return MatchOptions(
         kind=kind,
         analyzer=given.get("analyzer"),
-        boost=_number(given, "boost", 1.0, low=0.0, high=BOOST_MAX),
-        is_and=_choice(given, "operator", ("or", "and")) == "and",
-        minimum_should_match=_minimum(given),
+        boost=_parse_number(given, "boost", 1.0, low=0.0, high=BOOST_MAX),
+        is_and=_parse_choice(given, "operator", ("or", "and")) == "and",
+        minimum_should_match=_parse_minimum_should_match(given),
         fuzziness=fuzziness,
-        prefix_length=int(_number(given, "prefix_length", 0, low=0, high=1_000)),
-        has_transpositions=_choice(given, "fuzzy_transpositions", ("false", "true")) == "true",
-        max_expansions=int(_number(given, "max_expansions", _EXPANSIONS_DEFAULT, low=1, high=_EXPANSIONS_MAX)),
-        slop=int(_number(given, "slop", 0, low=0, high=_SLOP_MAX)),
-        tie_breaker=_number(given, "tie_breaker", 1.0 if kind == "most_fields" else 0.0, low=0.0, high=1.0),
-        matches_all_without_terms=_choice(given, "zero_terms_query", ("none", "all")) == "all",
+        prefix_length=int(_parse_number(given, "prefix_length", 0, low=0, high=1_000)),
+        has_transpositions=_parse_choice(given, "fuzzy_transpositions", ("false", "true")) == "true",
+        max_expansions=int(_parse_number(given, "max_expansions", _EXPANSIONS_DEFAULT, low=1, high=_EXPANSIONS_MAX)),
+        slop=int(_parse_number(given, "slop", 0, low=0, high=_SLOP_MAX)),
+        tie_breaker=_parse_number(given, "tie_breaker", 1.0 if kind == "most_fields" else 0.0, low=0.0, high=1.0),
+        matches_all_without_terms=_parse_choice(given, "zero_terms_query", ("none", "all")) == "all",
     )
 
 
-def _invalid(name: str, value: str) -> BadRequest:
+def _invalid_option_error(name: str, value: str) -> BadRequest:
     return BadRequest(f"invalid value for option '{name}': {value}")
 
 
-def _number(given: dict[str, str], name: str, default: float, *, low: float, high: float) -> float:
+def _parse_number(given: dict[str, str], name: str, default: float, *, low: float, high: float) -> float:
     text = given.get(name)
     if text is None:
         return default
     try:
         value = float(text)
     except ValueError:
-        raise _invalid(name, text) from None
+        raise _invalid_option_error(name, text) from None
     if not math.isfinite(value) or not low <= value <= high:
-        raise _invalid(name, text)
+        raise _invalid_option_error(name, text)
     return value
 
 
-def _choice(given: dict[str, str], name: str, values: tuple[str, str]) -> str:
+def _parse_choice(given: dict[str, str], name: str, values: tuple[str, str]) -> str:
     """Return the lowercased value of an option that must be one of ``values``. The first is the default."""
     text = given.get(name, values[0])
     if text.lower() not in values:
-        raise _invalid(name, text)
+        raise _invalid_option_error(name, text)
     return text.lower()
 
 
-def _fuzziness(given: dict[str, str]) -> int | tuple[int, int] | None:
+def _parse_fuzziness(given: dict[str, str]) -> int | tuple[int, int] | None:
     text = given.get("fuzziness")
     if text is None:
         return None
@@ -157,19 +157,19 @@ def _fuzziness(given: dict[str, str]) -> int | tuple[int, int] | None:
     if auto is not None:
         low, high = int(auto.group(1) or 3), int(auto.group(2) or 6)
         if low > high:
-            raise _invalid("fuzziness", text)
+            raise _invalid_option_error("fuzziness", text)
         return low, high
     try:
         value = float(text)
     except ValueError:
-        raise _invalid("fuzziness", text) from None
+        raise _invalid_option_error("fuzziness", text) from None
     # More than two edits are not supported. Elasticsearch also treats larger numbers as two.
     if not value >= 0:
-        raise _invalid("fuzziness", text)
+        raise _invalid_option_error("fuzziness", text)
     return int(min(value, 2.0))
 
 
-def _minimum(given: dict[str, str]) -> str | None:
+def _parse_minimum_should_match(given: dict[str, str]) -> str | None:
     """Return the validated ``minimum_should_match`` specification, or None if it is not set."""
     text = given.get("minimum_should_match")
     if text is None:
@@ -177,9 +177,9 @@ def _minimum(given: dict[str, str]) -> str | None:
     for part in text.split():
         condition, arrow, value = part.rpartition("<")
         if not _MINIMUM.fullmatch(value) or (arrow and not condition.isdecimal()):
-            raise _invalid("minimum_should_match", text)
+            raise _invalid_option_error("minimum_should_match", text)
     if not text.split():
-        raise _invalid("minimum_should_match", text)
+        raise _invalid_option_error("minimum_should_match", text)
     return text.strip()
 
 

@@ -16,7 +16,7 @@ from collections.abc import Callable, Mapping
 from typing import Final, NamedTuple
 
 from cratepy.errors import BadRequest
-from cratepy.functions.analysis.bounds import Expression, bounded
+from cratepy.functions.analysis.bounds import BoundedRegex, collect_within_budget
 
 #: Lucene's default ``max_token_length`` in characters.
 TOKEN_CHARS_MAX: Final = 255
@@ -33,7 +33,7 @@ class Token(NamedTuple):
 
 Settings = Mapping[str, str]
 #: A function that splits a string into tokens.
-Split = Callable[[str], list[str]]
+Tokenizer = Callable[[str], list[str]]
 
 _ALONE: Final = "\u2e80-\u2fdf\u3005-\u3007\u3021-\u3029\u3038-\u303b\u3041-\u309f\u3400-\u4dbf\u4e00-\u9fff\uf900-\ufaff\U00020000-\U0003ffff"
 _KATAKANA: Final = "\u30a1-\u30fa\u30fc-\u30ff\u31f0-\u31ff\uff66-\uff9f"
@@ -78,50 +78,50 @@ _URL_OR_EMAIL: Final = (
 
 
 def split_standard(text: str) -> list[str]:
-    return cut_long((_STANDARD_ASCII if text.isascii() else _compiled(_STANDARD)).findall(text))
+    return split_long_tokens((_STANDARD_ASCII if text.isascii() else _compile_cached(_STANDARD)).findall(text))
 
 
 @functools.cache
-def _compiled(pattern: str) -> re.Pattern[str]:
+def _compile_cached(pattern: str) -> re.Pattern[str]:
     """Compile a pattern on first use and cache it. Each of the large character sets takes 20 ms to compile."""
     return re.compile(pattern)
 
 
 def split_letters(text: str) -> list[str]:
-    return cut_long(_LETTERS.findall(text))
+    return split_long_tokens(_LETTERS.findall(text))
 
 
-def split_blanks(text: str) -> list[str]:
-    return cut_long(_NOT_BLANK.findall(text))
+def split_whitespace(text: str) -> list[str]:
+    return split_long_tokens(_NOT_BLANK.findall(text))
 
 
-def cut_long(tokens: list[str], chars_max: int = TOKEN_CHARS_MAX) -> list[str]:
+def split_long_tokens(tokens: list[str], chars_max: int = TOKEN_CHARS_MAX) -> list[str]:
     """Split the tokens that are longer than ``chars_max`` into pieces, as Lucene does."""
     if all(len(token) <= chars_max for token in tokens):
         return tokens
     return [token[at : at + chars_max] for token in tokens for at in range(0, len(token), chars_max)]
 
 
-def _keyword(settings: Settings) -> Split:
+def _keyword_tokenizer(settings: Settings) -> Tokenizer:
     return lambda text: [text] if text else []
 
 
-def _standard(settings: Settings) -> Split:
-    chars_max = whole_number(settings, "max_token_length", TOKEN_CHARS_MAX, low=1, high=1 << 20)
-    return lambda text: cut_long(_compiled(_STANDARD).findall(text), chars_max)
+def _standard_tokenizer(settings: Settings) -> Tokenizer:
+    chars_max = integer_setting(settings, "max_token_length", TOKEN_CHARS_MAX, low=1, high=1 << 20)
+    return lambda text: split_long_tokens(_compile_cached(_STANDARD).findall(text), chars_max)
 
 
-def _lowercase(settings: Settings) -> Split:
+def _lowercase_tokenizer(settings: Settings) -> Tokenizer:
     return lambda text: split_letters(text.lower())
 
 
-def _url(settings: Settings) -> Split:
-    return lambda text: cut_long(_compiled(_URL_OR_EMAIL).findall(text))
+def _url_email_tokenizer(settings: Settings) -> Tokenizer:
+    return lambda text: split_long_tokens(_compile_cached(_URL_OR_EMAIL).findall(text))
 
 
-def _pattern(settings: Settings) -> Split:
-    group = whole_number(settings, "group", -1, low=-1, high=100)
-    pattern = Expression(settings.get("pattern", r"\W+"), settings.get("flags", ""))
+def _pattern_tokenizer(settings: Settings) -> Tokenizer:
+    group = integer_setting(settings, "group", -1, low=-1, high=100)
+    pattern = BoundedRegex(settings.get("pattern", r"\W+"), settings.get("flags", ""))
     if group > pattern.groups:
         raise BadRequest(f"pattern {pattern.pattern!r} has no group {group}")
     if group >= 0:
@@ -129,17 +129,17 @@ def _pattern(settings: Settings) -> Split:
     return lambda text: [part for part in pattern.split(text) if part]
 
 
-def _simple_pattern(settings: Settings) -> Split:
-    pattern = Expression(settings.get("pattern", ""))
+def _simple_pattern_tokenizer(settings: Settings) -> Tokenizer:
+    pattern = BoundedRegex(settings.get("pattern", ""))
     return lambda text: [found.group() for found in pattern.matches(text) if found.group()]
 
 
-def _simple_pattern_split(settings: Settings) -> Split:
-    pattern = Expression(settings.get("pattern", ""))
+def _simple_pattern_split_tokenizer(settings: Settings) -> Tokenizer:
+    pattern = BoundedRegex(settings.get("pattern", ""))
     return lambda text: [part for part in pattern.split(text) if part]
 
 
-def _char_group(settings: Settings) -> Split:
+def _char_group_tokenizer(settings: Settings) -> Tokenizer:
     classes = {
         "whitespace": r"\s",
         "letter": r"[^\W\d_]",
@@ -147,19 +147,19 @@ def _char_group(settings: Settings) -> Split:
         "punctuation": r"[^\w\s]",
         "symbol": r"[^\w\s]",
     }
-    wanted = listed(settings.get("tokenize_on_chars", ""))
+    wanted = parse_list_setting(settings.get("tokenize_on_chars", ""))
     splitters = [classes.get(item) or re.escape(item) for item in wanted]
     if not splitters:
-        return _keyword(settings)
-    pattern = Expression("|".join(splitters))
-    return lambda text: cut_long([part for part in pattern.split(text) if part])
+        return _keyword_tokenizer(settings)
+    pattern = BoundedRegex("|".join(splitters))
+    return lambda text: split_long_tokens([part for part in pattern.split(text) if part])
 
 
-def _path_hierarchy(settings: Settings) -> Split:
+def _path_hierarchy_tokenizer(settings: Settings) -> Tokenizer:
     delimiter = settings.get("delimiter", "/")
     replacement = settings.get("replacement", delimiter)
-    skip = whole_number(settings, "skip", 0, low=0, high=1_000)
-    is_reverse = boolean(settings, "reverse", False)
+    skip = integer_setting(settings, "skip", 0, low=0, high=1_000)
+    is_reverse = boolean_setting(settings, "reverse", False)
     if len(delimiter) != 1 or len(replacement) != 1:
         raise BadRequest("delimiter and replacement of path_hierarchy must be one character")
 
@@ -167,16 +167,20 @@ def _path_hierarchy(settings: Settings) -> Split:
         parts = text.split(delimiter)
         if is_reverse:
             parts = parts[: len(parts) - skip] if skip else parts
-            return bounded((token for at in range(len(parts)) if (token := replacement.join(parts[at:]))), len)
+            return collect_within_budget(
+                (token for at in range(len(parts)) if (token := replacement.join(parts[at:]))), len
+            )
         parts = parts[skip:] if skip == 0 or parts[0] else ["", *parts[skip + 1 :]]
-        return bounded((token for end in range(1, len(parts) + 1) if (token := replacement.join(parts[:end]))), len)
+        return collect_within_budget(
+            (token for end in range(1, len(parts) + 1) if (token := replacement.join(parts[:end]))), len
+        )
 
     return split
 
 
-def _grams(name: str, settings: Settings) -> Split:
+def _ngram_tokenizer(name: str, settings: Settings) -> Tokenizer:
     low, high = gram_sizes(settings, _GRAM_DEFAULTS[name])
-    wanted = listed(settings.get("token_chars", ""))
+    wanted = parse_list_setting(settings.get("token_chars", ""))
     classes = {
         "letter": str.isalpha,
         "digit": str.isdigit,
@@ -205,28 +209,28 @@ def _grams(name: str, settings: Settings) -> Split:
                 for at in range(len(run))
                 for size in range(low, min(high, len(run) - at) + 1)
             )
-        return bounded(pieces, len)
+        return collect_within_budget(pieces, len)
 
     return split
 
 
 #: The tokenizer factories by CrateDB's names. ``classic`` and ``thai`` behave like ``standard``.
-TOKENIZERS: Final[Mapping[str, Callable[[Settings], Split]]] = {
-    "standard": _standard,
-    "classic": _standard,
-    "thai": _standard,
+TOKENIZERS: Final[Mapping[str, Callable[[Settings], Tokenizer]]] = {
+    "standard": _standard_tokenizer,
+    "classic": _standard_tokenizer,
+    "thai": _standard_tokenizer,
     "letter": lambda settings: split_letters,
-    "lowercase": _lowercase,
-    "whitespace": lambda settings: split_blanks,
-    "uax_url_email": _url,
-    "ngram": lambda settings: _grams("ngram", settings),
-    "edge_ngram": lambda settings: _grams("edge_ngram", settings),
-    "keyword": _keyword,
-    "pattern": _pattern,
-    "simple_pattern": _simple_pattern,
-    "simple_pattern_split": _simple_pattern_split,
-    "path_hierarchy": _path_hierarchy,
-    "char_group": _char_group,
+    "lowercase": _lowercase_tokenizer,
+    "whitespace": lambda settings: split_whitespace,
+    "uax_url_email": _url_email_tokenizer,
+    "ngram": lambda settings: _ngram_tokenizer("ngram", settings),
+    "edge_ngram": lambda settings: _ngram_tokenizer("edge_ngram", settings),
+    "keyword": _keyword_tokenizer,
+    "pattern": _pattern_tokenizer,
+    "simple_pattern": _simple_pattern_tokenizer,
+    "simple_pattern_split": _simple_pattern_split_tokenizer,
+    "path_hierarchy": _path_hierarchy_tokenizer,
+    "char_group": _char_group_tokenizer,
 }
 #: The tokenizers that run user-supplied patterns or produce more than their input (``pattern`` only with a custom
 #: pattern).
@@ -242,7 +246,7 @@ TOKENIZER_ALIASES: Final[Mapping[str, str]] = {
 # --- settings --------------------------------------------------------------------------------------------------------
 
 
-def whole_number(settings: Settings, name: str, default: int, *, low: int, high: int) -> int:
+def integer_setting(settings: Settings, name: str, default: int, *, low: int, high: int) -> int:
     """Return an integer setting or its default. Raise BadRequest if it is not a number from ``low`` to ``high``."""
     text = settings.get(name)
     if text is None:
@@ -256,7 +260,7 @@ def whole_number(settings: Settings, name: str, default: int, *, low: int, high:
     return value
 
 
-def boolean(settings: Settings, name: str, default: bool) -> bool:
+def boolean_setting(settings: Settings, name: str, default: bool) -> bool:
     text = settings.get(name)
     if text is None:
         return default
@@ -265,7 +269,7 @@ def boolean(settings: Settings, name: str, default: bool) -> bool:
     return text.lower() == "true"
 
 
-def listed(text: str) -> list[str]:
+def parse_list_setting(text: str) -> list[str]:
     """Parse a list setting, written as ``[a, b]`` or ``a,b``, dropping empty items."""
     text = text.strip()
     if text.startswith("[") and text.endswith("]"):
@@ -275,8 +279,8 @@ def listed(text: str) -> list[str]:
 
 def gram_sizes(settings: Settings, default: tuple[int, int]) -> tuple[int, int]:
     """Return the validated ``min_gram`` and ``max_gram`` settings."""
-    low = whole_number(settings, "min_gram", default[0], low=1, high=TOKEN_CHARS_MAX)
-    high = whole_number(settings, "max_gram", max(default[1], low), low=1, high=TOKEN_CHARS_MAX)
+    low = integer_setting(settings, "min_gram", default[0], low=1, high=TOKEN_CHARS_MAX)
+    high = integer_setting(settings, "max_gram", max(default[1], low), low=1, high=TOKEN_CHARS_MAX)
     if high < low:
         raise BadRequest(f"min_gram {low} must not be above max_gram {high}")
     if high - low > _GRAM_SPAN_MAX:

@@ -14,21 +14,21 @@ import pyarrow as pa
 
 from cratepy import limits
 from cratepy.errors import ConversionError, ScriptFailed, UnsupportedFeature, ValueConversionError
-from cratepy.functions.casts import json_value_as
-from cratepy.functions.sandbox.processes import Check, Processes
+from cratepy.functions.casts import cast_json_value
+from cratepy.functions.sandbox.processes import Check, ProcessPool
 from cratepy.functions.user_functions import argument_types
 from cratepy.model.arrow import arrow_type, from_arrow, stored_type, to_arrow
 from cratepy.model.catalog_objects import UserFunction
 from cratepy.model.types import NUMERIC_KINDS, TIMESTAMP_KINDS, DataType, innermost
 
-_PROCESSES: Final = Processes()
+_PROCESSES: Final = ProcessPool()
 #: The type kinds for which every Arrow value is a valid SQL value. Other results are returned as JSON and cast.
 _PLAIN: Final = NUMERIC_KINDS - {"numeric"} | TIMESTAMP_KINDS | {"boolean", "text", "date"}
 
 
 def check_function(function: UserFunction) -> None:
     """Compile a user-defined function in a sandbox. Raise ScriptFailed if its source does not define it."""
-    _ask(function, None, lambda: None)
+    _send_request(function, None, lambda: None)
 
 
 def call_function(function: UserFunction, arrays: Sequence[pa.Array], count: int, check: Check) -> pa.Array:
@@ -43,13 +43,13 @@ def call_function(function: UserFunction, arrays: Sequence[pa.Array], count: int
         request = b"".join((batch.schema.serialize(), batch.serialize()))
     else:
         request = msgspec.json.encode(
-            list(zip(*map(_numbers_or_values, arrays, types), strict=True)) if types else [[]] * count
+            list(zip(*map(_to_javascript_values, arrays, types), strict=True)) if types else [[]] * count
         )
-    reply = _ask(function, request, check)
+    reply = _send_request(function, request, check)
     try:
-        if _gives_json(function):
+        if _returns_json(function):
             found = to_arrow(
-                [json_value_as(value, function.result, is_implicit=True) for value in json.loads(reply)],
+                [cast_json_value(value, function.result, is_implicit=True) for value in json.loads(reply)],
                 function.result,
             )
         else:
@@ -66,19 +66,19 @@ def call_function(function: UserFunction, arrays: Sequence[pa.Array], count: int
     return found.cast(arrow_type(function.result))
 
 
-def _numbers_or_values(array: pa.Array, kind: DataType) -> list[Any]:
+def _to_javascript_values(array: pa.Array, kind: DataType) -> list[Any]:
     """Convert a column to values for a JavaScript function, which gets numerics as numbers and JSON already parsed."""
     values = from_arrow(array, kind)
     return [value and msgspec.Raw(value) for value in values] if kind.kind in ("numeric", "json", "jsonb") else values
 
 
-def _gives_json(function: UserFunction) -> bool:
+def _returns_json(function: UserFunction) -> bool:
     """Return True if the function's results come back as JSON instead of Arrow."""
     inner = innermost(function.result)
     return function.language != "python" or inner.kind not in _PLAIN or inner.length is not None
 
 
-def _ask(function: UserFunction, request: bytes | None, check: Check) -> bytes:
+def _send_request(function: UserFunction, request: bytes | None, check: Check) -> bytes:
     """Send a request to the function's process and return the reply. With no request, only compile the function.
 
     Raises UnsupportedFeature on the main thread, because the call would block the event loop.
@@ -86,13 +86,13 @@ def _ask(function: UserFunction, request: bytes | None, check: Check) -> bytes:
     if threading.current_thread() is threading.main_thread():
         raise UnsupportedFeature(f"Function {function.name} cannot be used in this place")
     try:
-        return _PROCESSES.ask(_definition(function), request, check)
+        return _PROCESSES.call(_encode_definition(function), request, check)
     except ScriptFailed as error:
         raise type(error)(f"Function {function.name}: {error.message}") from error
 
 
 @functools.lru_cache(maxsize=limits.FUNCTION_PROCESSES_MAX)
-def _definition(function: UserFunction) -> bytes:
+def _encode_definition(function: UserFunction) -> bytes:
     """Serialize the definition and limits that a worker process receives as its first message."""
     if function.language == "javascript" and importlib.util.find_spec("quickjs") is None:
         raise UnsupportedFeature(
@@ -105,7 +105,7 @@ def _definition(function: UserFunction) -> bytes:
             "language": function.language,
             "source": function.source,
             "is_aggregate": function.is_aggregate,
-            "gives_json": _gives_json(function),
+            "gives_json": _returns_json(function),
             "memory": limits.FUNCTION_MEMORY_BYTES,
             "life": limits.FUNCTION_PROCESS_LIFE_S + 2 * int(limits.FUNCTION_CALL_S),
         }

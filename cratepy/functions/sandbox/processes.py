@@ -47,7 +47,7 @@ class _Process:
     def is_usable(self) -> bool:
         return time.monotonic() < self.used_until and self._process.poll() is None
 
-    def ask(self, request: bytes, check: Check) -> bytes:
+    def call(self, request: bytes, check: Check) -> bytes:
         """Send one request and return the reply's payload.
 
         Raises ScriptFailed for an error in the function, and ScriptStopped if it exceeds a limit.
@@ -81,35 +81,35 @@ class _Process:
             raise ScriptFailed(reply[1:1000].decode(errors="replace"))
         return bytes(memoryview(reply)[1:])
 
-    def end(self) -> None:
+    def kill(self) -> None:
         self._process.kill()
         self._process.wait()
         self._socket.close()
 
 
-class Processes:
+class ProcessPool:
     """A pool of worker processes. Each serves one definition, so no function sees the arguments of another."""
 
     def __init__(self) -> None:
         self._idle: list[_Process] = []
         self._lock = threading.Lock()
-        self._places = threading.Semaphore(limits.FUNCTION_PROCESSES_MAX)
+        self._slots = threading.Semaphore(limits.FUNCTION_PROCESSES_MAX)
 
-    def ask(self, definition: bytes, request: bytes | None, check: Check) -> bytes:
+    def call(self, definition: bytes, request: bytes | None, check: Check) -> bytes:
         """Run a request in a process for this definition and return the reply. With no request, only compile the
         function.
 
         Waits while all processes are busy. Raises ScriptFailed.
         """
-        while not self._places.acquire(timeout=limits.FUNCTION_POLL_S):
+        while not self._slots.acquire(timeout=limits.FUNCTION_POLL_S):
             check()
-        process, is_sound = self._take(definition), False
+        process, is_sound = self._take_idle(definition), False
         try:
             if process is None:
                 process = _Process(definition)
-                process.ask(definition, check)
+                process.call(definition, check)
             try:
-                reply = b"" if request is None else process.ask(request, check)
+                reply = b"" if request is None else process.call(request, check)
             except ScriptFailed as error:
                 is_sound = not isinstance(error, ScriptStopped)
                 raise
@@ -118,21 +118,21 @@ class Processes:
         except OSError as error:
             raise ScriptStopped(f"its process {'has crashed' if process else f'cannot be started: {error}'}") from error
         finally:
-            self._places.release()
+            self._slots.release()
             if process is not None:
-                self._keep(process) if is_sound else process.end()
+                self._release(process) if is_sound else process.kill()
 
-    def _take(self, definition: bytes) -> _Process | None:
+    def _take_idle(self, definition: bytes) -> _Process | None:
         """Remove and return an idle process for this definition, or None."""
         with self._lock:
             found = next((one for one in reversed(self._idle) if one.definition == definition and one.is_usable), None)
             self._idle = [one for one in self._idle if one is not found]
             return found
 
-    def _keep(self, process: _Process) -> None:
+    def _release(self, process: _Process) -> None:
         """Return a process to the idle pool, and kill those that are expired or surplus."""
         with self._lock:
             known = [*self._idle, process]
             self._idle = kept = [one for one in known if one.is_usable][-limits.FUNCTION_PROCESSES_MAX :]
         for one in set(known) - set(kept):
-            one.end()
+            one.kill()

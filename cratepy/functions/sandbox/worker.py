@@ -59,7 +59,7 @@ def _confine(definition: dict[str, Any]) -> None:
     rules.load()
 
 
-def _javascript(definition: dict[str, Any]) -> Run:
+def _load_javascript(definition: dict[str, Any]) -> Run:
     """Confine the process, load a JavaScript function, and return a callable that runs it on a serialized batch."""
     import quickjs
 
@@ -72,7 +72,7 @@ def _javascript(definition: dict[str, Any]) -> Run:
     return lambda rows: each_row(rows.decode()).encode()
 
 
-def _python(definition: dict[str, Any]) -> Run:
+def _load_python(definition: dict[str, Any]) -> Run:
     """Confine the process, load a Python function, and return a callable that runs it on a serialized batch."""
     import pyarrow as pa
 
@@ -106,7 +106,7 @@ def _python(definition: dict[str, Any]) -> Run:
     return run
 
 
-def _reason(error: BaseException) -> str:
+def _describe_error(error: BaseException) -> str:
     """Return the message to send for an exception, or ``memory`` if the process ran out of memory."""
     if isinstance(error, MemoryError) or "out of memory" in str(error):
         return "memory"
@@ -128,14 +128,14 @@ def main() -> None:
             if run is None:
                 definition = json.loads(request)
                 run, idle_ms = (
-                    (_python if definition["language"] == "python" else _javascript)(definition),
+                    (_load_python if definition["language"] == "python" else _load_javascript)(definition),
                     definition["life"] * 1000,
                 )
                 reply = b"+"
             else:
                 reply = b"+" + run(request)
         except Exception as error:
-            reply = b"-" + _reason(error)[:1000].encode(errors="replace")
+            reply = b"-" + _describe_error(error)[:1000].encode(errors="replace")
         sink.write(len(reply).to_bytes(4) + reply)
         sink.flush()
 

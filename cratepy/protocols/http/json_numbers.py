@@ -24,23 +24,23 @@ _LONG_NUMBER: Final = re.compile(rb"[0-9.]{%d,}" % len(_LONGEST))
 
 def loads(data: bytes) -> Any:
     """Parse a JSON text, keeping long numbers exact. Raise orjson.JSONDecodeError if it is invalid."""
-    if _LONG_RUN not in data.translate(_DIGITS_ALIKE) or not any(map(_is_altered, _LONG_NUMBER.findall(data))):
+    if _LONG_RUN not in data.translate(_DIGITS_ALIKE) or not any(map(_may_lose_digits, _LONG_NUMBER.findall(data))):
         return orjson.loads(data)
     try:
-        return _in_objects(_EXACT.decode(data), depth=0)
+        return _floats_in_objects(_EXACT.decode(data), depth=0)
     except msgspec.DecodeError:
         # Invalid JSON, or a number with thousands of digits. Let orjson raise, because clients know its messages.
         return orjson.loads(data)
 
 
-def _is_altered(digits: bytes) -> bool:
+def _may_lose_digits(digits: bytes) -> bool:
     """Return True if orjson may round this run of digits. A false positive inside a string is harmless."""
     if b"." not in digits:
         return len(digits) > len(_LONGEST) or digits > _LONGEST
     return len(digits.replace(b".", b"").lstrip(b"0")) > _DOUBLE_DIGITS
 
 
-def _fraction(text: str) -> float | Decimal:
+def _parse_fraction(text: str) -> float | Decimal:
     """Parse a JSON fraction as a float, or as a Decimal if a float would change its value."""
     value = float(text)
     if len(text) <= _DOUBLE_DIGITS or repr(value) == text or Decimal(repr(value)) == Decimal(text):
@@ -48,16 +48,16 @@ def _fraction(text: str) -> float | Decimal:
     return Decimal(text)
 
 
-_EXACT: Final = msgspec.json.Decoder(float_hook=_fraction)
+_EXACT: Final = msgspec.json.Decoder(float_hook=_parse_fraction)
 
 
-def _in_objects(value: Any, *, depth: int) -> Any:
+def _floats_in_objects(value: Any, *, depth: int) -> Any:
     """Convert the decimals inside nested objects to floats.
 
     The request body is itself an object, so decimals in its direct arguments (depth 1) are kept.
     """
     if isinstance(value, list):
-        return [_in_objects(item, depth=depth) for item in value]
+        return [_floats_in_objects(item, depth=depth) for item in value]
     if isinstance(value, dict):
-        return {key: _in_objects(item, depth=depth + 1) for key, item in value.items()}
+        return {key: _floats_in_objects(item, depth=depth + 1) for key, item in value.items()}
     return float(value) if isinstance(value, Decimal) and depth > 1 else value

@@ -126,26 +126,26 @@ def _dump(value: Any) -> bytes:
         return escape_astral(orjson.dumps(value))
     except orjson.JSONEncodeError:
         # A lone surrogate in a message, which can only come from the client's own text.
-        return escape_astral(orjson.dumps(_repaired(value)))
+        return escape_astral(orjson.dumps(_replace_surrogates(value)))
 
 
-def _repaired(value: Any) -> Any:
+def _replace_surrogates(value: Any) -> Any:
     """Replace the lone surrogates in all strings of a JSON value, so that it can be encoded."""
     if isinstance(value, str):
         return value.encode("utf-8", "replace").decode()
     if isinstance(value, dict):
-        return {key: _repaired(item) for key, item in value.items()}
-    return [_repaired(item) for item in value] if isinstance(value, list) else value
+        return {key: _replace_surrogates(item) for key, item in value.items()}
+    return [_replace_surrogates(item) for item in value] if isinstance(value, list) else value
 
 
 def escape_astral(data: bytes) -> bytes:
     """Replace each four-byte UTF-8 sequence by an escaped surrogate pair, as CrateDB's JSON library does."""
     if _ASTRAL.search(data) is None:
         return data
-    return _ASTRAL.sub(_surrogates, data)
+    return _ASTRAL.sub(_to_surrogate_pair, data)
 
 
-def _surrogates(match: re.Match[bytes]) -> bytes:
+def _to_surrogate_pair(match: re.Match[bytes]) -> bytes:
     code = ord(match.group().decode()) - 0x10000
     return f"\\u{0xD800 + (code >> 10):04X}\\u{0xDC00 + (code & 0x3FF):04X}".encode()
 

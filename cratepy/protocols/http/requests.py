@@ -42,7 +42,7 @@ class Request:
 
 
 @dataclass(frozen=True, slots=True)
-class ContinueWanted:
+class ContinueExpected:
     """An event: the client waits for ``HTTP/1.1 100 Continue`` before it sends the body."""
 
 
@@ -62,7 +62,7 @@ class BodyRefused(Exception):
         self.refusal = refusal
 
 
-Event = Request | ContinueWanted
+Event = Request | ContinueExpected
 
 
 class RequestParser:
@@ -85,7 +85,7 @@ class RequestParser:
         self._headers: dict[str, str] = {}
         self._repeated = ""
         self._is_in_head = True
-        self._has_offer = False
+        self._has_upgrade = False
         self._body: list[bytes] = []
         self._body_bytes = 0
 
@@ -117,14 +117,14 @@ class RequestParser:
                 self._parser.feed_data(data)
             except httptools.HttpParserUpgrade as offer:
                 rest = data[offer.args[0] :]
-                head = self._head_without_offer()
+                head = self._head_without_upgrade()
                 self._parser = httptools.HttpRequestParser(self)
                 self._parser.feed_data(head)
                 data = rest
             else:
                 return
 
-    def _head_without_offer(self) -> bytes:
+    def _head_without_upgrade(self) -> bytes:
         """Rebuild the current request's head without its Upgrade header."""
         lines = [f"{name}: {value}\r\n" for name, value in self._headers.items() if name != "upgrade"]
         request_line = b"%s %s HTTP/%s\r\n" % (
@@ -161,8 +161,8 @@ class RequestParser:
         is_http_1_0 = self._parser.get_http_version() == "1.0"
         if self._repeated or not ("host" in self._headers or is_http_1_0):
             self._refuse(400, f"A request must have exactly one {(self._repeated or 'host').title()} header")
-        self._has_offer = self._parser.should_upgrade()
-        if self._has_offer:
+        self._has_upgrade = self._parser.should_upgrade()
+        if self._has_upgrade:
             return
         if is_http_1_0 and "transfer-encoding" in self._headers:
             self._refuse(400, "HTTP/1.0 has no Transfer-Encoding")
@@ -173,7 +173,7 @@ class RequestParser:
         if expected is not None and not is_http_1_0:
             if expected.lower() != "100-continue":
                 self._refuse(417, "Expectation Failed")
-            self._events.append(ContinueWanted())
+            self._events.append(ContinueExpected())
 
     def on_chunk_header(self) -> None:
         self._pending_bytes = 0
@@ -187,9 +187,9 @@ class RequestParser:
 
     def on_message_complete(self) -> None:
         self._pending_bytes = 0
-        if self._has_offer:
+        if self._has_upgrade:
             return
-        path, query = _target(self._url)
+        path, query = _parse_target(self._url)
         self._events.append(
             Request(
                 method=self._parser.get_method().decode("latin-1"),
@@ -243,7 +243,7 @@ def browser_host(headers: Mapping[str, str]) -> str:
     return host[1:].partition("]")[0] if host.startswith("[") else host.partition(":")[0].removesuffix(".")
 
 
-def _target(url: bytes) -> tuple[str, str]:
+def _parse_target(url: bytes) -> tuple[str, str]:
     """Return the decoded path and the query of a request target: ``/path?query``, an absolute URL or ``*`` (RFC 9112,
     3.2).
     """
@@ -284,16 +284,16 @@ def inflate(body: bytes, encoding: str, *, bytes_max: int = limits.HTTP_BODY_BYT
 def _inflate(body: bytes, window_bits: int, bytes_max: int) -> bytes:
     """Decompress all members of a body, up to ``bytes_max``. Gzip files may be concatenated (RFC 1952, 2.2)."""
     pieces: list[bytes] = []
-    room, members, is_open = bytes_max, 0, False
+    remaining, members, is_open = bytes_max, 0, False
     for start in range(0, len(body), limits.HTTP_INFLATE_STEP_BYTES):
         data = body[start : start + limits.HTTP_INFLATE_STEP_BYTES]
         while data:
             if not is_open:
                 members += 1
                 decompressor, is_open = zlib.decompressobj(wbits=window_bits), True
-            pieces.append(decompressor.decompress(data, room + 1))
-            room -= len(pieces[-1])
-            if room < 0 or members > limits.HTTP_GZIP_MEMBERS_MAX:
+            pieces.append(decompressor.decompress(data, remaining + 1))
+            remaining -= len(pieces[-1])
+            if remaining < 0 or members > limits.HTTP_GZIP_MEMBERS_MAX:
                 raise BodyRefused(Refusal(413, _too_large_text(bytes_max)))
             is_open = not decompressor.eof
             data = decompressor.unused_data

@@ -61,14 +61,16 @@ def parse_body(body: bytes) -> SqlRequest:
         parsed = json_numbers.loads(body.removeprefix(b"\xef\xbb\xbf"))
     except orjson.JSONDecodeError as error:
         # Add the parser's reason if the JSON looks correct. Otherwise CrateDB's message is enough.
-        is_told = any(word in error.msg for word in _HIDDEN_REASONS)
-        raise SQLParseError(f"{_unreadable(body)} ({error})" if is_told else _unreadable(body)) from error
+        include_reason = any(word in error.msg for word in _HIDDEN_REASONS)
+        raise SQLParseError(
+            f"{_parse_error_message(body)} ({error})" if include_reason else _parse_error_message(body)
+        ) from error
     except RecursionError:
         raise nested_too_deeply("the body of a request") from None
     if not isinstance(parsed, dict) or "stmt" not in parsed:
         raise RequestError("Field [stmt] is missing")
     if not parsed.keys() <= _KEYS:
-        raise SQLParseError(_unreadable(body))
+        raise SQLParseError(_parse_error_message(body))
     text = parsed["stmt"]
     if not isinstance(text, str):
         raise RequestError("Field [stmt] has an invalid value")
@@ -76,7 +78,7 @@ def parse_body(body: bytes) -> SqlRequest:
         raise RequestError("Field [stmt] has no value")
     arguments = parsed.get("args", [])
     if not isinstance(arguments, list):
-        raise RequestError(f"`args` must start with an array, not `{_token(arguments)}`")
+        raise RequestError(f"`args` must start with an array, not `{_token_name(arguments)}`")
     bulk = parsed.get("bulk_args", [])
     if not isinstance(bulk, list):
         raise RequestError("Field [bulk_args] has an invalid value")
@@ -87,19 +89,19 @@ def parse_body(body: bytes) -> SqlRequest:
     for row in bulk:
         if not isinstance(row, list):
             raise RequestError(
-                f"`bulk_args` must contain a list of `args` (values list). Got unexpected: {_token(row)}"
+                f"`bulk_args` must contain a list of `args` (values list). Got unexpected: {_token_name(row)}"
             )
     is_bulk = bool(bulk) or ("bulk_args" in parsed and "args" not in parsed)
     return SqlRequest(text=text, arguments=tuple(arguments), bulk_rows=bulk if is_bulk else None)
 
 
-def _unreadable(body: bytes) -> str:
+def _parse_error_message(body: bytes) -> str:
     """Return CrateDB's error message for a body that cannot be parsed."""
     shown = body[:_SHOWN_CHARS_MAX].decode("utf-8", "replace")
     return f"Can't parse [{shown}]. Expecting payload with `stmt` string and `args` or `bulk_args` arrays"
 
 
-def _token(value: Any) -> str:
+def _token_name(value: Any) -> str:
     """Return the name of a JSON value's token type, as CrateDB's error messages spell it."""
     if value is None:
         return "VALUE_NULL"
@@ -178,7 +180,7 @@ def column_type(values: Sequence[Any], *, depth: int = 0) -> DataType | None:
     return found
 
 
-def flag(query: str, name: str) -> bool:
+def has_query_flag(query: str, name: str) -> bool:
     """Return True if the query string has ``name``, ``name=`` or ``name=true``. The last occurrence wins."""
     if name not in query:
         return False

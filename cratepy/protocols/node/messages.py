@@ -75,7 +75,7 @@ class StreamEnd(msgspec.Struct, frozen=True, array_like=True):
     error: WireError | None = None
 
 
-def refusal(hello: Hello, *, cluster_name: str, node_id: str, cluster_uuid: str = "") -> str | None:
+def rejection_reason(hello: Hello, *, cluster_name: str, node_id: str, cluster_uuid: str = "") -> str | None:
     """Return the reason to reject a connecting node's Hello, or None to accept it."""
     if hello.protocol_version != PROTOCOL_VERSION:
         return f"protocol version {hello.protocol_version} is not {PROTOCOL_VERSION}, the one of this node"

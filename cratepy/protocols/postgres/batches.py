@@ -63,7 +63,7 @@ def encode_batch(encoder: RowEncoder, batch: pa.RecordBatch, *, kind: bytes = b"
         return (kind + b"\0\0\0\x06\0\0") * count
     if encoder.styles is not None:
         return encoder.encode(zip(*map(from_arrow, batch.columns, (c.type for c in encoder.columns)), strict=True))
-    packed = _packed_rows(encoder, batch, kind)
+    packed = _pack_rows(encoder, batch, kind)
     if packed is not None:
         return packed
     width = len(encoder.columns)
@@ -83,10 +83,10 @@ def encode_batch(encoder: RowEncoder, batch: pa.RecordBatch, *, kind: bytes = b"
     for position in range(1, width):
         parts.append(fixed_array(lengths[position].astype(">i4").tobytes(), count, 4))
         parts.append(data[position])
-    return joined_bytes(parts)
+    return concat_rows(parts)
 
 
-def joined_bytes(parts: Sequence[Any]) -> memoryview:
+def concat_rows(parts: Sequence[Any]) -> memoryview:
     """Concatenate binary columns row by row into one buffer, skipping NULLs."""
     joined = pc.binary_join_element_wise(
         *parts, pa.scalar(b"", pa.binary()), null_handling="replace", null_replacement=b""
@@ -97,7 +97,7 @@ def joined_bytes(parts: Sequence[Any]) -> memoryview:
     return memoryview(values)[int(offsets[joined.offset]) : int(offsets[joined.offset + count])]
 
 
-def _packed_rows(encoder: RowEncoder, batch: pa.RecordBatch, kind: bytes) -> bytes | None:
+def _pack_rows(encoder: RowEncoder, batch: pa.RecordBatch, kind: bytes) -> bytes | None:
     """Encode a batch as one NumPy record array, or return None unless all columns are binary,
     fixed-width and non-NULL.
     """
@@ -154,12 +154,12 @@ def wire_column(array: pa.Array, data_type: DataType, *, is_binary: bool) -> pa.
             fixed = _fixed_values(array, data_type).astype(code)
             wire = fixed_array(fixed.tobytes(), len(array), fixed.dtype.itemsize)
             return wire if array.null_count == 0 else pc.if_else(pc.is_valid(array), wire, pa.scalar(None, pa.binary()))
-        return _value_by_value(array, data_type, is_binary=True)
+        return _encode_each_value(array, data_type, is_binary=True)
     text = _text_column(array, data_type)
-    return _value_by_value(array, data_type, is_binary=False) if text is None else text.cast(pa.binary())
+    return _encode_each_value(array, data_type, is_binary=False) if text is None else text.cast(pa.binary())
 
 
-def _value_by_value(array: pa.Array, data_type: DataType, *, is_binary: bool) -> pa.Array:
+def _encode_each_value(array: pa.Array, data_type: DataType, *, is_binary: bool) -> pa.Array:
     encode = binary_encoder(data_type) if is_binary else text_encoder(data_type)
     values = from_arrow(array, data_type)
     return pa.array([None if value is None else encode(value) for value in values], type=pa.binary())

@@ -13,7 +13,7 @@ from typing import Any, Final
 from uuid import UUID
 
 from cratepy.errors import ConversionError
-from cratepy.functions.constructed import Bounds, composite_parts, range_bounds
+from cratepy.functions.constructed import Bounds, parse_composite, parse_range
 from cratepy.model.canonical_texts import bytea_bytes, time_micros
 from cratepy.model.types import INET, TEXT, DataType, type_oid
 from cratepy.protocols.postgres.oids import OID_OID
@@ -51,24 +51,24 @@ def out_of_range(value_ms: int) -> ConversionError:
     return ConversionError(f"Cannot send timestamp `{value_ms}` in binary format, it is out of range")
 
 
-def _timestamp(value_ms: int) -> bytes:
+def _encode_timestamp(value_ms: int) -> bytes:
     if not TIMESTAMP_MS_MIN <= value_ms <= TIMESTAMP_MS_MAX:
         raise out_of_range(value_ms)
     return _INT8((value_ms - POSTGRES_EPOCH_MS) * 1000)
 
 
-def _timetz(value: list[int]) -> bytes:
+def _encode_timetz(value: list[int]) -> bytes:
     # The wire counts seconds west of Greenwich.
     return _TIMETZ(value[0], -value[1])
 
 
-def _inet(value: str) -> bytes:
+def _encode_inet(value: str) -> bytes:
     """Encode an IP address as inet: family, mask bits, is-cidr flag, length and address."""
     packed = ip_address(value).packed
     return bytes((2 if len(packed) == 4 else 3, 8 * len(packed), 0, len(packed))) + packed
 
 
-def _bit(value: str) -> bytes:
+def _encode_bit(value: str) -> bytes:
     count = len(value)
     padded = value + "0" * (-count % 8)
     return _INT4(count) + (int(padded, 2).to_bytes(len(padded) // 8, "big") if padded else b"")
@@ -113,17 +113,17 @@ _ENCODERS: Final[dict[str, BinaryEncoder]] = {
     "character": str.encode,
     "ip": str.encode,
     "uuid": lambda value: UUID(value).bytes,
-    "bit": _bit,
+    "bit": _encode_bit,
     "json": str.encode,
     "enum": str.encode,
     "jsonb": lambda value: JSONB_VERSION + value.encode(),
     "bytea": bytea_bytes,
     "time without time zone": lambda value: _INT8(time_micros(value)),
-    "timestamp with time zone": _timestamp,
-    "timestamp without time zone": _timestamp,
+    "timestamp with time zone": _encode_timestamp,
+    "timestamp without time zone": _encode_timestamp,
     "date": lambda value: _INT4((value - POSTGRES_EPOCH_MS) // _DAY_MS),
     "interval": lambda value: _INTERVAL(value[2] * 1000, value[1], value[0]),
-    "time with time zone": _timetz,
+    "time with time zone": _encode_timetz,
     "object": json_bytes,
     "geo_shape": json_bytes,
     "geo_point": lambda value: _POINT(*value),
@@ -147,14 +147,14 @@ def binary_encoder(data_type: DataType) -> BinaryEncoder:
         return lambda value: array_bytes(value, encode, oid)
     if data_type.kind == "record":
         fields = [(type_oid(field.type), binary_encoder(field.type)) for field in data_type.fields]
-        return lambda value: _record(value, fields)
+        return lambda value: _encode_record(value, fields)
     if data_type.kind == "composite":
         fields = [(type_oid(field.type), binary_encoder(field.type)) for field in data_type.attributes]
-        return lambda value: _record(composite_parts(value, data_type), fields)
+        return lambda value: _encode_record(parse_composite(value, data_type), fields)
     if data_type.kind == "range":
         encode = binary_encoder(data_type.attributes[0].type)
-        return lambda value: _range(range_bounds(value, data_type), encode)
-    return _inet if data_type == INET else _ENCODERS[data_type.kind]
+        return lambda value: _encode_range(parse_range(value, data_type), encode)
+    return _encode_inet if data_type == INET else _ENCODERS[data_type.kind]
 
 
 def array_bytes(values: list[Any], encode: BinaryEncoder, element_oid: int, *, lower_bound: int = 1) -> bytes:
@@ -171,7 +171,7 @@ def array_bytes(values: list[Any], encode: BinaryEncoder, element_oid: int, *, l
     return b"".join(parts)
 
 
-def _record(values: list[Any], fields: list[tuple[int, BinaryEncoder]]) -> bytes:
+def _encode_record(values: list[Any], fields: list[tuple[int, BinaryEncoder]]) -> bytes:
     parts = [_INT4(len(fields))]
     for value, (oid, encode) in zip(values, fields, strict=False):
         parts.append(struct.pack(">I", oid))
@@ -184,7 +184,7 @@ def _record(values: list[Any], fields: list[tuple[int, BinaryEncoder]]) -> bytes
     return b"".join(parts)
 
 
-def _range(bounds: Bounds | None, encode: BinaryEncoder) -> bytes:
+def _encode_range(bounds: Bounds | None, encode: BinaryEncoder) -> bytes:
     if bounds is None:
         return bytes([RANGE_EMPTY])
     flags = LOWER_INFINITE if bounds.lower is None else LOWER_INCLUDED * bounds.includes_lower

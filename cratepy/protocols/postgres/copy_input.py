@@ -51,8 +51,8 @@ class _LineInput:
         self._columns = tuple(columns)
         self._rest = b""
         #: The lines so far of a row whose last value continues on the next line.
-        self._begun: list[bytes] = []
-        self._begun_bytes = 0
+        self._pending_lines: list[bytes] = []
+        self._pending_bytes = 0
         self._is_in_header = copy_format.has_header
         self._has_ended = False
         utf8 = copy_format.encoding == "utf-8"
@@ -90,36 +90,36 @@ class _LineInput:
         self._rest = lines.pop()
         if len(self._rest) > limits.COPY_STREAM_ROW_BYTES_MAX:
             raise BadCopyData(f"a row has more than {limits.COPY_STREAM_ROW_BYTES_MAX} bytes")
-        if self._begun or self._is_in_header or self._has_ended or any(mark in data for mark in self._marks):
-            return self._rows(lines)
+        if self._pending_lines or self._is_in_header or self._has_ended or any(mark in data for mark in self._marks):
+            return self._parse_lines(lines)
         # Fast path: no value is quoted or escaped.
         null, rows = self._null, [line.split(self._delimiter) for line in lines]
         return [[None if value == null else value for value in row] if null in row else [*row] for row in rows]
 
     def end(self) -> list[Row]:
         reserve_for_parsing("a row of COPY", self._rest, self._delimiter)
-        rows = self._rows([self._rest]) if self._rest else []
-        if self._begun:
+        rows = self._parse_lines([self._rest]) if self._rest else []
+        if self._pending_lines:
             raise BadCopyData("unterminated CSV quoted field" if self._is_csv else "the data ends within a value")
         return rows
 
-    def _rows(self, lines: list[bytes]) -> list[Row]:
+    def _parse_lines(self, lines: list[bytes]) -> list[Row]:
         rows: list[Row] = []
         for line in lines:
             if self._has_ended:
                 break
-            whole = self._whole(line)
+            whole = self._assemble_row(line)
             if whole is None:
                 continue
             if self._line_end == b"\r":
                 if b"\n" in whole and self._up_to_line_end.match(whole):
                     raise BadCopyData("a row ends with a line feed, but the first one ended with a carriage return")
-            elif whole.endswith(b"\r") and (self._is_csv or not _ends_escaping(whole[:-1])):
+            elif whole.endswith(b"\r") and (self._is_csv or not _ends_with_escape(whole[:-1])):
                 whole = whole[:-1]
             if whole == _END_MARK:
                 self._has_ended = True
                 break
-            row = self._csv.row(whole) if self._csv is not None else self._text_row(whole)
+            row = self._csv.parse_row(whole) if self._csv is not None else self._text_row(whole)
             if self._is_in_header:
                 self._is_in_header = False
                 self._check_header(row)
@@ -127,34 +127,34 @@ class _LineInput:
             rows.append(row)
         return rows
 
-    def _whole(self, line: bytes) -> bytes | None:
+    def _assemble_row(self, line: bytes) -> bytes | None:
         """Add a line to the current row. Return the whole row, or None if it continues on the next line."""
         if self._is_csv:
-            goes_on = bool(self._begun) != (self._quote in line and self._toggles(line))
+            goes_on = bool(self._pending_lines) != (self._quote in line and self._toggles_quoting(line))
         else:
-            goes_on = line.endswith(b"\\") and _ends_escaping(line)
-        if not goes_on and not self._begun:
+            goes_on = line.endswith(b"\\") and _ends_with_escape(line)
+        if not goes_on and not self._pending_lines:
             return line
-        self._begun.append(line)
-        self._begun_bytes += len(line) + 1
-        if self._begun_bytes > limits.COPY_STREAM_ROW_BYTES_MAX:
+        self._pending_lines.append(line)
+        self._pending_bytes += len(line) + 1
+        if self._pending_bytes > limits.COPY_STREAM_ROW_BYTES_MAX:
             raise BadCopyData(f"a row has more than {limits.COPY_STREAM_ROW_BYTES_MAX} bytes")
         if goes_on:
             return None
-        whole = self._line_end.join(self._begun)
+        whole = self._line_end.join(self._pending_lines)
         reserve_for_parsing("a row of COPY", whole, self._delimiter)
-        self._begun, self._begun_bytes = [], 0
+        self._pending_lines, self._pending_bytes = [], 0
         return whole
 
-    def _toggles(self, line: bytes) -> bool:
+    def _toggles_quoting(self, line: bytes) -> bool:
         """Return True if the line opens a quoted value without closing it, or closes one that an
         earlier line opened.
         """
         if self._format.escape == self._format.quote:
             return bool(line.count(self._quote) % 2)
         # The escape character has its meaning only between quotes.
-        is_open = self._whole_csv_row.fullmatch(self._quote + line if self._begun else line) is None
-        return is_open != bool(self._begun)
+        is_open = self._whole_csv_row.fullmatch(self._quote + line if self._pending_lines else line) is None
+        return is_open != bool(self._pending_lines)
 
     def _text_row(self, line: bytes) -> Row:
         fields = line.split(self._delimiter)
@@ -167,11 +167,11 @@ class _LineInput:
             field = begun + field
             if field == null:
                 row.append(None)
-            elif _ends_escaping(field):
+            elif _ends_with_escape(field):
                 begun = field + self._delimiter  # an escaped delimiter belongs to the value
                 continue
             else:
-                row.append(_ESCAPE.sub(_unescaped, field) if b"\\" in field else field)
+                row.append(_ESCAPE.sub(_unescape, field) if b"\\" in field else field)
             begun = b""
         return row
 
@@ -183,12 +183,12 @@ class _LineInput:
             raise BadCopyData(f"the header names {', '.join(names)}, not {', '.join(self._columns)}")
 
 
-def _ends_escaping(text: bytes) -> bool:
+def _ends_with_escape(text: bytes) -> bool:
     """Return True if the bytes end in an odd number of backslashes, so that the next character is escaped."""
     return (len(text) - len(text.rstrip(b"\\"))) % 2 == 1
 
 
-def _unescaped(match: re.Match[bytes]) -> bytes:
+def _unescape(match: re.Match[bytes]) -> bytes:
     octal, hexadecimal, other = match.groups()
     if octal is not None:
         return bytes([int(octal, 8) & 255])
@@ -217,29 +217,29 @@ class _CsvFields:
         self._field = re.compile(b"(?:[^" + delimiter + quote + b"]+|" + quoted + b")*", re.DOTALL)
         self._quoted = re.compile(quoted, re.DOTALL)
         self._escaped = re.compile(escaped, re.DOTALL)
-        self._never_null = self._places(copy_format.force_not_null, columns)
-        self._null_if_quoted = self._places(copy_format.force_null, columns)
+        self._never_null = self._column_indexes(copy_format.force_not_null, columns)
+        self._null_if_quoted = self._column_indexes(copy_format.force_null, columns)
 
     @staticmethod
-    def _places(names: Sequence[str], columns: Sequence[str]) -> frozenset[int]:
+    def _column_indexes(names: Sequence[str], columns: Sequence[str]) -> frozenset[int]:
         """Return the indexes of the named columns, or of all columns for ``*``."""
         if names == ("*",):
             return frozenset(range(len(columns)))
         return frozenset(columns.index(name) for name in names)
 
-    def row(self, line: bytes) -> Row:
+    def parse_row(self, line: bytes) -> Row:
         null, never = self._null, self._never_null
         if self._quote not in line:
             fields = line.split(self._delimiter)
             if null not in fields:
                 return [*fields]
-            return [None if field == null and place not in never else field for place, field in enumerate(fields)]
+            return [None if field == null and index not in never else field for index, field in enumerate(fields)]
         row: Row = []
         at = 0
         while True:
             found = self._field.match(line, at)
             assert found is not None, "an empty field matches, too"
-            row.append(self._value(found[0], len(row)))
+            row.append(self._parse_value(found[0], len(row)))
             at = found.end()
             if at == len(line):
                 return row
@@ -247,14 +247,14 @@ class _CsvFields:
                 raise BadCopyData("a quoted CSV value is not closed properly")
             at += 1
 
-    def _value(self, field: bytes, place: int) -> bytes | None:
+    def _parse_value(self, field: bytes, index: int) -> bytes | None:
         """Unquote the field of the column at this index, and return None if it stands for NULL."""
         if self._quote not in field:
-            return None if field == self._null and place not in self._never_null else field
-        value = self._quoted.sub(self._content, field)
-        return None if value == self._null and place in self._null_if_quoted else value
+            return None if field == self._null and index not in self._never_null else field
+        value = self._quoted.sub(self._unquote, field)
+        return None if value == self._null and index in self._null_if_quoted else value
 
-    def _content(self, match: re.Match[bytes]) -> bytes:
+    def _unquote(self, match: re.Match[bytes]) -> bytes:
         content = match[1]
         if self._has_own_escape:
             return self._escaped.sub(rb"\1", content)
@@ -276,13 +276,13 @@ class _BinaryInput:
         if not self._has_header:
             if len(self._buffer) < _HEADER_BYTES:
                 return []
-            position = self._header()
+            position = self._parse_header()
             if position > len(self._buffer):
                 return []
             self._has_header = True
         rows: list[Row] = []
         while not self._has_ended:
-            found = self._row(position)
+            found = self._parse_row(position)
             if found is None:
                 break
             row, position = found
@@ -300,7 +300,7 @@ class _BinaryInput:
             raise BadCopyData("unexpected EOF in COPY data")
         return []
 
-    def _header(self) -> int:
+    def _parse_header(self) -> int:
         """Validate the binary header and return the offset of the first row."""
         if not self._buffer.startswith(BINARY_SIGNATURE):
             raise BadCopyData("COPY file signature not recognized")
@@ -309,7 +309,7 @@ class _BinaryInput:
             raise BadCopyData("invalid COPY file header (unrecognized critical flags)")
         return _HEADER_BYTES + extension
 
-    def _row(self, position: int) -> tuple[Row | None, int] | None:
+    def _parse_row(self, position: int) -> tuple[Row | None, int] | None:
         """Parse the row at an offset, and return it with the next offset. The row is None for the end marker.
 
         Returns None if more bytes are needed.

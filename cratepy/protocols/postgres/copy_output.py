@@ -18,7 +18,7 @@ from cratepy.model import compute as pc
 from cratepy.model.arrow import from_arrow
 from cratepy.model.copy_format import CopyFormat
 from cratepy.model.relations import OutputColumn
-from cratepy.protocols.postgres.batches import encode_batch, fixed_array, joined_bytes, wire_column
+from cratepy.protocols.postgres.batches import concat_rows, encode_batch, fixed_array, wire_column
 from cratepy.protocols.postgres.copy_input import BINARY_SIGNATURE
 from cratepy.protocols.postgres.rows import RowEncoder
 from cratepy.protocols.postgres.text import text_encoder
@@ -85,14 +85,14 @@ class LineOutput:
         self._null = copy_format.null.encode()
         self._columns = tuple(columns)
         self._encoders = [text_encoder(column.type) for column in columns]
-        self._cells = [_Cells(copy_format, column.name) for column in columns]
+        self._cells = [_CellEscaper(copy_format, column.name) for column in columns]
 
     def header(self) -> bytes:
         """Return the CopyData message with the column names, or no bytes if the format has no header."""
         if not self._format.has_header:
             return b""
         return self._line(
-            [cells.one(column.name.encode()) for cells, column in zip(self._cells, self._columns, strict=True)]
+            [cells.escape(column.name.encode()) for cells, column in zip(self._cells, self._columns, strict=True)]
         )
 
     def rows(self, rows: Iterable[Sequence[Any]]) -> bytes:
@@ -102,7 +102,7 @@ class LineOutput:
     def _row(self, row: Sequence[Any]) -> bytes:
         return self._line(
             [
-                self._null if value is None else cells.one(encode(value))
+                self._null if value is None else cells.escape(encode(value))
                 for value, encode, cells in zip(row, self._encoders, self._cells, strict=True)
             ]
         )
@@ -125,7 +125,7 @@ class LineOutput:
             sizes += pc.binary_length(texts).to_numpy(zero_copy_only=False)
         header = np.empty(count, dtype=[("kind", "S1"), ("length", ">i4")])
         header["kind"], header["length"] = b"d", sizes
-        return joined_bytes([fixed_array(header.tobytes(), count, 5), *parts])
+        return concat_rows([fixed_array(header.tobytes(), count, 5), *parts])
 
     def file_header(self) -> bytes:
         """Return the header line for a file, without the message framing."""
@@ -136,13 +136,13 @@ class LineOutput:
 
         Extra columns of the batch are ignored.
         """
-        return bytes(joined_bytes(self._line_parts(batch)))
+        return bytes(concat_rows(self._line_parts(batch)))
 
     def _line_parts(self, batch: pa.RecordBatch) -> list[Any]:
         """Return the cells of each column, each followed by the delimiter or the line end."""
         parts: list[Any] = []
         for position, (column, cells) in enumerate(zip(self._columns, self._cells, strict=True)):
-            texts = cells.all(wire_column(batch.column(position), column.type, is_binary=False))
+            texts = cells.escape_column(wire_column(batch.column(position), column.type, is_binary=False))
             separator = self._delimiter if position + 1 < len(self._columns) else b"\n"
             parts += (pc.fill_null(texts, self._null), pa.scalar(separator, pa.binary()))
         return parts
@@ -152,7 +152,7 @@ class LineOutput:
         return b""
 
 
-class _Cells:
+class _CellEscaper:
     """Quotes or escapes the values of one column for the text or CSV format."""
 
     def __init__(self, copy_format: CopyFormat, name: str) -> None:
@@ -167,7 +167,7 @@ class _Cells:
         self._alone = (copy_format.null.encode(), b"\\.") if self._is_csv else ()
         self._is_forced = copy_format.force_quote == ("*",) or name in copy_format.force_quote
 
-    def one(self, value: bytes) -> bytes:
+    def escape(self, value: bytes) -> bytes:
         if not self._is_forced and value not in self._alone and not self._special.search(value):
             return value
         if not self._is_csv:
@@ -176,7 +176,7 @@ class _Cells:
             value = value.replace(self._escape, self._escape + self._escape)
         return self._quote + value.replace(self._quote, self._escape + self._quote) + self._quote
 
-    def all(self, values: pa.Array) -> pa.Array:
+    def escape_column(self, values: pa.Array) -> pa.Array:
         """Quote or escape a whole binary array.
 
         The array is returned unchanged if no value needs it, which is the usual case.
@@ -186,4 +186,4 @@ class _Cells:
             is_special = pc.or_(is_special, pc.is_in(values, pa.array(self._alone, pa.binary())))
         if not self._is_forced and not pc.any(is_special).as_py():
             return values
-        return pa.array([None if value is None else self.one(value) for value in values.to_pylist()], pa.binary())
+        return pa.array([None if value is None else self.escape(value) for value in values.to_pylist()], pa.binary())

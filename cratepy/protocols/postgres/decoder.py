@@ -35,7 +35,7 @@ from cratepy.protocols.postgres.messages import (
     Sync,
     Terminate,
 )
-from cratepy.protocols.postgres.repeats import Repeats, frames_between, parameters_of
+from cratepy.protocols.postgres.repeats import RepeatedBinds, find_repeated_binds, locate_parameters
 
 _INT4 = struct.Struct(">i").unpack_from
 _INT2 = struct.Struct(">h").unpack_from
@@ -130,7 +130,7 @@ class FrontendDecoder:
             return _EXECUTE
         try:
             if kind == 66:
-                self._last_bind = bind = self._repeated_bind(buffer, position + 5, end) or _bind(
+                self._last_bind = bind = self._repeated_bind(buffer, position + 5, end) or _decode_bind(
                     buffer, position + 5, end
                 )
                 return bind
@@ -178,7 +178,7 @@ class FrontendDecoder:
 
     def take_repeats(
         self, *, head: bytes, tail: bytes, after: bytes, parameter_count: int, rows_max: int
-    ) -> Repeats | None:
+    ) -> RepeatedBinds | None:
         """Consume consecutive complete Binds with this ``head`` and ``tail``, and return their parameters, or None if
         there are none.
 
@@ -188,11 +188,13 @@ class FrontendDecoder:
         buffer = self._buffer
         if not rows_max or not buffer.startswith(head, self._position + 5):
             return None
-        found = frames_between(buffer, self._position, head=head, after=after, rows_max=rows_max)
+        found = find_repeated_binds(buffer, self._position, head=head, after=after, rows_max=rows_max)
         starts, ends = self._next_frames(head, after, rows_max) if found is None else found
         if not len(starts):
             return None
-        taken = parameters_of(buffer, starts, ends, skipped=5 + len(head), tail=tail, parameter_count=parameter_count)
+        taken = locate_parameters(
+            buffer, starts, ends, skipped=5 + len(head), tail=tail, parameter_count=parameter_count
+        )
         if not taken.count:
             return None
         self._position = int(ends[taken.count - 1]) + len(after)
@@ -259,29 +261,29 @@ def _decode_message(kind: int, buffer: bytes, start: int, end: int) -> FrontendM
     return CopyMessage(chr(kind), buffer[start:end])
 
 
-def _text(buffer: bytes, start: int, end: int) -> tuple[str, int]:
+def _read_string(buffer: bytes, start: int, end: int) -> tuple[str, int]:
     """Read a NUL-terminated string, and return it with the offset after it."""
     stop = buffer.index(b"\0", start, end)
     return buffer[start:stop].decode(), stop + 1
 
 
-def _query(buffer: bytes, start: int, end: int) -> Query:
-    return Query(_text(buffer, start, end)[0])
+def _decode_query(buffer: bytes, start: int, end: int) -> Query:
+    return Query(_read_string(buffer, start, end)[0])
 
 
-def _parse(buffer: bytes, start: int, end: int) -> Parse:
-    name, at = _text(buffer, start, end)
-    text, at = _text(buffer, at, end)
+def _decode_parse(buffer: bytes, start: int, end: int) -> Parse:
+    name, at = _read_string(buffer, start, end)
+    text, at = _read_string(buffer, at, end)
     count = _COUNT(buffer, at)[0]
     if at + 2 + 4 * count != end:
         raise ValueError("length")
     return Parse(name, text, struct.unpack_from(f">{count}I", buffer, at + 2))
 
 
-def _bind(buffer: bytes, start: int, end: int) -> Bind:
-    portal, at = _text(buffer, start, end)
-    statement, at = _text(buffer, at, end)
-    parameter_formats, at = _formats(buffer, at, end)
+def _decode_bind(buffer: bytes, start: int, end: int) -> Bind:
+    portal, at = _read_string(buffer, start, end)
+    statement, at = _read_string(buffer, at, end)
+    parameter_formats, at = _read_formats(buffer, at, end)
     if at + 2 > end:
         raise ValueError("length")
     count = _COUNT(buffer, at)[0]
@@ -301,13 +303,13 @@ def _bind(buffer: bytes, start: int, end: int) -> Bind:
         parameters.append(buffer[at : at + size])
         at += size
     tail = buffer[at:end]
-    result_formats, at = _formats(buffer, at, end)
+    result_formats, at = _read_formats(buffer, at, end)
     if at != end or len(parameter_formats) not in (0, 1, count):
         raise ValueError("length")
     return Bind(portal, statement, parameter_formats, parameters, result_formats, head, tail)
 
 
-def _formats(buffer: bytes, at: int, end: int) -> tuple[tuple[int, ...], int]:
+def _read_formats(buffer: bytes, at: int, end: int) -> tuple[tuple[int, ...], int]:
     """Read a list of format codes, and return it with the offset after it."""
     if at + 2 > end:
         raise ValueError("length")
@@ -325,19 +327,19 @@ def _formats(buffer: bytes, at: int, end: int) -> tuple[tuple[int, ...], int]:
 def _kind_and_name(buffer: bytes, start: int, end: int) -> tuple[str, str]:
     if start == end or buffer[start] not in b"SP":
         raise ProtocolViolation(f"invalid message subtype {buffer[start:end][:1]!r}, valid types are: [P, S]")
-    return chr(buffer[start]), _text(buffer, start + 1, end)[0]
+    return chr(buffer[start]), _read_string(buffer, start + 1, end)[0]
 
 
-def _describe(buffer: bytes, start: int, end: int) -> Describe:
+def _decode_describe(buffer: bytes, start: int, end: int) -> Describe:
     return Describe(*_kind_and_name(buffer, start, end))
 
 
-def _close(buffer: bytes, start: int, end: int) -> Close:
+def _decode_close(buffer: bytes, start: int, end: int) -> Close:
     return Close(*_kind_and_name(buffer, start, end))
 
 
-def _execute(buffer: bytes, start: int, end: int) -> Execute:
-    portal, at = _text(buffer, start, end)
+def _decode_execute(buffer: bytes, start: int, end: int) -> Execute:
+    portal, at = _read_string(buffer, start, end)
     if at + 4 != end:
         raise ValueError("length")
     # PostgreSQL reads a negative limit as none.
@@ -349,10 +351,10 @@ class _Decode(Protocol):
 
 
 _DECODERS: Final[dict[int, _Decode]] = {
-    66: _bind,
-    67: _close,
-    68: _describe,
-    69: _execute,
-    80: _parse,
-    81: _query,
+    66: _decode_bind,
+    67: _decode_close,
+    68: _decode_describe,
+    69: _decode_execute,
+    80: _decode_parse,
+    81: _decode_query,
 }

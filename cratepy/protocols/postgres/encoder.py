@@ -12,7 +12,7 @@ from typing import Final
 
 from cratepy.errors import CrateError
 from cratepy.model.relations import OutputColumn
-from cratepy.model.types import DataType, facts, type_oid
+from cratepy.model.types import DataType, type_facts, type_oid
 
 AUTHENTICATION_OK: Final = b"R\0\0\0\x08\0\0\0\0"
 PARSE_COMPLETE: Final = b"1\0\0\0\x04"
@@ -95,7 +95,7 @@ def column_formats(formats: Sequence[int], count: int) -> tuple[int, ...]:
 
 
 def _type_length(data_type: DataType) -> int:
-    return -1 if data_type.kind == "array" else facts(data_type).pg_length
+    return -1 if data_type.kind == "array" else type_facts(data_type).pg_length
 
 
 def _type_modifier(data_type: DataType) -> int:

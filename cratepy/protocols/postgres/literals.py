@@ -11,7 +11,7 @@ import re
 from datetime import date
 from typing import Final
 
-from cratepy.model.addresses import normal_address
+from cratepy.model.addresses import normalize_address
 
 _EPOCH_DAYS: Final = date(1970, 1, 1).toordinal()
 _DAY_MS: Final = 86_400_000
@@ -64,7 +64,7 @@ def timestamp_ms(text: str, *, with_zone: bool) -> int:
     ms = ((hours * 60 + minutes) * 60 + seconds) * 1000 + int((fraction or "0")[:3].ljust(3, "0"))
     if zone and with_zone:
         ms -= _offset_seconds(zone) * 1000
-    return _days(year, int(month), int(day)) * _DAY_MS + ms
+    return _epoch_days(year, int(month), int(day)) * _DAY_MS + ms
 
 
 def date_ms(text: str) -> int:
@@ -72,7 +72,7 @@ def date_ms(text: str) -> int:
     return timestamp_ms(text, with_zone=False) // _DAY_MS * _DAY_MS
 
 
-def _days(year: int, month: int, day: int) -> int:
+def _epoch_days(year: int, month: int, day: int) -> int:
     """Return the days since 1970-01-01 of a Gregorian date in any year."""
     cycles, year_in_cycle = divmod(year - 1, 400)
     return date(year_in_cycle + 1, month, day).toordinal() - _EPOCH_DAYS + cycles * 146_097
@@ -103,7 +103,7 @@ def timetz_value(text: str) -> list[int]:
 
 def ip_text(text: str) -> str:
     """Return an IP address in its normal form. Raise ValueError if it is invalid."""
-    return normal_address(text.strip())
+    return normalize_address(text.strip())
 
 
 def interval_value(text: str) -> list[int]:

@@ -20,8 +20,8 @@ import msgspec
 import numpy as np
 
 from cratepy.errors import ConversionError, CrateError, ProtocolViolation, UnsupportedFeature
-from cratepy.functions.constructed import EMPTY, Bounds, composite_text, constructed_value, range_text
-from cratepy.functions.parsing import ARRAY_PADDING, unescape_array_item, without_array_bounds
+from cratepy.functions.constructed import EMPTY, Bounds, cast_to_user_type, format_composite, format_range
+from cratepy.functions.parsing import ARRAY_PADDING, strip_array_bounds, unescape_array_item
 from cratepy.functions.result_sizes import reserve_for_parsing
 from cratepy.model.canonical_texts import PARSERS, bytea_text, time_text
 from cratepy.model.parameter_columns import ParameterColumn
@@ -112,7 +112,7 @@ def column_decoder(data_type: DataType, declared_oid: int, *, is_binary: bool) -
     return decode_column
 
 
-def is_read_at_once(data_type: DataType, declared_oid: int, column: RepeatedColumn, *, is_binary: bool) -> bool:
+def is_vectorized_column(data_type: DataType, declared_oid: int, column: RepeatedColumn, *, is_binary: bool) -> bool:
     """Return True if :func:`column_decoder` decodes this column vectorized, at nanoseconds per value instead of
     microseconds.
     """
@@ -168,7 +168,7 @@ def _text_column(column: Sequence[bytes | None], one: Decoder) -> list[Any]:
 
 
 def _text_decoder(data_type: DataType, declared_oid: int) -> Decoder:
-    decode = _text_value(data_type)
+    decode = _text_parser(data_type)
     if declared_oid == BYTEA_OID and data_type.kind == "text":
         return lambda data: bytes.fromhex(data[2:].decode()).decode() if data[:2] == b"\\x" else data.decode()
     element = data_type.element
@@ -207,17 +207,17 @@ def _plain_array(data: bytes, read_items: Callable[[Sequence[bytes | None]], lis
         return None
 
 
-def _text_value(data_type: DataType) -> Callable[[str], Any]:
+def _text_parser(data_type: DataType) -> Callable[[str], Any]:
     """Return the function that parses a string into a SQL value of the type."""
     kind = data_type.kind
     if kind == "array":
         leaf, depth = _leaf_and_depth(data_type)
-        decode = _text_value(leaf)
+        decode = _text_parser(leaf)
         return lambda text: _text_array(text, decode, depth, leaf.kind)
     if kind in _INT_RANGES:
-        return lambda text: _in_range(int(text), kind)
+        return lambda text: _check_range(int(text), kind)
     if data_type.named is not None:
-        return partial(constructed_value, source=TEXT, target=data_type, is_implicit=True)
+        return partial(cast_to_user_type, source=TEXT, target=data_type, is_implicit=True)
     return _TEXT.get(kind, _same)
 
 
@@ -234,7 +234,7 @@ def _same(text: str) -> str:
     return text
 
 
-def _in_range(value: int, kind: str) -> int:
+def _check_range(value: int, kind: str) -> int:
     """Return an integer, or raise ConversionError if it does not fit the type. Unsigned oids become signed."""
     low, high = _INT_RANGES[kind]
     if not low <= value <= high:
@@ -242,7 +242,7 @@ def _in_range(value: int, kind: str) -> int:
     return value if value < 2**31 or not kind.startswith("reg") else value - 2**32
 
 
-def _boolean(text: str) -> bool:
+def _parse_boolean(text: str) -> bool:
     word = text.strip().lower()
     if word in _TRUE:
         return True
@@ -251,7 +251,7 @@ def _boolean(text: str) -> bool:
     raise ValueError(text)
 
 
-def _numeric(text: str) -> str:
+def _parse_numeric(text: str) -> str:
     """Parse a numeric into decimal text without an exponent. Raise ValueError if it is invalid or not finite."""
     try:
         value = decimal.Decimal(text.strip())
@@ -262,7 +262,7 @@ def _numeric(text: str) -> str:
     return format(value, "f")
 
 
-def _point(text: str) -> Any:
+def _parse_point(text: str) -> Any:
     stripped = text.strip()
     if stripped[:1] == "(":
         longitude, _, latitude = stripped.strip("()").partition(",")
@@ -273,30 +273,30 @@ def _point(text: str) -> Any:
     return [float(words[0]), float(words[1])]
 
 
-def _bit(text: str) -> str:
+def _parse_bit(text: str) -> str:
     bits = text.strip().removeprefix("B'").removesuffix("'")
     if bits.strip("01"):
         raise ValueError(text)
     return bits
 
 
-def _json(text: str) -> Any:
+def _parse_json(text: str) -> Any:
     return msgspec.json.decode(text)
 
 
-def _shape(text: str) -> Any:
+def _parse_shape(text: str) -> Any:
     return msgspec.json.decode(text) if text.lstrip()[:1] == "{" else text
 
 
-def _vector(text: str) -> list[float]:
+def _parse_vector(text: str) -> list[float]:
     return [float(item.strip(' "')) for item in text.strip().strip("{}[]").split(",") if item.strip(' "')]
 
 
 _TEXT: Final[dict[str, Callable[[str], Any]]] = {
-    "boolean": _boolean,
+    "boolean": _parse_boolean,
     "real": float,
     "double precision": float,
-    "numeric": _numeric,
+    "numeric": _parse_numeric,
     "timestamp with time zone": lambda text: timestamp_ms(text, with_zone=True),
     "timestamp without time zone": lambda text: timestamp_ms(text, with_zone=False),
     "date": date_ms,
@@ -305,18 +305,18 @@ _TEXT: Final[dict[str, Callable[[str], Any]]] = {
     "uuid": lambda text: str(UUID(text.strip())),
     "ip": ip_text,
     **PARSERS,
-    "object": _json,
-    "geo_shape": _shape,
-    "geo_point": _point,
-    "bit": _bit,
+    "object": _parse_json,
+    "geo_shape": _parse_shape,
+    "geo_point": _parse_point,
+    "bit": _parse_bit,
     "oidvector": lambda text: [int(item) for item in text.replace(",", " ").strip("{}").split()],
-    "float_vector": _vector,
+    "float_vector": _parse_vector,
 }
 
 
 def _text_array(text: str, decode: Callable[[str], Any], depth: int, leaf_kind: str) -> list[Any]:
     """Parse an array literal such as ``{a,"b c",NULL,{…}}``, or the JSON ``[…]`` in which nested arrays are printed."""
-    stripped = without_array_bounds(text)
+    stripped = strip_array_bounds(text)
     if stripped[:1] == "[":
         return _json_items(msgspec.json.decode(stripped, type=list), decode, depth, leaf_kind)
     if depth > ARRAY_DIMENSIONS_MAX:
@@ -413,7 +413,7 @@ def _binary_decoder(data_type: DataType, declared_oid: int) -> Decoder:
         leaf, depth = _leaf_and_depth(data_type)
         return lambda data: _binary_array(data, leaf, depth)
     if kind == "byte":
-        return lambda data: _in_range(_exactly(">h", data) if len(data) == 2 else _exactly(">b", data), "byte")
+        return lambda data: _check_range(_unpack_one(">h", data) if len(data) == 2 else _unpack_one(">b", data), "byte")
     if kind == "enum":
         return _text_decoder(data_type, 0)
     if kind in ("composite", "range"):
@@ -430,10 +430,10 @@ def _binary_composite(data_type: DataType, data: bytes) -> str:
         raise ValueError("attributes")
     parts, position = [], 4
     for field in data_type.attributes:
-        parts += _items(data, position + 4, 1, _binary_decoder(field.type, 0))
+        parts += _decode_items(data, position + 4, 1, _binary_decoder(field.type, 0))
         position += 8 + max(_SIZE_AT(data, position + 4)[0], 0)
     # Parse the text again to apply the lengths and scales of the attributes.
-    return constructed_value(composite_text(parts, data_type), TEXT, data_type, is_implicit=True)
+    return cast_to_user_type(format_composite(parts, data_type), TEXT, data_type, is_implicit=True)
 
 
 def _binary_range(data_type: DataType, data: bytes) -> str:
@@ -441,13 +441,13 @@ def _binary_range(data_type: DataType, data: bytes) -> str:
     if flags & RANGE_EMPTY:
         return EMPTY
     are_finite = not flags & LOWER_INFINITE, not flags & UPPER_INFINITE
-    items = iter(_items(data, 1, sum(are_finite), _binary_decoder(data_type.attributes[0].type, 0)))
+    items = iter(_decode_items(data, 1, sum(are_finite), _binary_decoder(data_type.attributes[0].type, 0)))
     lower, upper = (next(items) if is_finite else None for is_finite in are_finite)
-    text = range_text(Bounds(lower, upper, bool(flags & LOWER_INCLUDED), bool(flags & UPPER_INCLUDED)), data_type)
-    return constructed_value(text, TEXT, data_type, is_implicit=True)
+    text = format_range(Bounds(lower, upper, bool(flags & LOWER_INCLUDED), bool(flags & UPPER_INCLUDED)), data_type)
+    return cast_to_user_type(text, TEXT, data_type, is_implicit=True)
 
 
-def _exactly(code: str, data: bytes) -> Any:
+def _unpack_one(code: str, data: bytes) -> Any:
     """Unpack one value with a struct format. Raise struct.error unless the data has exactly that size."""
     return struct.unpack(code, data)[0]
 
@@ -468,11 +468,11 @@ def _binary_numeric(data: bytes) -> str:
 
 
 def _binary_boolean(data: bytes) -> bool:
-    return bool(_exactly(">B", data))
+    return bool(_unpack_one(">B", data))
 
 
 def _binary_timestamp(data: bytes) -> int:
-    micros = _exactly(">q", data)
+    micros = _unpack_one(">q", data)
     if micros in (2**63 - 1, -(2**63)):
         raise ValueError("infinity")
     return int(micros // 1000) + POSTGRES_EPOCH_MS
@@ -499,13 +499,13 @@ def _binary_address(data: bytes) -> str:
 
 def _binary_timetz(data: bytes) -> list[int]:
     if len(data) == 8:
-        return [_exactly(">q", data), 0]
+        return [_unpack_one(">q", data), 0]
     micros, west = struct.unpack(">qi", data)
     return [micros, -west]
 
 
 def _binary_bit(data: bytes) -> str:
-    count = _exactly(">i", data[:4])
+    count = _unpack_one(">i", data[:4])
     bits = "".join(f"{byte:08b}" for byte in data[4:])
     if not 0 <= count <= len(bits):
         raise struct.error("bit")
@@ -513,29 +513,29 @@ def _binary_bit(data: bytes) -> str:
 
 
 def _signed(data: bytes) -> int:
-    return int(_exactly(">i", data))
+    return int(_unpack_one(">i", data))
 
 
 _BINARY: Final[dict[str, Decoder]] = {
     "undefined": bytes.decode,
     "boolean": _binary_boolean,
-    "smallint": lambda data: _exactly(">h", data),
+    "smallint": lambda data: _unpack_one(">h", data),
     "integer": _signed,
-    "bigint": lambda data: _exactly(">q", data),
-    "real": lambda data: _exactly(">f", data),
-    "double precision": lambda data: _exactly(">d", data),
+    "bigint": lambda data: _unpack_one(">q", data),
+    "real": lambda data: _unpack_one(">f", data),
+    "double precision": lambda data: _unpack_one(">d", data),
     "numeric": _binary_numeric,
     "text": bytes.decode,
     "character": bytes.decode,
     "ip": lambda data: _binary_address(data),
     "bytea": bytea_text,
-    "time without time zone": lambda data: time_text(_exactly(">q", data)),
+    "time without time zone": lambda data: time_text(_unpack_one(">q", data)),
     "object": msgspec.json.decode,
-    "geo_shape": lambda data: _shape(data.decode()),
+    "geo_shape": lambda data: _parse_shape(data.decode()),
     "uuid": lambda data: str(UUID(bytes=data)),
     "timestamp with time zone": _binary_timestamp,
     "timestamp without time zone": _binary_timestamp,
-    "date": lambda data: _exactly(">i", data) * _DAY_MS + POSTGRES_EPOCH_MS,
+    "date": lambda data: _unpack_one(">i", data) * _DAY_MS + POSTGRES_EPOCH_MS,
     "interval": _binary_interval,
     "time with time zone": _binary_timetz,
     "bit": _binary_bit,
@@ -548,14 +548,14 @@ _BINARY: Final[dict[str, Decoder]] = {
 }
 
 
-def _other_integer(decode: Decoder, kind: str) -> Decoder:
+def _with_integer_check(decode: Decoder, kind: str) -> Decoder:
     """Wrap an element decoder so that it accepts only integers in the range of the type ``kind``."""
 
     def checked(data: bytes) -> int:
         value = decode(data)
         if type(value) is not int:
             raise ValueError(value)
-        return _in_range(value, kind)
+        return _check_range(value, kind)
 
     return checked
 
@@ -580,7 +580,7 @@ def _binary_array(data: bytes, leaf: DataType | None, depth: int) -> list[Any]:
         element = leaf
     decode = _binary_decoder(element, element_oid)
     if leaf is not None and leaf.kind in _INT_RANGES and leaf.kind != element.kind:
-        decode = _other_integer(decode, leaf.kind)
+        decode = _with_integer_check(decode, leaf.kind)
     position = 12 + 8 * dimensions
     count = math.prod(sizes)
     # Each element takes at least four bytes, so a huge count cannot allocate a huge list.
@@ -589,13 +589,13 @@ def _binary_array(data: bytes, leaf: DataType | None, depth: int) -> list[Any]:
     is_same_kind = leaf is None or leaf.kind == element.kind or leaf.kind not in _INT_RANGES
     values = _fixed_items(data, position, count, element) if is_same_kind else None
     if values is None:
-        values = _items(data, position, count, decode)
+        values = _decode_items(data, position, count, decode)
     for size in reversed(sizes[1:]):
         values = [values[i : i + size] for i in range(0, len(values), size)] if size else []
     return values
 
 
-def _items(data: bytes, position: int, count: int, decode: Decoder) -> list[Any]:
+def _decode_items(data: bytes, position: int, count: int, decode: Decoder) -> list[Any]:
     """Decode ``count`` length-prefixed values from ``position``. A length of -1 is NULL."""
     values: list[Any] = []
     end = len(data)

@@ -69,12 +69,12 @@ class RepeatedColumn:
         width = np.dtype(dtype).itemsize
         if not bool((self.sizes == width).all()):
             return None
-        found: np.ndarray = _at_any_byte(self.buffer, dtype)[self.starts]
+        found: np.ndarray = _unaligned_view(self.buffer, dtype)[self.starts]
         return found.astype(found.dtype.newbyteorder("="))
 
 
 @dataclass(frozen=True, slots=True)
-class Repeats:
+class RepeatedBinds:
     """The parameters of ``count`` repeated Binds, by column."""
 
     columns: tuple[RepeatedColumn, ...]
@@ -86,13 +86,13 @@ class Repeats:
         return [list(row) for row in zip(*(column.items() for column in self.columns), strict=True)]
 
 
-def _at_any_byte(buffer: bytes, dtype: str) -> np.ndarray:
+def _unaligned_view(buffer: bytes, dtype: str) -> np.ndarray:
     """Return a view of the buffer in which element i is the ``dtype`` value that starts at byte i."""
     width = np.dtype(dtype).itemsize
     return np.ndarray((len(buffer) - width + 1,), dtype=dtype, buffer=buffer, strides=(1,))
 
 
-def frames_between(
+def find_repeated_binds(
     buffer: bytes, position: int, *, head: bytes, after: bytes, rows_max: int
 ) -> tuple[np.ndarray, np.ndarray] | None:
     """Return the start and end offsets of consecutive complete Binds that have this ``head`` and are followed by
@@ -113,15 +113,15 @@ def frames_between(
     is_good: np.ndarray = sizes >= 5 + len(head)
     # Read only at offsets that are known to be inside the buffer.
     safe = starts if is_good.all() else np.where(is_good, starts, starts[0])
-    is_good &= _at_any_byte(buffer, ">i4")[safe + 1] == sizes - 1
+    is_good &= _unaligned_view(buffer, ">i4")[safe + 1] == sizes - 1
     is_good &= np.frombuffer(buffer, np.uint8)[safe] == _BIND
-    is_good &= _at_any_byte(buffer, f"V{len(head)}")[safe + 5] == np.void(head)
+    is_good &= _unaligned_view(buffer, f"V{len(head)}")[safe + 5] == np.void(head)
     if not is_good.all():
         count = int(is_good.argmin())
     return (starts[:count], ends[:count]) if count else None
 
 
-def parameters_of(
+def locate_parameters(
     buffer: bytes,
     starts: Sequence[int] | np.ndarray,
     ends: Sequence[int] | np.ndarray,
@@ -129,7 +129,7 @@ def parameters_of(
     skipped: int,
     tail: bytes,
     parameter_count: int,
-) -> Repeats:
+) -> RepeatedBinds:
     """Locate the parameter values in Bind frames, after ``skipped`` bytes and before ``tail``.
 
     Stops at the first frame that does not have this layout.
@@ -138,7 +138,7 @@ def parameters_of(
     at: Any = np.asarray(starts, dtype=np.int64) + skipped
     end: Any = np.asarray(ends, dtype=np.int64)
     last = end - len(tail) - 4
-    lengths = _at_any_byte(buffer, ">i4")
+    lengths = _unaligned_view(buffer, ">i4")
     is_good: np.ndarray = np.ones(len(starts), dtype=bool)
     found: list[tuple[np.ndarray, np.ndarray]] = []
     for _ in range(parameter_count):
@@ -152,4 +152,4 @@ def parameters_of(
     for offset, expected in enumerate(tail):
         is_good &= np.frombuffer(buffer, np.uint8)[np.where(is_good, at + offset, 0)] == expected
     count = len(starts) if is_good.all() else int(is_good.argmin())
-    return Repeats(tuple(RepeatedColumn(buffer, where[:count], size[:count]) for where, size in found), count)
+    return RepeatedBinds(tuple(RepeatedColumn(buffer, where[:count], size[:count]) for where, size in found), count)

@@ -72,10 +72,10 @@ class ScramServer:
         """
         match = _FINAL.fullmatch(message)
         bound = self._binding if self._binding is not None and self._header.startswith("p") else b""
-        if match is None or match[3] != self._nonce or _decoded(match[2]) != self._header.encode() + bound:
+        if match is None or match[3] != self._nonce or _decode_base64(match[2]) != self._header.encode() + bound:
             raise Unauthorized("malformed SCRAM message")
         signed = f"{self._client_first},{self._server_first},{match[1]}".encode()
-        proof, signature = _decoded(match[4]), hmac.digest(self._verifier.stored_key, signed, "sha256")
+        proof, signature = _decode_base64(match[4]), hmac.digest(self._verifier.stored_key, signed, "sha256")
         if len(proof) != len(signature):
             raise Unauthorized("malformed SCRAM message")
         client_key = bytes(a ^ b for a, b in zip(proof, signature, strict=True))
@@ -84,7 +84,7 @@ class ScramServer:
         return f"v={base64.b64encode(hmac.digest(self._verifier.server_key, signed, 'sha256')).decode()}"
 
 
-def _decoded(text: str) -> bytes:
+def _decode_base64(text: str) -> bytes:
     try:
         return base64.b64decode(text, validate=True)
     except (binascii.Error, ValueError) as error:

@@ -33,10 +33,10 @@ class Styles(NamedTuple):
         if data_type.kind == "interval":
             return INTERVAL_STYLES[self.interval]
         is_styled = self.date != "ISO" and (data_type.is_timestamp or data_type.kind == "date")
-        return partial(_moment, self, data_type) if is_styled else None
+        return partial(_format_datetime, self, data_type) if is_styled else None
 
 
-def _moment(styles: Styles, data_type: DataType, value_ms: int) -> str:
+def _format_datetime(styles: Styles, data_type: DataType, value_ms: int) -> str:
     """Format a date or timestamp in the SQL, Postgres or German DateStyle."""
     date, time, *era = timestamp_text(value_ms).split()
     year, month, day = date.split("-")
@@ -52,7 +52,7 @@ def _moment(styles: Styles, data_type: DataType, value_ms: int) -> str:
     return " ".join((*words, *(["UTC"] if data_type == TIMESTAMPTZ else []), *era))
 
 
-def _fields(interval: list[int]) -> tuple[float, ...]:
+def _split_interval(interval: list[int]) -> tuple[float, ...]:
     """Split an interval into signed years, months, days, hours, minutes and seconds."""
     months, days, ms = interval
     years, minutes = int(months / 12), int(ms / 60_000)
@@ -60,20 +60,23 @@ def _fields(interval: list[int]) -> tuple[float, ...]:
     return years, months - 12 * years, days, hours, minutes - 60 * hours, (ms - 60_000 * minutes) / 1000
 
 
-def _iso_8601(interval: list[int]) -> str:
-    parts = [f"{amount:.15g}{unit}" if amount else "" for amount, unit in zip(_fields(interval), "YMDHMS", strict=True)]
+def _format_iso_8601(interval: list[int]) -> str:
+    parts = [
+        f"{amount:.15g}{unit}" if amount else ""
+        for amount, unit in zip(_split_interval(interval), "YMDHMS", strict=True)
+    ]
     return f"P{''.join(parts[:3])}T{''.join(parts[3:])}".rstrip("T") if any(interval) else "PT0S"
 
 
-def _verbose(interval: list[int]) -> str:
+def _format_verbose(interval: list[int]) -> str:
     sign = -1 if next(filter(None, interval), 0) < 0 else 1
-    pairs = zip(_fields(interval), ("year", "mon", "day", "hour", "min", "sec"), strict=True)
+    pairs = zip(_split_interval(interval), ("year", "mon", "day", "hour", "min", "sec"), strict=True)
     parts = [f"{sign * amount:.15g} {unit}{'' if sign * amount == 1 else 's'}" for amount, unit in pairs if amount]
     return f"@ {' '.join(parts) or 0}{' ago' if sign < 0 else ''}"
 
 
-def _sql_standard(interval: list[int]) -> str:
-    years, months, days, hours, minutes, seconds = map(abs, _fields(interval))
+def _format_sql_standard(interval: list[int]) -> str:
+    years, months, days, hours, minutes, seconds = map(abs, _split_interval(interval))
     parts = (f"{years}-{months}", str(days), f"{hours}:{minutes:02}:{seconds:06.3f}".rstrip("0").rstrip("."))
     if min(interval) < 0 < max(interval) or (interval[0] and any(interval[1:])):
         return " ".join(("-" if amount < 0 else "+") + part for amount, part in zip(interval, parts, strict=True))
@@ -83,7 +86,7 @@ def _sql_standard(interval: list[int]) -> str:
 
 INTERVAL_STYLES: Final[dict[str, Callable[[list[int]], str] | None]] = {
     "postgres": None,
-    "postgres_verbose": _verbose,
-    "sql_standard": _sql_standard,
-    "iso_8601": _iso_8601,
+    "postgres_verbose": _format_verbose,
+    "sql_standard": _format_sql_standard,
+    "iso_8601": _format_iso_8601,
 }

@@ -34,11 +34,11 @@ def json_bytes(value: Any) -> bytes:
     return value.encode() if isinstance(value, str) else json_text(value).encode()
 
 
-def _point(value: list[float]) -> bytes:
+def _encode_point(value: list[float]) -> bytes:
     return f"({double_text(value[0])},{double_text(value[1])})".encode()
 
 
-def _regtype(value: Any) -> bytes:
+def _encode_regtype(value: Any) -> bytes:
     return (value if isinstance(value, str) else TYPE_NAMES_BY_OID.get(value, str(value))).encode()
 
 
@@ -69,12 +69,12 @@ _ENCODERS: Final[dict[str, TextEncoder]] = {
     "time with time zone": lambda value: timetz_text(value).encode(),
     "object": json_bytes,
     "geo_shape": json_bytes,
-    "geo_point": _point,
+    "geo_point": _encode_point,
     "regclass": lambda value: str(value).encode(),
     "regproc": lambda value: procedure_text(value).encode(),
-    "regtype": _regtype,
+    "regtype": _encode_regtype,
     "oidvector": lambda value: " ".join(map(str, value)).encode(),
-    "float_vector": lambda value: _array(value, lambda item: real_text(item).encode()),
+    "float_vector": lambda value: _encode_array(value, lambda item: real_text(item).encode()),
 }
 
 
@@ -88,33 +88,33 @@ def text_encoder(data_type: DataType, styles: Styles | None = None) -> TextEncod
         if element.kind in ("array", "geo_shape"):
             return json_bytes
         encode_element = text_encoder(element, styles)
-        return lambda value: _array(value, encode_element)
+        return lambda value: _encode_array(value, encode_element)
     if data_type.kind == "record":
         encoders = [text_encoder(field.type) for field in data_type.fields]
-        return lambda value: _record(value, encoders)
+        return lambda value: _encode_record(value, encoders)
     if styles is not None and (write := styles.writer(data_type)) is not None:
         return lambda value: write(value).encode()
     return _ENCODERS[data_type.kind]
 
 
-def _array(values: list[Any], encode: TextEncoder) -> bytes:
-    items = [b"NULL" if value is None else _quoted(encode(value)) for value in values]
+def _encode_array(values: list[Any], encode: TextEncoder) -> bytes:
+    items = [b"NULL" if value is None else _quote_array_item(encode(value)) for value in values]
     return b"{" + b",".join(items) + b"}"
 
 
-def _quoted(item: bytes) -> bytes:
+def _quote_array_item(item: bytes) -> bytes:
     return b'"' + item.replace(b"\\", b"\\\\").replace(b'"', b'\\"') + b'"'
 
 
-def _record(values: list[Any], encoders: list[TextEncoder]) -> bytes:
+def _encode_record(values: list[Any], encoders: list[TextEncoder]) -> bytes:
     items = []
     for position, value in enumerate(values):
         encode = encoders[position] if position < len(encoders) else lambda item: str(item).encode()
-        items.append(b"" if value is None else _record_item(encode(value)))
+        items.append(b"" if value is None else _quote_record_item(encode(value)))
     return b"(" + b",".join(items) + b")"
 
 
-def _record_item(item: bytes) -> bytes:
+def _quote_record_item(item: bytes) -> bytes:
     if item and not any(byte in b' \t\n\r",()\\' for byte in item):
         return item
     return b'"' + item.replace(b"\\", b"\\\\").replace(b'"', b'""') + b'"'

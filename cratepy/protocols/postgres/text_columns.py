@@ -29,15 +29,15 @@ def text_column_reader(data_type: DataType) -> Reader | None:
     kind = data_type.kind
     if kind in _INTEGERS:
         bound = _INTEGERS[kind]
-        return lambda column: _integers(column, bound)
+        return lambda column: _read_integers(column, bound)
     if kind == "double precision":
-        return _doubles
+        return _read_doubles
     if data_type.is_timestamp:
-        return lambda column: _timestamps(column, with_zone=kind == "timestamp with time zone")
+        return lambda column: _read_timestamps(column, with_zone=kind == "timestamp with time zone")
     return None
 
 
-def _integers(column: Sequence[bytes | None], bound: int) -> list[Any] | None:
+def _read_integers(column: Sequence[bytes | None], bound: int) -> list[Any] | None:
     try:
         values = [None if item is None else int(item) for item in column]
     except ValueError:
@@ -46,14 +46,14 @@ def _integers(column: Sequence[bytes | None], bound: int) -> list[Any] | None:
     return values if known and -bound <= min(known) and max(known) < bound else None
 
 
-def _doubles(column: Sequence[bytes | None]) -> list[Any] | None:
+def _read_doubles(column: Sequence[bytes | None]) -> list[Any] | None:
     try:
         return [None if item is None else float(item) for item in column]
     except ValueError:
         return None
 
 
-def _timestamps(column: Sequence[bytes | None], *, with_zone: bool) -> list[Any] | None:
+def _read_timestamps(column: Sequence[bytes | None], *, with_zone: bool) -> list[Any] | None:
     if len(column) < _VALUES_MIN:
         return None
     texts = pa.array(column, pa.binary())

@@ -54,7 +54,7 @@ class NodeClient:
             raise RequestFailed(answer.get("reason") or answer.get("error", {}).get("message", text), reply.status)
         return answer
 
-    def started_copies(self) -> tuple[int, int, str]:
+    def count_started_copies(self) -> tuple[int, int, str]:
         """Return the progress of recoveries and restores as (started shard copies, all shard copies, unit name)."""
         ((done, total),) = self.sql("SELECT count(*) FILTER (WHERE state = 'STARTED'), count(*) FROM sys.shards")[
             "rows"

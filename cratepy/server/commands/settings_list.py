@@ -47,25 +47,25 @@ class Setting(NamedTuple):
 
 
 def all_settings() -> list[Setting]:
-    found = [*_of_node(), *_of_table()]
+    found = [*_list_node_settings(), *_list_table_settings()]
     found += (
-        _setting("cluster", one.name, one.kind or one.words, one.default, CLUSTER_READERS.get(one.name))
+        _make_setting("cluster", one.name, one.kind or one.words, one.default, CLUSTER_READERS.get(one.name))
         for one in CLUSTER_SETTINGS.values()
         if one.is_dynamic
     )
     session = {one.name: (one.type, one.default) for one in SETTINGS if not one.is_read_only}
     session |= {name: ("text", default) for name, default in SILENT_SETTINGS.items() if name in SESSION_READERS}
-    found += (_setting("session", name, *known, SESSION_READERS.get(name)) for name, known in session.items())
+    found += (_make_setting("session", name, *known, SESSION_READERS.get(name)) for name, known in session.items())
     for scope, prefixes in {
         "node": _NODE_PREFIXES,
         "cluster": CLUSTER_READER_PREFIXES,
         "table": TABLE_READER_PREFIXES,
     }.items():
-        found += (_setting(scope, f"{prefix}*", "text", None, reader) for prefix, reader in prefixes.items())
+        found += (_make_setting(scope, f"{prefix}*", "text", None, reader) for prefix, reader in prefixes.items())
     return sorted(found)
 
 
-def _of_node() -> Iterator[Setting]:
+def _list_node_settings() -> Iterator[Setting]:
     sources = {
         f"cratepy.server.{path.stem}": path.read_text(encoding="utf-8")
         for path in sorted(Path(__file__).parents[1].glob("*.py"))
@@ -81,20 +81,20 @@ def _of_node() -> Iterator[Setting]:
             holder.__module__,
         )
         default = getattr(holder, field)
-        yield _setting(
+        yield _make_setting(
             "node", name, kind, f"{default:g}s" if kind == "time" and default is not None else default, reader
         )
 
 
-def _of_table() -> Iterator[Setting]:
+def _list_table_settings() -> Iterator[Setting]:
     for name, kind in TABLE_SETTINGS.items():
         default: Any = table_settings({**TABLE_DEFAULTS, **_TABLE_DEFAULTS})
         for part in name.split("."):
             default = default and default.get(part)
-        yield _setting("table", name, kind, f"{default}ms" if kind == "time" else default, TABLE_READERS.get(name))
+        yield _make_setting("table", name, kind, f"{default}ms" if kind == "time" else default, TABLE_READERS.get(name))
 
 
-def _setting(scope: str, name: str, kind: str | tuple[str, ...], default: Any, reader: str | None) -> Setting:
+def _make_setting(scope: str, name: str, kind: str | tuple[str, ...], default: Any, reader: str | None) -> Setting:
     kind = kind if isinstance(kind, str) else ", ".join(kind)
     match default:
         case None | ():

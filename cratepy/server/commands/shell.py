@@ -17,16 +17,16 @@ import msgspec
 from cratepy import limits
 from cratepy.server.commands.client import NodeClient, RequestFailed
 from cratepy.server.commands.terminal import Progress, print_table
-from cratepy.server.logs import printable
+from cratepy.server.logs import escape_unprintable
 from cratepy.server.splitting import is_blank, split_statements
 
 #: CrateDB's type ids of the two timestamp types and of date.
-_TIMES: Final = (11, 15, 24)
+_TIME_TYPE_IDS: Final = (11, 15, 24)
 _SHORTCUTS: Final = {
     "\\dt": "SELECT table_schema, table_name FROM information_schema.tables "
     "WHERE table_schema NOT IN ('sys', 'information_schema', 'pg_catalog') ORDER BY 1, 2;"
 }
-_COPIED: Final = (
+_COPY_PROGRESS_QUERY: Final = (
     "SELECT sum(progress['bytes']), sum(progress['bytes_total']) FROM sys.jobs WHERE username = current_user"
 )
 _json: Final = msgspec.json.Encoder(decimal_format="number").encode
@@ -45,12 +45,12 @@ def run_shell(client: NodeClient, script: str | None, *, is_json: bool) -> None:
         client.password = getpass.getpass()
         client.request("/")
     if script is None and sys.stdin.isatty():
-        _converse(client, is_json)
+        _run_interactively(client, is_json)
     else:
-        _run(client, sys.stdin.read() if script is None else script, is_json)
+        _run_script(client, sys.stdin.read() if script is None else script, is_json)
 
 
-def _converse(client: NodeClient, is_json: bool) -> None:
+def _run_interactively(client: NodeClient, is_json: bool) -> None:
     if importlib.util.find_spec("readline"):
         importlib.import_module("readline")
     print("A semicolon ends a statement, Ctrl-C cancels it. \\dt lists tables, \\q quits.")
@@ -62,13 +62,13 @@ def _converse(client: NodeClient, is_json: bool) -> None:
             text = _SHORTCUTS.get(text, text)
             while not _is_complete(text):
                 text += "\n" + input("     ... ")
-            _run(client, text, is_json)
+            _run_script(client, text, is_json)
         except EOFError:
             return
         except KeyboardInterrupt:
             print()
         except RequestFailed as error:
-            print(printable(str(error)), file=sys.stderr)
+            print(escape_unprintable(str(error)), file=sys.stderr)
 
 
 def _is_complete(text: str) -> bool:
@@ -82,25 +82,25 @@ def _is_complete(text: str) -> bool:
     )
 
 
-def _run(client: NodeClient, script: str, is_json: bool) -> None:
+def _run_script(client: NodeClient, script: str, is_json: bool) -> None:
     for _, statement in split_statements(script):
-        with _watched(client, statement):
+        with _show_progress(client, statement):
             answer = client.sql(statement)
         for warning in answer.get("warnings", ()):
-            print(printable(str(warning)), file=sys.stderr)
+            print(escape_unprintable(str(warning)), file=sys.stderr)
         if is_json:
             print(_json(answer).decode())
             continue
         if answer["cols"]:
-            print_table(answer["cols"], [list(map(_shown, row, answer["col_types"])) for row in answer["rows"]])
+            print_table(answer["cols"], [list(map(_format_cell, row, answer["col_types"])) for row in answer["rows"]])
         count = answer["rowcount"]
         print(f"{count:,} row{'s' * (count != 1)}" if count >= 0 else "done", f"in {answer['duration']:,.0f} ms")
 
 
-def _shown(value: Any, type_id: Any) -> str:
+def _format_cell(value: Any, type_id: Any) -> str:
     if value is None:
         return "NULL"
-    if type_id in _TIMES:
+    if type_id in _TIME_TYPE_IDS:
         with contextlib.suppress(OverflowError):  # Beyond the year 9999, show the number.
             return str(datetime.datetime(1970, 1, 1) + datetime.timedelta(milliseconds=value))[
                 : 10 if type_id == 24 else 23
@@ -109,7 +109,7 @@ def _shown(value: Any, type_id: Any) -> str:
 
 
 @contextlib.contextmanager
-def _watched(client: NodeClient, statement: str) -> Iterator[None]:
+def _show_progress(client: NodeClient, statement: str) -> Iterator[None]:
     """Display the progress of a COPY or RESTORE during the ``with`` block, using a second connection.
 
     Ctrl-C cancels the statement.
@@ -122,10 +122,10 @@ def _watched(client: NodeClient, statement: str) -> Iterator[None]:
         with contextlib.closing(other), contextlib.closing(Progress()) as progress, contextlib.suppress(RequestFailed):
             while kind and not is_over.wait(limits.PROGRESS_INTERVAL_S):
                 if kind[1] == "COPY":
-                    ((done, total),) = other.sql(_COPIED)["rows"]
+                    ((done, total),) = other.sql(_COPY_PROGRESS_QUERY)["rows"]
                     progress.show(done, total, "bytes")
                 else:
-                    progress.show(*other.started_copies())
+                    progress.show(*other.count_started_copies())
 
     watcher = threading.Thread(target=watch, daemon=True)
     watcher.start()

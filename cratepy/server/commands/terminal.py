@@ -11,12 +11,12 @@ from typing import Any
 from tqdm import tqdm
 
 from cratepy import limits
-from cratepy.server.logs import printable
+from cratepy.server.logs import escape_unprintable
 
 
 def print_table(names: Sequence[str], rows: Sequence[Sequence[str]]) -> None:
     lines = [
-        list(map(printable, line))
+        list(map(escape_unprintable, line))
         for row in (names, *rows)
         for line in itertools.zip_longest(*(cell.split("\n") for cell in row), fillvalue="")
     ]

@@ -21,5 +21,5 @@ def wait_until_ready(client: NodeClient, level: str, timeout_s: float) -> None:
                 if time.monotonic() >= deadline:
                     raise RequestFailed(f"not {level} after {timeout_s:g} s: {error}") from error
             with contextlib.suppress(RequestFailed):  # A user who may not read sys.shards gets no progress bar.
-                progress.show(*client.started_copies())
+                progress.show(*client.count_started_copies())
             time.sleep(limits.PROGRESS_INTERVAL_S)

@@ -16,16 +16,16 @@ import trio
 
 from cratepy import limits, machine
 from cratepy.cluster.service import ClusterService
-from cratepy.execution.tally import DURATION_BOUNDS, Durations
+from cratepy.execution.tally import DURATION_BOUNDS, DurationHistogram
 from cratepy.model.table_health import table_health
 from cratepy.server.statement_services import StatementServices, engine_memory_bytes
-from cratepy.storage.shard_stats import SHARD_FIGURES
+from cratepy.storage.shard_stats import SHARD_METRICS
 
 
 class Metrics:
     def __init__(self, cluster: ClusterService, services: StatementServices, *, memory_bytes: int) -> None:
         self._cluster, self._services, self._memory_bytes = cluster, services, memory_bytes
-        self._delays = Durations()
+        self._delays = DurationHistogram()
         #: A cluster state version, and the numbers of primaries and replicas that are missing in it.
         self._missing = (-1, 0, 0)
 
@@ -36,7 +36,7 @@ class Metrics:
             await trio.sleep_until(due)
             self._delays.add(trio.current_time() - due)
 
-    def text(self) -> bytes:
+    def render(self) -> bytes:
         """Return all metrics in Prometheus' text format.
 
         Call on a worker thread; the first call imports the client library.
@@ -71,10 +71,14 @@ class Metrics:
         yield HistogramMetricFamily(
             "cratepy_event_loop_delay_seconds", "How late a timer ran", _buckets(self._delays), self._delays.total_s
         )
-        for name, text, value in (*self._of_cluster(), *self._of_memory(), *self._of_shards()):
+        for name, text, value in (
+            *self._collect_cluster_gauges(),
+            *self._collect_memory_gauges(),
+            *self._collect_shard_gauges(),
+        ):
             yield GaugeMetricFamily(f"cratepy_{name}", text, value)
 
-    def _of_cluster(self) -> Iterator[tuple[str, str, float]]:
+    def _collect_cluster_gauges(self) -> Iterator[tuple[str, str, float]]:
         cluster, state = self._cluster, self._cluster.state
         if self._missing[0] != state.version:
             tables = [
@@ -96,7 +100,7 @@ class Metrics:
         yield "state_version", "Version of the applied cluster state", state.version
         yield "pending_changes", "Changes of the cluster state that wait on the master", cluster.pending_changes
 
-    def _of_memory(self) -> Iterator[tuple[str, str, float]]:
+    def _collect_memory_gauges(self) -> Iterator[tuple[str, str, float]]:
         engine = self._services.engine
         yield (
             "statements_running",
@@ -113,12 +117,12 @@ class Metrics:
         yield "arrow_pool_bytes", "Bytes allocated from Arrow's memory pool", pa.total_allocated_bytes()
         yield "column_cache_bytes", "Decoded columns and their indexes", self._services.store.cached_bytes
 
-    def _of_shards(self) -> Iterator[tuple[str, str, float]]:
+    def _collect_shard_gauges(self) -> Iterator[tuple[str, str, float]]:
         view = self._services.execution.local_view()
-        figures = [shard.figures() for shard in view.shards()]
+        figures = [shard.metrics() for shard in view.shards()]
         yield "shards", "Open copies of shards", len(figures)
         for (name, text), values in zip(
-            SHARD_FIGURES.items(), zip([0] * len(SHARD_FIGURES), *figures, strict=True), strict=True
+            SHARD_METRICS.items(), zip([0] * len(SHARD_METRICS), *figures, strict=True), strict=True
         ):
             yield name, text, sum(values)
         running = [one for one in list(view.recoveries().values()) if one.ended_s is None]
@@ -131,5 +135,5 @@ class Metrics:
         yield "disk_free_bytes", "Free space on the data disk", shutil.disk_usage(self._services.store.path.parent).free
 
 
-def _buckets(durations: Durations) -> list[tuple[str, float]]:
+def _buckets(durations: DurationHistogram) -> list[tuple[str, float]]:
     return list(zip((*map(str, DURATION_BOUNDS), "+Inf"), itertools.accumulate(durations.counts), strict=True))

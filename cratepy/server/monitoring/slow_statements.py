@@ -5,12 +5,12 @@ from __future__ import annotations
 import logging
 
 from cratepy import limits
-from cratepy.execution.tally import Ended
+from cratepy.execution.tally import CompletionEvent
 
 log = logging.getLogger(__name__)
 
 
-def log_if_slow(threshold_s: float, ended: Ended) -> None:
+def log_if_slow(threshold_s: float, ended: CompletionEvent) -> None:
     if ended.took_s >= threshold_s:
         fields = {
             "duration_ms": round(ended.took_s * 1000),

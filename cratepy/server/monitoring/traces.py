@@ -18,7 +18,7 @@ from opentelemetry.trace import SpanContext, SpanKind, Status, StatusCode, Trace
 
 from cratepy import limits
 from cratepy.clock import Clock
-from cratepy.execution.tally import Ended
+from cratepy.execution.tally import CompletionEvent
 from cratepy.model.plan import StatementContext
 
 #: The W3C Trace Context header. All-zero ids are invalid.
@@ -38,19 +38,19 @@ class Traces:
     def close(self) -> None:
         self._sender.shutdown()
 
-    def statement(self, ended: Ended) -> None:
-        if trace := self._trace(ended.context):
+    def export_statement(self, ended: CompletionEvent) -> None:
+        if trace := self._get_trace_ids(ended.context):
             text = ended.context.text[: limits.REPORTED_STATEMENT_CHARS_MAX]
-            told = {"db.query.text": text, "user.name": ended.context.user}
-            self._send(ended, *trace, _span_id(ended.context.job_id), SpanKind.SERVER, told)
+            attributes = {"db.query.text": text, "user.name": ended.context.user}
+            self._send(ended, *trace, _span_id(ended.context.job_id), SpanKind.SERVER, attributes)
 
-    def phase(self, ended: Ended) -> None:
-        if trace := self._trace(ended.context):
+    def export_phase(self, ended: CompletionEvent) -> None:
+        if trace := self._get_trace_ids(ended.context):
             self._send(
                 ended, trace[0], _span_id(ended.context.job_id), _span_id(self._clock.new_id()), SpanKind.INTERNAL, {}
             )
 
-    def _trace(self, context: StatementContext) -> tuple[int, int | None] | None:
+    def _get_trace_ids(self, context: StatementContext) -> tuple[int, int | None] | None:
         """Return the trace id and the id of the client's parent span, if any. Return None if the job is not sampled."""
         if given := _HEADER.fullmatch(context.traceparent) or _COMMENTED.search(context.text):
             return (int(given[1], 16), int(given[2], 16)) if int(given[3], 16) & TraceFlags.SAMPLED else None
@@ -58,7 +58,13 @@ class Traces:
         return (made, None) if made < self._ratio * 2**128 else None
 
     def _send(
-        self, ended: Ended, trace: int, parent: int | None, own: int, kind: SpanKind, told: dict[str, Any]
+        self,
+        ended: CompletionEvent,
+        trace: int,
+        parent: int | None,
+        own: int,
+        kind: SpanKind,
+        attributes: dict[str, Any],
     ) -> None:
         sampled, end_ns = TraceFlags(TraceFlags.SAMPLED), ended.ended_ms * 10**6
         span = ReadableSpan(
@@ -66,7 +72,7 @@ class Traces:
             SpanContext(trace, own, False, sampled),
             None if parent is None else SpanContext(trace, parent, True, sampled),
             self._resource,
-            told | {"db.system.name": "cratepy", "cratepy.job": ended.context.job_id, "cratepy.rows": ended.rows},
+            attributes | {"db.system.name": "cratepy", "cratepy.job": ended.context.job_id, "cratepy.rows": ended.rows},
             kind=kind,
             status=Status(StatusCode.ERROR if ended.has_failed else StatusCode.UNSET),
             start_time=end_ns - round(ended.took_s * 1e9),

@@ -20,15 +20,15 @@ from cratepy.model.commands import ChangeTable, Command
 from cratepy.model.names import quoted_name
 from cratepy.model.plan import ConstraintPlan
 from cratepy.model.schema import SYSTEM_COLUMNS, ColumnDefinition, TableDefinition, column_paths, primary_key_name
-from cratepy.model.search import IndexDefinition, part_path
+from cratepy.model.search import IndexDefinition, subcolumn_path
 from cratepy.model.subcolumns import split_path
 from cratepy.model.types import DataType
 from cratepy.sql.analyze.context import Context
 from cratepy.sql.analyze.partition_clause import is_partitioned_by
-from cratepy.sql.analyze.schema_text import names_in, renamed_text, shown_text
+from cratepy.sql.analyze.schema_text import format_stored_sql, referenced_column_names, rename_column_in_sql
 from cratepy.sql.analyze.suggestions import unknown_column
-from cratepy.sql.analyze.table_definitions import check_constraints, check_new_column_name, default_text
-from cratepy.sql.analyze.typing import data_type
+from cratepy.sql.analyze.table_definitions import analyze_check_constraints, analyze_default_sql, check_new_column_name
+from cratepy.sql.analyze.typing import resolve_type_name
 from cratepy.sql.parse import statement_tree
 
 replace = msgspec.structs.replace
@@ -38,9 +38,9 @@ def change_table(context: Context, node: statement_tree.AlterTableNode, table: T
     """Return the ChangeTable command for an ALTER TABLE that replaces the table's whole definition."""
     match node.action:
         case "drop":
-            changed = _dropped(node, table)
+            changed = _drop_columns(node, table)
         case "rename_column":
-            changed = _renamed(table, *node.paths)
+            changed = _analyze_rename_column(table, *node.paths)
         case "drop_constraint":
             # Unenforced constraints are not stored, so a session that accepts them may drop a name that does not exist.
             changed = _without_constraint(replace(node, if_exists=node.if_exists or context.accepts_unenforced), table)
@@ -51,7 +51,9 @@ def change_table(context: Context, node: statement_tree.AlterTableNode, table: T
             changed = with_column(table, replace(column, is_nullable=True))
         case "set_type":
             assert node.type is not None
-            changed = with_column(table, _widened(column_at(table, node.paths[0]), data_type(context, node.type)))
+            changed = with_column(
+                table, _widen_column(column_at(table, node.paths[0]), resolve_type_name(context, node.type))
+            )
         case "set_default" | "drop_default":
             changed = _with_default(context, node, table)
         case action:
@@ -63,13 +65,13 @@ def change_table(context: Context, node: statement_tree.AlterTableNode, table: T
 # --- DROP COLUMN -----------------------------------------------------------------------------------------------------
 
 
-def _dropped(node: statement_tree.AlterTableNode, table: TableDefinition) -> TableDefinition:
+def _drop_columns(node: statement_tree.AlterTableNode, table: TableDefinition) -> TableDefinition:
     names: list[str] = []
     for path in node.paths:
-        shown = part_path(path[0], *path[1:])
+        shown = subcolumn_path(path[0], *path[1:])
         if path[0] in SYSTEM_COLUMNS:
             raise SQLParseError("Dropping a system column is not allowed")
-        if not _exists(table, path):
+        if not _path_exists(table, path):
             if path in node.optional_paths:
                 continue
             raise unknown_column(path[0], (column.name for column in table.columns), shown=shown)
@@ -86,8 +88,8 @@ def _dropped(node: statement_tree.AlterTableNode, table: TableDefinition) -> Tab
     return replace(
         table,
         columns=tuple(column for column in table.columns if column.name not in gone),
-        checks=tuple(check for check in table.checks if not names_in(check.sql) & gone),
-        indexes=tuple(index for index in table.indexes if not _is_of_part(index, gone)),
+        checks=tuple(check for check in table.checks if not referenced_column_names(check.sql) & gone),
+        indexes=tuple(index for index in table.indexes if not _is_subcolumn_index(index, gone)),
         required_parts=tuple(path for path in table.required_parts if split_path(path)[0] not in gone),
         part_defaults=tuple(part for part in table.part_defaults if split_path(part.path)[0] not in gone),
         ordinals=tuple(path for path in table.ordinals if split_path(path)[0] not in gone),
@@ -105,17 +107,17 @@ def _check_droppable(table: TableDefinition, name: str, dropped: list[str]) -> N
             f"Dropping column: {name} which is part of the 'PARTITIONED BY' columns is not allowed"
         )
     for index in table.indexes:
-        if any(split_path(path)[0] == name for path in index.columns) and not _is_of_part(index, {name}):
+        if any(split_path(path)[0] == name for path in index.columns) and not _is_subcolumn_index(index, {name}):
             raise UnsupportedFeature(f"Dropping column: {name} which is part of INDEX: {index.name} is not allowed")
     for column in table.columns:
         sql = column.generated_sql
-        if sql is not None and column.name not in dropped and name in names_in(sql):
+        if sql is not None and column.name not in dropped and name in referenced_column_names(sql):
             shown = column.generated_shown or sql
             raise UnsupportedFeature(
                 f"Cannot drop column `{name}`. It's used in generated column `{column.name}`: {shown}"
             )
     for check in table.checks:
-        named = names_in(check.sql)
+        named = referenced_column_names(check.sql)
         # A constraint that refers only to dropped columns is dropped with them.
         if name in named and not named <= set(dropped):
             raise UnsupportedFeature(
@@ -123,13 +125,13 @@ def _check_droppable(table: TableDefinition, name: str, dropped: list[str]) -> N
             )
 
 
-def _is_of_part(index: IndexDefinition, columns: set[str]) -> bool:
+def _is_subcolumn_index(index: IndexDefinition, columns: set[str]) -> bool:
     """Return True if the index is on a sub-column of one of the columns. Such an index is named by that path."""
     base, path = split_path(index.name)
     return bool(path) and base in columns
 
 
-def _exists(table: TableDefinition, path: tuple[str, ...]) -> bool:
+def _path_exists(table: TableDefinition, path: tuple[str, ...]) -> bool:
     column = table.column(path[0])
     kind: DataType | None = None if column is None else column.type
     for key in path[1:]:
@@ -142,39 +144,39 @@ def _exists(table: TableDefinition, path: tuple[str, ...]) -> bool:
 # --- RENAME COLUMN ---------------------------------------------------------------------------------------------------
 
 
-def _renamed(table: TableDefinition, old: tuple[str, ...], new: tuple[str, ...]) -> TableDefinition:
-    shown_old, shown_new = part_path(old[0], *old[1:]), part_path(new[0], *new[1:])
+def _analyze_rename_column(table: TableDefinition, old: tuple[str, ...], new: tuple[str, ...]) -> TableDefinition:
+    shown_old, shown_new = subcolumn_path(old[0], *old[1:]), subcolumn_path(new[0], *new[1:])
     if old[0] in SYSTEM_COLUMNS:
         raise SQLParseError("Renaming a system column is not allowed")
-    if not _exists(table, old):
+    if not _path_exists(table, old):
         raise unknown_column(old[0], (column.name for column in table.columns), shown=shown_old)
     if len(old) != len(new) or old[:-1] != new[:-1]:
         raise SQLParseError(
             f"Cannot rename a column to a name that has different column level: {shown_old}, {shown_new}"
         )
-    if _exists(table, new):
+    if _path_exists(table, new):
         raise SQLParseError("Cannot rename column to a name that is in use")
     if len(old) > 1:
         raise UnsupportedFeature(f"Renaming a part of an object column is not supported: {shown_old}")
     check_new_column_name(new[0])
     if any(index.name == new[0] for index in table.indexes):
         raise SQLParseError("Cannot rename column to a name that is in use")
-    return _with_name(table, old[0], new[0])
+    return _rename_column(table, old[0], new[0])
 
 
-def _with_name(table: TableDefinition, old: str, new: str) -> TableDefinition:
+def _rename_column(table: TableDefinition, old: str, new: str) -> TableDefinition:
     """Return the definition with a column renamed everywhere: in keys, indexes and stored expressions too."""
 
     def moved(path: str) -> str:
         base, keys = split_path(path)
-        return part_path(new, *keys) if base == old else path
+        return subcolumn_path(new, *keys) if base == old else path
 
     def text(sql: str | None) -> str | None:
-        return sql if sql is None or old not in names_in(sql) else renamed_text(sql, old, new)
+        return sql if sql is None or old not in referenced_column_names(sql) else rename_column_in_sql(sql, old, new)
 
     def column(known: ColumnDefinition) -> ColumnDefinition:
         sql = text(known.generated_sql)
-        shown = known.generated_shown if sql is None or sql == known.generated_sql else shown_text(sql)
+        shown = known.generated_shown if sql is None or sql == known.generated_sql else format_stored_sql(sql)
         name = new if known.name == old else known.name
         return replace(known, name=name, generated_sql=sql, generated_shown=shown)
 
@@ -189,12 +191,12 @@ def _with_name(table: TableDefinition, old: str, new: str) -> TableDefinition:
         checks=tuple(replace(check, sql=text(check.sql)) for check in table.checks),
         required_parts=tuple(map(moved, table.required_parts)),
         part_defaults=tuple(replace(part, path=moved(part.path)) for part in table.part_defaults),
-        indexes=tuple(_moved_index(index, moved) for index in table.indexes),
+        indexes=tuple(_rename_index_paths(index, moved) for index in table.indexes),
         ordinals=() if list(ordinals) == column_paths(columns) else ordinals,
     )
 
 
-def _moved_index(index: IndexDefinition, moved: Callable[[str], str]) -> IndexDefinition:
+def _rename_index_paths(index: IndexDefinition, moved: Callable[[str], str]) -> IndexDefinition:
     return replace(index, name=moved(index.name), columns=tuple(map(moved, index.columns)))
 
 
@@ -215,8 +217,8 @@ def _without_constraint(node: statement_tree.AlterTableNode, table: TableDefinit
 def _with_default(context: Context, node: statement_tree.AlterTableNode, table: TableDefinition) -> TableDefinition:
     """Return the definition after SET DEFAULT or DROP DEFAULT."""
     (path,) = node.paths
-    shown = part_path(path[0], *path[1:])
-    if not _exists(table, path):
+    shown = subcolumn_path(path[0], *path[1:])
+    if not _path_exists(table, path):
         raise unknown_column(path[0], (column.name for column in table.columns), shown=shown)
     if len(path) > 1:
         raise UnsupportedFeature(f"Changing the DEFAULT of a part of an object column is not supported: {shown}")
@@ -224,7 +226,7 @@ def _with_default(context: Context, node: statement_tree.AlterTableNode, table: 
     assert column is not None
     if column.generated_sql is not None or (column.identity is not None and column.identity.kind != "serial"):
         raise UnsupportedFeature(f"Generated column `{shown}` cannot have a DEFAULT")
-    sql = None if node.default is None else default_text(context, shown, node.default, column.type)
+    sql = None if node.default is None else analyze_default_sql(context, shown, node.default, column.type)
     return with_column(table, replace(column, default_sql=sql, identity=None))
 
 
@@ -234,7 +236,7 @@ def column_at(table: TableDefinition, path: tuple[str, ...]) -> ColumnDefinition
     if column is None:
         raise unknown_column(path[0], (column.name for column in table.columns))
     if len(path) > 1:
-        raise UnsupportedFeature(f"Changing a part of an object column is not supported: {part_path(*path)}")
+        raise UnsupportedFeature(f"Changing a part of an object column is not supported: {subcolumn_path(*path)}")
     return column
 
 
@@ -243,7 +245,7 @@ def with_column(table: TableDefinition, changed: ColumnDefinition) -> TableDefin
     return replace(table, columns=tuple(changed if known.oid == changed.oid else known for known in table.columns))
 
 
-def _widened(column: ColumnDefinition, new: DataType) -> ColumnDefinition:
+def _widen_column(column: ColumnDefinition, new: DataType) -> ColumnDefinition:
     """Return the column with the new type. Raise UnsupportedFeature for any change but a longer varchar."""
     old = column.type
     is_longer = new.length is None or (old.length is not None and old.length <= new.length)
@@ -264,7 +266,7 @@ def add_constraint(context: Context, node: statement_tree.AlterTableNode, table:
         changed, name = with_column(table, replace(column, is_nullable=False)), quoted_name(column.name)
         condition, undo = f"{name} IS NOT NULL", f"ALTER COLUMN {name} DROP NOT NULL"
     else:
-        (check,) = check_constraints(context, table, [(None, *node.check)])
+        (check,) = analyze_check_constraints(context, table, [(None, *node.check)])
         if any(known.name == check.name for known in table.checks):
             raise SQLParseError(f"a check constraint of the same name is already declared [{check.name}]")
         changed = replace(table, checks=(*table.checks, check))

@@ -23,22 +23,22 @@ from cratepy.model.kept_conflicts import KEEP_CONFLICTS, may_hold_conflicts
 from cratepy.model.names import RelationName, check_column_name, check_relation_name
 from cratepy.model.plan import ConstraintPlan, NoOperationPlan, ResizePlan
 from cratepy.model.schema import NEW_COLUMN_IDS, CheckConstraint, ColumnDefinition, TableDefinition, ViewDefinition
-from cratepy.model.search import IndexDefinition, part_path
+from cratepy.model.search import IndexDefinition, subcolumn_path
 from cratepy.model.table_blocks import check_blocks, check_replication
 from cratepy.model.types import DataType, Field, array_of, object_of
 from cratepy.sql.analyze import alter_columns, table_definitions
 from cratepy.sql.analyze.catalog import SystemTable
 from cratepy.sql.analyze.context import Context
-from cratepy.sql.analyze.generated_columns import with_generated
-from cratepy.sql.analyze.indexes import custom_analyzers, part_index, part_indexes
-from cratepy.sql.analyze.part_rules import check_no_rules
+from cratepy.sql.analyze.generated_columns import analyze_generated_columns
+from cratepy.sql.analyze.indexes import custom_analyzers, nested_indexes, subcolumn_indexes
+from cratepy.sql.analyze.part_rules import refuse_subcolumn_constraints
 from cratepy.sql.analyze.partition_clause import partition_uuid
 from cratepy.sql.analyze.settings import (
-    active_shards,
     boolean_value,
     check_changeable,
     check_table_setting_name,
-    constant,
+    evaluate_constant,
+    parse_active_shards,
     table_settings,
     time_ms,
 )
@@ -57,10 +57,10 @@ def alter_table(
     if node.action == "rename":
         if node.partition:
             raise UnsupportedFeature("Renaming a single partition is not supported")
-        return _rename(context, node)
+        return _rename_relation(context, node)
     names = [name for name, _ in node.settings] if node.action == "set" else node.names
     table = context.catalog.table(
-        node.name, _operation(node.action, names), is_local=node.action in ("set", "reset", "reroute")
+        node.name, _table_block_operation(node.action, names), is_local=node.action in ("set", "reset", "reroute")
     )
     partition = partition_uuid(context, table, node.partition) if node.partition else ""
     if partition and node.action not in ("set", "reset", "open", "close", "reroute"):
@@ -96,7 +96,7 @@ def _change_settings(
     for name, written in node.options:
         if name != "timeout":
             raise SQLParseError(f"Setting '{name}' is not supported")
-        timeout_ms = max(0, time_ms(name, constant(context, written)))
+        timeout_ms = max(0, time_ms(name, evaluate_constant(context, written)))
     for name in node.names:
         check_table_setting_name(name)
     if "number_of_shards" in node.names:
@@ -113,7 +113,7 @@ def _change_settings(
     command = AlterTableSettings(name=table.name, settings=settings, partition=partition, is_for_new=node.is_only)
     if "number_of_shards" not in settings:
         return command
-    shards = table_definitions.checked_shards(settings["number_of_shards"])
+    shards = table_definitions.validate_shard_count(settings["number_of_shards"])
     if table.partitioned_by and not partition:
         return command
     return ResizePlan(
@@ -136,7 +136,7 @@ def _reroute(
     for name, written in node.settings:
         if name not in ("shard", "node", "target", *options):
             raise SQLParseError(f"Invalid options for ALTER TABLE REROUTE: {name}")
-        values[name] = constant(context, written)
+        values[name] = evaluate_constant(context, written)
     if not isinstance(values["shard"], int):
         raise SQLParseError(f"The number of a shard must be an integer, not '{values['shard']}'")
     return RerouteShard(
@@ -150,7 +150,7 @@ def _reroute(
     )
 
 
-def _operation(action: str, settings: Sequence[str]) -> str:
+def _table_block_operation(action: str, settings: Sequence[str]) -> str:
     """Return the operation name under which this ALTER TABLE action is checked against table blocks."""
     if action not in ("set", "reset"):
         return "ALTER ALLOCATION" if action == "reroute" else "ALTER"
@@ -160,7 +160,7 @@ def _operation(action: str, settings: Sequence[str]) -> str:
     return "ALTER ALLOCATION" if is_of_copies else "ALTER"
 
 
-def _rename(context: Context, node: statement_tree.AlterTableNode) -> Command:
+def _rename_relation(context: Context, node: statement_tree.AlterTableNode) -> Command:
     found = context.catalog.relation(node.name, permission="DDL")
     if isinstance(found, SystemTable):
         raise OperationOnInaccessibleRelation(
@@ -186,9 +186,9 @@ def swap_tables(context: Context, node: statement_tree.SwapTablesNode) -> SwapTa
     for name, value in node.options:
         match name:
             case "drop_source":
-                drops_source = boolean_value(constant(context, value))
+                drops_source = boolean_value(evaluate_constant(context, value))
             case "wait_for_active_shards":
-                active = active_shards(constant(context, value))
+                active = parse_active_shards(evaluate_constant(context, value))
             case _:
                 raise SQLParseError(f"Invalid options for ALTER CLUSTER SWAP TABLE: {name}")
     source = context.catalog.table(node.source, "ALTER")
@@ -205,7 +205,7 @@ def _add_columns(context: Context, node: statement_tree.AlterTableNode, table: T
     for written in node.columns:
         if written.is_primary_key:
             raise UnsupportedFeature("Cannot add a primary key column to a table that isn't empty")
-        check_no_rules(written.type, written.name)
+        refuse_subcolumn_constraints(written.type, written.name)
         if written.path:
             name = written.name
             if (
@@ -214,21 +214,21 @@ def _add_columns(context: Context, node: statement_tree.AlterTableNode, table: T
                 or written.checks
                 or written.generated is not None
             ):
-                shown = part_path(name, *written.path)
+                shown = subcolumn_path(name, *written.path)
                 raise UnsupportedFeature(f"Constraints on parts of object columns cannot be added: {shown}")
             known = changed.get(name) or table.column(name)
             if known is None:
                 # As in CrateDB, adding the first sub-column creates the object column.
                 check_column_name(name)
                 known = ColumnDefinition(oid=0, name=name, type=object_of(()))
-            changed[name] = _with_part(context, known, written)
-            indexes += part_index(context, written, part_path(name, *written.path))
+            changed[name] = _add_subcolumn(context, known, written)
+            indexes += subcolumn_indexes(context, written, subcolumn_path(name, *written.path))
             continue
         if table.column(written.name) is not None:
             raise SQLParseError(f"The table {table.name} already has a column named {written.name}")
         columns.append(table_definitions.column_definition(context, written, 0, table.name))
-        indexes += part_indexes(context, written.type, written.name)
-    columns = _generated(context, node, table, columns)
+        indexes += nested_indexes(context, written.type, written.name)
+    columns = _analyze_generated_columns(context, node, table, columns)
     columns.extend(column for name, column in changed.items() if table.column(name) is None)
     parts = tuple(column for name, column in changed.items() if table.column(name) is not None)
     return AddColumns(
@@ -237,11 +237,11 @@ def _add_columns(context: Context, node: statement_tree.AlterTableNode, table: T
         object_fields=parts,
         indexes=tuple(indexes),
         analyzers=custom_analyzers(context, columns, indexes),
-        checks=_checks_of_new(context, node, table, columns),
+        checks=_new_column_checks(context, node, table, columns),
     )
 
 
-def _generated(
+def _analyze_generated_columns(
     context: Context, node: statement_tree.AlterTableNode, table: TableDefinition, columns: list[ColumnDefinition]
 ) -> list[ColumnDefinition]:
     """Return the new columns with their generated expressions analyzed.
@@ -250,24 +250,26 @@ def _generated(
     """
     if all(written.generated is None for written in node.columns):
         return columns
-    grown = with_generated(context, _grown_by(table, columns), node.columns)
+    grown = analyze_generated_columns(context, _append_columns(table, columns), node.columns)
     return [msgspec.structs.replace(column, oid=0) for column in grown.columns[len(table.columns) :]]
 
 
-def _grown_by(table: TableDefinition, columns: list[ColumnDefinition]) -> TableDefinition:
+def _append_columns(table: TableDefinition, columns: list[ColumnDefinition]) -> TableDefinition:
     """Return the definition with the columns appended. They get temporary ids until the master assigns their oids."""
     numbered = [msgspec.structs.replace(column, oid=NEW_COLUMN_IDS + i) for i, column in enumerate(columns)]
     return msgspec.structs.replace(table, columns=(*table.columns, *numbered))
 
 
-def _checks_of_new(
+def _new_column_checks(
     context: Context, node: statement_tree.AlterTableNode, table: TableDefinition, columns: list[ColumnDefinition]
 ) -> tuple[CheckConstraint, ...]:
     """Return the CHECK constraints that are declared on the added columns."""
-    written = [(part_path(column.name, *column.path), *check) for column in node.columns for check in column.checks]
+    written = [
+        (subcolumn_path(column.name, *column.path), *check) for column in node.columns for check in column.checks
+    ]
     if not written:
         return ()
-    found = table_definitions.check_constraints(context, _grown_by(table, columns), written)
+    found = table_definitions.analyze_check_constraints(context, _append_columns(table, columns), written)
     known = {check.name for check in table.checks}
     for check in found:
         if check.name in known:
@@ -275,17 +277,19 @@ def _checks_of_new(
     return found
 
 
-def _with_part(context: Context, column: ColumnDefinition, written: statement_tree.ColumnDef) -> ColumnDefinition:
+def _add_subcolumn(context: Context, column: ColumnDefinition, written: statement_tree.ColumnDef) -> ColumnDefinition:
     """Return the object column with one more sub-column, at a path such as ``o['a']['b']``."""
-    new_type = table_definitions.written_type(context, written)
-    return msgspec.structs.replace(column, type=_grown(column.type, written.path, Field(written.path[-1], new_type)))
+    new_type = table_definitions.resolve_column_type(context, written)
+    return msgspec.structs.replace(
+        column, type=_add_field(column.type, written.path, Field(written.path[-1], new_type))
+    )
 
 
-def _grown(kind: DataType, path: tuple[str, ...], part: Field) -> DataType:
+def _add_field(kind: DataType, path: tuple[str, ...], part: Field) -> DataType:
     """Return the object (or array of objects) type with a field added at ``path``, creating objects on the way."""
     if kind.kind == "array":
         assert kind.element is not None
-        return array_of(_grown(kind.element, path, part))
+        return array_of(_add_field(kind.element, path, part))
     if kind.kind != "object":
         raise SQLParseError(f"Cannot add a part to a column of type {kind.name}")
     if len(path) == 1:
@@ -293,7 +297,7 @@ def _grown(kind: DataType, path: tuple[str, ...], part: Field) -> DataType:
             raise SQLParseError(f"The object already has a part named {path[0]}")
         return object_of((*kind.fields, part), kind.policy)
     known = kind.field(path[0])
-    inner = _grown(known if known is not None else object_of(()), path[1:], part)
+    inner = _add_field(known if known is not None else object_of(()), path[1:], part)
     if known is None:
         return object_of((*kind.fields, Field(path[0], inner)), kind.policy)
     fields = tuple(Field(f.name, inner) if f.name == path[0] else f for f in kind.fields)

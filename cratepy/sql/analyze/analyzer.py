@@ -16,15 +16,15 @@ from cratepy.model.catalog_objects import user_types_in
 from cratepy.model.types import BYTEA, TEXT, DataType, array_of, type_oid
 from cratepy.sql.analyze import changes, copies, ddl, exports, inserts, sessions, shows, snapshots
 from cratepy.sql.analyze.catalog import CatalogView
-from cratepy.sql.analyze.chains import chain
+from cratepy.sql.analyze.chains import analyze_multi_step
 from cratepy.sql.analyze.context import Context, Fold
-from cratepy.sql.analyze.copy_streams import copy_stream
-from cratepy.sql.analyze.publications import replication_statement
+from cratepy.sql.analyze.copy_streams import analyze_copy_stream
+from cratepy.sql.analyze.publications import analyze_replication_statement
 from cratepy.sql.analyze.queries import analyze_query
-from cratepy.sql.analyze.rights import check_rights
-from cratepy.sql.analyze.roles import administer_roles
-from cratepy.sql.analyze.sequences import restarting_truncate
-from cratepy.sql.analyze.session_calls import without_session_calls
+from cratepy.sql.analyze.rights import check_statement_privileges
+from cratepy.sql.analyze.roles import analyze_role_statement
+from cratepy.sql.analyze.sequences import plan_truncate_restart
+from cratepy.sql.analyze.session_calls import extract_session_calls
 from cratepy.sql.analyze.statements import (
     Analysis,
     AnalyzedDeclare,
@@ -59,9 +59,9 @@ def analyze(
             context = Context(catalog, session, fold, new_id, given)
             context.stores_rows = isinstance(parsed.tree, statement_tree.CreateTableNode | statement_tree.InsertNode)
             for reason in parsed.unenforced:
-                context.not_enforced(reason)
-            statement, tag = _statement(context, parsed.tree, parsed)
-            if context.is_settled:
+                context.report_unenforced(reason)
+            statement, tag = _analyze_statement(context, parsed.tree, parsed)
+            if context.are_parameters_resolved:
                 break
             given = [kind if kind is not None else TEXT for kind in context.parameter_types]
     except RecursionError:
@@ -100,37 +100,37 @@ def _refuse_hidden_types(catalog: CatalogView, declared: Sequence[DataType | Non
                 raise TypeUnknown(f"type with OID {type_oid(kind)} does not exist")
 
 
-def _statement(
+def _analyze_statement(
     context: Context, node: statement_tree.Statement, parsed: ParsedStatement
 ) -> tuple[AnalyzedStatement, str]:
     """Check privileges, analyze the statement according to its kind, and return it with its command tag."""
-    check_rights(context, node)
+    check_statement_privileges(context, node)
     match node:
         case tree.Query():
-            node, calls = without_session_calls(context, node)
-            found = query(context, node)
+            node, calls = extract_session_calls(context, node)
+            found = analyze_top_level_query(context, node)
             return AnalyzedSessionCalls(query=found, calls=calls) if calls else found, "SELECT"
-        case statement_tree.DeleteNode() if script := restarting_truncate(context, node):
+        case statement_tree.DeleteNode() if script := plan_truncate_restart(context, node):
             return AnalyzedDirect(plan=script, columns=None, tag="TRUNCATE TABLE"), "TRUNCATE TABLE"
         case statement_tree.InsertNode():
-            return inserts.insert(context, node), "INSERT 0"
+            return inserts.analyze_insert(context, node), "INSERT 0"
         case statement_tree.UpdateNode():
-            return changes.update(context, node), "UPDATE"
+            return changes.analyze_update(context, node), "UPDATE"
         case statement_tree.DeleteNode():
-            return changes.delete(context, node), "TRUNCATE TABLE" if node.is_truncate else "DELETE"
+            return changes.analyze_delete(context, node), "TRUNCATE TABLE" if node.is_truncate else "DELETE"
         case statement_tree.MergeNode() | statement_tree.WithNode():
-            return chain(context, node, parsed.parameters)
+            return analyze_multi_step(context, node, parsed.parameters)
         case statement_tree.CopyFromNode():
-            return copies.copy_from(context, node), "COPY"
+            return copies.analyze_copy_from(context, node), "COPY"
         case statement_tree.CopyStreamNode():
-            return AnalyzedDirect(plan=copy_stream(context, node), columns=None, tag="COPY"), "COPY"
+            return AnalyzedDirect(plan=analyze_copy_stream(context, node), columns=None, tag="COPY"), "COPY"
         case (
             statement_tree.CreateRoleNode()
             | statement_tree.AlterRoleNode()
             | statement_tree.DropRoleNode()
             | statement_tree.PrivilegesNode()
         ):
-            return administer_roles(context, node)
+            return analyze_role_statement(context, node)
         case (
             statement_tree.CreateRepositoryNode()
             | statement_tree.AlterRepositoryNode()
@@ -139,7 +139,7 @@ def _statement(
             | statement_tree.DropSnapshotNode()
             | statement_tree.RestoreSnapshotNode()
         ):
-            return snapshots.keep_or_restore(context, node)
+            return snapshots.analyze_snapshot_statement(context, node)
         case (
             statement_tree.PublicationNode()
             | statement_tree.CreateSubscriptionNode()
@@ -147,10 +147,10 @@ def _statement(
             | statement_tree.DropReplicationNode()
             | statement_tree.ReadPublicationNode()
         ):
-            analyzed = replication_statement(context, node)
+            analyzed = analyze_replication_statement(context, node)
             return analyzed, analyzed.tag
         case statement_tree.CopyToNode():
-            return exports.copy_to(context, node), "COPY"
+            return exports.analyze_copy_to(context, node), "COPY"
         case (
             statement_tree.CreateTableNode()
             | statement_tree.CreateViewNode()
@@ -170,19 +170,19 @@ def _statement(
             | statement_tree.AddLabelNode()
             | statement_tree.CommentNode()
         ):
-            return ddl.define(context, node)
+            return ddl.analyze_ddl(context, node)
         case statement_tree.ExplainStatement():
-            return _explain(context, node, parsed), "EXPLAIN"
+            return _analyze_explain(context, node, parsed), "EXPLAIN"
         case statement_tree.DeclareStatement():
             declared = AnalyzedDeclare(
                 name=node.name,
-                query=query(context, node.query),
+                query=analyze_top_level_query(context, node.query),
                 is_scrollable=node.is_scrollable,
                 is_holdable=node.is_holdable,
             )
             return declared, "DECLARE"
         case statement_tree.ShowStatement():
-            return shows.show(context, node), "SHOW"
+            return shows.analyze_show(context, node), "SHOW"
         case (
             statement_tree.SetStatement()
             | statement_tree.ResetStatement()
@@ -192,30 +192,32 @@ def _statement(
             | statement_tree.DeallocateStatement()
             | statement_tree.FetchStatement()
             | statement_tree.CloseStatement()
-            | statement_tree.CopyOtherNode()
+            | statement_tree.UnsupportedCopyNode()
             | statement_tree.NoOperation()
             | statement_tree.ScriptNode()
             | statement_tree.PrepareNode()
             | statement_tree.ExecuteNode()
         ):
-            return sessions.direct(context, node)
+            return sessions.analyze_session_statement(context, node)
         case _:
             assert_never(node)
 
 
-def query(context: Context, node: tree.Query) -> AnalyzedQuery:
+def analyze_top_level_query(context: Context, node: tree.Query) -> AnalyzedQuery:
     """Analyze a top-level query."""
     result = analyze_query(context, node, parent=None, with_names={})
     return AnalyzedQuery(relation=result.relation, columns=result.columns, tables=tuple(context.tables))
 
 
-def _explain(context: Context, node: statement_tree.ExplainStatement, parsed: ParsedStatement) -> AnalyzedExplain:
+def _analyze_explain(
+    context: Context, node: statement_tree.ExplainStatement, parsed: ParsedStatement
+) -> AnalyzedExplain:
     from cratepy.errors import SQLParseError  # needed only for these errors
 
     for other, is_given in (("VERBOSE", node.is_verbose), ("COSTS", node.shows_costs)):
         if node.is_analyze and is_given:
             raise SQLParseError(f"The ANALYZE and {other} options are not allowed together")
-    statement, _ = _statement(context, node.statement, parsed)
+    statement, _ = _analyze_statement(context, node.statement, parsed)
     return AnalyzedExplain(
         statement=statement,
         is_verbose=node.is_verbose,

@@ -25,11 +25,11 @@ from cratepy.functions.analysis.tokenizers import TOKENIZER_ALIASES
 from cratepy.model.commands import CreateAnalyzer, DropAnalyzer
 from cratepy.model.search import AnalyzerDefinition
 from cratepy.sql.analyze.context import Context
-from cratepy.sql.analyze.settings import constant
+from cratepy.sql.analyze.settings import evaluate_constant
 from cratepy.sql.parse import statement_tree, tree
 
 Settings = tuple[tuple[str, str], ...]
-Part = tuple[str, Settings]
+Component = tuple[str, Settings]
 
 #: The built-in kinds of each component category, keyed by the category's name in error messages.
 _KINDS: Final[dict[str, Collection[str]]] = {
@@ -46,15 +46,15 @@ def create_analyzer(context: Context, node: statement_tree.CreateAnalyzerNode) -
     if node.name in BUILTIN_ANALYZERS:
         raise SQLParseError(f"Cannot override builtin analyzer '{node.name}'")
     try:
-        analyzer = _analyzer(context, node)
+        analyzer = _build_definition(context, node)
         check_analyzer(analyzer)
     except BadRequest as error:
         raise SQLParseError(error.message) from error
     return CreateAnalyzer(analyzer)
 
 
-def _analyzer(context: Context, node: statement_tree.CreateAnalyzerNode) -> AnalyzerDefinition:
-    settings = _settings(context, node.settings)
+def _build_definition(context: Context, node: statement_tree.CreateAnalyzerNode) -> AnalyzerDefinition:
+    settings = _evaluate_settings(context, node.settings)
     extended = None if node.extends is None else context.catalog.analyzer(node.extends)
     if node.extends is not None and extended is None:
         if node.extends not in BUILTIN_ANALYZERS:
@@ -66,9 +66,9 @@ def _analyzer(context: Context, node: statement_tree.CreateAnalyzerNode) -> Anal
         if node.tokenizer is None:
             raise UnsupportedFeature("Tokenizer missing from non-extended analyzer")
         extended = AnalyzerDefinition(name=node.name)
-    tokenizer = None if node.tokenizer is None else _part(context, "tokenizer", node.tokenizer)
-    token_filters = _parts(context, "token-filter", node.token_filters)
-    char_filters = _parts(context, "char-filter", node.char_filters)
+    tokenizer = None if node.tokenizer is None else _resolve_component(context, "tokenizer", node.tokenizer)
+    token_filters = _resolve_components(context, "token-filter", node.token_filters)
+    char_filters = _resolve_components(context, "char-filter", node.char_filters)
     kind, kind_settings = tokenizer or (extended.tokenizer, extended.tokenizer_settings)
     return AnalyzerDefinition(
         name=node.name,
@@ -87,33 +87,33 @@ def drop_analyzer(context: Context, node: statement_tree.DropAnalyzerNode) -> Dr
     return DropAnalyzer(node.name)
 
 
-def _parts(
-    context: Context, what: str, written: tuple[statement_tree.AnalyzerPart, ...] | None
-) -> tuple[Part, ...] | None:
-    return None if written is None else tuple(_part(context, what, part) for part in written)
+def _resolve_components(
+    context: Context, category: str, written: tuple[statement_tree.AnalyzerComponent, ...] | None
+) -> tuple[Component, ...] | None:
+    return None if written is None else tuple(_resolve_component(context, category, part) for part in written)
 
 
-def _part(context: Context, what: str, written: statement_tree.AnalyzerPart) -> Part:
+def _resolve_component(context: Context, category: str, written: statement_tree.AnalyzerComponent) -> Component:
     """Resolve a tokenizer or filter to its built-in kind and its settings."""
-    settings = dict(_settings(context, written.settings))
+    settings = dict(_evaluate_settings(context, written.settings))
     kind = settings.pop("type", None)
     if kind is not None:
-        if kind not in _KINDS[what]:
-            raise SQLParseError(f"Non-existing built-in {what} type '{kind}'")
+        if kind not in _KINDS[category]:
+            raise SQLParseError(f"Non-existing built-in {category} type '{kind}'")
         return kind, tuple(settings.items())
-    if written.name not in _KINDS[what]:
-        raise SQLParseError(f"Non-existing {what} '{written.name}'")
+    if written.name not in _KINDS[category]:
+        raise SQLParseError(f"Non-existing {category} '{written.name}'")
     return written.name, tuple(settings.items())
 
 
-def _settings(context: Context, written: tuple[tuple[str, tree.Node], ...]) -> Settings:
-    return tuple({name.lower(): _text(constant(context, value)) for name, value in written}.items())
+def _evaluate_settings(context: Context, written: tuple[tuple[str, tree.Node], ...]) -> Settings:
+    return tuple({name.lower(): _format_setting(evaluate_constant(context, value)) for name, value in written}.items())
 
 
-def _text(value: Any) -> str:
+def _format_setting(value: Any) -> str:
     """Convert a setting's value to the string that an AnalyzerDefinition stores. Lists become JSON."""
     if isinstance(value, list):
-        return json.dumps([_text(item) for item in value], ensure_ascii=False)
+        return json.dumps([_format_setting(item) for item in value], ensure_ascii=False)
     if isinstance(value, bool):
         return str(value).lower()
     return str(value)

@@ -9,10 +9,10 @@ from cratepy.errors import (
     SQLParseError,
 )
 from cratepy.functions import registry
-from cratepy.functions.catalog import name_parts
+from cratepy.functions.catalog import split_qualified_name
 from cratepy.functions.numeric_bounds import bounded_argument
 from cratepy.functions.operators import array_depth
-from cratepy.functions.parsing import without_array_bounds
+from cratepy.functions.parsing import strip_array_bounds
 from cratepy.functions.texts_of_literals import type_text
 from cratepy.limits import ARRAY_DEPTH_MAX
 from cratepy.model.expressions import (
@@ -34,17 +34,17 @@ from cratepy.model.types import (
     innermost,
     object_of,
 )
-from cratepy.sql.analyze.typing import cast_to, data_type, exact_number
+from cratepy.sql.analyze.typing import cast_to, resolve_type_name, to_exact_numeric
 from cratepy.sql.parse import tree
 
 if TYPE_CHECKING:
     from cratepy.sql.analyze.expressions import ExpressionAnalyzer
 
 
-def cast_node(a: ExpressionAnalyzer, node: tree.CastNode) -> Expression:
+def analyze_cast(a: ExpressionAnalyzer, node: tree.CastNode) -> Expression:
     if node.type.name in _BY_NAME and not node.type.depth:
         return a.call(_BY_NAME[node.type.name], [a.analyze(node.operand)], node)
-    target = data_type(a.context, node.type)
+    target = resolve_type_name(a.context, node.type)
     operand = a.analyze(node.operand)
     if target.kind == "undefined" and not (isinstance(operand, Literal) and operand.value is None):
         # No value has this type, so the operand is unchanged. An untyped parameter is the text that the client sends.
@@ -62,7 +62,7 @@ def cast_node(a: ExpressionAnalyzer, node: tree.CastNode) -> Expression:
     if target.element is not None and isinstance(operand, Literal) and operand.type == TEXT:
         target = _with_dimensions(target, operand.value or "")
     if target == REGCLASS and isinstance(operand, Literal) and isinstance(operand.value, str):
-        return _regclass(a, operand.value)
+        return _resolve_regclass(a, operand.value)
     if not node.is_try and (operand.type.kind, target.kind) in _BY_CATALOG:
         function = _BY_CATALOG[operand.type.kind, target.kind]
         value = a.call(function, [operand], node)
@@ -73,11 +73,11 @@ def cast_node(a: ExpressionAnalyzer, node: tree.CastNode) -> Expression:
         source, wanted = type_text(operand.type), type_text(target)
         raise SQLParseError(f"Cannot cast expressions from type `{source}` to type `{wanted}`")
     if target.kind == "numeric" and isinstance(operand, Literal) and operand.written is not None:
-        operand = exact_number(operand)
+        operand = to_exact_numeric(operand)
     if target == NUMERIC:
-        number = exact_number(operand) if isinstance(operand, Literal) else operand
+        number = to_exact_numeric(operand) if isinstance(operand, Literal) else operand
         target = bounded_argument(NUMERIC, number.type)
-    return Cast(operand, _merged_target(operand.type, target), is_try=node.is_try)
+    return Cast(operand, _merge_object_fields(operand.type, target), is_try=node.is_try)
 
 
 #: Pseudo-types that are only a notation for an oid or a name, with the function that converts in both directions.
@@ -96,14 +96,14 @@ def _with_dimensions(target: DataType, text: str) -> DataType:
 
     In PostgreSQL, ``int[]`` stands for an array with any number of dimensions.
     """
-    text = without_array_bounds(text)
+    text = strip_array_bounds(text)
     braces = text[: len(text) - len(text.lstrip("{ "))].count("{")
     for _ in range(array_depth(target), min(braces, ARRAY_DEPTH_MAX)) if innermost(target).kind != "object" else ():
         target = array_of(target)
     return target
 
 
-def _merged_target(source: DataType, target: DataType) -> DataType:
+def _merge_object_fields(source: DataType, target: DataType) -> DataType:
     """Return the target type of a cast. An object target also keeps the source's fields, unless it is strict."""
     if target.kind == source.kind == "object" and target.policy != "strict" and source.fields:
         known = {field.name for field in target.fields}
@@ -112,13 +112,13 @@ def _merged_target(source: DataType, target: DataType) -> DataType:
     return target
 
 
-def _regclass(a: ExpressionAnalyzer, text: str) -> Expression:
+def _resolve_regclass(a: ExpressionAnalyzer, text: str) -> Expression:
     """Resolve ``'schema.table'::regclass`` to the relation's oid. Raise RelationUnknown if there is none."""
     if text.isascii() and text.removeprefix("-").isdigit():
         return cast_to(a.context, Literal(text, TEXT), REGCLASS)
-    found = a.context.catalog.find(name_parts(text))
+    found = a.context.catalog.find(split_qualified_name(text))
     oid = relation_oid(a.context.catalog.state, found.name) if found is not None else None
-    if oid is None and (sequence := a.context.catalog.sequence(name_parts(text))) is not None:
+    if oid is None and (sequence := a.context.catalog.sequence(split_qualified_name(text))) is not None:
         oid = sequence.oid
     if oid is None:
         raise RelationUnknown(f"Relation '{text}' unknown")

@@ -28,7 +28,7 @@ from cratepy.model.search import AnalyzerDefinition
 from cratepy.model.sequences import SequenceDefinition
 from cratepy.model.state import ClusterState
 from cratepy.model.system_tables import SystemColumns, system_tables, with_postgres_types
-from cratepy.model.table_blocks import check_blocks, check_replication, spoken
+from cratepy.model.table_blocks import check_blocks, check_replication, operation_display_name
 from cratepy.model.temporary import PG_TEMP, is_temporary
 from cratepy.model.types import DataType, type_oid
 from cratepy.model.visibility import filter_visible
@@ -42,7 +42,7 @@ class SystemTable(msgspec.Struct, frozen=True):
     columns: SystemColumns
 
 
-Found = TableDefinition | ViewDefinition | ForeignTable | SystemTable
+CatalogRelation = TableDefinition | ViewDefinition | ForeignTable | SystemTable
 
 
 class _Index(msgspec.Struct, frozen=True):
@@ -51,12 +51,12 @@ class _Index(msgspec.Struct, frozen=True):
 
 
 #: The indexes of the last two cluster states. Nearly all statements are compiled against the newest one.
-_LAST: Final[list[tuple[ClusterState, _Index]]] = []
+_INDEX_CACHE: Final[list[tuple[ClusterState, _Index]]] = []
 
 
-def _index(state: ClusterState) -> _Index:
+def _get_index(state: ClusterState) -> _Index:
     """Return the relations by name and the schema names of a cluster state, from a cache if possible."""
-    for known, index in _LAST:
+    for known, index in _INDEX_CACHE:
         if known is state:
             return index
     relations: dict[RelationName, TableDefinition | ViewDefinition | ForeignTable] = {}
@@ -65,7 +65,7 @@ def _index(state: ClusterState) -> _Index:
             relations[table.definition.name] = table.definition
     for view in state.views.values():
         relations[view.name] = view
-    for foreign in state.defined(ForeignTable):
+    for foreign in state.objects_of_kind(ForeignTable):
         relations[foreign.name] = foreign
     schemas = frozenset(
         {
@@ -77,7 +77,7 @@ def _index(state: ClusterState) -> _Index:
         }
     )
     index = _Index(relations, schemas)
-    _LAST[:] = [(state, index), *_LAST[:1]]
+    _INDEX_CACHE[:] = [(state, index), *_INDEX_CACHE[:1]]
     return index
 
 
@@ -104,7 +104,7 @@ class CatalogView:
     ) -> None:
         self._has_postgres_types = has_postgres_types
         self.state = state
-        self.sees_blob_parts = False
+        self.sees_blob_content = False
         #: False inside another user's view, where a suggestion would name a relation that only the owner can see.
         self.suggests_names = True
         #: True while a table's default, generated column or check is analyzed. These may use functions and types that
@@ -114,7 +114,7 @@ class CatalogView:
         self._types_of_views: set[int] = set()
         self.search_path = search_path
         self.access = Access(state.roles, user)
-        self._index = _index(state)
+        self._index = _get_index(state)
 
     @property
     def schemas(self) -> frozenset[str]:
@@ -147,13 +147,13 @@ class CatalogView:
         """Return True if a built-in or custom analyzer has this name."""
         return name in self.state.analyzers or name in BUILTIN_ANALYZERS
 
-    def find(self, parts: tuple[str, ...]) -> Found | None:
+    def find(self, parts: tuple[str, ...]) -> CatalogRelation | None:
         """Return the relation with this possibly qualified name, or None if the user can see none."""
         schema, name = split_name(parts)
         if schema == PG_TEMP:
             schema = self.temporary_schema or schema
-        for candidate in (schema,) if schema is not None else self._path():
-            found = self._exact(RelationName(candidate, name))
+        for candidate in (schema,) if schema is not None else self._effective_search_path():
+            found = self._find_exact(RelationName(candidate, name))
             if found is not None and (self.access.is_superuser or self.access.sees(candidate, name)):
                 return found
             if found is not None and is_temporary(candidate):
@@ -164,13 +164,13 @@ class CatalogView:
         """Return the fully qualified names that a name may refer to, in search path order."""
         schema, name = split_name(parts)
         schema = self.temporary_schema or schema if schema == PG_TEMP else schema
-        return [RelationName(place, name) for place in ((schema,) if schema else self._path())]
+        return [RelationName(place, name) for place in ((schema,) if schema else self._effective_search_path())]
 
     def functions(self, parts: tuple[str, ...]) -> list[UserFunction]:
         """Return the overloads of a user-defined function from the first schema in which the user can see any."""
         named = [
             known
-            for known in self.state.defined(UserFunction)
+            for known in self.state.objects_of_kind(UserFunction)
             if known.name.name == parts[-1]
             and (self._is_stored_name(parts) or self.access.sees(known.name.schema, known.name.name))
         ]
@@ -210,14 +210,21 @@ class CatalogView:
     def sequence(self, parts: tuple[str, ...]) -> SequenceDefinition | None:
         schema, name = split_name(parts)
         named = [
-            one for one in self.state.all_sequences() if one.name.name == name and self.access.sees(*one.guarded_as)
+            one
+            for one in self.state.all_sequences()
+            if one.name.name == name and self.access.sees(*one.privilege_target)
         ]
         return next(
-            (one for place in ((schema,) if schema else self._path()) for one in named if one.name.schema == place),
+            (
+                one
+                for place in ((schema,) if schema else self._effective_search_path())
+                for one in named
+                if one.name.schema == place
+            ),
             None,
         )
 
-    def relation(self, parts: tuple[str, ...], *, permission: Permission | None = "DQL") -> Found:
+    def relation(self, parts: tuple[str, ...], *, permission: Permission | None = "DQL") -> CatalogRelation:
         """Return the relation with this name, after checking that the user has the permission on it.
 
         Raise RelationUnknown, SchemaUnknown or MissingPrivilege otherwise.
@@ -225,7 +232,7 @@ class CatalogView:
         found = self.find(parts)
         if found is not None:
             # A request that writes a blob also reads its chunks, and needs only DML.
-            is_blob_read = permission == "DQL" and self.sees_blob_parts and found.name.schema == BLOB_SCHEMA
+            is_blob_read = permission == "DQL" and self.sees_blob_content and found.name.schema == BLOB_SCHEMA
             if permission is not None and not is_blob_read:
                 self.access.require(permission, found.name.schema, found.name.name)
             return found
@@ -233,7 +240,7 @@ class CatalogView:
         if not self.access.is_superuser and not self.access.sees(schema or self.current_schema):
             raise SchemaUnknown(f"Schema '{schema or self.current_schema}' unknown")
         if schema is None:
-            raise RelationUnknown(f"Relation '{name}' unknown{self._suggestion(self._path(), name)}")
+            raise RelationUnknown(f"Relation '{name}' unknown{self._suggestion(self._effective_search_path(), name)}")
         if schema not in self._index.schemas:
             raise SchemaUnknown(f"Schema '{schema}' unknown")
         raise RelationUnknown(f"Relation '{schema}.{name}' unknown{self._suggestion((schema,), name)}")
@@ -245,19 +252,19 @@ class CatalogView:
         those.
         """
         found = self.relation(parts, permission=_PERMISSIONS.get(operation, "DDL"))
-        is_hidden = self.hides_parts(found) and not (is_local or operation in ("DROP", "REFRESH", "OPTIMIZE"))
+        is_hidden = self.hides_blob_content(found) and not (is_local or operation in ("DROP", "REFRESH", "OPTIMIZE"))
         if not isinstance(found, TableDefinition) or is_hidden:
             raise OperationOnInaccessibleRelation(
-                f'The relation "{found.name}" doesn\'t support or allow {spoken(operation)} operations'
+                f'The relation "{found.name}" doesn\'t support or allow {operation_display_name(operation)} operations'
             )
         check_blocks(found, operation)
         if not is_local:
             check_replication(found, operation)
         return found
 
-    def hides_parts(self, found: Found) -> bool:
+    def hides_blob_content(self, found: CatalogRelation) -> bool:
         """Return True if the relation is a blob table whose content is hidden: SQL sees only digests and timestamps."""
-        return found.name.schema == BLOB_SCHEMA and not self.sees_blob_parts
+        return found.name.schema == BLOB_SCHEMA and not self.sees_blob_content
 
     def new_name(self, parts: tuple[str, ...]) -> RelationName:
         """Return the qualified name for a new relation, in the current schema unless the name has one."""
@@ -278,11 +285,11 @@ class CatalogView:
         self.access.require("DDL", name.schema)
         return name
 
-    def _path(self) -> tuple[str, ...]:
+    def _effective_search_path(self) -> tuple[str, ...]:
         """Return the search path, with ``pg_catalog`` in front unless it is already listed."""
         return self.search_path if "pg_catalog" in self.search_path else ("pg_catalog", *self.search_path)
 
-    def _exact(self, name: RelationName) -> Found | None:
+    def _find_exact(self, name: RelationName) -> CatalogRelation | None:
         """Return the user or system relation with this qualified name, without checking privileges."""
         found = self._index.relations.get(name)
         if found is not None:

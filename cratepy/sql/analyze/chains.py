@@ -16,7 +16,13 @@ from cratepy.sql.analyze.materialization import WithReaders
 from cratepy.sql.analyze.naming import output_name
 from cratepy.sql.analyze.queries import analyze_query, bind_with
 from cratepy.sql.analyze.scope import WithBinding
-from cratepy.sql.analyze.statements import AnalyzedChain, AnalyzedDelete, AnalyzedQuery, AnalyzedStatement, ChainStep
+from cratepy.sql.analyze.statements import (
+    AnalyzedDelete,
+    AnalyzedMultiStep,
+    AnalyzedQuery,
+    AnalyzedStatement,
+    AnalyzedStep,
+)
 from cratepy.sql.parse import statement_tree, tree
 from cratepy.sql.parse.statement_tree import DeleteNode, InsertNode, MergeBranch, MergeNode, UpdateNode, WithNode
 
@@ -28,13 +34,13 @@ _ID: Final = "target id"
 _BRANCH: Final = "merge branch"
 
 
-def chain(context: Context, node: WithNode | MergeNode, parameters: int) -> tuple[AnalyzedStatement, str]:
+def analyze_multi_step(context: Context, node: WithNode | MergeNode, parameters: int) -> tuple[AnalyzedStatement, str]:
     """Analyze a MERGE or a write with a WITH clause, and return it with its command tag.
 
     ``parameters`` is the number of parameters in the SQL text. The rows of each step are passed as further parameters.
     """
     node = node if isinstance(node, WithNode) else WithNode((), False, node)
-    built = _Chain(context, parameters)
+    built = _StepBuilder(context, parameters)
     has_changing_item = not all(isinstance(item, tree.WithItem) for item in node.items)
     readers = WithReaders(node, has_several_steps=has_changing_item or isinstance(node.statement, MergeNode))
     for item in node.items:
@@ -49,31 +55,31 @@ def chain(context: Context, node: WithNode | MergeNode, parameters: int) -> tupl
             operation = _TAGS[type(item.change)].split()[0]
             built.changed.add(context.catalog.table(item.change.name, operation).uuid)
     last = node.statement
-    deletes = [place for place, step in enumerate(built.steps) if isinstance(step, AnalyzedDelete) and step.returning]
+    deletes = [index for index, step in enumerate(built.steps) if isinstance(step, AnalyzedDelete) and step.returning]
     if deletes and (deletes[0] < len(built.steps) - 1 or isinstance(last, InsertNode | UpdateNode | MergeNode)):
-        context.not_enforced(
+        context.report_unenforced(
             "Atomicity is not enforced: rows that WITH deletes are lost if writing them elsewhere fails"
         )
     if not isinstance(last, MergeNode):
         built.add(last)
-        whole = AnalyzedChain(steps=tuple(built.steps), first_parameter=parameters)
+        whole = AnalyzedMultiStep(steps=tuple(built.steps), first_parameter=parameters)
         return built.steps[0] if len(built.steps) == 1 else whole, _TAGS[type(last)]
-    place = len(built.steps)
-    built.add(_matches(context, last))
+    index = len(built.steps)
+    built.add(_build_match_query(context, last))
     built.name_rows(_MATCHES, ())
     for number, branch in enumerate(last.branches):
         if branch.action != "nothing":
-            built.add(_change(context, last, branch, number))
-    return AnalyzedChain(steps=tuple(built.steps), first_parameter=parameters, merge=place), "MERGE"
+            built.add(_build_branch_statement(context, last, branch, number))
+    return AnalyzedMultiStep(steps=tuple(built.steps), first_parameter=parameters, merge=index), "MERGE"
 
 
-class _Chain:
+class _StepBuilder:
     """Collects the analyzed steps of a multi-step write."""
 
     def __init__(self, context: Context, first_parameter: int) -> None:
         self._context = context
         self._first_parameter = first_parameter
-        self.steps: list[ChainStep] = []
+        self.steps: list[AnalyzedStep] = []
         #: Uuids of the tables that earlier steps have changed. SQL requires later steps to see their old contents, but
         #: no such snapshot is kept.
         self.changed: set[str] = set()
@@ -84,11 +90,11 @@ class _Chain:
         context.tables = {}
         match node:
             case InsertNode():
-                self.steps.append(inserts.insert(context, node))
+                self.steps.append(inserts.analyze_insert(context, node))
             case UpdateNode():
-                self.steps.append(changes.update(context, node))
+                self.steps.append(changes.analyze_update(context, node))
             case DeleteNode():
-                self.steps.append(changes.delete(context, node))
+                self.steps.append(changes.analyze_delete(context, node))
             case tree.Query():
                 found = analyze_query(context, node, parent=None, with_names=context.with_names)
                 self.steps.append(
@@ -123,14 +129,14 @@ def _target_id(node: MergeNode) -> tree.Name:
     return tree.Name((node.alias or node.name[-1], "_id"))
 
 
-def _matches(context: Context, node: MergeNode) -> tree.Query:
+def _build_match_query(context: Context, node: MergeNode) -> tree.Query:
     """Build the query that joins a MERGE's source to its target and keeps the rows that a WHEN clause acts on."""
     table = context.catalog.table(node.name, "UPDATE").name
     cases: list[tuple[tree.Node, tree.Node]] = []
     for number, branch in enumerate(node.branches):
         found = tree.IsNull(_target_id(node), branch.is_matched)
         condition = found if branch.condition is None else tree.Logic("and", (found, branch.condition))
-        cases.append((condition, tree.NullWord() if branch.action == "nothing" else tree.NumberWord(str(number))))
+        cases.append((condition, tree.NullLiteral() if branch.action == "nothing" else tree.NumberLiteral(str(number))))
     items = (
         tree.SelectItem(_target_id(node), _ID),
         tree.SelectItem(tree.CaseNode(None, tuple(cases), None), _BRANCH),
@@ -142,10 +148,12 @@ def _matches(context: Context, node: MergeNode) -> tree.Query:
     return tree.Query(tree.Select((tree.SelectItem(tree.Star()),), tables=(every,), where=has_branch))
 
 
-def _change(context: Context, node: MergeNode, branch: MergeBranch, number: int) -> statement_tree.ChangeNode:
+def _build_branch_statement(
+    context: Context, node: MergeNode, branch: MergeBranch, number: int
+) -> statement_tree.ChangeNode:
     """Build the INSERT, UPDATE or DELETE that applies one WHEN clause to its rows."""
     tables = (tree.TableName((_MATCHES,), _source_name(node)),)
-    is_chosen = tree.Binary("=", tree.Name((_BRANCH,)), tree.NumberWord(str(number)))
+    is_chosen = tree.Binary("=", tree.Name((_BRANCH,)), tree.NumberLiteral(str(number)))
     where = tree.Logic("and", (is_chosen, tree.Binary("=", _target_id(node), tree.Name((_ID,)))))
     if branch.action == "delete":
         return DeleteNode(name=node.name, alias=node.alias, tables=tables, where=where)
@@ -156,6 +164,6 @@ def _change(context: Context, node: MergeNode, branch: MergeBranch, number: int)
     pairs = tuple(zip(columns, branch.values, strict=True))
     if branch.action == "update":
         return UpdateNode(name=node.name, alias=node.alias, assignments=pairs, tables=tables, where=where)
-    given = [(column, value) for column, value in pairs if not isinstance(value, tree.DefaultWord)]
+    given = [(column, value) for column, value in pairs if not isinstance(value, tree.DefaultKeyword)]
     select = tree.Select(tuple(tree.SelectItem(value) for _, value in given), tables=tables, where=is_chosen)
     return InsertNode(name=node.name, columns=tuple(column for column, _ in given), query=tree.Query(select))

@@ -16,7 +16,7 @@ from cratepy.sql.analyze import schema_text
 from cratepy.sql.analyze.context import Context
 from cratepy.sql.analyze.expressions import ExpressionAnalyzer
 from cratepy.sql.analyze.scope import Scope, TableSource
-from cratepy.sql.analyze.selects import is_first, row_number
+from cratepy.sql.analyze.selects import equals_one, row_number
 from cratepy.sql.analyze.statements import (
     SEQ_NO_USAGE,
     VERSION_USAGE,
@@ -24,8 +24,8 @@ from cratepy.sql.analyze.statements import (
     AnalyzedQuery,
     AnalyzedUpdate,
 )
-from cratepy.sql.analyze.tables import Builder, joined, with_applies
-from cratepy.sql.analyze.targets import assignment, highest_oid, returned_columns, returning_items
+from cratepy.sql.analyze.tables import RelationBuilder, cross_join_tables, with_applies
+from cratepy.sql.analyze.targets import analyze_assignment, highest_oid, returned_columns, returning_items
 from cratepy.sql.analyze.walk import column_ids, nodes
 from cratepy.sql.parse import statement_tree, tree
 
@@ -35,26 +35,26 @@ _VERSION_COLUMNS = ("_id", "_seq_no", "_primary_term")
 _VERSIONING = frozenset({"_version", "_seq_no", "_primary_term"})
 
 
-def update(context: Context, node: statement_tree.UpdateNode) -> AnalyzedUpdate:
+def analyze_update(context: Context, node: statement_tree.UpdateNode) -> AnalyzedUpdate:
     table = context.catalog.table(node.name, "UPDATE")
     context.start_ids_above(highest_oid(table))
     scope, source = schema_text.table_scope(context, table, node.alias)
-    join = joined(context, source.relation, node.tables, scope) if node.tables else None
+    join = cross_join_tables(context, source.relation, node.tables, scope) if node.tables else None
     assignments: list[Item] = []
-    a = ExpressionAnalyzer(context, scope, place="SET")
+    a = ExpressionAnalyzer(context, scope, clause="SET")
     for target, value in node.assignments:
-        item = assignment(context, table, a, target, value)
+        item = analyze_assignment(context, table, a, target, value)
         if any(known.name == item.name for known in assignments):
             raise SQLParseError(f"Target expression repeated: {item.name}")
         assignments.append(item)
-    where = _where(context, scope, node.where)
+    where = _analyze_where(context, scope, node.where)
     returning = returning_items(context, table, node.returning, source)
-    generated, checks = schema_text.generated(context, table), schema_text.checks(context, table)
+    generated, checks = schema_text.analyze_generated(context, table), schema_text.analyze_checks(context, table)
     needed = [item.expression for item in (*assignments, *generated, *checks, *returning)]
     for item in assignments:
         if "[" in item.name and table.column(item.name) is None:
             source.find(item.name[: item.name.index("[")])
-    find = _find(context, table, source, join, where, a, needed)
+    find = _build_find_query(context, table, source, join, where, a, needed)
     return AnalyzedUpdate(
         table_uuid=table.uuid,
         table=table.name,
@@ -68,14 +68,14 @@ def update(context: Context, node: statement_tree.UpdateNode) -> AnalyzedUpdate:
     )
 
 
-def delete(context: Context, node: statement_tree.DeleteNode) -> AnalyzedDelete:
+def analyze_delete(context: Context, node: statement_tree.DeleteNode) -> AnalyzedDelete:
     table = context.catalog.table(node.name, "DELETE")
     context.start_ids_above(highest_oid(table))
     scope, source = schema_text.table_scope(context, table, node.alias)
-    join = joined(context, source.relation, node.tables, scope) if node.tables else None
-    where = _where(context, scope, node.where)
+    join = cross_join_tables(context, source.relation, node.tables, scope) if node.tables else None
+    where = _analyze_where(context, scope, node.where)
     returning = returning_items(context, table, node.returning, source)
-    find = _find(context, table, source, join, where, None, [item.expression for item in returning])
+    find = _build_find_query(context, table, source, join, where, None, [item.expression for item in returning])
     return AnalyzedDelete(
         table_uuid=table.uuid,
         table=table.name,
@@ -87,19 +87,19 @@ def delete(context: Context, node: statement_tree.DeleteNode) -> AnalyzedDelete:
     )
 
 
-def _where(context: Context, scope: Scope, node: tree.Node | None) -> tuple[Expression, list[Any]] | None:
+def _analyze_where(context: Context, scope: Scope, node: tree.Node | None) -> tuple[Expression, list[Any]] | None:
     """Return the analyzed WHERE condition with its pending subqueries, or None if there is no WHERE."""
     if node is None:
         return None
-    a = ExpressionAnalyzer(context, scope, place="WHERE")
-    return a.condition(node), a.applies
+    a = ExpressionAnalyzer(context, scope, clause="WHERE")
+    return a.analyze_condition(node), a.applies
 
 
-def _find(
+def _build_find_query(
     context: Context,
     table: TableDefinition,
     source: TableSource,
-    join: Builder | None,
+    join: RelationBuilder | None,
     where: tuple[Expression, list[Any]] | None,
     values: ExpressionAnalyzer | None,
     needed: list[Expression],
@@ -131,7 +131,7 @@ def _find(
         row_id = source.find_system("_id")[0]
         number = Item(context.next_id(), "row_number", row_number((row_id,)))
         numbered = WindowCalculation(relation, (number,))
-        relation = Filter(numbered, is_first(Column(number.id, number.name, number.expression.type)))
+        relation = Filter(numbered, equals_one(Column(number.id, number.name, number.expression.type)))
     computed = [] if values is None else values.applies
     relation = with_applies(relation, computed)
     columns: list[OutputColumn] = []
@@ -169,14 +169,14 @@ def _expects_version(where: Expression | None) -> bool:
         if isinstance(part, Call) and part.function == "op_=":
             for side, other in (part.arguments, part.arguments[::-1]):
                 if not column_ids(other):
-                    pinned |= {_bare(side)} & _VERSIONING
+                    pinned |= {_column_name_under_casts(side)} & _VERSIONING
     wanted = {"_version"} if "_version" in named else _VERSIONING - {"_version"}
     if pinned != wanted:
         raise VersioningValidation(VERSION_USAGE if "_version" in named else SEQ_NO_USAGE)
     return True
 
 
-def _bare(expression: Expression) -> str:
+def _column_name_under_casts(expression: Expression) -> str:
     """Return the name of the column under any casts, or "" if the expression is not a column."""
     while isinstance(expression, Cast):
         expression = expression.argument

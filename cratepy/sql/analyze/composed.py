@@ -32,46 +32,48 @@ from cratepy.model.types import (
 from cratepy.sql.analyze.shared_operands import share_operands
 from cratepy.sql.analyze.storable import check_composite
 from cratepy.sql.analyze.time_comparisons import align_list_with_time
-from cratepy.sql.analyze.typing import cast_to, common, same_types, settled
+from cratepy.sql.analyze.typing import cast_to, cast_to_common_type, default_to_any_json, find_common_type
 from cratepy.sql.parse import tree
 
 if TYPE_CHECKING:
     from cratepy.sql.analyze.expressions import ExpressionAnalyzer
 
 
-def case_node(a: ExpressionAnalyzer, node: tree.CaseNode) -> Expression:
+def analyze_case(a: ExpressionAnalyzer, node: tree.CaseNode) -> Expression:
     if node.operand is None:
-        return _case(a, node, None)
-    return share_operands([a.analyze(node.operand)], lambda shared: _case(a, node, shared[0]), uses=len(node.branches))
+        return _build_case(a, node, None)
+    return share_operands(
+        [a.analyze(node.operand)], lambda shared: _build_case(a, node, shared[0]), uses=len(node.branches)
+    )
 
 
-def _case(a: ExpressionAnalyzer, node: tree.CaseNode, operand: Expression | None) -> Expression:
+def _build_case(a: ExpressionAnalyzer, node: tree.CaseNode, operand: Expression | None) -> Expression:
     conditions: list[Expression] = []
     values: list[Expression] = []
     for condition, value in node.branches:
         if operand is None:
-            conditions.append(a.boolean(condition))
+            conditions.append(a.analyze_as_boolean(condition))
         else:
-            conditions.append(a.compared("=", operand, a.analyze(condition), node))
+            conditions.append(a.build_comparison("=", operand, a.analyze(condition), node))
         values.append(a.analyze(value))
     values.append(Literal(None, UNDEFINED) if node.default is None else a.analyze(node.default))
-    refuse_strangers(a, values, node, valid="(boolean, T)")
-    *results, default = same_types(a.context, values)
+    check_common_type(a, values, node, valid="(boolean, T)")
+    *results, default = cast_to_common_type(a.context, values)
     branches = tuple(Branch(c, v) for c, v in zip(conditions, results, strict=True))
-    return Case(branches, default, common([*(v.type for v in results), default.type]))
+    return Case(branches, default, find_common_type([*(v.type for v in results), default.type]))
 
 
-def array_node(a: ExpressionAnalyzer, node: tree.ArrayNode) -> Expression:
+def analyze_array(a: ExpressionAnalyzer, node: tree.ArrayNode) -> Expression:
     analyzed = [a.analyze(item) for item in node.items]
-    refuse_strangers(a, analyzed, node, valid="(E)")
-    items = same_types(a.context, analyzed)
-    element = common([item.type for item in items])
+    check_common_type(a, analyzed, node, valid="(E)")
+    items = cast_to_common_type(a.context, analyzed)
+    element = find_common_type([item.type for item in items])
     if all(isinstance(item, Literal) for item in items):
         return Literal([item.value for item in items if isinstance(item, Literal)], array_of(element))
     return Call("_array", items, array_of(element))
 
 
-def row_node(a: ExpressionAnalyzer, node: tree.RowNode) -> Expression:
+def analyze_row(a: ExpressionAnalyzer, node: tree.RowNode) -> Expression:
     analyzed = map(a.analyze, node.items)
     parts = tuple(cast_to(a.context, part, TEXT) if part.type in (UNDEFINED, ANY_JSON) else part for part in analyzed)
     kind = row_of(unbounded(part.type) for part in parts)
@@ -79,11 +81,11 @@ def row_node(a: ExpressionAnalyzer, node: tree.RowNode) -> Expression:
     return Call("_row", parts, kind) if parts else Literal("()", kind)
 
 
-def listed(a: ExpressionAnalyzer, node: tree.InItems) -> InList:
+def analyze_in_list(a: ExpressionAnalyzer, node: tree.InItems) -> InList:
     """Analyze an IN list, casting the operand and the items to one type. Constants that fit take the column's type."""
     expressions = align_list_with_time(a.context, a.analyze(node.operand), [a.analyze(item) for item in node.items])
-    refuse_strangers(a, expressions, node, valid="(E, array(E))")
-    operand, *items = same_types(a.context, expressions, keeps_column=True)
+    check_common_type(a, expressions, node, valid="(E, array(E))")
+    operand, *items = cast_to_common_type(a.context, expressions, keeps_column=True)
     return InList(operand, tuple(items))
 
 
@@ -106,11 +108,11 @@ def _computed_values(node: tree.Node) -> Iterator[tree.Node]:
     if isinstance(node, tree.RowNode):
         for item in node.items:
             yield from _computed_values(item)
-    elif not isinstance(node, tree.Name | tree.ParameterWord | tree.NumberWord | tree.StringWord):
+    elif not isinstance(node, tree.Name | tree.ParameterNode | tree.NumberLiteral | tree.StringLiteral):
         yield node
 
 
-def row_alternatives(row: tree.RowNode, items: Sequence[tree.Node]) -> tree.Logic:
+def expand_row_in_list(row: tree.RowNode, items: Sequence[tree.Node]) -> tree.Logic:
     """Rewrite ``(a, b) IN ((1, 2), …)`` as an OR of ANDs that compare the individual values."""
     alternatives: list[tree.Node] = []
     for item in items:
@@ -121,7 +123,7 @@ def row_alternatives(row: tree.RowNode, items: Sequence[tree.Node]) -> tree.Logi
     return tree.Logic("or", tuple(alternatives))
 
 
-def row_comparison(operator: str, left: tree.RowNode, right: tree.RowNode) -> tree.Node:
+def expand_row_comparison(operator: str, left: tree.RowNode, right: tree.RowNode) -> tree.Node:
     """Rewrite a row comparison such as ``(a, b) < (1, 2)`` as comparisons of the individual values.
 
     The first pair that differs decides the result.
@@ -137,7 +139,7 @@ def row_comparison(operator: str, left: tree.RowNode, right: tree.RowNode) -> tr
     return rest
 
 
-def balanced(function: str, operands: list[Expression]) -> Expression:
+def build_balanced_tree(function: str, operands: list[Expression]) -> Expression:
     """Combine the operands with AND or OR, in a tree of logarithmic depth."""
     while len(operands) > 1:
         paired: list[Expression] = [
@@ -149,36 +151,36 @@ def balanced(function: str, operands: list[Expression]) -> Expression:
     return operands[0]
 
 
-def refuse_strangers(a: ExpressionAnalyzer, expressions: Sequence[Expression], node: tree.Node, *, valid: str) -> None:
+def check_common_type(a: ExpressionAnalyzer, expressions: Sequence[Expression], node: tree.Node, *, valid: str) -> None:
     """Raise FunctionUnknown if the expressions have no common type. A string literal fits every type."""
     types = [expression.type for expression in expressions]
     if all(kind is types[0] for kind in types):
         return  # fast path for long lists of constants
-    target = common(types)
+    target = find_common_type(types)
     for expression, kind in zip(expressions, types, strict=True):
         is_string = isinstance(expression, Literal) and kind.kind == "text"
         if not is_string and kind != ANY_JSON and not can_cast(kind, target, explicit=False):
             given = ", ".join(kind.name for kind in types)
-            raise FunctionUnknown(f"Invalid arguments in: {a.shown(node)} with ({given}). Valid types: {valid}")
+            raise FunctionUnknown(f"Invalid arguments in: {a.format_node(node)} with ({given}). Valid types: {valid}")
 
 
-def object_node(a: ExpressionAnalyzer, node: tree.ObjectNode) -> Expression:
+def analyze_object(a: ExpressionAnalyzer, node: tree.ObjectNode) -> Expression:
     entries: dict[str, Expression] = {}
     for name, written in node.entries:
         if name in entries:
             raise SQLParseError(f"Object literal cannot contain duplicate keys (`{name}`)")
-        entries[name] = settled(a.analyze(written))
-    _check_keys([value.type for value in entries.values() if not isinstance(value, Literal)])
+        entries[name] = default_to_any_json(a.analyze(written))
+    _check_key_count([value.type for value in entries.values() if not isinstance(value, Literal)])
     merged = object_of(tuple(Field(name, value.type) for name, value in entries.items()))
     if all(isinstance(value, Literal) for value in entries.values()):
-        return Literal(_content(entries), merged)
+        return Literal(_to_json_object(entries), merged)
     arguments: list[Expression] = []
     for name, value in entries.items():
         arguments += (Literal(name, TEXT), value)
     return Call("_map", tuple(arguments), merged)
 
 
-def _check_keys(types: list[DataType]) -> None:
+def _check_key_count(types: list[DataType]) -> None:
     """Raise StatementTooComplex if the types have too many keys: ``{a = x, b = x}`` doubles those of ``x``."""
     count = 0
     while types:
@@ -192,7 +194,7 @@ def _check_keys(types: list[DataType]) -> None:
     spend(4 * count)
 
 
-def _content(entries: dict[str, Expression]) -> dict[str, Any]:
+def _to_json_object(entries: dict[str, Expression]) -> dict[str, Any]:
     """Return the literal entries of an object as a dict of JSON values."""
     return {
         name: to_json_value(value.value, value.type) for name, value in entries.items() if isinstance(value, Literal)

@@ -44,11 +44,11 @@ _LONG_DIGITS: Final = 19
 _DOUBLE_DIGITS: Final = 15
 
 
-def null_node(_a: ExpressionAnalyzer, _node: tree.NullWord) -> Expression:
+def analyze_null(_a: ExpressionAnalyzer, _node: tree.NullLiteral) -> Expression:
     return Literal(None, UNDEFINED)
 
 
-def boolean_node(_a: ExpressionAnalyzer, node: tree.BooleanWord) -> Expression:
+def analyze_boolean(_a: ExpressionAnalyzer, node: tree.BooleanLiteral) -> Expression:
     return Literal(node.value, BOOLEAN)
 
 
@@ -74,37 +74,39 @@ def _is_exact(text: str, value: float) -> bool:
     return len(text) <= _DOUBLE_DIGITS or decimal.Decimal(text) == decimal.Decimal(repr(value))
 
 
-def number_node(_a: ExpressionAnalyzer, node: tree.NumberWord) -> Expression:
+def analyze_number(_a: ExpressionAnalyzer, node: tree.NumberLiteral) -> Expression:
     return number_literal(node.text)
 
 
-def string_node(_a: ExpressionAnalyzer, node: tree.StringWord) -> Expression:
+def analyze_string(_a: ExpressionAnalyzer, node: tree.StringLiteral) -> Expression:
     return Literal(node.value, TEXT)
 
 
-def bits_node(_a: ExpressionAnalyzer, node: tree.BitsWord) -> Expression:
+def analyze_bit_string(_a: ExpressionAnalyzer, node: tree.BitStringLiteral) -> Expression:
     return Literal(node.text, DataType("bit", length=len(node.text)))
 
 
-_SMALLER: Final = {"year": 0, "month": 1, "day": 2, "hour": 3, "minute": 4, "second": 5}
+_INTERVAL_FIELD_ORDER: Final = {"year": 0, "month": 1, "day": 2, "hour": 3, "minute": 4, "second": 5}
 
 
-def interval_node(_a: ExpressionAnalyzer, node: tree.IntervalWord) -> Expression:
+def analyze_interval(_a: ExpressionAnalyzer, node: tree.IntervalLiteral) -> Expression:
     text = node.text
-    if node.end is not None and _SMALLER.get(node.unit or "", -1) > _SMALLER.get(node.end, -1):
+    if node.end is not None and _INTERVAL_FIELD_ORDER.get(node.unit or "", -1) > _INTERVAL_FIELD_ORDER.get(
+        node.end, -1
+    ):
         raise SQLParseError("Startfield must be less significant than Endfield")
     if node.unit is not None and node.end is None and text.strip().lstrip("+-").replace(".", "", 1).isdigit():
         text = f"{text.strip()} {node.unit}"
-    value = _converted_interval(text)
+    value = _parse_interval(text)
     last = node.end or node.unit
-    if last is not None and last in _SMALLER:
-        value = _truncated_interval(value, last)
+    if last is not None and last in _INTERVAL_FIELD_ORDER:
+        value = _truncate_interval(value, last)
     if node.is_negative:
         value = [-part for part in value]
     return Literal(value, INTERVAL)
 
 
-def _converted_interval(text: str) -> list[int]:
+def _parse_interval(text: str) -> list[int]:
     try:
         value: list[int] = convert(text, TEXT, INTERVAL)
     except CrateError as error:
@@ -112,10 +114,10 @@ def _converted_interval(text: str) -> list[int]:
     return value
 
 
-def _truncated_interval(value: list[int], last: str) -> list[int]:
+def _truncate_interval(value: list[int], last: str) -> list[int]:
     """Return [months, days, ms] without the fields that are less significant than the unit ``last``."""
     months, days, ms = value
-    level = _SMALLER[last]
+    level = _INTERVAL_FIELD_ORDER[last]
     if level == 0:
         return [months - months % 12 if months >= 0 else -(-months - -months % 12), 0, 0]
     if level == 1:
@@ -128,22 +130,22 @@ def _truncated_interval(value: list[int], last: str) -> list[int]:
     return [months, days, (abs(ms) - abs(ms) % unit) * (1 if ms >= 0 else -1)]
 
 
-def parameter_node(a: ExpressionAnalyzer, node: tree.ParameterWord) -> Expression:
+def analyze_parameter(a: ExpressionAnalyzer, node: tree.ParameterNode) -> Expression:
     return a.context.parameter(node.index)
 
 
-def default_node(_a: ExpressionAnalyzer, _node: tree.DefaultWord) -> Expression:
+def reject_default(_a: ExpressionAnalyzer, _node: tree.DefaultKeyword) -> Expression:
     """Raise UnsupportedFeature: DEFAULT is not valid as a general expression."""
     raise UnsupportedFeature("DEFAULT is only allowed in INSERT VALUES")
 
 
-def name_node(a: ExpressionAnalyzer, node: tree.Name) -> Expression:
+def analyze_column_name(a: ExpressionAnalyzer, node: tree.Name) -> Expression:
     parts = node.parts
     if len(parts) > 4:
         raise SQLParseError(f'Column reference "{".".join(parts)}" has too many parts')
     return a.scope.resolve(parts)
 
 
-def star_node(_a: ExpressionAnalyzer, _node: tree.Star) -> Expression:
+def reject_star(_a: ExpressionAnalyzer, _node: tree.Star) -> Expression:
     """Raise SQLParseError: ``*`` is not valid as a general expression."""
     raise SQLParseError("'*' can only be used in the select list and in count(*)")

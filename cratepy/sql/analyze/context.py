@@ -48,7 +48,7 @@ class Context:
         self.reads_catalog = False
         self.calls_user_functions = False
         #: True if the statement is DDL.
-        self.is_defining = False
+        self.is_ddl = False
         #: The views whose queries are being analyzed, the outermost first.
         self.open_views: list[RelationName] = []
         #: True if the statement stores the rows that it reads. The types of files are then inferred from all their
@@ -91,7 +91,7 @@ class Context:
     def accepts_unenforced(self) -> bool:
         return self.session.settings.get(UNENFORCED) == "notice"
 
-    def not_enforced(self, reason: str) -> None:
+    def report_unenforced(self, reason: str) -> None:
         """Report that the statement asks for a constraint or lock that is not enforced.
 
         Add a notice if the session accepts that, and raise UnsupportedFeature otherwise.
@@ -115,7 +115,7 @@ class Context:
             return Parameter(index, UNDEFINED)
         return Parameter(index, known)
 
-    def typed_parameter(self, parameter: Parameter, wanted: DataType) -> Parameter | Expression:
+    def infer_parameter_type(self, parameter: Parameter, wanted: DataType) -> Parameter | Expression:
         """Return the untyped parameter with the type that its context requires, and record that type if it has none
         yet.
         """
@@ -130,19 +130,19 @@ class Context:
         # Another use has given it a different type in the meantime. The second pass inserts the cast.
         return Parameter(parameter.index, wanted)
 
-    def retyped(self, parameter: Parameter, wanted: DataType) -> Parameter:
+    def override_parameter_type(self, parameter: Parameter, wanted: DataType) -> Parameter:
         """Override the type that the client declared for a parameter. The second pass updates its other uses."""
         self.parameter_types[parameter.index] = wanted
         self._untyped += 1
         return Parameter(parameter.index, wanted)
 
-    def note_type(self, parameter: Parameter, wanted: DataType) -> None:
+    def note_parameter_type(self, parameter: Parameter, wanted: DataType) -> None:
         """Record the type that an enclosing query requires of an untyped parameter. The second pass applies it."""
         if self.parameter_types[parameter.index] is None:
             self.parameter_types[parameter.index] = wanted
 
     @property
-    def is_settled(self) -> bool:
+    def are_parameters_resolved(self) -> bool:
         """Return False if a parameter was used without its final type, so that a second pass is needed."""
         return self._untyped == 0
 

@@ -8,7 +8,7 @@ from cratepy.errors import (
     UnsupportedFeature,
 )
 from cratepy.functions import registry
-from cratepy.model.partitions import partition_columns, value_of_text
+from cratepy.model.partitions import parse_key_string, partition_columns
 from cratepy.model.plan import CopyFromPlan, InsertPlan
 from cratepy.model.relations import OutputColumn
 from cratepy.model.schema import SettingValue, TableDefinition
@@ -16,11 +16,11 @@ from cratepy.model.types import BIGINT, OBJECT, TEXT
 from cratepy.sql.analyze import schema_text
 from cratepy.sql.analyze.context import Context
 from cratepy.sql.analyze.expressions import ExpressionAnalyzer
-from cratepy.sql.analyze.naming import printed
+from cratepy.sql.analyze.naming import format_syntax_node
 from cratepy.sql.analyze.partition_clause import partition_values
 from cratepy.sql.analyze.scope import Scope
-from cratepy.sql.analyze.sequences import numbered_defaults
-from cratepy.sql.analyze.settings import boolean_value, constant
+from cratepy.sql.analyze.sequences import omitted_sequence_columns
+from cratepy.sql.analyze.settings import boolean_value, evaluate_constant
 from cratepy.sql.analyze.statements import (
     AnalyzedCopyFrom,
 )
@@ -29,14 +29,14 @@ from cratepy.sql.analyze.typing import cast_to
 from cratepy.sql.parse import statement_tree, tree
 
 
-def copy_from(context: Context, node: statement_tree.CopyFromNode) -> AnalyzedCopyFrom:
+def analyze_copy_from(context: Context, node: statement_tree.CopyFromNode) -> AnalyzedCopyFrom:
     table = context.catalog.table(node.name, "INSERT")
     context.start_ids_above(highest_oid(table))
-    a = ExpressionAnalyzer(context, Scope(), place="COPY FROM")
+    a = ExpressionAnalyzer(context, Scope(), clause="COPY FROM")
     try:
         uris = a.analyze(node.source)
     except ColumnUnknown as error:
-        shown = printed(node.source)
+        shown = format_syntax_node(node.source)
         raise UnsupportedFeature(
             "Columns cannot be used in this context. Maybe you wanted to use a string literal which requires single "
             f"quotes: '{shown}'"
@@ -44,16 +44,16 @@ def copy_from(context: Context, node: statement_tree.CopyFromNode) -> AnalyzedCo
     if uris.type.kind == "undefined":
         uris = cast_to(context, uris, TEXT)
     if uris.type.kind != "text" and not (uris.type.kind == "array" and uris.type.element == TEXT):
-        raise SQLParseError("fileUri must be of type STRING or STRING ARRAY. Got " + printed(node.source))
+        raise SQLParseError("fileUri must be of type STRING or STRING ARRAY. Got " + format_syntax_node(node.source))
     targets = None
     if node.columns is not None:
         targets = target_names(table, tuple(tree.Name((name,)) for name in node.columns))
-    options = {name: constant(context, value) for name, value in node.options}
+    options = {name: evaluate_constant(context, value) for name, value in node.options}
     chosen = options.pop("format", None)
     waits = boolean_value(options.pop("wait_for_completion", True))
     if node.returns_summary and not waits:
         raise UnsupportedFeature("Cannot use RETURN SUMMARY with wait_for_completion=false")
-    nodes = _filtered_nodes(context, options.pop("node_filters")) if "node_filters" in options else None
+    nodes = _filter_nodes(context, options.pop("node_filters")) if "node_filters" in options else None
     plan = CopyFromPlan(
         table_uuid=table.uuid,
         table=table.name,
@@ -65,21 +65,21 @@ def copy_from(context: Context, node: statement_tree.CopyFromNode) -> AnalyzedCo
             table_uuid=table.uuid,
             table=table.name,
             targets=targets or (),
-            defaults=schema_text.defaults(context, table, ()),
-            generated=schema_text.generated(context, table),
-            checks=schema_text.checks(context, table),
-            numbered=tuple(numbered_defaults(context, table, ()).items()),
+            defaults=schema_text.analyze_defaults(context, table, ()),
+            generated=schema_text.analyze_generated(context, table),
+            checks=schema_text.analyze_checks(context, table),
+            numbered=tuple(omitted_sequence_columns(context, table, ()).items()),
             table_columns=table.columns,
         ),
         returns_summary=node.returns_summary,
-        partition=_partition(context, table, node),
+        partition=_analyze_partition_clause(context, table, node),
         nodes=nodes,
         waits=waits,
     )
-    return AnalyzedCopyFrom(plan=plan, columns=_summary(context) if node.returns_summary else None)
+    return AnalyzedCopyFrom(plan=plan, columns=_summary_columns(context) if node.returns_summary else None)
 
 
-def _filtered_nodes(context: Context, filters: object) -> tuple[str, ...]:
+def _filter_nodes(context: Context, filters: object) -> tuple[str, ...]:
     """Return the ids of the nodes whose name and id match the regular expressions of ``node_filters``."""
     if not isinstance(filters, dict) or not filters.keys() <= {"name", "id"}:
         raise SQLParseError(f"Invalid node_filters {filters}: it is an object with the keys name and id")
@@ -95,7 +95,7 @@ def _filtered_nodes(context: Context, filters: object) -> tuple[str, ...]:
     return found
 
 
-def _partition(
+def _analyze_partition_clause(
     context: Context, table: TableDefinition, node: statement_tree.CopyFromNode
 ) -> tuple[tuple[str, SettingValue], ...]:
     """Return the (column, value) pairs of the PARTITION clause, or () if there is none."""
@@ -106,12 +106,12 @@ def _partition(
         if table.column(name) is None:
             raise UnsupportedFeature(f"COPY FROM cannot fill a partition of {name}, which is a part of an object")
     return tuple(
-        (column.name, value_of_text(text, column.type))
+        (column.name, parse_key_string(text, column.type))
         for column, text in zip(partition_columns(table), values, strict=True)
     )
 
 
-def _summary(context: Context) -> tuple[OutputColumn, ...]:
+def _summary_columns(context: Context) -> tuple[OutputColumn, ...]:
     columns = (
         ("node", OBJECT),
         ("uri", TEXT),

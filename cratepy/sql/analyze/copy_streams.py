@@ -31,12 +31,12 @@ _ENCODINGS: Final = {
 _WIDE_ENCODINGS: Final = ("utf-16", "utf-32", "utf-7")
 
 
-def copy_stream(context: Context, node: statement_tree.CopyStreamNode) -> CopyStreamPlan:
+def analyze_copy_stream(context: Context, node: statement_tree.CopyStreamNode) -> CopyStreamPlan:
     """Return the plan for COPY FROM STDIN or TO STDOUT.
 
     Raise SQLParseError for invalid options, and RelationUnknown or ColumnUnknown for unknown names.
     """
-    copy_format = _format(node)
+    copy_format = _parse_format_options(node)
     if node.query is not None:
         return CopyStreamPlan(statement=node.query, is_from_client=False, format=copy_format)
     if not node.is_from_client:
@@ -64,11 +64,11 @@ def copy_stream(context: Context, node: statement_tree.CopyStreamNode) -> CopySt
     )
 
 
-def _format(node: statement_tree.CopyStreamNode) -> CopyFormat:
+def _parse_format_options(node: statement_tree.CopyStreamNode) -> CopyFormat:
     given = dict(node.options)
     if len(given) < len(node.options):
         raise SQLParseError("conflicting or redundant options")
-    name = _text(given.pop("format", "text"), "format").lower()
+    name = _require_string(given.pop("format", "text"), "format").lower()
     if name not in ("text", "csv", "binary"):
         raise SQLParseError(f'COPY format "{name}" not recognized')
     found: dict[str, object] = {"name": name}
@@ -85,12 +85,12 @@ def _format(node: statement_tree.CopyStreamNode) -> CopyFormat:
             case "delimiter" | "quote" | "escape":
                 if option != "delimiter" and name != "csv":
                     raise SQLParseError(f"COPY {option.upper()} requires CSV mode")
-                found[option] = _character(value, option)
+                found[option] = _require_single_byte(value, option)
                 quote = str(found.get("quote", quote))
             case "null":
-                found[option] = _text(value, option)
+                found[option] = _require_string(value, option)
             case "encoding":
-                found[option] = _encoding(_text(value, option))
+                found[option] = _resolve_encoding(_require_string(value, option))
             case "force_quote" | "force_not_null" | "force_null":
                 if name != "csv" or not isinstance(value, tuple) or node.is_from_client is (option == "force_quote"):
                     raise SQLParseError(f"COPY {option.upper()} cannot be used here")
@@ -122,20 +122,20 @@ def _check_characters(copy_format: CopyFormat) -> None:
         raise SQLParseError("COPY quote must differ from delimiter and NULL specification")
 
 
-def _text(value: statement_tree.CopyOption, option: str) -> str:
+def _require_string(value: statement_tree.CopyOption, option: str) -> str:
     if not isinstance(value, str):
         raise SQLParseError(f"{option} requires a parameter")
     return value
 
 
-def _character(value: statement_tree.CopyOption, option: str) -> str:
-    text = _text(value, option)
+def _require_single_byte(value: statement_tree.CopyOption, option: str) -> str:
+    text = _require_string(value, option)
     if len(text.encode()) != 1:
         raise SQLParseError(f"COPY {option} must be a single one-byte character")
     return text
 
 
-def _encoding(name: str) -> str:
+def _resolve_encoding(name: str) -> str:
     try:
         found = codecs.lookup(_ENCODINGS.get(name.lower(), name)).name
     except LookupError:

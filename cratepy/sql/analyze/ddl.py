@@ -40,13 +40,13 @@ from cratepy.sql.analyze.alter_tables import alter_table, swap_tables
 from cratepy.sql.analyze.blob_tables import create_blob_table
 from cratepy.sql.analyze.catalog import CatalogView, SystemTable, split_name
 from cratepy.sql.analyze.context import Context
-from cratepy.sql.analyze.foreign import define_foreign
+from cratepy.sql.analyze.foreign import analyze_foreign_ddl
 from cratepy.sql.analyze.partition_clause import partition_uuid
 from cratepy.sql.analyze.queries import analyze_query
-from cratepy.sql.analyze.sequences import create_or_restart, drop_sequences
-from cratepy.sql.analyze.settings import constant, optimize_option
+from cratepy.sql.analyze.sequences import analyze_sequence_ddl, drop_sequences
+from cratepy.sql.analyze.settings import evaluate_constant, optimize_option
 from cratepy.sql.analyze.statements import AnalyzedDirect, AnalyzedStatement
-from cratepy.sql.analyze.user_functions import define_function
+from cratepy.sql.analyze.user_functions import analyze_function_ddl
 from cratepy.sql.analyze.user_types import add_label, create_type, drop_types
 from cratepy.sql.analyze.view_cycles import refuse_view_cycle
 from cratepy.sql.parse import statement_tree
@@ -72,71 +72,73 @@ _Node = (
 )
 
 
-def define(context: Context, node: _Node) -> tuple[AnalyzedStatement, str]:
+def analyze_ddl(context: Context, node: _Node) -> tuple[AnalyzedStatement, str]:
     """Analyze a DDL statement, and return it with its command tag."""
     # These plans depend on the current cluster state, so each execution has to analyze the statement again.
     context.is_cacheable = False
-    context.is_defining = True
+    context.is_ddl = True
     match node:
         case statement_tree.CreateTableNode():
             if node.query is not None:
                 return table_definitions.create_table_as(context, node, node.query), "CREATE"
-            return _direct(table_definitions.create_table(context, node), "CREATE")
+            return _wrap_plan(table_definitions.create_table(context, node), "CREATE")
         case statement_tree.CreateViewNode():
-            return _command(_create_view(context, node), "CREATE")
+            return _wrap_command(_create_view(context, node), "CREATE")
         case statement_tree.CreateSchemaNode():
             return _create_schema(context, node)
         case statement_tree.DropNode():
             return _drop(context, node)
         case statement_tree.CreateAnalyzerNode():
-            return _command(analyzers.create_analyzer(context, node), "CREATE")
+            return _wrap_command(analyzers.create_analyzer(context, node), "CREATE")
         case statement_tree.DropAnalyzerNode():
-            return _command(analyzers.drop_analyzer(context, node), "DROP")
+            return _wrap_command(analyzers.drop_analyzer(context, node), "DROP")
         case statement_tree.AlterTableNode():
             altered = alter_table(context, node)
             return (
-                _direct(altered, "ALTER")
+                _wrap_plan(altered, "ALTER")
                 if isinstance(altered, ResizePlan | ConstraintPlan | NoOperationPlan)
-                else _command(altered, "ALTER")
+                else _wrap_command(altered, "ALTER")
             )
         case statement_tree.FunctionNode():
-            return _command(define_function(context, node), "CREATE" if node.result else "DROP")
+            return _wrap_command(analyze_function_ddl(context, node), "CREATE" if node.result else "DROP")
         case statement_tree.ForeignNode():
-            return _direct(define_foreign(context, node), node.action.upper())
+            return _wrap_plan(analyze_foreign_ddl(context, node), node.action.upper())
         case statement_tree.CreateBlobTableNode():
-            return _direct(create_blob_table(context, node.table), "CREATE")
+            return _wrap_plan(create_blob_table(context, node.table), "CREATE")
         case statement_tree.CreateTypeNode():
-            return _command(create_type(context, node), "CREATE")
+            return _wrap_command(create_type(context, node), "CREATE")
         case statement_tree.AddLabelNode():
-            return _command(add_label(context, node), "ALTER")
+            return _wrap_command(add_label(context, node), "ALTER")
         case statement_tree.CommentNode():
-            return _direct(_comment(context, node), "COMMENT")
+            return _wrap_plan(_analyze_comment(context, node), "COMMENT")
         case statement_tree.SequenceNode():
-            return _direct(create_or_restart(context, node), "CREATE" if node.action == "create" else "ALTER")
+            return _wrap_plan(analyze_sequence_ddl(context, node), "CREATE" if node.action == "create" else "ALTER")
         case statement_tree.SwapTablesNode():
-            return _command(swap_tables(context, node), "ALTER")
+            return _wrap_command(swap_tables(context, node), "ALTER")
         case statement_tree.RefreshNode():
-            return _direct(RefreshPlan(tables=_uuids(context, node.tables, "REFRESH")), "REFRESH")
+            return _wrap_plan(RefreshPlan(tables=_resolve_table_uuids(context, node.tables, "REFRESH")), "REFRESH")
         case statement_tree.OptimizeNode():
-            options = {name: optimize_option(name, constant(context, value)) for name, value in node.options}
+            options = {name: optimize_option(name, evaluate_constant(context, value)) for name, value in node.options}
             if options.get("upgrade_segments") is True and len(options) > 1:
                 raise SQLParseError("cannot use other parameters if upgrade_segments is set to true")
-            return _direct(OptimizePlan(tables=_uuids(context, node.tables, "OPTIMIZE"), options=options), "OPTIMIZE")
+            return _wrap_plan(
+                OptimizePlan(tables=_resolve_table_uuids(context, node.tables, "OPTIMIZE"), options=options), "OPTIMIZE"
+            )
         case _:
             assert_never(node)
 
 
-def _direct(plan: Plan, tag: str) -> tuple[AnalyzedStatement, str]:
+def _wrap_plan(plan: Plan, tag: str) -> tuple[AnalyzedStatement, str]:
     """Wrap a finished plan as an analyzed statement, and return it with the command tag."""
     return AnalyzedDirect(plan=plan, columns=None, tag=tag), tag
 
 
-def _command(command: Command, tag: str) -> tuple[AnalyzedStatement, str]:
+def _wrap_command(command: Command, tag: str) -> tuple[AnalyzedStatement, str]:
     """Wrap a command for the master as an analyzed statement, and return it with the command tag."""
-    return _direct(CommandPlan(command=command), tag)
+    return _wrap_plan(CommandPlan(command=command), tag)
 
 
-def _comment(context: Context, node: statement_tree.CommentNode) -> Plan:
+def _analyze_comment(context: Context, node: statement_tree.CommentNode) -> Plan:
     if len(node.text) > limits.COMMENT_CHARS_MAX:
         raise SQLParseError(f"A comment has at most {limits.COMMENT_CHARS_MAX} characters, not {len(node.text)}")
     found = context.catalog.relation(node.name, permission="DDL")
@@ -151,7 +153,9 @@ def _comment(context: Context, node: statement_tree.CommentNode) -> Plan:
     return CommandPlan(command=ChangeTable(definition=with_column(table, column)))
 
 
-def _uuids(context: Context, tables: tuple[statement_tree.TableReference, ...], operation: str) -> tuple[str, ...]:
+def _resolve_table_uuids(
+    context: Context, tables: tuple[statement_tree.TableReference, ...], operation: str
+) -> tuple[str, ...]:
     """Resolve table references to uuids: the partition's if there is a PARTITION clause, otherwise the table's."""
     found: dict[str, None] = {}
     for reference in tables:
@@ -205,7 +209,7 @@ def _create_schema(context: Context, node: statement_tree.CreateSchemaNode) -> t
         raise SQLParseError(f"Schema '{name}' is reserved")
     if name in context.catalog.state.schemas and context.catalog.access.sees(name) and not node.if_not_exists:
         raise SchemaAlreadyExists(f"Schema '{name}' already exists")
-    return _command(CreateSchema(name=name, if_not_exists=node.if_not_exists), "CREATE")
+    return _wrap_command(CreateSchema(name=name, if_not_exists=node.if_not_exists), "CREATE")
 
 
 def _drop(context: Context, node: statement_tree.DropNode) -> tuple[AnalyzedStatement, str]:
@@ -213,9 +217,9 @@ def _drop(context: Context, node: statement_tree.DropNode) -> tuple[AnalyzedStat
         case "table":
             return _drop_table(context, node)
         case "sequence":
-            return _command(drop_sequences(context, node), "DROP")
+            return _wrap_command(drop_sequences(context, node), "DROP")
         case "type":
-            return _command(drop_types(context, node), "DROP")
+            return _wrap_command(drop_types(context, node), "DROP")
         case "view":
             return _drop_view(context, node)
         case _:
@@ -230,12 +234,12 @@ def _drop_table(context: Context, node: statement_tree.DropNode) -> tuple[Analyz
             name = catalog.new_name(node.names[0])
             if not catalog.access.may("DDL", name.schema, name.name):
                 # A hidden table may have this name. The reply is the one for a table that does not exist.
-                return _direct(NoOperationPlan(), "DROP 0")
-            return _command(DropTable(name=name, if_exists=True), "DROP")
+                return _wrap_plan(NoOperationPlan(), "DROP 0")
+            return _wrap_command(DropTable(name=name, if_exists=True), "DROP")
         catalog.relation(node.names[0])
         raise AssertionError("looking up an unknown relation must raise")
     table = catalog.table(node.names[0], "DROP")
-    return _command(DropTable(name=table.name, if_exists=node.if_exists), "DROP")
+    return _wrap_command(DropTable(name=table.name, if_exists=node.if_exists), "DROP")
 
 
 def _drop_view(context: Context, node: statement_tree.DropNode) -> tuple[AnalyzedStatement, str]:
@@ -250,7 +254,7 @@ def _drop_view(context: Context, node: statement_tree.DropNode) -> tuple[Analyze
             missing.append(found.name if found is not None else context.catalog.new_name(parts))
     if missing and not node.if_exists:
         raise RelationUnknown(f"Relations not found: {', '.join(map(str, missing))}")
-    return _command(DropView(names=tuple(names), if_exists=node.if_exists), "DROP")
+    return _wrap_command(DropView(names=tuple(names), if_exists=node.if_exists), "DROP")
 
 
 def _drop_schema(context: Context, node: statement_tree.DropNode) -> tuple[AnalyzedStatement, str]:
@@ -258,7 +262,7 @@ def _drop_schema(context: Context, node: statement_tree.DropNode) -> tuple[Analy
     catalog: CatalogView = context.catalog
     if names == (PG_TEMP,):
         if catalog.temporary_schema is None:
-            return _direct(NoOperationPlan(), "DROP")
+            return _wrap_plan(NoOperationPlan(), "DROP")
         names = (catalog.temporary_schema,)
     if node.if_exists:
         names = tuple(filter(catalog.access.sees, names))
@@ -272,4 +276,4 @@ def _drop_schema(context: Context, node: statement_tree.DropNode) -> tuple[Analy
         relations = [table.definition.name for table in state.tables.values()] + [v.name for v in state.views.values()]
         if not node.cascade and any(relation.schema == name for relation in relations):
             raise DependentObjects(f'Cannot drop schema "{name}" because other objects depend on it')
-    return _command(DropSchema(names=names, if_exists=node.if_exists, cascade=node.cascade), "DROP")
+    return _wrap_command(DropSchema(names=names, if_exists=node.if_exists, cascade=node.cascade), "DROP")

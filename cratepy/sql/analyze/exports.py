@@ -19,7 +19,7 @@ from cratepy.sql.analyze.expressions import ExpressionAnalyzer
 from cratepy.sql.analyze.partition_clause import column_node, partition_condition, partition_uuid
 from cratepy.sql.analyze.queries import analyze_query
 from cratepy.sql.analyze.scope import Scope
-from cratepy.sql.analyze.settings import boolean_value, constant
+from cratepy.sql.analyze.settings import boolean_value, evaluate_constant
 from cratepy.sql.analyze.statements import AnalyzedCopyTo, AnalyzedQuery
 from cratepy.sql.analyze.typing import cast_to
 from cratepy.sql.parse import statement_tree, tree
@@ -29,18 +29,18 @@ _FORMATS = ("csv", "json_array", "json_object", "parquet")
 _FORMAT_OPTIONS = {"delimiter": "csv", "header": "csv", "native_types": "parquet"}
 
 
-def copy_to(context: Context, node: statement_tree.CopyToNode) -> AnalyzedCopyTo:
+def analyze_copy_to(context: Context, node: statement_tree.CopyToNode) -> AnalyzedCopyTo:
     """Analyze COPY TO DIRECTORY. Raise a CrateError for invalid names, options or expressions."""
     table = context.catalog.table(node.name, "COPY TO") if node.query is None else None
-    options = {name: constant(context, value) for name, value in node.options}
-    compression, line_format = _checked(options)
+    options = {name: evaluate_constant(context, value) for name, value in node.options}
+    compression, line_format = _validate_options(options)
     is_whole = table is not None and not node.columns
     if is_whole and line_format == "json_array":
         raise UnsupportedFeature("Output format not supported without specifying columns.")
     source = node.query if table is None else _table_query(context, table, node)
     assert source is not None
     result = analyze_query(context, source, parent=None, with_names={})
-    a = ExpressionAnalyzer(context, Scope(), place="COPY TO")
+    a = ExpressionAnalyzer(context, Scope(), clause="COPY TO")
     query = AnalyzedQuery(relation=result.relation, columns=result.columns, tables=tuple(context.tables))
     partition_columns = 0 if table is None else len(table.partitioned_by)
     written = result.columns if table is None else result.columns[: -1 - partition_columns]
@@ -70,8 +70,8 @@ def copy_to(context: Context, node: statement_tree.CopyToNode) -> AnalyzedCopyTo
 def _table_query(context: Context, table: TableDefinition, node: statement_tree.CopyToNode) -> tree.Query:
     """Build the query that reads the exported columns of a table, then its partition columns and its routing string."""
     # Avoid ``_raw``: this way, numbers that JSON cannot represent are written as strings that COPY FROM can read.
-    written = node.columns or tuple(tree.Name((name,)) for name in _whole_row(table, node))
-    placing = [*(column_node(name) for name in table.partitioned_by), _routing(table)]
+    written = node.columns or tuple(tree.Name((name,)) for name in _default_columns(table, node))
+    placing = [*(column_node(name) for name in table.partitioned_by), _routing_expression(table)]
     conditions = [] if node.where is None else [node.where]
     if node.partition:
         partition_uuid(context, table, node.partition)
@@ -100,7 +100,7 @@ def _csv_format(options: dict[str, object]) -> CopyFormat:
     return CopyFormat(name="csv", delimiter=delimiter, null="", has_header=boolean_value(options.get("header", True)))
 
 
-def _whole_row(table: TableDefinition, node: statement_tree.CopyToNode) -> list[str]:
+def _default_columns(table: TableDefinition, node: statement_tree.CopyToNode) -> list[str]:
     """Return the columns to export when the statement lists none.
 
     Partition columns are omitted if a PARTITION clause fixes their values, or if they are generated.
@@ -114,7 +114,7 @@ def _whole_row(table: TableDefinition, node: statement_tree.CopyToNode) -> list[
     ]
 
 
-def _checked(options: dict[str, object]) -> tuple[str | None, str | None]:
+def _validate_options(options: dict[str, object]) -> tuple[str | None, str | None]:
     """Validate the options, and return the compression and the file format. None stands for the default."""
     for name in options:
         if name not in ("compression", "format", "wait_for_completion", *_FORMAT_OPTIONS, *BUCKET_OPTIONS):
@@ -136,7 +136,7 @@ def _one_of(value: object, supported: tuple[str, ...]) -> str | None:
     return text
 
 
-def _routing(table: TableDefinition) -> tree.Node:
+def _routing_expression(table: TableDefinition) -> tree.Node:
     """Build the expression that computes a row's routing string, as ``model.routing`` defines it."""
     row_id = tree.Name(("_id",))
     if table.clustered_by in (None, "_id") or table.primary_key == (table.clustered_by,):

@@ -11,11 +11,11 @@ from cratepy.model.names import RelationName
 from cratepy.model.relations import ExternalScan, OutputColumn, ScanColumn, output_columns
 from cratepy.model.types import Field
 from cratepy.sql.analyze.context import Context
-from cratepy.sql.analyze.settings import boolean_value, constant
+from cratepy.sql.analyze.settings import boolean_value, evaluate_constant
 from cratepy.sql.analyze.storable import check_storable
-from cratepy.sql.analyze.typing import data_type
+from cratepy.sql.analyze.typing import resolve_type_name
 from cratepy.sql.parse import tree
-from cratepy.sql.parse.tokens import END, cursors
+from cratepy.sql.parse.tokens import END, tokenize_statements
 from cratepy.sql.parse.typenames import parse_type
 
 #: The file format of each function. None means that the format is detected from the files.
@@ -27,7 +27,7 @@ def file_scan(context: Context, node: tree.Function) -> ExternalScan:
 
     Raise FilesWanted if the session has not inspected the files yet to find their columns.
     """
-    call = _call(context, node)
+    call = _parse_file_call(context, node)
     # A client needs no privilege to read what it has just uploaded.
     if not all(uri.startswith("upload://") for uri in call.uris):
         context.catalog.access.require("FILES")
@@ -52,10 +52,10 @@ def split_hidden_columns(scan: ExternalScan) -> tuple[tuple[OutputColumn, ...], 
     return tuple(c for c in columns if c.name not in hidden), tuple(c for c in columns if c.name in hidden)
 
 
-def _call(context: Context, node: tree.Function) -> FileCall:
+def _parse_file_call(context: Context, node: tree.Function) -> FileCall:
     name = node.name[-1]
-    is_written = node.arguments and not isinstance(node.arguments[0], tree.ParameterWord)
-    given = constant(context, node.arguments[0]) if is_written else None
+    is_written = node.arguments and not isinstance(node.arguments[0], tree.ParameterNode)
+    given = evaluate_constant(context, node.arguments[0]) if is_written else None
     uris: list[Any] = given if isinstance(given, list) and given else [given]
     if not all(isinstance(uri, str) for uri in uris):
         raise SQLParseError(f"The first argument of {name} is a path or address, or an array of them, and no parameter")
@@ -63,11 +63,11 @@ def _call(context: Context, node: tree.Function) -> FileCall:
     for argument in node.arguments[1:]:
         match argument:
             case tree.Binary("=>" | "=", tree.Name((option,)), value):
-                options[option] = constant(context, value)
+                options[option] = evaluate_constant(context, value)
             case _:
                 raise SQLParseError(f"Options of {name} have names, as in delimiter => ';'")
-    types = _types(context, options.pop("types", {}))
-    guessed_types = _types(context, options.pop("guessed_types", {}))
+    types = _parse_column_types(context, options.pop("types", {}))
+    guessed_types = _parse_column_types(context, options.pop("guessed_types", {}))
     sample = options.pop("sample_size", -1 if context.stores_rows else limits.FILE_SAMPLE_ROWS)
     if type(sample) is not int or (sample < 1 and sample != -1):
         raise SQLParseError(f"sample_size is a number of rows, or -1 for all, not {sample}")
@@ -84,14 +84,16 @@ def _call(context: Context, node: tree.Function) -> FileCall:
     )
 
 
-def _types(context: Context, given: Any) -> tuple[Field, ...]:
+def _parse_column_types(context: Context, given: Any) -> tuple[Field, ...]:
     """Parse a ``types`` option, which maps column names to type names, into fields."""
-    if not isinstance(given, dict) or not all(isinstance(text, str) and cursors(text) for text in given.values()):
+    if not isinstance(given, dict) or not all(
+        isinstance(text, str) and tokenize_statements(text) for text in given.values()
+    ):
         raise SQLParseError("types is an object of columns and their types, as in types => {zip = 'text'}")
     fields = []
     for name, text in given.items():
-        cursor = cursors(text)[0]
-        fields.append(Field(name, data_type(context, parse_type(cursor))))
+        cursor = tokenize_statements(text)[0]
+        fields.append(Field(name, resolve_type_name(context, parse_type(cursor))))
         if cursor.key != END:
             raise cursor.error()
         check_storable(fields[-1].type)

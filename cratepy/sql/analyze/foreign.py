@@ -16,7 +16,7 @@ from cratepy.model.plan import CommandPlan, ImportSchemaPlan, Plan
 from cratepy.model.relations import ExternalScan, ScanColumn
 from cratepy.model.types import Field
 from cratepy.sql.analyze.context import Context
-from cratepy.sql.analyze.typing import data_type
+from cratepy.sql.analyze.typing import resolve_type_name
 from cratepy.sql.parse.statement_tree import ForeignNode
 
 _OPTIONS: Final = {
@@ -27,7 +27,7 @@ _OPTIONS: Final = {
 }
 
 
-def define_foreign(context: Context, node: ForeignNode) -> Plan:
+def analyze_foreign_ddl(context: Context, node: ForeignNode) -> Plan:
     if node.action == "import":
         remote, schema, *tables = node.names[0]
         check_relation_name(RelationName(schema, "table"))
@@ -36,14 +36,16 @@ def define_foreign(context: Context, node: ForeignNode) -> Plan:
         )
     if node.action == "drop":
         return CommandPlan(
-            command=DropObjects(objects=tuple(one for name in node.names for one in _dropped(context, node, name)))
+            command=DropObjects(
+                objects=tuple(one for name in node.names for one in _objects_to_drop(context, node, name))
+            )
         )
     made = (
-        _server(context, node)
+        _build_server(context, node)
         if node.kind == "server"
-        else _table(context, node)
+        else _build_foreign_table(context, node)
         if node.kind == "foreign table"
-        else _mapping(context, node)
+        else _build_user_mapping(context, node)
     )
     return CommandPlan(
         command=PutObjects(
@@ -64,7 +66,7 @@ def foreign_scan(context: Context, table: ForeignTable) -> ExternalScan:
     return ExternalScan(table=table.name, columns=columns, origin=origin)
 
 
-def _server(context: Context, node: ForeignNode) -> ForeignServer:
+def _build_server(context: Context, node: ForeignNode) -> ForeignServer:
     name = node.names[0][-1]
     if node.action == "alter":
         server = context.catalog.state.server(name)
@@ -72,7 +74,7 @@ def _server(context: Context, node: ForeignNode) -> ForeignServer:
         server = ForeignServer(name=RelationName("", name), wrapper=node.server, owner=context.session.user, options={})
     else:
         raise SQLParseError(f"foreign-data wrapper {node.server} does not exist")
-    options, needed = _options(node, server.wrapper, server.options), _OPTIONS[server.wrapper][0]
+    options, needed = _apply_option_changes(node, server.wrapper, server.options), _OPTIONS[server.wrapper][0]
     if needed not in options:
         raise SQLParseError(
             f"Mandatory server option `{needed}` for foreign data wrapper `{server.wrapper}` is missing"
@@ -81,28 +83,34 @@ def _server(context: Context, node: ForeignNode) -> ForeignServer:
     return replace(server, options=options)
 
 
-def _mapping(context: Context, node: ForeignNode) -> UserMapping:
+def _build_user_mapping(context: Context, node: ForeignNode) -> UserMapping:
     (user,) = node.names[0] or (context.session.user,)
     if node.action == "create" and user not in (SUPERUSER, "public", *context.catalog.state.roles):
         raise RoleUnknown(f"Role '{user}' does not exist")
-    return UserMapping(name=RelationName("", user), server=node.server, options=_options(node, node.kind, {}))
+    return UserMapping(
+        name=RelationName("", user), server=node.server, options=_apply_option_changes(node, node.kind, {})
+    )
 
 
-def _table(context: Context, node: ForeignNode) -> ForeignTable:
+def _build_foreign_table(context: Context, node: ForeignNode) -> ForeignTable:
     name = context.catalog.new_name(node.names[0])
     check_relation_name(name)
     if not node.columns or len(dict(node.columns)) < len(node.columns):
         raise SQLParseError(f"Foreign table {name} needs columns of different names")
-    columns = tuple(Field(column, data_type(context, written)) for column, written in node.columns)
-    return ForeignTable(name=name, server=node.server, columns=columns, options=_options(node, node.kind, {}))
+    columns = tuple(Field(column, resolve_type_name(context, written)) for column, written in node.columns)
+    return ForeignTable(
+        name=name, server=node.server, columns=columns, options=_apply_option_changes(node, node.kind, {})
+    )
 
 
-def _options(node: ForeignNode, of: str, before: Mapping[str, str]) -> dict[str, str]:
+def _apply_option_changes(node: ForeignNode, kind: str, before: Mapping[str, str]) -> dict[str, str]:
     """Return the options ``before`` with the statement's ADD, SET and DROP changes applied."""
     options = dict(before)
     for change, name, value in node.options:
-        if name not in _OPTIONS[of]:
-            raise SQLParseError(f"Unsupported option `{name}` of {of}. Valid options are: {', '.join(_OPTIONS[of])}")
+        if name not in _OPTIONS[kind]:
+            raise SQLParseError(
+                f"Unsupported option `{name}` of {kind}. Valid options are: {', '.join(_OPTIONS[kind])}"
+            )
         if (options.pop(name, None) is None) != (change == "add"):
             raise SQLParseError(f"Option `{name}` {'already exists' if change == 'add' else 'does not exist'}")
         if change != "drop":
@@ -110,11 +118,11 @@ def _options(node: ForeignNode, of: str, before: Mapping[str, str]) -> dict[str,
     return options
 
 
-def _dropped(context: Context, node: ForeignNode, name: tuple[str, ...]) -> list[CatalogObject]:
+def _objects_to_drop(context: Context, node: ForeignNode, name: tuple[str, ...]) -> list[CatalogObject]:
     """Return the catalog objects that a DROP removes for one name, including dependent ones with CASCADE."""
     state = context.catalog.state
     if node.kind == "user mapping":
-        mapping = _mapping(context, node)
+        mapping = _build_user_mapping(context, node)
         if mapping.key not in state.objects and not node.is_optional:
             raise ResourceUnknown(f"No user mapping found for user `{mapping.name.name}` and server `{node.server}`")
         return [mapping]
@@ -123,7 +131,7 @@ def _dropped(context: Context, node: ForeignNode, name: tuple[str, ...]) -> list
         if not isinstance(found, ForeignTable) and not node.is_optional:
             raise RelationUnknown(f"Relation '{context.catalog.new_name(name)}' unknown")
         return [found] if isinstance(found, ForeignTable) else []
-    if node.is_optional and all(known.name.name != name[-1] for known in state.defined(ForeignServer)):
+    if node.is_optional and all(known.name.name != name[-1] for known in state.objects_of_kind(ForeignServer)):
         return []
     users = [
         one for one in state.objects.values() if isinstance(one, UserMapping | ForeignTable) and one.server == name[-1]

@@ -11,15 +11,15 @@ from cratepy.model.expressions import Column
 from cratepy.model.schema import TableDefinition
 from cratepy.sql.analyze.context import Context
 from cratepy.sql.analyze.expressions import ExpressionAnalyzer
-from cratepy.sql.analyze.naming import printed
-from cratepy.sql.analyze.schema_text import stored_text, table_scope
+from cratepy.sql.analyze.naming import format_syntax_node
+from cratepy.sql.analyze.schema_text import table_scope, to_stored_sql
 from cratepy.sql.analyze.storable import check_storable
 from cratepy.sql.analyze.typing import cast_to
 from cratepy.sql.analyze.walk import nodes
 from cratepy.sql.parse import statement_tree
 
 
-def with_generated(
+def analyze_generated_columns(
     context: Context, definition: TableDefinition, new: Sequence[statement_tree.ColumnDef]
 ) -> TableDefinition:
     """Return the definition with the types and stored SQL of the generated columns among ``new`` filled in.
@@ -28,7 +28,7 @@ def with_generated(
     expression.
     """
     columns = list(definition.columns)
-    places = {column.name: place for place, column in enumerate(columns)}
+    indexes = {column.name: index for index, column in enumerate(columns)}
     generated = {column.name for column in columns if column.generated_sql is not None}
     generated |= {written.name for written in new if written.generated is not None}
     scope, _ = table_scope(context, definition)
@@ -37,7 +37,7 @@ def with_generated(
         if written.generated is None:
             continue
         tree_node, text = written.generated
-        a = ExpressionAnalyzer(context, scope, place="a generated column")
+        a = ExpressionAnalyzer(context, scope, clause="a generated column")
         expression = a.analyze(tree_node)
         for part in nodes(expression):
             if isinstance(part, Column) and names.get(part.id) in generated:
@@ -45,15 +45,15 @@ def with_generated(
                     f"Validation failed for {written.name}: Generated column cannot be based on generated column "
                     f"`{part.name}`"
                 )
-        place = places[written.name]
-        kind = columns[place].type
+        index = indexes[written.name]
+        kind = columns[index].type
         if kind.kind == "undefined":
             kind = expression.type
             check_storable(kind)
         else:
             cast_to(context, expression, kind)
-        sql = stored_text(context, text)
-        columns[place] = msgspec.structs.replace(
-            columns[place], type=kind, generated_sql=sql, generated_shown=printed(tree_node)
+        sql = to_stored_sql(context, text)
+        columns[index] = msgspec.structs.replace(
+            columns[index], type=kind, generated_sql=sql, generated_shown=format_syntax_node(tree_node)
         )
     return msgspec.structs.replace(definition, columns=tuple(columns))

@@ -15,11 +15,11 @@ from collections.abc import Iterable, Sequence
 from cratepy.errors import SQLParseError, UnsupportedFeature
 from cratepy.functions.analysis.catalog import DEFAULT_ANALYZER
 from cratepy.model.schema import ColumnDefinition
-from cratepy.model.search import AnalyzerDefinition, IndexDefinition, part_path
+from cratepy.model.search import AnalyzerDefinition, IndexDefinition, subcolumn_path
 from cratepy.model.types import DataType, innermost
 from cratepy.sql.analyze.context import Context
-from cratepy.sql.analyze.naming import printed
-from cratepy.sql.analyze.settings import constant
+from cratepy.sql.analyze.naming import format_syntax_node
+from cratepy.sql.analyze.settings import evaluate_constant
 from cratepy.sql.analyze.suggestions import unknown_column
 from cratepy.sql.parse import statement_tree, tree
 
@@ -40,34 +40,36 @@ def column_index(context: Context, written: statement_tree.ColumnDef, kind: Data
             f"Can't use an Analyzer on column {written.name} because analyzers are only allowed on columns of type "
             '"text" of the unbound length limit.'
         )
-    return "fulltext", _analyzer(context, written.name, written.index_options)
+    return "fulltext", _resolve_analyzer_name(context, written.name, written.index_options)
 
 
-def _analyzer(context: Context, name: str, options: Iterable[tuple[str, tree.Node]]) -> str:
-    analyzer = str({option: constant(context, value) for option, value in options}.get("analyzer", DEFAULT_ANALYZER))
+def _resolve_analyzer_name(context: Context, name: str, options: Iterable[tuple[str, tree.Node]]) -> str:
+    analyzer = str(
+        {option: evaluate_constant(context, value) for option, value in options}.get("analyzer", DEFAULT_ANALYZER)
+    )
     if not context.catalog.has_analyzer(analyzer):
         raise SQLParseError(f'Analyzer "{analyzer}" not found for column "{name}"')
     return analyzer
 
 
-def part_indexes(context: Context, written: tree.TypeName | None, path: str) -> list[IndexDefinition]:
+def nested_indexes(context: Context, written: tree.TypeName | None, path: str) -> list[IndexDefinition]:
     """Return the full-text indexes on the sub-columns of an object type. ``path`` is the path of the object."""
     found: list[IndexDefinition] = []
     for part in () if written is None else written.columns or ():
-        found += part_index(context, part, part_path(path, part.name))
+        found += subcolumn_indexes(context, part, subcolumn_path(path, part.name))
     return found
 
 
-def part_index(context: Context, part: statement_tree.ColumnDef, path: str) -> list[IndexDefinition]:
+def subcolumn_indexes(context: Context, part: statement_tree.ColumnDef, path: str) -> list[IndexDefinition]:
     """Return the full-text indexes on one sub-column and on those nested in it."""
-    from cratepy.sql.analyze.table_definitions import written_type  # avoids an import cycle
+    from cratepy.sql.analyze.table_definitions import resolve_column_type  # avoids an import cycle
 
     if part.index in ("fulltext", "off") and part.type is not None:
-        kind = written_type(context, part)
+        kind = resolve_column_type(context, part)
         index, analyzer = column_index(context, part, kind)
         if index == "fulltext":
             return [IndexDefinition(oid=0, name=path, columns=(path,), analyzer=analyzer)]
-    return part_indexes(context, part.type, path)
+    return nested_indexes(context, part.type, path)
 
 
 def named_indexes(
@@ -83,13 +85,13 @@ def named_indexes(
         method = index.method.lower()
         if method not in ("fulltext", "plain"):
             raise UnsupportedFeature(f"INDEX {index.name} USING {index.method} is not supported")
-        analyzer = _analyzer(context, index.name, index.options) if method == "fulltext" else None
-        sources = tuple(_source(index.name, node, columns) for node in index.columns)
+        analyzer = _resolve_analyzer_name(context, index.name, index.options) if method == "fulltext" else None
+        sources = tuple(_resolve_index_source(index.name, node, columns) for node in index.columns)
         found.append(IndexDefinition(oid=0, name=index.name, columns=sources, method=method, analyzer=analyzer))
     return found
 
 
-def _source(index: str, node: tree.Node, columns: Sequence[ColumnDefinition]) -> str:
+def _resolve_index_source(index: str, node: tree.Node, columns: Sequence[ColumnDefinition]) -> str:
     """Return the path of a column or sub-column that a named index covers, after checking that it is text."""
     name, kind = _path_and_type(node, columns)
     if kind is None:
@@ -105,13 +107,13 @@ def _path_and_type(node: tree.Node, columns: Sequence[ColumnDefinition]) -> tupl
     match node:
         case tree.Name(parts=(name,)):
             return name, next((column.type for column in columns if column.name == name), None)
-        case tree.Subscript(index=tree.StringWord(value=part)):
+        case tree.Subscript(index=tree.StringLiteral(value=part)):
             path, base = _path_and_type(node.base, columns)
             while base is not None and base.kind == "array":
                 base = base.element
-            return part_path(path, part), base.field(part) if base is not None and base.kind == "object" else None
+            return subcolumn_path(path, part), base.field(part) if base is not None and base.kind == "object" else None
         case _:
-            return printed(node), None
+            return format_syntax_node(node), None
 
 
 def custom_analyzers(

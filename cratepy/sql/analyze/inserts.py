@@ -18,42 +18,42 @@ from cratepy.model.plan import ConflictAction, InsertPlan
 from cratepy.model.relations import Item, OutputColumn, Project, Relation
 from cratepy.model.schema import NEW_COLUMN_IDS, ColumnDefinition, TableDefinition, primary_key_name
 from cratepy.model.subcolumns import split_path
-from cratepy.model.types import UNDEFINED, DataType, Field, innermost, is_open, stored_common_type
+from cratepy.model.types import UNDEFINED, DataType, Field, innermost, is_undetermined, stored_common_type
 from cratepy.sql.analyze import schema_text
 from cratepy.sql.analyze.context import Context
 from cratepy.sql.analyze.expressions import ExpressionAnalyzer
-from cratepy.sql.analyze.literal_columns import literal_columns
-from cratepy.sql.analyze.naming import printed
+from cratepy.sql.analyze.literal_columns import convert_literal_columns
+from cratepy.sql.analyze.naming import format_syntax_node
 from cratepy.sql.analyze.queries import analyze_query, cast_output
 from cratepy.sql.analyze.scope import Scope
-from cratepy.sql.analyze.sequences import Numbered, numbered_insert
+from cratepy.sql.analyze.sequences import SequencesByColumn, extract_sequence_columns
 from cratepy.sql.analyze.statements import (
     AnalyzedInsert,
     AnalyzedQuery,
 )
 from cratepy.sql.analyze.targets import (
-    assignment,
+    analyze_assignment,
     cast_declared,
     dynamic_type,
     has_fraction,
     highest_oid,
+    keep_raw_value,
     returned_columns,
     returning_items,
     target_names,
-    without_cast,
 )
 from cratepy.sql.parse import statement_tree, tree
 
 
-def insert(context: Context, node: statement_tree.InsertNode) -> AnalyzedInsert:
+def analyze_insert(context: Context, node: statement_tree.InsertNode) -> AnalyzedInsert:
     table = context.catalog.table(node.name, "INSERT")
     context.start_ids_above(highest_oid(table))
     if node.query is None and node.rows is None:
         given = tuple(tree.Name((column.name,)) for column in table.columns if column.generated_sql is None)
-        row = (tree.DefaultWord(),) * len(given)
+        row = (tree.DefaultKeyword(),) * len(given)
         node = msgspec.structs.replace(node, columns=given, query=tree.Query(tree.ValuesNode((row,))))
     targets = target_names(table, node.columns)
-    node, numbered = numbered_insert(context, table, targets, node)
+    node, numbered = extract_sequence_columns(context, table, targets, node)
     types = [_target_type(table, name) for name in targets]
     _check_key_given(table, (*targets, *numbered))
     rows = columns_data = None
@@ -61,7 +61,7 @@ def insert(context: Context, node: statement_tree.InsertNode) -> AnalyzedInsert:
     if node.rows is not None:
         _check_width(table, targets, len(node.rows.columns), None)
         targets, types = targets[: len(node.rows.columns)], types[: len(node.rows.columns)]
-        columns_data = literal_columns(context, table, targets, types, node.rows)
+        columns_data = convert_literal_columns(context, table, targets, types, node.rows)
         # Kind "n" stands for numbers with a decimal point.
         types = [
             widen(kind) if "n" in kinds and _may_widen(table, name) else kind
@@ -74,20 +74,22 @@ def insert(context: Context, node: statement_tree.InsertNode) -> AnalyzedInsert:
             width = len(values.rows[0])
             _check_width(table, targets, width, None)
             targets, types = targets[:width], types[:width]
-            rows = _rows(context, table, targets, types, values)
+            rows = _analyze_rows(context, table, targets, types, values)
         if rows is None:
-            query = _source_query(context, table, targets, types, node.query)
+            query = _analyze_source_query(context, table, targets, types, node.query)
             targets = targets[: len(query.columns)]
     if rows is not None:
         _check_key_values(table, targets, rows, numbered)
-        rows, types = _with_new_types(context, rows, types)
+        rows, types = _infer_new_column_types(context, rows, types)
         types = [
-            widen(kind) if _may_widen(table, name) and any(has_fraction(row[place]) for row in rows) else kind
-            for place, (name, kind) in enumerate(zip(targets, types, strict=True))
+            widen(kind) if _may_widen(table, name) and any(has_fraction(row[index]) for row in rows) else kind
+            for index, (name, kind) in enumerate(zip(targets, types, strict=True))
         ]
     elif query is not None:
         types = [column.type for column in query.columns]
-    added = tuple(Field(name, kind) for name, kind in zip(targets, types, strict=True) if _is_new(table, name, kind))
+    added = tuple(
+        Field(name, kind) for name, kind in zip(targets, types, strict=True) if _values_decide_type(table, name, kind)
+    )
     plan = InsertPlan(
         table_uuid=table.uuid,
         table=table.name,
@@ -95,37 +97,40 @@ def insert(context: Context, node: statement_tree.InsertNode) -> AnalyzedInsert:
         targets=targets,
         rows=rows,
         columns_data=columns_data,
-        conflict=None if node.conflict is None else _conflict(context, table, added, node.conflict, node.alias),
+        conflict=None
+        if node.conflict is None
+        else _analyze_on_conflict(context, table, added, node.conflict, node.alias),
         returning=returning_items(
             context, table, node.returning, schema_text.table_scope(context, table, node.alias)[1]
         ),
-        defaults=schema_text.defaults(context, table, targets),
-        generated=schema_text.generated(context, table),
-        checks=schema_text.checks(context, table),
+        defaults=schema_text.analyze_defaults(context, table, targets),
+        generated=schema_text.analyze_generated(context, table),
+        checks=schema_text.analyze_checks(context, table),
         new_columns=added,
         numbered=tuple(numbered.items()),
     )
     return AnalyzedInsert(plan=plan, query=query, columns=returned_columns(plan.returning))
 
 
-def _with_new_types(
+def _infer_new_column_types(
     context: Context, rows: tuple[tuple[Expression, ...], ...], types: list[DataType]
 ) -> tuple[tuple[tuple[Expression, ...], ...], list[DataType]]:
     """Infer one type for each new column, and return the rows and the column types.
 
     A type stays undefined if only the runtime values can decide it. The values are not cast to the inferred type.
     """
-    places = [place for place, kind in enumerate(types) if kind.kind == "undefined"]
-    if not places:
+    indexes = [index for index, kind in enumerate(types) if kind.kind == "undefined"]
+    if not indexes:
         return rows, types
     types = list(types)
-    for place in places:
-        given = [row[place].type for row in rows]
-        if not any(map(_is_open_numeric, given)):
-            types[place] = functools.reduce(stored_common_type, map(dynamic_type, given))
+    for index in indexes:
+        given = [row[index].type for row in rows]
+        if not any(map(_is_unconstrained_numeric, given)):
+            types[index] = functools.reduce(stored_common_type, map(dynamic_type, given))
     return tuple(
         tuple(
-            without_cast(context, value, types[place]) if place in places else value for place, value in enumerate(row)
+            keep_raw_value(context, value, types[index]) if index in indexes else value
+            for index, value in enumerate(row)
         )
         for row in rows
     ), types
@@ -143,7 +148,7 @@ def _plain_values(query: tree.Query) -> tree.ValuesNode | None:
 def _target_type(table: TableDefinition, name: str) -> DataType:
     """Return a target column's type. It is undefined if the column is new, or has only held ``[]`` so far."""
     column = table.column(name)
-    return UNDEFINED if column is None or is_open(column.type) else column.type
+    return UNDEFINED if column is None or is_undetermined(column.type) else column.type
 
 
 def _is_guessed(table: TableDefinition, name: str) -> bool:
@@ -157,12 +162,12 @@ def _may_widen(table: TableDefinition, name: str) -> bool:
     return _is_guessed(table, name) and innermost(_target_type(table, name)).is_integer
 
 
-def _is_open_numeric(kind: DataType) -> bool:
+def _is_unconstrained_numeric(kind: DataType) -> bool:
     """Return True for a numeric without precision. Only the values show which storable type can hold them."""
     return innermost(kind).kind == "numeric" and innermost(kind).precision is None
 
 
-def _is_new(table: TableDefinition, name: str, kind: DataType) -> bool:
+def _values_decide_type(table: TableDefinition, name: str, kind: DataType) -> bool:
     """Return True if the inserted values decide the column's type: it has none yet, or its guessed type differs."""
     known = _target_type(table, name)
     return known.kind == "undefined" or (_is_guessed(table, name) and kind != known)
@@ -175,7 +180,7 @@ def _check_width(table: TableDefinition, targets: tuple[str, ...], width: int, s
     """
     is_all = targets == tuple(column.name for column in table.columns)
     if width == len(targets) or (
-        is_all and width < len(targets) and sources is None and width > 0 and _fits(table, width)
+        is_all and width < len(targets) and sources is None and width > 0 and _rest_is_generated(table, width)
     ):
         return
     shown = ", ".join(sources if sources is not None else tuple(f"col{i + 1}" for i in range(width)))
@@ -185,7 +190,7 @@ def _check_width(table: TableDefinition, targets: tuple[str, ...], width: int, s
     )
 
 
-def _fits(table: TableDefinition, width: int) -> bool:
+def _rest_is_generated(table: TableDefinition, width: int) -> bool:
     """Return True if all columns after the first ``width`` are generated, so that VALUES may omit them."""
     return all(column.generated_sql is not None for column in table.columns[width:])
 
@@ -204,18 +209,21 @@ def _check_key_given(table: TableDefinition, targets: tuple[str, ...]) -> None:
 
 
 def _check_key_values(
-    table: TableDefinition, targets: tuple[str, ...], rows: tuple[tuple[Expression, ...], ...], numbered: Numbered
+    table: TableDefinition,
+    targets: tuple[str, ...],
+    rows: tuple[tuple[Expression, ...], ...],
+    numbered: SequencesByColumn,
 ) -> None:
     """Raise NotNullViolation if a row has a NULL literal for a primary key column without a sequence."""
     for name in table.primary_key:
         if name in targets and name not in numbered:
-            place = targets.index(name)
+            index = targets.index(name)
             for row in rows:
-                if isinstance(row[place], Literal) and row[place].value is None:  # type: ignore[union-attr]
+                if isinstance(row[index], Literal) and row[index].value is None:  # type: ignore[union-attr]
                     raise NotNullViolation("A primary key value must not be NULL")
 
 
-def _rows(
+def _analyze_rows(
     context: Context,
     table: TableDefinition,
     targets: tuple[str, ...],
@@ -226,19 +234,19 @@ def _rows(
     width = len(values.rows[0])
     if any(len(row) != width for row in values.rows):
         raise SQLParseError("VALUES lists must all be the same length")
-    a = ExpressionAnalyzer(context, Scope(with_names=context.with_names), place="VALUES")
+    a = ExpressionAnalyzer(context, Scope(with_names=context.with_names), clause="VALUES")
     rows: list[tuple[Expression, ...]] = []
     for number, row in enumerate(values.rows, 1):
         rows.append(
             tuple(
-                _value(context, a, table, name, kind, node, number)
+                _analyze_value(context, a, table, name, kind, node, number)
                 for name, kind, node in zip(targets, types, row, strict=True)
             )
         )
     return None if a.applies else tuple(rows)
 
 
-def _value(
+def _analyze_value(
     context: Context,
     a: ExpressionAnalyzer,
     table: TableDefinition,
@@ -248,7 +256,7 @@ def _value(
     number: int,
 ) -> Expression:
     """Analyze one element of a VALUES row for the column ``name``. ``number`` is the row number for errors."""
-    if isinstance(node, tree.DefaultWord):
+    if isinstance(node, tree.DefaultKeyword):
         column = table.column(name)
         default = None if column is None else schema_text.column_default(context, table, column)
         return Literal(None, kind) if default is None else default
@@ -265,7 +273,7 @@ def _value(
     if column is None or kind.kind == "undefined":
         return expression
     if takes_raw_values(column):
-        return without_cast(context, expression, kind)
+        return keep_raw_value(context, expression, kind)
     if isinstance(expression, Parameter) and expression.type.kind == "undefined" and innermost(kind).kind == "object":
         # The writer checks each value, so a row of a bulk request that has a non-object here fails on its own.
         context.guessed_parameters.add(expression.index)
@@ -285,7 +293,7 @@ def _value(
         raise
 
 
-def _source_query(
+def _analyze_source_query(
     context: Context,
     table: TableDefinition,
     targets: tuple[str, ...],
@@ -301,7 +309,7 @@ def _source_query(
     needs_cast = False
     for column, kind, name in zip(result.columns, types, targets, strict=False):
         plain = Column(column.id, column.name, column.type)
-        wanted = _wanted_of_query(table.column(name), kind, column.type)
+        wanted = _source_cast_type(table.column(name), kind, column.type)
         if column.type == wanted:
             items.append(Item(column.id, name, plain))
             continue
@@ -321,13 +329,13 @@ def _source_query(
     )
 
 
-def _wanted_of_query(target: ColumnDefinition | None, kind: DataType, source: DataType) -> DataType:
+def _source_cast_type(target: ColumnDefinition | None, kind: DataType, source: DataType) -> DataType:
     """Return the type to which a query's column is cast. For a guessed target no cast may change a value."""
     if source == kind:
         return source
     if target is not None and not takes_raw_values(target):
         return declared_type(target, kind)
-    if _is_open_numeric(source):
+    if _is_unconstrained_numeric(source):
         return source
     if kind.kind == "undefined":
         wanted = dynamic_type(source)
@@ -336,14 +344,14 @@ def _wanted_of_query(target: ColumnDefinition | None, kind: DataType, source: Da
     return kind if source.kind == "undefined" or (is_plain and dynamic_type(source) == kind) else source
 
 
-def _conflict(
+def _analyze_on_conflict(
     context: Context,
     table: TableDefinition,
     added: tuple[Field, ...],
     written: statement_tree.OnConflict,
     alias: str | None,
 ) -> ConflictAction:
-    names = [node.parts[-1] if isinstance(node, tree.Name) else printed(node) for node in written.columns]
+    names = [node.parts[-1] if isinstance(node, tree.Name) else format_syntax_node(node) for node in written.columns]
     for name in names:
         if table.column(split_path(name)[0]) is None:
             raise ColumnUnknown(f"Column {name} unknown")
@@ -363,16 +371,18 @@ def _conflict(
         (column.name, Column(-column.oid, column.name, column.type)) for column in table.columns
     )
     scope.excluded = dict(excluded)
-    for place, new in enumerate(added):
-        proposed = Column(-(NEW_COLUMN_IDS + place), new.name, new.type)
+    for index, new in enumerate(added):
+        proposed = Column(-(NEW_COLUMN_IDS + index), new.name, new.type)
         if not _is_guessed(table, new.name) or _target_type(table, new.name).kind == "undefined":
-            kind = UNDEFINED if _is_open_numeric(new.type) else new.type
+            kind = UNDEFINED if _is_unconstrained_numeric(new.type) else new.type
             scope.excluded[new.name] = msgspec.structs.replace(proposed, type=kind)
         elif _may_widen(table, new.name) and has_fraction(proposed):
             scope.excluded[new.name] = msgspec.structs.replace(proposed, type=widen(_target_type(table, new.name)))
-    a = ExpressionAnalyzer(context, scope, place="SET")
-    items = tuple(assignment(context, table, a, target, node) for target, node in written.assignments)
-    condition = None if written.where is None else Item(context.next_id(), "condition", a.condition(written.where))
+    a = ExpressionAnalyzer(context, scope, clause="SET")
+    items = tuple(analyze_assignment(context, table, a, target, node) for target, node in written.assignments)
+    condition = (
+        None if written.where is None else Item(context.next_id(), "condition", a.analyze_condition(written.where))
+    )
     if a.applies:
         raise UnsupportedFeature("Subqueries are not supported in ON CONFLICT DO UPDATE SET")
     return ConflictAction(assignments=items, condition=condition)

@@ -7,8 +7,8 @@ from typing import Final
 import msgspec
 
 from cratepy.errors import ColumnUnknown, FunctionUnknown
-from cratepy.sql.analyze.naming import printed
-from cratepy.sql.analyze.scope import Scope, is_called
+from cratepy.sql.analyze.naming import format_syntax_node
+from cratepy.sql.analyze.scope import Scope, matches_qualifier
 from cratepy.sql.parse import tree
 
 replace = msgspec.structs.replace
@@ -18,14 +18,14 @@ _AGGREGATES: Final = {"json_agg": 1, "jsonb_agg": 1, "json_object_agg": 2, "json
 JSON_CALLS: Final = frozenset({*_AGGREGATES, "to_json", "to_jsonb", "row_to_json"})
 
 
-def plain_json_call(node: tree.Function, scope: Scope) -> tree.Function:
+def rewrite_json_call(node: tree.Function, scope: Scope) -> tree.Function:
     """Rewrite a call of one of ``JSON_CALLS`` in terms of registered functions."""
     name = node.name[-1]
-    arguments = tuple(_whole_row(argument, scope) for argument in node.arguments)
+    arguments = tuple(_expand_whole_row(argument, scope) for argument in node.arguments)
     if name not in _AGGREGATES:
         return replace(node, arguments=arguments)
     if len(arguments) != _AGGREGATES[name]:
-        raise FunctionUnknown(f"Unknown function: {printed(node)}")
+        raise FunctionUnknown(f"Unknown function: {format_syntax_node(node)}")
     kind = name.partition("_")[0]
     finish = f"_{kind}_of_items"
     if len(arguments) == 2:
@@ -33,14 +33,14 @@ def plain_json_call(node: tree.Function, scope: Scope) -> tree.Function:
     return tree.Function((finish,), (replace(node, name=("array_agg",), arguments=arguments),))
 
 
-def _whole_row(node: tree.Node, scope: Scope) -> tree.Node:
+def _expand_whole_row(node: tree.Node, scope: Scope) -> tree.Node:
     """Return an object of all the relation's columns if the node names a relation and no column, else the node."""
     relation = node.qualifier if isinstance(node, tree.Star) else node.parts if isinstance(node, tree.Name) else ()
-    if not relation or not any(is_called(source, relation) for source in scope.sources):
+    if not relation or not any(matches_qualifier(source, relation) for source in scope.sources):
         return node
     if isinstance(node, tree.Name) and _is_column(node, scope):
         return node
-    pairs = [(tree.StringWord(name), tree.Name((*relation, name))) for name, _ in scope.star(relation)]
+    pairs = [(tree.StringLiteral(name), tree.Name((*relation, name))) for name, _ in scope.expand_star(relation)]
     return tree.Function(("_whole_row",), tuple(part for pair in pairs for part in pair))
 
 

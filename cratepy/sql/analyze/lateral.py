@@ -27,7 +27,7 @@ def column_names(table: tree.FunctionTable, declared: list[str]) -> list[str]:
     return [table.alias] if table.alias is not None and len(declared) == 1 and declared != ["value"] else declared
 
 
-def lateral_function(
+def analyze_lateral_function(
     context: Context, table: tree.TableNode, scope: Scope
 ) -> tuple[DerivedSource, tuple[Item, ...]] | None:
     """Return the source and the ProjectSet items for a lateral table function, or None for any other FROM item."""
@@ -35,7 +35,7 @@ def lateral_function(
         return None
     if not registry.is_table_function(".".join(written.name)) or not column_references(written):
         return None
-    a = ExpressionAnalyzer(context, scope, place="a function in FROM", allows=frozenset({"set"}))
+    a = ExpressionAnalyzer(context, scope, clause="a function in FROM", allows=frozenset({"set"}))
     row = a.analyze(written)
     call = a.sets[0].expression
     if a.applies or len(a.sets) > 1 or not column_ids(call):

@@ -11,7 +11,7 @@ from typing import Any, Final
 
 from cratepy.errors import ConversionError, CrateError, NotNullViolation, SQLParseError
 from cratepy.functions.casts import convert
-from cratepy.functions.parsing import plain_timestamp
+from cratepy.functions.parsing import parse_iso_timestamp
 from cratepy.functions.values import INTEGER_RANGES
 from cratepy.model.guesses import declared_type, takes_raw_values
 from cratepy.model.kept_conflicts import keeps_conflicts, without_keys
@@ -23,7 +23,7 @@ from cratepy.sql.parse.statement_tree import LiteralRows
 _LONG_MAX: Final = 2**63 - 1
 
 
-def literal_columns(
+def convert_literal_columns(
     context: Context,
     table: TableDefinition,
     targets: tuple[str, ...],
@@ -44,7 +44,7 @@ def literal_columns(
             columns.append(_raw_column(values, kinds, kind))
         else:
             declared = without_keys(kind) if keeps_conflicts(table) else declared_type(column, kind)
-            columns.append(_column(values, kinds, declared))
+            columns.append(_convert_column(values, kinds, declared))
     return tuple(columns)
 
 
@@ -59,7 +59,7 @@ def _raw_column(values: list[Any], kinds: frozenset[str], guessed: DataType) -> 
     return [read(value) if type(value) is str else value for value in values]
 
 
-def _column(values: list[Any], kinds: frozenset[str], target: DataType) -> list[Any]:
+def _convert_column(values: list[Any], kinds: frozenset[str], target: DataType) -> list[Any]:
     """Convert one column of literals to the target type. ``kinds`` holds the scanner's codes for its literals."""
     kind = target.kind
     if kinds <= {"s"} and kind == "text" and target.length is None:
@@ -76,12 +76,12 @@ def _column(values: list[Any], kinds: frozenset[str], target: DataType) -> list[
     if not kinds:
         return values
     if kinds <= {"s"} and target.is_timestamp:
-        return [None if value is None else _timestamp(value, target) for value in values]
-    return [None if value is None else _converted(value, kinds, target) for value in values]
+        return [None if value is None else _parse_timestamp(value, target) for value in values]
+    return [None if value is None else _convert_value(value, kinds, target) for value in values]
 
 
-def _converted(value: Any, kinds: frozenset[str], target: DataType) -> Any:
-    source = _source(value, kinds)
+def _convert_value(value: Any, kinds: frozenset[str], target: DataType) -> Any:
+    source = _literal_type(value, kinds)
     if source == DOUBLE and target.kind == "numeric":
         source = NUMERIC
     elif source == DOUBLE:
@@ -97,16 +97,16 @@ def _converted(value: Any, kinds: frozenset[str], target: DataType) -> Any:
         raise ConversionError(f"Cannot cast `{shown}` of type `{source.name}` to type `{target.name}`") from error
 
 
-def _timestamp(text: str, target: DataType) -> int:
+def _parse_timestamp(text: str, target: DataType) -> int:
     """Parse a timestamp to milliseconds since the epoch. The common format is parsed in C, others by the cast."""
-    plain = plain_timestamp(text, keeps_zone=target.kind == "timestamp with time zone")
+    plain = parse_iso_timestamp(text, keeps_zone=target.kind == "timestamp with time zone")
     if plain is not None:
         return plain
-    result: int = _converted(text, frozenset("s"), target)
+    result: int = _convert_value(text, frozenset("s"), target)
     return result
 
 
-def _source(value: Any, kinds: frozenset[str]) -> DataType:
+def _literal_type(value: Any, kinds: frozenset[str]) -> DataType:
     """Return the SQL type of a scanned literal. A number with a decimal point is still a string at this stage."""
     if isinstance(value, bool):
         return BOOLEAN

@@ -38,7 +38,7 @@ from cratepy.sql.analyze.context import Context
 from cratepy.sql.parse import tree
 from cratepy.sql.plan.subqueries import is_self_contained
 from cratepy.sql.plan.volatility import VOLATILE_FUNCTIONS, calls_any, depends_on_row_order, is_volatile
-from cratepy.sql.plan.walk import expressions_of, operators, passed_on
+from cratepy.sql.plan.walk import expressions_of, operators, pass_through
 
 _SUBQUERIES: Final = (tree.ScalarSubquery, tree.ArraySubquery, tree.ExistsNode, tree.InSubquery, tree.Quantified)
 
@@ -127,7 +127,7 @@ def read_materialized(context: Context, number: int, name: str, columns: Sequenc
     position = ScanColumn(context.next_id(), ROW_POSITION, BIGINT, ROW_POSITION)
     key = SortKey(Column(position.id, position.name, BIGINT), False, False)
     ordered = Sort(msgspec.structs.replace(scan, columns=(*scanned, position)), (key,))
-    return Project(ordered, tuple(map(passed_on, output_columns(scan))))
+    return Project(ordered, tuple(map(pass_through, output_columns(scan))))
 
 
 def _is_sorted(relation: Relation) -> bool:

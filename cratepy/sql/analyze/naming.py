@@ -23,7 +23,7 @@ def output_name(node: Node) -> str:
         case tree.Name():
             return node.parts[-1]
         case tree.Function(name=("if",)) | tree.Function(name=("extract",)):
-            return printed(node)
+            return format_syntax_node(node)
         case tree.Function():
             return node.label or node.name[-1]
         case tree.MatchNode():
@@ -35,7 +35,7 @@ def output_name(node: Node) -> str:
         case tree.IsTruth():
             return "op_is"
         case _:
-            return printed(node)
+            return format_syntax_node(node)
 
 
 #: A function that qualifies a column name with its relation. Passing one selects the style of error messages, in which
@@ -43,69 +43,75 @@ def output_name(node: Node) -> str:
 Qualify = Callable[[tuple[str, ...]], str]
 
 
-def printed(node: Node, qualify: Qualify | None = None) -> str:
+def format_syntax_node(node: Node, qualify: Qualify | None = None) -> str:
     """Format an expression as SQL text: as in error messages if ``qualify`` is given, otherwise as in output names."""
     match node:
-        case tree.NullWord():
+        case tree.NullLiteral():
             return "NULL"
-        case tree.BooleanWord():
+        case tree.BooleanLiteral():
             return "true" if node.value else "false"
-        case tree.NumberWord():
-            return _number(node.text)
-        case tree.StringWord():
-            return _string(node.value)
-        case tree.BitsWord():
+        case tree.NumberLiteral():
+            return _format_number(node.text)
+        case tree.StringLiteral():
+            return _format_string(node.value)
+        case tree.BitStringLiteral():
             return f"B'{node.text}'"
-        case tree.IntervalWord():
+        case tree.IntervalLiteral():
             if qualify is not None and node.unit is None:
-                return f"cast({_string(node.text)} AS INTERVAL)"
-            return _interval(node)
-        case tree.ParameterWord():
+                return f"cast({_format_string(node.text)} AS INTERVAL)"
+            return _format_interval(node)
+        case tree.ParameterNode():
             return f"${node.index + 1}"
-        case tree.DefaultWord():
+        case tree.DefaultKeyword():
             return "DEFAULT"
         case tree.Name():
             return quote_identifier(node.parts[-1]) if qualify is None else qualify(node.parts)
         case tree.Star():
             return ".".join((*node.qualifier, "*"))
         case tree.Unary(operator="not", operand=tree.Binary(operator="~" | "~*" as operator) as inner):
-            return f"({printed(inner.left, qualify)} !{operator} {printed(inner.right, qualify)})"
+            return f"({format_syntax_node(inner.left, qualify)} !{operator} {format_syntax_node(inner.right, qualify)})"
         case tree.Unary():
             return (
-                f"(NOT {printed(node.operand, qualify)})"
+                f"(NOT {format_syntax_node(node.operand, qualify)})"
                 if node.operator == "not"
-                else f"- {printed(node.operand, qualify)}"
+                else f"- {format_syntax_node(node.operand, qualify)}"
             )
         case tree.Binary():
-            return f"({printed(node.left, qualify)} {node.operator} {printed(node.right, qualify)})"
+            return (
+                f"({format_syntax_node(node.left, qualify)} {node.operator} {format_syntax_node(node.right, qualify)})"
+            )
         case tree.Logic():
-            return _logic(node, qualify)
+            return _format_and_or(node, qualify)
         case tree.Function():
-            return _function(node, qualify)
+            return _format_call(node, qualify)
         case tree.CastNode():
             word = "TRY_CAST" if node.is_try else "CAST"
             if qualify is not None:
-                return f"{word.lower()}({printed(node.operand, qualify)} AS {canonical_type_text(node.type)})"
-            return f"{word}({printed(node.operand)} AS {type_text(node.type)})"
+                return (
+                    f"{word.lower()}({format_syntax_node(node.operand, qualify)} AS {canonical_type_text(node.type)})"
+                )
+            return f"{word}({format_syntax_node(node.operand)} AS {type_text(node.type)})"
         case tree.CaseNode():
-            return _case(node, qualify)
+            return _format_case(node, qualify)
         case tree.Subscript():
-            return f"{printed(node.base, qualify)}[{printed(node.index, qualify)}]"
+            return f"{format_syntax_node(node.base, qualify)}[{format_syntax_node(node.index, qualify)}]"
         case tree.Slice():
-            low = "" if node.low is None else printed(node.low, qualify)
-            high = "" if node.high is None else printed(node.high, qualify)
-            return f"{printed(node.base, qualify)}[{low}:{high}]"
+            low = "" if node.low is None else format_syntax_node(node.low, qualify)
+            high = "" if node.high is None else format_syntax_node(node.high, qualify)
+            return f"{format_syntax_node(node.base, qualify)}[{low}:{high}]"
         case tree.FieldOf():
-            return f"({printed(node.base, qualify)}).{node.field}"
+            return f"({format_syntax_node(node.base, qualify)}).{node.field}"
         case tree.ArrayNode():
-            return f"[{', '.join(printed(item, qualify) for item in node.items)}]"
+            return f"[{', '.join(format_syntax_node(item, qualify) for item in node.items)}]"
         case tree.ObjectNode():
             entries = sorted(node.entries, key=_entry_name)
             if qualify is not None:
-                return "{" + ", ".join(f"{name} = {printed(value, qualify)}" for name, value in entries) + "}"
-            return "{" + ", ".join(f'"{name}"= {printed(value)}' for name, value in entries) + "}"
+                return (
+                    "{" + ", ".join(f"{name} = {format_syntax_node(value, qualify)}" for name, value in entries) + "}"
+                )
+            return "{" + ", ".join(f'"{name}"= {format_syntax_node(value)}' for name, value in entries) + "}"
         case tree.RowNode():
-            return f"({', '.join(printed(item, qualify) for item in node.items)})"
+            return f"({', '.join(format_syntax_node(item, qualify) for item in node.items)})"
         case tree.ScalarSubquery():
             return f"({query_text(node.query)})"
         case tree.ArraySubquery():
@@ -124,7 +130,7 @@ def printed(node: Node, qualify: Qualify | None = None) -> str:
             | tree.Like()
             | tree.Quantified()
         ):
-            return _predicate(node, qualify)
+            return _format_predicate(node, qualify)
         case _:
             assert_never(node)
 
@@ -133,7 +139,7 @@ def _entry_name(entry: tuple[str, Node]) -> str:
     return entry[0]
 
 
-def _predicate(
+def _format_predicate(
     node: tree.IsNull
     | tree.IsTruth
     | tree.IsDistinct
@@ -146,32 +152,37 @@ def _predicate(
 ) -> str:
     match node:
         case tree.IsNull():
-            return f"({printed(node.operand, qualify)} IS {'NOT ' if node.is_negated else ''}NULL)"
+            return f"({format_syntax_node(node.operand, qualify)} IS {'NOT ' if node.is_negated else ''}NULL)"
         case tree.IsTruth():
             word = {True: "TRUE", False: "FALSE", None: "UNKNOWN"}[node.value]
-            return f"({printed(node.operand, qualify)} IS {'NOT ' if node.is_negated else ''}{word})"
+            return f"({format_syntax_node(node.operand, qualify)} IS {'NOT ' if node.is_negated else ''}{word})"
         case tree.IsDistinct():
             word = "IS NOT DISTINCT FROM" if node.is_negated else "IS DISTINCT FROM"
-            return f"({printed(node.left, qualify)} {word} {printed(node.right, qualify)})"
+            return f"({format_syntax_node(node.left, qualify)} {word} {format_syntax_node(node.right, qualify)})"
         case tree.Between():
-            text = f"({printed(node.operand, qualify)} BETWEEN {printed(node.low, qualify)} AND {printed(node.high, qualify)})"
-            return _negated(text, node.is_negated)
+            text = f"({format_syntax_node(node.operand, qualify)} BETWEEN {format_syntax_node(node.low, qualify)} AND {format_syntax_node(node.high, qualify)})"
+            return _format_negation(text, node.is_negated)
         case tree.InItems():
-            items = ", ".join(printed(item, qualify) for item in node.items)
-            return _negated(f"({printed(node.operand, qualify)} IN ({items}))", node.is_negated)
+            items = ", ".join(format_syntax_node(item, qualify) for item in node.items)
+            return _format_negation(f"({format_syntax_node(node.operand, qualify)} IN ({items}))", node.is_negated)
         case tree.InSubquery():
-            return _negated(f"({printed(node.operand, qualify)} IN ({query_text(node.query)}))", node.is_negated)
+            return _format_negation(
+                f"({format_syntax_node(node.operand, qualify)} IN ({query_text(node.query)}))", node.is_negated
+            )
         case tree.Like():
             word = "ILIKE" if node.is_insensitive else "LIKE"
-            escape = "" if node.escape is None else f" ESCAPE {printed(node.escape, qualify)}"
-            return _negated(
-                f"({printed(node.operand, qualify)} {word} {printed(node.pattern, qualify)}{escape})", node.is_negated
+            escape = "" if node.escape is None else f" ESCAPE {format_syntax_node(node.escape, qualify)}"
+            return _format_negation(
+                f"({format_syntax_node(node.operand, qualify)} {word} {format_syntax_node(node.pattern, qualify)}{escape})",
+                node.is_negated,
             )
         case tree.Quantified():
             right = (
-                f"({query_text(node.right)})" if isinstance(node.right, tree.Query) else printed(node.right, qualify)
+                f"({query_text(node.right)})"
+                if isinstance(node.right, tree.Query)
+                else format_syntax_node(node.right, qualify)
             )
-            left, quantifier = printed(node.left, qualify), node.quantifier.upper()
+            left, quantifier = format_syntax_node(node.left, qualify), node.quantifier.upper()
             if node.operator.endswith("like"):
                 return f"({left} {node.operator.upper()} {quantifier} ({right}) )"
             return f"{left} {node.operator} {quantifier}({right})"
@@ -179,57 +190,57 @@ def _predicate(
             assert_never(node)
 
 
-def _negated(text: str, is_negated: bool) -> str:
+def _format_negation(text: str, is_negated: bool) -> str:
     return f"(NOT {text})" if is_negated else text
 
 
-def _logic(node: tree.Logic, qualify: Qualify | None) -> str:
+def _format_and_or(node: tree.Logic, qualify: Qualify | None) -> str:
     word = f" {node.operator.upper()} "
-    text = printed(node.operands[0], qualify)
+    text = format_syntax_node(node.operands[0], qualify)
     for operand in node.operands[1:]:
-        text = f"({text}{word}{printed(operand, qualify)})"
+        text = f"({text}{word}{format_syntax_node(operand, qualify)})"
     return text
 
 
-def _function(node: tree.Function, qualify: Qualify | None) -> str:
+def _format_call(node: tree.Function, qualify: Qualify | None) -> str:
     name = ".".join(node.name)
-    if name == "extract" and len(node.arguments) == 2 and isinstance(node.arguments[0], tree.StringWord):
-        return f"EXTRACT({node.arguments[0].value.upper()} FROM {printed(node.arguments[1], qualify)})"
+    if name == "extract" and len(node.arguments) == 2 and isinstance(node.arguments[0], tree.StringLiteral):
+        return f"EXTRACT({node.arguments[0].value.upper()} FROM {format_syntax_node(node.arguments[1], qualify)})"
     if name == "if" and qualify is None:
         name = "IF"
     if node.without_parentheses:
         return name
-    inner = "*" if node.is_star else ", ".join(printed(argument, qualify) for argument in node.arguments)
+    inner = "*" if node.is_star else ", ".join(format_syntax_node(argument, qualify) for argument in node.arguments)
     return f"{name}({'DISTINCT ' if node.is_distinct else ''}{inner})"
 
 
-def _case(node: tree.CaseNode, qualify: Qualify | None) -> str:
+def _format_case(node: tree.CaseNode, qualify: Qualify | None) -> str:
     parts = ["CASE"]
     if node.operand is not None:
-        parts.append(printed(node.operand, qualify))
+        parts.append(format_syntax_node(node.operand, qualify))
     for condition, value in node.branches:
-        parts.append(f"WHEN {printed(condition, qualify)} THEN {printed(value, qualify)}")
+        parts.append(f"WHEN {format_syntax_node(condition, qualify)} THEN {format_syntax_node(value, qualify)}")
     if node.default is not None:
-        parts.append(f"ELSE {printed(node.default, qualify)}")
+        parts.append(f"ELSE {format_syntax_node(node.default, qualify)}")
     return f"({' '.join([*parts, 'END'])})"
 
 
-def _number(text: str) -> str:
+def _format_number(text: str) -> str:
     if text.isdigit():
         return str(int(text))
     return float_text(float(text))
 
 
-def _string(value: str) -> str:
+def _format_string(value: str) -> str:
     return "'" + value.replace("'", "''") + "'"
 
 
-def _interval(node: tree.IntervalWord) -> str:
+def _format_interval(node: tree.IntervalLiteral) -> str:
     if node.unit is None:
-        return f"CAST({_string(node.text)} AS interval)"
+        return f"CAST({_format_string(node.text)} AS interval)"
     end = "" if node.end is None else f" TO {node.end.upper()}"
     sign = "-" if node.is_negative else ""
-    return f"INTERVAL {sign}{_string(node.text)} {node.unit.upper()}{end}"
+    return f"INTERVAL {sign}{_format_string(node.text)} {node.unit.upper()}{end}"
 
 
 def type_text(written: tree.TypeName) -> str:
@@ -262,11 +273,11 @@ def query_text(query: tree.Query) -> str:
     body = query.body
     if not isinstance(body, tree.Select):
         return "SELECT …"
-    items = ", ".join(printed(item.expression) for item in body.items)
+    items = ", ".join(format_syntax_node(item.expression) for item in body.items)
     tables = ", ".join(table.parts[-1] for table in body.tables if isinstance(table, tree.TableName))
     text = f"SELECT {'DISTINCT ' if body.is_distinct else ''}{items}"
     if tables:
         text += f" FROM {tables}"
     if body.where is not None:
-        text += f" WHERE {printed(body.where)}"
+        text += f" WHERE {format_syntax_node(body.where)}"
     return text

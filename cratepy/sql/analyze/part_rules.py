@@ -10,29 +10,31 @@ from __future__ import annotations
 from collections.abc import Iterator
 
 from cratepy.errors import UnsupportedFeature
-from cratepy.model.schema import PartDefault
-from cratepy.model.search import part_path
+from cratepy.model.schema import SubcolumnDefault
+from cratepy.model.search import subcolumn_path
 from cratepy.sql.analyze.context import Context
 from cratepy.sql.parse import statement_tree, tree
 
 
-def parts_of(columns: tuple[statement_tree.ColumnDef, ...]) -> Iterator[tuple[str, statement_tree.ColumnDef]]:
+def constrained_subcolumns(
+    columns: tuple[statement_tree.ColumnDef, ...],
+) -> Iterator[tuple[str, statement_tree.ColumnDef]]:
     """Yield the path and declaration of each sub-column that has a constraint or a default.
 
     Raise UnsupportedFeature for a generated sub-column, and for constraints inside an array.
     """
     for column in columns:
         if column.type is not None:
-            yield from _inside(column.type, (column.name,), is_in_array=column.type.depth > 0)
+            yield from _walk_constrained(column.type, (column.name,), is_in_array=column.type.depth > 0)
 
 
-def _inside(
+def _walk_constrained(
     written: tree.TypeName, path: tuple[str, ...], *, is_in_array: bool
 ) -> Iterator[tuple[str, statement_tree.ColumnDef]]:
     """Recursively yield the path and declaration of the sub-columns of a type that have a constraint or a default."""
     for part in written.columns or ():
         inner = (*path, part.name)
-        shown = part_path(inner[0], *inner[1:])
+        shown = subcolumn_path(inner[0], *inner[1:])
         if part.generated is not None:
             raise UnsupportedFeature(f"Generated parts of object columns are not supported: {shown}")
         if part.default is not None or part.is_nullable is False or part.checks:
@@ -40,32 +42,36 @@ def _inside(
                 raise UnsupportedFeature(f"Constraints inside arrays of objects are not supported: {shown}")
             yield shown, part
         if part.type is not None:
-            yield from _inside(part.type, inner, is_in_array=is_in_array or part.type.depth > 0)
+            yield from _walk_constrained(part.type, inner, is_in_array=is_in_array or part.type.depth > 0)
 
 
-def check_no_rules(written: tree.TypeName | None, name: str) -> None:
+def refuse_subcolumn_constraints(written: tree.TypeName | None, name: str) -> None:
     """Raise UnsupportedFeature if a column that ALTER TABLE adds has sub-columns with constraints or defaults."""
     if written is not None:
-        for shown, _ in _inside(written, (name,), is_in_array=False):
+        for shown, _ in _walk_constrained(written, (name,), is_in_array=False):
             raise UnsupportedFeature(f"Constraints on parts of object columns cannot be added: {shown}")
 
 
-def required_parts(columns: tuple[statement_tree.ColumnDef, ...]) -> tuple[str, ...]:
+def not_null_subcolumns(columns: tuple[statement_tree.ColumnDef, ...]) -> tuple[str, ...]:
     """Return the paths of the sub-columns that are declared NOT NULL."""
-    return tuple(path for path, part in parts_of(columns) if part.is_nullable is False)
+    return tuple(path for path, part in constrained_subcolumns(columns) if part.is_nullable is False)
 
 
-def part_defaults(context: Context, columns: tuple[statement_tree.ColumnDef, ...]) -> tuple[PartDefault, ...]:
+def analyze_subcolumn_defaults(
+    context: Context, columns: tuple[statement_tree.ColumnDef, ...]
+) -> tuple[SubcolumnDefault, ...]:
     """Return the DEFAULTs of sub-columns. Raise SQLParseError or UnsupportedFeature for an invalid one."""
-    from cratepy.sql.analyze.table_definitions import default_text, written_type  # avoids an import cycle
+    from cratepy.sql.analyze.table_definitions import analyze_default_sql, resolve_column_type  # avoids an import cycle
 
     return tuple(
-        PartDefault(path, default_text(context, path, part.default, written_type(context, part)))
-        for path, part in parts_of(columns)
+        SubcolumnDefault(path, analyze_default_sql(context, path, part.default, resolve_column_type(context, part)))
+        for path, part in constrained_subcolumns(columns)
         if part.default is not None
     )
 
 
-def part_checks(columns: tuple[statement_tree.ColumnDef, ...]) -> list[tuple[str | None, str | None, tree.Node, str]]:
+def subcolumn_checks(
+    columns: tuple[statement_tree.ColumnDef, ...],
+) -> list[tuple[str | None, str | None, tree.Node, str]]:
     """Return the CHECK constraints of sub-columns as (path, name, syntax tree, SQL text)."""
-    return [(path, *check) for path, part in parts_of(columns) for check in part.checks]
+    return [(path, *check) for path, part in constrained_subcolumns(columns) for check in part.checks]

@@ -9,7 +9,7 @@ from collections.abc import Mapping
 
 from cratepy.errors import ConversionError, SQLParseError
 from cratepy.model.expressions import Literal
-from cratepy.model.partitions import PartitionValues, no_partition, partition_columns, partitions_of
+from cratepy.model.partitions import PartitionValues, partition_columns, partitions_of, unknown_partition_error
 from cratepy.model.routing import key_text
 from cratepy.model.schema import TableDefinition
 from cratepy.model.subcolumns import split_path
@@ -21,7 +21,7 @@ from cratepy.sql.analyze.typing import cast_to
 from cratepy.sql.parse import statement_tree, tree
 
 #: The types that a partition column may have: those whose values have exactly one string form.
-_KINDS = frozenset(
+_PARTITION_KINDS = frozenset(
     {
         *("boolean", "byte", "smallint", "integer", "bigint", "real", "double precision", "numeric"),
         *(
@@ -39,7 +39,7 @@ _KINDS = frozenset(
 
 def check_partition_column(definition: TableDefinition, name: str, kind: DataType) -> None:
     """Raise SQLParseError if the table cannot be partitioned by this column or sub-column."""
-    if kind.kind not in _KINDS:
+    if kind.kind not in _PARTITION_KINDS:
         raise SQLParseError(f"Cannot use column {name} of type {kind.name} in PARTITIONED BY clause")
     column = definition.column(name)
     if column is not None and column.index == "fulltext":
@@ -70,12 +70,14 @@ def partition_values(
             f'The table "{table.name}" is partitioned by {len(table.partitioned_by)} columns but the PARTITION clause '
             f"contains {len(clause)} columns"
         )
-    return tuple(_text(context, written[column.name], column.type) for column in partition_columns(table))
+    return tuple(
+        _evaluate_partition_value(context, written[column.name], column.type) for column in partition_columns(table)
+    )
 
 
-def _text(context: Context, node: tree.Node, kind: DataType) -> str | None:
+def _evaluate_partition_value(context: Context, node: tree.Node, kind: DataType) -> str | None:
     """Evaluate a constant of a PARTITION clause to its canonical string, or to None for NULL."""
-    a = ExpressionAnalyzer(context, Scope(), place="PARTITION")
+    a = ExpressionAnalyzer(context, Scope(), clause="PARTITION")
     (value,) = context.fold([cast_to(context, a.analyze(node), kind)])
     if not isinstance(value, Literal):
         raise ConversionError("The values of a PARTITION clause must be constants")
@@ -86,7 +88,7 @@ def partition_condition(clause: statement_tree.PartitionClause) -> tree.Node:
     """Build the condition that selects the rows of a partition. The clause must already be validated."""
     conditions = tuple(
         tree.IsNull(column_node(name), False)
-        if isinstance(value, tree.NullWord)
+        if isinstance(value, tree.NullLiteral)
         else tree.Binary("=", column_node(name), value)
         for name, value in clause
     )
@@ -98,7 +100,7 @@ def column_node(name: str) -> tree.Node:
     base, keys = split_path(name)
     column: tree.Node = tree.Name((base,))
     for key in keys:
-        column = tree.Subscript(column, tree.StringWord(key))
+        column = tree.Subscript(column, tree.StringLiteral(key))
     return column
 
 
@@ -110,7 +112,7 @@ def partition_uuid(context: Context, table: TableDefinition, clause: statement_t
     values = partition_values(context, table, clause)
     uuid = partitions_of(context.catalog.state, table.uuid).by_values.get(values)
     if uuid is None:
-        raise no_partition(table.name, values)
+        raise unknown_partition_error(table.name, values)
     return uuid
 
 

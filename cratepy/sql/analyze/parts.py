@@ -28,9 +28,9 @@ from cratepy.model.types import (
     DataType,
     array_of,
 )
-from cratepy.sql.analyze.naming import output_name, printed
+from cratepy.sql.analyze.naming import format_syntax_node, output_name
 from cratepy.sql.analyze.suggestions import unknown_column
-from cratepy.sql.analyze.typing import cast_to, settled
+from cratepy.sql.analyze.typing import cast_to, default_to_any_json
 from cratepy.sql.parse import tree
 from cratepy.sql.parse.tree import Node
 
@@ -38,56 +38,56 @@ if TYPE_CHECKING:
     from cratepy.sql.analyze.expressions import ExpressionAnalyzer
 
 
-def subscript_node(a: ExpressionAnalyzer, node: tree.Subscript) -> Expression:
+def analyze_subscript(a: ExpressionAnalyzer, node: tree.Subscript) -> Expression:
     """Analyze ``base[index]``. As in CrateDB, ``o[1]['tags']`` on an object means ``o['tags'][1]``."""
-    value, deferred = _subscript(a, node, is_before_key=False)
+    value, deferred = _analyze_subscript_chain(a, node, is_before_key=False)
     for index in deferred:
-        value = _part_of(a, value, index, node)
+        value = _build_subscript(a, value, index, node)
     return value
 
 
-def _subscript(
+def _analyze_subscript_chain(
     a: ExpressionAnalyzer, node: tree.Subscript, *, is_before_key: bool
 ) -> tuple[Expression, list[Expression]]:
     """Analyze a subscript, and return its value and the array indexes that are not applied yet.
 
     An array index on an object is deferred until a later key yields an array.
     """
-    column = _column_of_document(a, node)
+    column = _resolve_doc_subscript(a, node)
     if column is not None:
         return column, []
     deferred: list[Expression] = []
     try:
         if isinstance(node.base, tree.Subscript):
-            has_key = is_before_key or isinstance(node.index, tree.StringWord)
-            base, deferred = _subscript(a, node.base, is_before_key=has_key)
+            has_key = is_before_key or isinstance(node.index, tree.StringLiteral)
+            base, deferred = _analyze_subscript_chain(a, node.base, is_before_key=has_key)
         else:
             base = a.analyze(node.base)
     except ColumnUnknown:
-        column = _column_of_that_name(a, node)
+        column = _find_column_named_like_subscript(a, node)
         if column is None:
             raise
         return column, []
-    if isinstance(node.base, tree.StringWord | tree.NumberWord | tree.BooleanWord | tree.NullWord):
+    if isinstance(node.base, tree.StringLiteral | tree.NumberLiteral | tree.BooleanLiteral | tree.NullLiteral):
         kind = type(node.base).__name__.replace("Word", "Literal").replace("Number", "Integer")
         raise UnsupportedFeature(f"An expression of type {kind} cannot have an index accessor ([])")
     index = a.analyze(node.index)
     is_position = index.type.kind in ("byte", "smallint", "integer", "bigint")
-    if is_position and (deferred or (is_before_key and _is_object_without(base.type, index))):
+    if is_position and (deferred or (is_before_key and _is_object_without_key(base.type, index))):
         return base, [*deferred, index]
-    value = _part_of(a, base, index, node)
+    value = _build_subscript(a, base, index, node)
     while deferred and value.type.kind == "array":
-        value = _part_of(a, value, deferred.pop(0), node)
+        value = _build_subscript(a, value, deferred.pop(0), node)
     return value, deferred
 
 
-def _is_object_without(data_type: DataType, index: Expression) -> bool:
+def _is_object_without_key(data_type: DataType, index: Expression) -> bool:
     """Return True for an object type that has no key which is spelled like the index."""
     is_key = isinstance(index, Literal) and data_type.field(str(index.value)) is not None
     return data_type.kind == "object" and data_type != ANY_JSON and not is_key
 
 
-def _column_of_that_name(a: ExpressionAnalyzer, node: tree.Subscript) -> Expression | None:
+def _find_column_named_like_subscript(a: ExpressionAnalyzer, node: tree.Subscript) -> Expression | None:
     """Return the column that is literally named like the subscript, or None.
 
     A subquery or view that selects ``o['a']`` has an output column with that name.
@@ -103,61 +103,61 @@ def _column_of_that_name(a: ExpressionAnalyzer, node: tree.Subscript) -> Express
         return None
 
 
-def _column_of_document(a: ExpressionAnalyzer, node: tree.Subscript) -> Expression | None:
+def _resolve_doc_subscript(a: ExpressionAnalyzer, node: tree.Subscript) -> Expression | None:
     """Return column ``a`` for ``_doc['a']`` if the table has it, and otherwise None. This avoids building ``_doc``."""
     base, index = node.base, node.index
-    if not isinstance(base, tree.Name) or base.parts[-1] != "_doc" or not isinstance(index, tree.StringWord):
+    if not isinstance(base, tree.Name) or base.parts[-1] != "_doc" or not isinstance(index, tree.StringLiteral):
         return None
-    return a.scope.column_of_document(base.parts[:-1], index.value)
+    return a.scope.resolve_doc_subscript(base.parts[:-1], index.value)
 
 
-def field_node(a: ExpressionAnalyzer, node: tree.FieldOf) -> Expression:
+def analyze_field_access(a: ExpressionAnalyzer, node: tree.FieldOf) -> Expression:
     base = a.analyze(node.base)
     if base.type.kind == "composite":
         names = [field.name for field in base.type.attributes]
         if node.field not in names:
             raise ColumnUnknown(f"The type {base.type.name} has no attribute `{node.field}`")
-        return attribute(base, names.index(node.field))
+        return build_attribute_access(base, names.index(node.field))
     if base.type.kind == "record":
         part = base.type.field(node.field)
         if part is None:
-            raise ColumnUnknown(f"The record {printed(node.base)} does not contain the field `{node.field}`")
+            raise ColumnUnknown(f"The record {format_syntax_node(node.base)} does not contain the field `{node.field}`")
         return Call("subscript", (base, Literal(node.field, TEXT)), part)
-    return _part_of(a, base, Literal(node.field, TEXT), node)
+    return _build_subscript(a, base, Literal(node.field, TEXT), node)
 
 
-def attribute(row: Expression, place: int) -> Expression:
+def build_attribute_access(row: Expression, index: int) -> Expression:
     """Return the expression that reads the attribute at ``index`` from a composite value."""
-    return Call("_attribute", (row, Literal(place, INTEGER)), row.type.attributes[place].type)
+    return Call("_attribute", (row, Literal(index, INTEGER)), row.type.attributes[index].type)
 
 
-def _part_of(a: ExpressionAnalyzer, base: Expression, index: Expression, node: Node) -> Expression:
+def _build_subscript(a: ExpressionAnalyzer, base: Expression, index: Expression, node: Node) -> Expression:
     """Build ``base[index]``, which is an array element or an object's field, with its declared type."""
-    base = settled(base)
+    base = default_to_any_json(base)
     kind = base.type.kind
     if kind == "jsonb":
         return a.call("op_->", [base, index], node)
     if kind not in ("array", "object", "undefined"):
-        if index.type.kind == "text" and _is_part_of_column(base):
-            raise ColumnUnknown(f"Column {printed(node)} unknown")
+        if index.type.kind == "text" and _is_column_or_subcolumn(base):
+            raise ColumnUnknown(f"Column {format_syntax_node(node)} unknown")
         valid = "(array(object), text), (array(E), integer), (object, text), (undefined, text)"
         given = f"({base.type.name}, {index.type.name})"
-        raise FunctionUnknown(f"Invalid arguments in: {a.shown(node)} with {given}. Valid types: {valid}")
+        raise FunctionUnknown(f"Invalid arguments in: {a.format_node(node)} with {given}. Valid types: {valid}")
     if kind == "array" and index.type.kind == "text" and isinstance(index, Literal):
         element, depth = base.type, 0
         while element.element is not None:
             element, depth = element.element, depth + 1
         if element.kind == "object":
-            part = _declared_part(a, element, str(index.value), base, node)
+            part = _declared_field_type(a, element, str(index.value), base, node)
             arguments = _key_arguments(a, base, index, part)
             for _ in range(depth):
                 part = array_of(part)
             return Call("subscript", arguments, part)
-        raise _no_part(a, f"ARRAY({element.name.upper()})", str(index.value), base, node)
+        raise _unknown_key_error(a, f"ARRAY({element.name.upper()})", str(index.value), base, node)
     if kind in ("object", "undefined") and index.type.kind == "text":
         part = UNDEFINED
         if kind == "object" and isinstance(index, Literal):
-            part = _declared_part(a, base.type, str(index.value), base, node)
+            part = _declared_field_type(a, base.type, str(index.value), base, node)
         return Call("subscript", _key_arguments(a, base, index, part), part)
     if base.type == INT2VECTOR:
         index = a.call("op_+", [index, Literal(1, INTEGER)], node)
@@ -181,46 +181,50 @@ def _key_arguments(a: ExpressionAnalyzer, base: Expression, key: Expression, par
     return base, key
 
 
-def _no_part(a: ExpressionAnalyzer, kind: str, name: str, base: Expression, node: Node) -> ColumnUnknown:
+def _unknown_key_error(a: ExpressionAnalyzer, kind: str, name: str, base: Expression, node: Node) -> ColumnUnknown:
     """Return the ColumnUnknown error for a key that an object type does not have."""
-    if _is_part_of_column(base):
-        return ColumnUnknown(f"Column {printed(node)} unknown")
+    if _is_column_or_subcolumn(base):
+        return ColumnUnknown(f"Column {format_syntax_node(node)} unknown")
     of_node = node.base if isinstance(node, tree.Subscript | tree.FieldOf) else node
     return ColumnUnknown(
-        f"The return type `{kind}` of the expression `{a.shown(of_node)}` does not contain the key `{name}`"
+        f"The return type `{kind}` of the expression `{a.format_node(of_node)}` does not contain the key `{name}`"
     )
 
 
-def _declared_part(a: ExpressionAnalyzer, of: DataType, name: str, base: Expression, node: Node) -> DataType:
+def _declared_field_type(
+    a: ExpressionAnalyzer, object_type: DataType, name: str, base: Expression, node: Node
+) -> DataType:
     """Return the declared type of an object's field.
 
     For an unknown field, return UNDEFINED if the object's policy and the session allow it, and otherwise raise
     ColumnUnknown.
     """
-    part = of.field(name)
+    part = object_type.field(name)
     if part is not None:
         return part
-    if of.policy in ("ignored", "any"):
+    if object_type.policy in ("ignored", "any"):
         return UNDEFINED
-    is_column = _is_part_of_column(base)
-    if of.policy == "dynamic" and (not a.context.session.fails_on_unknown_object_key or not (is_column or of.fields)):
+    is_column = _is_column_or_subcolumn(base)
+    if object_type.policy == "dynamic" and (
+        not a.context.session.fails_on_unknown_object_key or not (is_column or object_type.fields)
+    ):
         return UNDEFINED
-    inner = ", ".join(f'"{field.name}" {field.type.name.upper()}' for field in of.fields)
-    shown = f"OBJECT({of.policy.upper()})" + (f" AS ({inner})" if inner else "")
+    inner = ", ".join(f'"{field.name}" {field.type.name.upper()}' for field in object_type.fields)
+    shown = f"OBJECT({object_type.policy.upper()})" + (f" AS ({inner})" if inner else "")
     if is_column:
-        keys = (field.name for field in of.fields)
-        raise unknown_column(name, keys, shown=printed(node), spell=lambda key: f"[{quote_literal(key)}]")
-    raise _no_part(a, shown, name, base, node)
+        keys = (field.name for field in object_type.fields)
+        raise unknown_column(name, keys, shown=format_syntax_node(node), spell=lambda key: f"[{quote_literal(key)}]")
+    raise _unknown_key_error(a, shown, name, base, node)
 
 
-def _is_part_of_column(expression: Expression) -> bool:
+def _is_column_or_subcolumn(expression: Expression) -> bool:
     """Return True if the expression is a column, or a chain of subscripts on a column."""
     while isinstance(expression, Call) and expression.function == "subscript":
         expression = expression.arguments[0]
     return isinstance(expression, Column | OuterColumn)
 
 
-def slice_node(a: ExpressionAnalyzer, node: tree.Slice) -> Expression:
+def analyze_slice(a: ExpressionAnalyzer, node: tree.Slice) -> Expression:
     base = a.analyze(node.base)
     low = Literal(None, INTEGER) if node.low is None else a.analyze(node.low)
     high = Literal(None, INTEGER) if node.high is None else a.analyze(node.high)

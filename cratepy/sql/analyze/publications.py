@@ -32,40 +32,44 @@ from cratepy.model.types import TEXT
 from cratepy.sql.analyze.context import Context
 from cratepy.sql.analyze.expressions import ExpressionAnalyzer
 from cratepy.sql.analyze.scope import Scope
-from cratepy.sql.analyze.settings import boolean_value, constant
+from cratepy.sql.analyze.settings import boolean_value, evaluate_constant
 from cratepy.sql.analyze.statements import AnalyzedDirect
 from cratepy.sql.analyze.typing import cast_to
 from cratepy.sql.parse import statement_tree, tree
 
 
-def replication_statement(context: Context, node: statement_tree.ReplicationStatement) -> AnalyzedDirect:
+def analyze_replication_statement(context: Context, node: statement_tree.ReplicationStatement) -> AnalyzedDirect:
     """Analyze a statement on a publication or subscription. Raise a CrateError if it is invalid or not permitted."""
     match node:
         case statement_tree.PublicationNode():
             if node.action == "create":
-                oids = None if node.tables is None else _oids(context, node.tables, "CREATE PUBLICATION")
+                oids = None if node.tables is None else _resolve_table_oids(context, node.tables, "CREATE PUBLICATION")
                 publication = Publication(name=node.name, owner=context.session.user, tables=oids)
-                return _command(CreatePublication(publication), "CREATE")
+                return _wrap_command(CreatePublication(publication), "CREATE")
             _check_owner(context, "publication", node.name)
-            oids = _oids(context, node.tables or (), "ALTER PUBLICATION", is_dropped=node.action == "drop")
-            return _command(AlterPublication(name=node.name, action=node.action, tables=oids), "ALTER")
+            oids = _resolve_table_oids(
+                context, node.tables or (), "ALTER PUBLICATION", is_dropped=node.action == "drop"
+            )
+            return _wrap_command(AlterPublication(name=node.name, action=node.action, tables=oids), "ALTER")
         case statement_tree.CreateSubscriptionNode():
             context.is_cacheable = False  # The statement contains a password.
-            return AnalyzedDirect(plan=_subscribe(context, node), columns=None, tag="CREATE")
+            return AnalyzedDirect(plan=_analyze_create_subscription(context, node), columns=None, tag="CREATE")
         case statement_tree.AlterSubscriptionNode():
             _check_owner(context, "subscription", node.name)
-            return _command(EnableSubscription(name=node.name, is_enabled=node.is_enabled), "ALTER")
+            return _wrap_command(EnableSubscription(name=node.name, is_enabled=node.is_enabled), "ALTER")
         case statement_tree.DropReplicationNode():
             _check_owner(context, node.kind, node.name, if_exists=node.if_exists)
-            return _command((DropPublication if node.kind == "publication" else DropSubscription)(node.name), "DROP")
+            return _wrap_command(
+                (DropPublication if node.kind == "publication" else DropSubscription)(node.name), "DROP"
+            )
         case statement_tree.ReadPublicationNode():
-            plan = ReadPublicationPlan(request=_text(context, node.request))
+            plan = ReadPublicationPlan(request=_analyze_as_text(context, node.request))
             return AnalyzedDirect(plan=plan, columns=(OutputColumn(0, "answer", TEXT),), tag="READ")
         case _:
             assert_never(node)
 
 
-def _command(command: Command, tag: str) -> AnalyzedDirect:
+def _wrap_command(command: Command, tag: str) -> AnalyzedDirect:
     return AnalyzedDirect(plan=CommandPlan(command=command), columns=None, tag=tag)
 
 
@@ -78,7 +82,7 @@ def _check_owner(context: Context, kind: str, name: str, *, if_exists: bool = Fa
         raise MissingPrivilege(f"A {kind} can only be changed by the owner or a superuser")
 
 
-def _oids(
+def _resolve_table_oids(
     context: Context, names: tuple[tuple[str, ...], ...], operation: str, *, is_dropped: bool = False
 ) -> tuple[int, ...]:
     """Return the sorted oids of the named tables, after checking that the user may publish them."""
@@ -95,21 +99,21 @@ def _oids(
     return tuple(sorted(oids))
 
 
-def _subscribe(context: Context, node: statement_tree.CreateSubscriptionNode) -> SubscribePlan:
+def _analyze_create_subscription(context: Context, node: statement_tree.CreateSubscriptionNode) -> SubscribePlan:
     if node.name in context.catalog.state.subscriptions:
         raise SubscriptionAlreadyExists(f"Subscription '{node.name}' already exists")
     is_enabled = True
     for name, value in node.options:
         if name != "enabled":
             raise SQLParseError(f"Setting '{name}' is not supported")
-        is_enabled = boolean_value(constant(context, value))
+        is_enabled = boolean_value(evaluate_constant(context, value))
     return SubscribePlan(
         name=node.name,
-        connection=_text(context, node.connection),
+        connection=_analyze_as_text(context, node.connection),
         publications=node.publications,
         is_enabled=is_enabled,
     )
 
 
-def _text(context: Context, node: tree.Node) -> Expression:
-    return cast_to(context, ExpressionAnalyzer(context, Scope(), place="a replication statement").analyze(node), TEXT)
+def _analyze_as_text(context: Context, node: tree.Node) -> Expression:
+    return cast_to(context, ExpressionAnalyzer(context, Scope(), clause="a replication statement").analyze(node), TEXT)

@@ -28,10 +28,10 @@ from cratepy.records import dataclass
 from cratepy.sql.analyze.context import Context
 from cratepy.sql.analyze.expressions import ExpressionAnalyzer
 from cratepy.sql.analyze.materialization import WithReaders
-from cratepy.sql.analyze.naming import printed
+from cratepy.sql.analyze.naming import format_syntax_node
 from cratepy.sql.analyze.scope import Scope, WithBinding
 from cratepy.sql.analyze.tables import empty_row, with_applies
-from cratepy.sql.analyze.typing import cast_to, common
+from cratepy.sql.analyze.typing import cast_to, find_common_type
 from cratepy.sql.parse import tree
 
 #: Types that have no order.
@@ -39,7 +39,7 @@ UNORDERED_KINDS = frozenset({"array", "object", "geo_point", "geo_shape", "float
 
 
 @dataclass(frozen=True, slots=True)
-class Result:
+class QueryRelation:
     """An analyzed query: a relation whose output columns are exactly ``columns``."""
 
     relation: Relation
@@ -48,7 +48,7 @@ class Result:
 
 def analyze_query(
     context: Context, query: tree.Query, *, parent: Scope | None, with_names: dict[str, WithBinding]
-) -> Result:
+) -> QueryRelation:
     """Analyze a query. ``parent`` is the scope of the enclosing query, and ``with_names`` has the
     visible WITH queries.
     """
@@ -61,8 +61,8 @@ def analyze_query(
     else:
         result = _analyze_body(context, body, parent=parent, with_names=names)
         if query.order_by:
-            result = _sorted(context, result, query.order_by)
-    return _limited(context, result, query)
+            result = _apply_order_by(context, result, query.order_by)
+    return _apply_limit(context, result, query)
 
 
 def bind_with(
@@ -82,25 +82,25 @@ def bind_with(
 
 def _analyze_body(
     context: Context, body: tree.QueryBody, *, parent: Scope | None, with_names: dict[str, WithBinding]
-) -> Result:
+) -> QueryRelation:
     match body:
         case tree.Query():
             return analyze_query(context, body, parent=parent, with_names=with_names)
         case tree.Select():
             return analyze_query(context, tree.Query(body), parent=parent, with_names=with_names)
         case tree.ValuesNode():
-            return _values(context, body, parent=parent, with_names=with_names)
+            return _analyze_values(context, body, parent=parent, with_names=with_names)
         case tree.SetNode():
-            return _set_operation(context, body, parent=parent, with_names=with_names)
+            return _analyze_set_operation(context, body, parent=parent, with_names=with_names)
 
 
 # --- VALUES ----------------------------------------------------------------------------------------------------------
 
 
-def _values(
+def _analyze_values(
     context: Context, node: tree.ValuesNode, *, parent: Scope | None, with_names: dict[str, WithBinding]
-) -> Result:
-    a = ExpressionAnalyzer(context, Scope(parent=parent, with_names=with_names), place="VALUES")
+) -> QueryRelation:
+    a = ExpressionAnalyzer(context, Scope(parent=parent, with_names=with_names), clause="VALUES")
     width = len(node.rows[0])
     if any(len(row) != width for row in node.rows):
         raise SQLParseError("VALUES lists must all be the same length")
@@ -113,7 +113,7 @@ def _values(
     cast = tuple(tuple(cast_to(context, value, kind) for value, kind in zip(row, types, strict=True)) for row in rows)
     columns = tuple(OutputColumn(context.next_id(), f"col{index + 1}", kind) for index, kind in enumerate(types))
     if not a.applies:
-        return Result(Values(rows=cast, columns=columns), columns)
+        return QueryRelation(Values(rows=cast, columns=columns), columns)
     # With subqueries, each row becomes a projection over an empty row.
     children = []
     for row, (start, end) in zip(cast, itertools.pairwise(apply_offsets), strict=True):
@@ -121,21 +121,21 @@ def _values(
         children.append(Project(with_applies(empty_row(), a.applies[start:end]), items))
     if len(children) == 1:
         return _result_of(children[0])
-    return Result(SetOperation(kind="union_all", children=tuple(children), columns=columns), columns)
+    return QueryRelation(SetOperation(kind="union_all", children=tuple(children), columns=columns), columns)
 
 
 def _values_type(types: list[DataType]) -> DataType:
-    return common(types)
+    return find_common_type(types)
 
 
-def _result_of(relation: Project) -> Result:
-    return Result(relation, tuple(OutputColumn(i.id, i.name, i.expression.type) for i in relation.items))
+def _result_of(relation: Project) -> QueryRelation:
+    return QueryRelation(relation, tuple(OutputColumn(i.id, i.name, i.expression.type) for i in relation.items))
 
 
 # --- set operations --------------------------------------------------------------------------------------------------
 
 
-def _operands(node: tree.SetNode) -> list[tree.QueryBody]:
+def _flatten_operands(node: tree.SetNode) -> list[tree.QueryBody]:
     """Flatten consecutive set operations of the same kind into their operands, from left to right.
 
     This uses no recursion, because a long UNION ALL is a deep left-leaning tree.
@@ -148,18 +148,18 @@ def _operands(node: tree.SetNode) -> list[tree.QueryBody]:
     return [current, *reversed(found)]
 
 
-def _set_operation(
+def _analyze_set_operation(
     context: Context, node: tree.SetNode, *, parent: Scope | None, with_names: dict[str, WithBinding]
-) -> Result:
+) -> QueryRelation:
     if node.is_all and node.kind != "union":
         raise UnsupportedFeature(f"{node.kind.upper()} ALL is not supported")
     kind = "union_all" if node.is_all else node.kind
     # EXCEPT is not associative, but a flat list of children is evaluated from left to right.
-    results = [_analyze_body(context, body, parent=parent, with_names=with_names) for body in _operands(node)]
-    return combine(context, kind, results, node.kind)
+    results = [_analyze_body(context, body, parent=parent, with_names=with_names) for body in _flatten_operands(node)]
+    return build_set_operation(context, kind, results, node.kind)
 
 
-def combine(context: Context, kind: str, results: list[Result], shown: str) -> Result:
+def build_set_operation(context: Context, kind: str, results: list[QueryRelation], shown: str) -> QueryRelation:
     """Combine queries in one set operation, casting their columns to common types.
 
     Raise UnsupportedFeature if they differ in their number of columns. ``shown`` names the operation in that error.
@@ -167,14 +167,14 @@ def combine(context: Context, kind: str, results: list[Result], shown: str) -> R
     width = len(results[0].columns)
     if any(len(result.columns) != width for result in results):
         raise UnsupportedFeature(f"Number of output columns must be the same for all parts of a {shown.upper()}")
-    types = [common([result.columns[index].type for result in results]) for index in range(width)]
+    types = [find_common_type([result.columns[index].type for result in results]) for index in range(width)]
     first = results[0].columns
     columns = tuple(OutputColumn(context.next_id(), c.name, kind_) for c, kind_ in zip(first, types, strict=True))
-    children = tuple(as_types(context, result, types) for result in results)
-    return Result(SetOperation(kind=kind, children=children, columns=columns), columns)
+    children = tuple(cast_columns(context, result, types) for result in results)
+    return QueryRelation(SetOperation(kind=kind, children=children, columns=columns), columns)
 
 
-def as_types(context: Context, result: Result, types: list[DataType]) -> Relation:
+def cast_columns(context: Context, result: QueryRelation, types: list[DataType]) -> Relation:
     """Return the query's relation with its columns cast to the given types."""
     if all(column.type == kind for column, kind in zip(result.columns, types, strict=True)):
         return result.relation
@@ -198,14 +198,14 @@ def cast_output(context: Context, relation: Relation, column: Column, kind: Data
             if item.id == column.id and isinstance(item.expression, Literal):
                 return cast_to(context, item.expression, kind)
             if item.id == column.id and isinstance(item.expression, Parameter) and column.type.kind == "undefined":
-                context.note_type(item.expression, kind)
+                context.note_parameter_type(item.expression, kind)
     return cast_to(context, column, kind)
 
 
 # --- WITH RECURSIVE --------------------------------------------------------------------------------------------------
 
 
-def recursive_query(context: Context, binding: WithBinding) -> tuple[Relation, tuple[OutputColumn, ...]]:
+def analyze_recursive_query(context: Context, binding: WithBinding) -> tuple[Relation, tuple[OutputColumn, ...]]:
     """Analyze a recursive WITH query of the form ``base UNION [ALL] step``.
 
     A query that does not refer to itself behaves as an ordinary union.
@@ -229,15 +229,15 @@ def recursive_query(context: Context, binding: WithBinding) -> tuple[Relation, t
     columns = tuple(OutputColumn(context.next_id(), name, kind) for name, kind in given)
     relation: Relation = RecursiveQuery(
         name=item.name,
-        base=as_types(context, base, types),
-        step=as_types(context, step, types),
+        base=cast_columns(context, base, types),
+        step=cast_columns(context, step, types),
         columns=columns,
         is_distinct=not body.is_all,
     )
-    result = Result(relation, columns)
+    result = QueryRelation(relation, columns)
     if item.query.order_by:
-        result = _sorted(context, result, item.query.order_by)
-    result = _limited(context, result, item.query)
+        result = _apply_order_by(context, result, item.query.order_by)
+    result = _apply_limit(context, result, item.query)
     return result.relation, result.columns
 
 
@@ -246,20 +246,20 @@ def recursive_query(context: Context, binding: WithBinding) -> tuple[Relation, t
 
 def ordinal(node: tree.Node) -> int | None:
     """Return the column position in ``ORDER BY 2`` or ``GROUP BY 1``, or None if the node is no integer literal."""
-    return int(node.text) if isinstance(node, tree.NumberWord) and node.text.isdigit() else None
+    return int(node.text) if isinstance(node, tree.NumberLiteral) and node.text.isdigit() else None
 
 
 def sort_key(expression: Expression, item: tree.SortItem) -> SortKey:
     """Build a sort key, with NULLs largest by default. Raise UnsupportedFeature for a type without an order."""
     if expression.type.kind in UNORDERED_KINDS:
         raise UnsupportedFeature(
-            f"Cannot ORDER BY '{printed(item.expression)}': invalid data type '{expression.type.name}'."
+            f"Cannot ORDER BY '{format_syntax_node(item.expression)}': invalid data type '{expression.type.name}'."
         )
     nulls_first = item.is_descending if item.nulls_first is None else item.nulls_first
     return SortKey(expression, item.is_descending, nulls_first)
 
 
-def _sorted(context: Context, result: Result, order_by: tuple[tree.SortItem, ...]) -> Result:
+def _apply_order_by(context: Context, result: QueryRelation, order_by: tuple[tree.SortItem, ...]) -> QueryRelation:
     """Apply ORDER BY to a set operation or VALUES. The keys can refer only to its output columns."""
     from cratepy.sql.analyze.scope import DerivedSource  # for expressions over the output columns
 
@@ -273,31 +273,33 @@ def _sorted(context: Context, result: Result, order_by: tuple[tree.SortItem, ...
                 raise SQLParseError(f"ORDER BY position {position} is not in select list")
             keys.append(sort_key(pairs[position - 1][1], item))
             continue
-        a = ExpressionAnalyzer(context, scope, place="ORDER BY")
+        a = ExpressionAnalyzer(context, scope, clause="ORDER BY")
         key = a.analyze(item.expression)
         if a.applies:
             raise ColumnUnknown("ORDER BY of a UNION can only name its columns")
         keys.append(sort_key(key, item))
-    return Result(Sort(result.relation, tuple(keys)), result.columns)
+    return QueryRelation(Sort(result.relation, tuple(keys)), result.columns)
 
 
-def _limited(context: Context, result: Result, query: tree.Query) -> Result:
-    limit = _bound(context, query.limit)
-    offset = _bound(context, query.offset)
+def _apply_limit(context: Context, result: QueryRelation, query: tree.Query) -> QueryRelation:
+    limit = _analyze_limit_value(context, query.limit)
+    offset = _analyze_limit_value(context, query.offset)
     if limit is None and offset is None:
         return result
     relation = result.relation
     if isinstance(relation, Project) and isinstance(relation.child, Sort):
         # Put the Limit directly on the Sort, below the projection that removes hidden sort columns.
-        return Result(msgspec.structs.replace(relation, child=Limit(relation.child, limit, offset)), result.columns)
-    return Result(Limit(relation, limit, offset), result.columns)
+        return QueryRelation(
+            msgspec.structs.replace(relation, child=Limit(relation.child, limit, offset)), result.columns
+        )
+    return QueryRelation(Limit(relation, limit, offset), result.columns)
 
 
-def _bound(context: Context, node: tree.Node | None) -> Expression | None:
+def _analyze_limit_value(context: Context, node: tree.Node | None) -> Expression | None:
     """Analyze a LIMIT or OFFSET value as a bigint. Return None if it is absent or NULL."""
-    if node is None or isinstance(node, tree.NullWord):
+    if node is None or isinstance(node, tree.NullLiteral):
         return None
-    a = ExpressionAnalyzer(context, Scope(), place="LIMIT")
+    a = ExpressionAnalyzer(context, Scope(), clause="LIMIT")
     expression = cast_to(context, a.analyze(node), BIGINT)
     if a.applies:
         raise UnsupportedFeature("Subqueries are not supported in LIMIT and OFFSET")

@@ -16,7 +16,7 @@ from cratepy.sql.analyze.context import Context
 from cratepy.sql.parse import statement_tree, tree
 
 
-def check_rights(context: Context, node: statement_tree.Statement) -> None:
+def check_statement_privileges(context: Context, node: statement_tree.Statement) -> None:
     """Raise MissingPrivilege if the user lacks a cluster-level privilege that this kind of statement requires."""
     access = context.catalog.access
     if access.is_superuser:
@@ -102,7 +102,7 @@ def check_rights(context: Context, node: statement_tree.Statement) -> None:
             | statement_tree.FetchStatement()
             | statement_tree.CloseStatement()
             | statement_tree.CopyStreamNode()
-            | statement_tree.CopyOtherNode()
+            | statement_tree.UnsupportedCopyNode()
         ):
             pass  # these affect only the session, or no existing object
         case _:

@@ -30,7 +30,7 @@ from cratepy.model.types import TEXT
 from cratepy.sql.analyze.context import Context
 from cratepy.sql.analyze.expressions import ExpressionAnalyzer
 from cratepy.sql.analyze.scope import Scope
-from cratepy.sql.analyze.settings import constant
+from cratepy.sql.analyze.settings import evaluate_constant
 from cratepy.sql.analyze.statements import AnalyzedDirect, AnalyzedStatement
 from cratepy.sql.analyze.typing import cast_to
 from cratepy.sql.parse import statement_tree, tree
@@ -46,18 +46,18 @@ _Node = (
 )
 
 
-def administer_roles(context: Context, node: _Node) -> tuple[AnalyzedStatement, str]:
+def analyze_role_statement(context: Context, node: _Node) -> tuple[AnalyzedStatement, str]:
     """Analyze a statement on users, roles or privileges, and return it with its command tag."""
     context.is_cacheable = False  # Caching the plan would gain nothing, and the SQL text may contain a password.
     match node:
         case statement_tree.CreateRoleNode():
-            return _create(context, node), "CREATE"
+            return _create_role(context, node), "CREATE"
         case statement_tree.AlterRoleNode():
-            return _alter(context, node), "ALTER"
+            return _alter_role(context, node), "ALTER"
         case statement_tree.DropRoleNode():
-            return _command(DropRole(name=node.name, if_exists=node.if_exists)), "DROP"
+            return _wrap_command(DropRole(name=node.name, if_exists=node.if_exists)), "DROP"
         case statement_tree.PrivilegesNode():
-            return _command(_privileges(context, node)), node.verb.upper()
+            return _wrap_command(_analyze_grant_or_revoke(context, node)), node.verb.upper()
 
 
 def check_role(context: Context, name: str) -> None:
@@ -66,15 +66,15 @@ def check_role(context: Context, name: str) -> None:
         raise RoleUnknown(f"Role '{name}' does not exist")
 
 
-def _command(command: Command) -> AnalyzedStatement:
+def _wrap_command(command: Command) -> AnalyzedStatement:
     return AnalyzedDirect(plan=CommandPlan(command=command), columns=None, tag="")
 
 
 # --- users and roles -------------------------------------------------------------------------------------------------
 
 
-def _create(context: Context, node: statement_tree.CreateRoleNode) -> AnalyzedStatement:
-    password, jwt, settings = _options(context, node.options)
+def _create_role(context: Context, node: statement_tree.CreateRoleNode) -> AnalyzedStatement:
+    password, jwt, settings = _analyze_options(context, node.options)
     if not node.is_user and node.options:
         what = "a password" if password is not None else "JWT properties" if jwt is not None else "session settings"
         raise UnsupportedFeature(f"Creating a ROLE with {what} is not allowed, use CREATE USER instead")
@@ -82,8 +82,8 @@ def _create(context: Context, node: statement_tree.CreateRoleNode) -> AnalyzedSt
     return AnalyzedDirect(plan=RolePlan(command=CreateRole(role), password=password), columns=None, tag="CREATE")
 
 
-def _alter(context: Context, node: statement_tree.AlterRoleNode) -> AnalyzedStatement:
-    password, jwt, settings = _options(context, node.options)
+def _alter_role(context: Context, node: statement_tree.AlterRoleNode) -> AnalyzedStatement:
+    password, jwt, settings = _analyze_options(context, node.options)
     role = context.catalog.state.roles.get(node.name)
     if jwt is not None and (role is None or role.jwt is None or role.jwt.iss != jwt.iss):
         # The node fetches keys from the issuer's address, so users may not choose their own issuer.
@@ -103,7 +103,7 @@ def _alter(context: Context, node: statement_tree.AlterRoleNode) -> AnalyzedStat
     return AnalyzedDirect(plan=RolePlan(command=command, password=password), columns=None, tag="ALTER")
 
 
-def _options(
+def _analyze_options(
     context: Context, options: Sequence[tuple[str, tree.Node]]
 ) -> tuple[Expression | None, JwtIdentity | None, dict[str, SettingValue]]:
     """Split the options of a user into the password, the JWT identity and the session settings."""
@@ -113,11 +113,11 @@ def _options(
     for name, node in options:
         _check_option(name)
         if name == "password":
-            password = cast_to(context, ExpressionAnalyzer(context, Scope(), place="PASSWORD").analyze(node), TEXT)
+            password = cast_to(context, ExpressionAnalyzer(context, Scope(), clause="PASSWORD").analyze(node), TEXT)
         elif name == "jwt":
-            jwt = _jwt(constant(context, node))
+            jwt = _parse_jwt_option(evaluate_constant(context, node))
         else:
-            value = constant(context, node)
+            value = evaluate_constant(context, node)
             settings[name] = value if value is None or isinstance(value, bool | int | float) else str(value)
     return password, jwt, settings
 
@@ -128,7 +128,7 @@ def _check_option(name: str) -> None:
         raise SQLParseError(f"Setting '{name}' is not supported")
 
 
-def _jwt(value: Any) -> JwtIdentity | None:
+def _parse_jwt_option(value: Any) -> JwtIdentity | None:
     if value is None:
         return None
     if not isinstance(value, dict):
@@ -146,7 +146,7 @@ def _jwt(value: Any) -> JwtIdentity | None:
 # --- privileges ------------------------------------------------------------------------------------------------------
 
 
-def _privileges(context: Context, node: statement_tree.PrivilegesNode) -> Command:
+def _analyze_grant_or_revoke(context: Context, node: statement_tree.PrivilegesNode) -> Command:
     grantor, is_revoked = context.session.user, node.verb == "revoke"
     # If a role has the same name as a node permission, the name means the role.
     known = _PERMISSIONS | {
@@ -162,7 +162,7 @@ def _privileges(context: Context, node: statement_tree.PrivilegesNode) -> Comman
     permissions = [known[name] for name in node.names] or [*PERMISSIONS]
     if is_revoked and not node.names and not node.kind:
         permissions += filter(context.catalog.access.may, NODE_PERMISSIONS)
-    objects = [_securable(context, node, name) for name in node.objects] or [Securable()]
+    objects = [_resolve_securable(context, node, name) for name in node.objects] or [Securable()]
     for on in objects:
         for permission in permissions:
             # A user can grant only privileges that the user has.
@@ -174,7 +174,7 @@ def _privileges(context: Context, node: statement_tree.PrivilegesNode) -> Comman
     )
 
 
-def _securable(context: Context, node: statement_tree.PrivilegesNode, name: tuple[str, ...]) -> Securable:
+def _resolve_securable(context: Context, node: statement_tree.PrivilegesNode, name: tuple[str, ...]) -> Securable:
     """Resolve the schema, table or view of a GRANT, DENY or REVOKE. REVOKE also accepts one that no longer exists."""
     if name[0] in OPEN_SCHEMAS:
         raise UnsupportedFeature(f"GRANT/DENY/REVOKE Privileges on {name[0]} is not supported")

@@ -18,50 +18,52 @@ from cratepy.model.catalog_objects import CatalogObject, user_type
 from cratepy.model.expressions import Expression, Literal
 from cratepy.model.names import quoted_name
 from cratepy.model.relations import Item, PartitionColumn
-from cratepy.model.schema import ColumnDefinition, PartDefault, TableDefinition
-from cratepy.model.search import part_path
+from cratepy.model.schema import ColumnDefinition, SubcolumnDefault, TableDefinition
+from cratepy.model.search import subcolumn_path
 from cratepy.model.sql_text import strip_line_comments
 from cratepy.model.subcolumns import split_path
 from cratepy.model.types import BOOLEAN, TYPE_NAMES, DataType
 from cratepy.sql.analyze.context import Context
 from cratepy.sql.analyze.expressions import ExpressionAnalyzer
-from cratepy.sql.analyze.naming import printed
+from cratepy.sql.analyze.naming import format_syntax_node
 from cratepy.sql.analyze.scope import Scope, TableSource
-from cratepy.sql.analyze.sequences import is_numbered
+from cratepy.sql.analyze.sequences import has_sequence_default
 from cratepy.sql.analyze.typing import cast_to
 from cratepy.sql.parse import tree
 from cratepy.sql.parse.parser import parse
 from cratepy.sql.parse.queries import parse_qualified_name
-from cratepy.sql.parse.tokens import cursors
+from cratepy.sql.parse.tokens import tokenize_statements
 
 #: The prefix that turns a stored expression into a statement that can be parsed.
 _SELECT: Final = "SELECT "
 _IDENTIFIER: Final = re.compile(r'[^\W\d][\w@$]*|"(?:[^"]|"")*"')
 
 
-def stored_text(context: Context, text: str) -> str:
+def to_stored_sql(context: Context, text: str) -> str:
     """Return the expression's text as it is stored: with column names quoted, and without line comments."""
     text = strip_line_comments(text)
     pieces: list[str] = []
-    place = 0
-    for position in sorted({name.start - len(_SELECT) for name in column_references(_parsed(text)) if name.start >= 0}):
+    copied_to = 0
+    for position in sorted(
+        {name.start - len(_SELECT) for name in column_references(_parse_expression(text)) if name.start >= 0}
+    ):
         found = _IDENTIFIER.match(text, position)
-        if found is None or position < place:
+        if found is None or position < copied_to:
             continue
-        pieces.append(text[place:position])
+        pieces.append(text[copied_to:position])
         word = found[0]
         pieces.append(word if word[0] == '"' else f'"{word.lower()}"')
-        place = found.end()
-    pieces.append(text[place:])
-    return _with_full_names(context, _without_outer_parentheses("".join(pieces)))
+        copied_to = found.end()
+    pieces.append(text[copied_to:])
+    return _qualify_user_objects(context, _without_outer_parentheses("".join(pieces)))
 
 
-def _with_full_names(context: Context, text: str) -> str:
+def _qualify_user_objects(context: Context, text: str) -> str:
     """Qualify user-defined functions and types with their schemas, so that the SQL is independent of
     the search path.
     """
-    (cursor,) = cursors(text)
-    pieces, place, previous = [], 0, ""
+    (cursor,) = tokenize_statements(text)
+    pieces, copied_to, previous = [], 0, ""
     while cursor.key:
         if not cursor.is_name():
             previous = cursor.key
@@ -74,34 +76,34 @@ def _with_full_names(context: Context, text: str) -> str:
         if cursor.key == "(" and not registry.is_built_in(".".join(parts)):
             found = next(iter(context.catalog.functions(parts)), None)
         if found is not None:
-            pieces += [text[place:start], found.sql_name]
-            place = start + len(cursor.snippet(start, cursor.index))
+            pieces += [text[copied_to:start], found.sql_name]
+            copied_to = start + len(cursor.snippet(start, cursor.index))
         previous = ""
-    return "".join(pieces) + text[place:]
+    return "".join(pieces) + text[copied_to:]
 
 
-def names_in(text: str) -> frozenset[str]:
+def referenced_column_names(text: str) -> frozenset[str]:
     """Return the names of the columns that a stored expression refers to."""
-    return frozenset(name.parts[-1] for name in column_references(_parsed(text)))
+    return frozenset(name.parts[-1] for name in column_references(_parse_expression(text)))
 
 
-def shown_text(text: str) -> str:
+def format_stored_sql(text: str) -> str:
     """Format a stored expression in the style of output column names."""
-    return printed(_parsed(text))
+    return format_syntax_node(_parse_expression(text))
 
 
-def renamed_text(text: str, old: str, new: str) -> str:
+def rename_column_in_sql(text: str, old: str, new: str) -> str:
     """Return a stored expression's SQL with every reference to column ``old`` renamed to ``new``."""
     pieces: list[str] = []
-    place = 0
+    copied_to = 0
     offset = len(_SELECT)
-    named = (name for name in column_references(_parsed(text)) if name.parts[-1] == old)
+    named = (name for name in column_references(_parse_expression(text)) if name.parts[-1] == old)
     for position in sorted({name.start - offset for name in named}):
         found = _IDENTIFIER.match(text, position)
         assert found is not None, f"no name at {position} of {text}"
-        pieces += (text[place:position], quoted_name(new))
-        place = found.end()
-    return "".join((*pieces, text[place:]))
+        pieces += (text[copied_to:position], quoted_name(new))
+        copied_to = found.end()
+    return "".join((*pieces, text[copied_to:]))
 
 
 def column_references(node: Any) -> list[tree.Name]:
@@ -128,7 +130,7 @@ def _without_outer_parentheses(text: str) -> str:
 
 def _closes_last(text: str) -> bool:
     """Return True if the first parenthesis is closed by the last character, ignoring those in names and comments."""
-    (cursor,) = cursors(text)
+    (cursor,) = tokenize_statements(text)
     depth = 0
     while depth := depth + (cursor.key == "(") - (cursor.key == ")"):
         cursor.advance()
@@ -136,7 +138,7 @@ def _closes_last(text: str) -> bool:
 
 
 @functools.lru_cache(maxsize=4096)
-def _parsed(text: str) -> tree.Node:
+def _parse_expression(text: str) -> tree.Node:
     (statement,) = parse(_SELECT + text)
     query = statement.tree
     assert isinstance(query, tree.Query)
@@ -149,7 +151,7 @@ def _analyze_stored(a: ExpressionAnalyzer, text: str) -> Expression:
     catalog = a.context.catalog
     catalog.is_in_stored_expression = True
     try:
-        return a.analyze(_parsed(text))
+        return a.analyze(_parse_expression(text))
     finally:
         catalog.is_in_stored_expression = False
 
@@ -167,18 +169,18 @@ def table_scope(context: Context, definition: TableDefinition, alias: str | None
 
 
 def default_expression(context: Context, text: str, target: DataType) -> Expression:
-    a = ExpressionAnalyzer(context, Scope(), place="DEFAULT")
+    a = ExpressionAnalyzer(context, Scope(), clause="DEFAULT")
     return cast_to(context, _analyze_stored(a, text), target)
 
 
-def defaults(context: Context, definition: TableDefinition, targets: tuple[str, ...]) -> tuple[Item, ...]:
+def analyze_defaults(context: Context, definition: TableDefinition, targets: tuple[str, ...]) -> tuple[Item, ...]:
     """Return the default expressions of the columns that are not in ``targets``, and of all sub-columns (by path)."""
     of_columns = tuple(
         Item(column.oid, column.name, value)
         for column in definition.columns
         if column.name not in targets and (value := column_default(context, definition, column)) is not None
     )
-    return (*of_columns, *(_part_default(context, definition, part) for part in definition.part_defaults))
+    return (*of_columns, *(_analyze_subcolumn_default(context, definition, part) for part in definition.part_defaults))
 
 
 def column_default(context: Context, definition: TableDefinition, column: ColumnDefinition) -> Expression | None:
@@ -186,7 +188,7 @@ def column_default(context: Context, definition: TableDefinition, column: Column
 
     An object whose sub-columns have defaults gets ``{}``, so that those defaults apply.
     """
-    if is_numbered(column):
+    if has_sequence_default(column):
         return None
     if column.default_sql is not None:
         return default_expression(context, column.default_sql, column.type)
@@ -195,7 +197,7 @@ def column_default(context: Context, definition: TableDefinition, column: Column
     return None
 
 
-def _part_default(context: Context, definition: TableDefinition, part: PartDefault) -> Item:
+def _analyze_subcolumn_default(context: Context, definition: TableDefinition, part: SubcolumnDefault) -> Item:
     base, keys = split_path(part.path)
     column = definition.column(base)
     kind = None if column is None else column.type
@@ -205,13 +207,13 @@ def _part_default(context: Context, definition: TableDefinition, part: PartDefau
     return Item(context.next_id(), part.path, default_expression(context, part.sql, kind))
 
 
-def generated(context: Context, definition: TableDefinition) -> tuple[Item, ...]:
+def analyze_generated(context: Context, definition: TableDefinition) -> tuple[Item, ...]:
     """Return the expressions of the table's generated columns. They refer to other columns by oid."""
     items: list[Item] = []
     scope, _ = table_scope(context, definition)
     for column in definition.columns:
         if column.generated_sql is not None:
-            a = ExpressionAnalyzer(context, scope, place="a generated column")
+            a = ExpressionAnalyzer(context, scope, clause="a generated column")
             expression = cast_to(context, _analyze_stored(a, column.generated_sql), column.type)
             items.append(Item(column.oid, column.name, expression))
     return tuple(items)
@@ -221,14 +223,14 @@ def partition_columns(context: Context, definition: TableDefinition) -> tuple[Pa
     """Return the PARTITIONED BY columns, with the expressions of those that are generated."""
     if not definition.partitioned_by:
         return ()
-    expressions = {item.name: item.expression for item in generated(context, definition)}
+    expressions = {item.name: item.expression for item in analyze_generated(context, definition)}
     return tuple(
         PartitionColumn(part.source, part.type, expressions.get(part.name))
         for part in partitions.partition_columns(definition)
     )
 
 
-def checks(context: Context, definition: TableDefinition) -> tuple[Item, ...]:
+def analyze_checks(context: Context, definition: TableDefinition) -> tuple[Item, ...]:
     """Return the conditions of the table's CHECK constraints and NOT NULL sub-columns. They refer to columns by oid.
 
     Each item is named after its constraint, or after the sub-column's path.
@@ -236,12 +238,16 @@ def checks(context: Context, definition: TableDefinition) -> tuple[Item, ...]:
     items: list[Item] = []
     scope, _ = table_scope(context, definition)
     for check in definition.checks:
-        a = ExpressionAnalyzer(context, scope, place="CHECK")
+        a = ExpressionAnalyzer(context, scope, clause="CHECK")
         items.append(Item(context.next_id(), check.name, cast_to(context, _analyze_stored(a, check.sql), BOOLEAN)))
     for path in definition.required_parts:
         base, keys = split_path(path)
-        a = ExpressionAnalyzer(context, scope, place="CHECK")
+        a = ExpressionAnalyzer(context, scope, clause="CHECK")
         items.append(
-            Item(context.next_id(), path, a.analyze(_parsed(f"{part_path(quoted_name(base), *keys)} IS NOT NULL")))
+            Item(
+                context.next_id(),
+                path,
+                a.analyze(_parse_expression(f"{subcolumn_path(quoted_name(base), *keys)} IS NOT NULL")),
+            )
         )
     return tuple(items)

@@ -35,7 +35,7 @@ from cratepy.sql.analyze.context import Context
 from cratepy.sql.analyze.materialization import WithReaders
 from cratepy.sql.analyze.suggestions import unknown_column
 from cratepy.sql.parse import tree
-from cratepy.sql.plan.walk import map_parts
+from cratepy.sql.plan.walk import map_child_expressions
 
 
 @dataclass(slots=True)
@@ -94,10 +94,10 @@ class TableSource:
         name = real
         found = self.used.get(name)
         if found is None:
-            found = self._use(name, *self._types[name])
+            found = self._add_scan_column(name, *self._types[name])
         return [Column(found.id, found.name, found.type)]
 
-    def _use(self, name: str, data_type: DataType, oid: int) -> ScanColumn:
+    def _add_scan_column(self, name: str, data_type: DataType, oid: int) -> ScanColumn:
         """Assign an id to a column and add it to the columns that the scan reads."""
         is_user = isinstance(self.definition, TableDefinition)
         column_id = oid if self.by_oid else self.context.next_id()
@@ -228,7 +228,7 @@ class Scope:
             found = scope._find(parts)
             if found is not None:
                 return found if depth == 0 else as_outer(found)
-            searched += [source for source in scope.sources if len(parts) == 1 or is_called(source, parts[:-1])]
+            searched += [source for source in scope.sources if len(parts) == 1 or matches_qualifier(source, parts[:-1])]
             scope = scope.parent
             depth += 1
         if len(parts) > 1 and not searched:
@@ -250,7 +250,7 @@ class Scope:
                 return self.merged[name]
             candidates = self.sources
         else:
-            candidates = [source for source in self.sources if is_called(source, parts[:-1])]
+            candidates = [source for source in self.sources if matches_qualifier(source, parts[:-1])]
         found = [column for source in candidates for column in source.find(name)]
         if not found:
             found = [column for source in candidates for column in source.find_system(name)]
@@ -258,9 +258,9 @@ class Scope:
             raise AmbiguousColumn(f'Column "{name}" is ambiguous')
         return found[0] if found else None
 
-    def column_of_document(self, qualifier: tuple[str, ...], name: str) -> Expression | None:
+    def resolve_doc_subscript(self, qualifier: tuple[str, ...], name: str) -> Expression | None:
         """Return the column that ``_doc['name']`` refers to, or None unless exactly one user table is in question."""
-        candidates = [source for source in self.sources if not qualifier or is_called(source, qualifier)]
+        candidates = [source for source in self.sources if not qualifier or matches_qualifier(source, qualifier)]
         if len(candidates) != 1 or candidates[0].find("_doc"):
             return None
         source = candidates[0]
@@ -269,20 +269,20 @@ class Scope:
         found = source.find(name)
         return found[0] if len(found) == 1 else None
 
-    def qualified(self, parts: tuple[str, ...]) -> str:
+    def qualify_name(self, parts: tuple[str, ...]) -> str:
         """Return a column's name for error messages: qualified by its relation, and by the schema unless that is
         aliased.
         """
         scope: Scope | None = self
         while scope is not None:
             for source in scope.sources:
-                if (len(parts) == 1 or is_called(source, parts[:-1])) and source.find(parts[-1]):
+                if (len(parts) == 1 or matches_qualifier(source, parts[:-1])) and source.find(parts[-1]):
                     shown = (source.schema, source.alias, parts[-1])
                     return ".".join(part for part in shown if part is not None)
             scope = scope.parent
         return parts[-1]
 
-    def star(self, qualifier: tuple[str, ...]) -> list[tuple[str, Expression]]:
+    def expand_star(self, qualifier: tuple[str, ...]) -> list[tuple[str, Expression]]:
         """Expand ``*`` or ``t.*`` to (name, column) pairs."""
         if not qualifier:
             expanded = list(self.merged.items())
@@ -292,10 +292,10 @@ class Scope:
                         expanded.append((name, column))
             return expanded
         for source in self.sources:
-            if is_called(source, qualifier):
+            if matches_qualifier(source, qualifier):
                 return _all_columns(source)
         if self.parent is not None:
-            return [(name, as_outer(column)) for name, column in self.parent.star(qualifier)]
+            return [(name, as_outer(column)) for name, column in self.parent.expand_star(qualifier)]
         raise SQLParseError(f'The relation "{".".join(qualifier)}" is not in the FROM clause.')
 
 
@@ -313,7 +313,7 @@ def with_match(scan: Scan, match: TextMatch, column_id: int) -> tuple[Scan, Colu
     return new, Column(column.id, column.name, column.type)
 
 
-def is_called(source: Source, qualifier: tuple[str, ...]) -> bool:
+def matches_qualifier(source: Source, qualifier: tuple[str, ...]) -> bool:
     """Return True if a qualifier such as ``t`` or ``schema.t`` refers to this FROM item."""
     if source.alias != qualifier[-1]:
         return False
@@ -326,4 +326,4 @@ def as_outer(expression: Expression) -> Expression:
     """Rewrite the columns of an expression as OuterColumns, which is how a subquery refers to an enclosing scope."""
     if isinstance(expression, Column):
         return OuterColumn(expression.id, expression.name, expression.type)
-    return map_parts(expression, as_outer)
+    return map_child_expressions(expression, as_outer)

@@ -45,17 +45,17 @@ from cratepy.model.types import BOOLEAN
 from cratepy.records import dataclass
 from cratepy.sql.analyze.context import Context
 from cratepy.sql.analyze.expressions import ExpressionAnalyzer, PendingApply
-from cratepy.sql.analyze.naming import output_name, printed
-from cratepy.sql.analyze.queries import UNORDERED_KINDS, Result, ordinal, sort_key
+from cratepy.sql.analyze.naming import format_syntax_node, output_name
+from cratepy.sql.analyze.queries import UNORDERED_KINDS, QueryRelation, ordinal, sort_key
 from cratepy.sql.analyze.scope import Scope, TableSource, WithBinding
 from cratepy.sql.analyze.tables import FromClause, analyze_from, with_applies
 from cratepy.sql.analyze.time_comparisons import note_milliseconds
-from cratepy.sql.analyze.typing import settled
-from cratepy.sql.analyze.walk import column_ids, key_of, nodes, outer_ids
+from cratepy.sql.analyze.typing import default_to_any_json
+from cratepy.sql.analyze.walk import column_ids, expression_key, nodes, outer_ids
 from cratepy.sql.parse import tree
-from cratepy.sql.plan.walk import map_parts
+from cratepy.sql.plan.walk import map_child_expressions
 
-_EVERYTHING = frozenset({"aggregate", "window", "set"})
+_ALL_FUNCTION_KINDS = frozenset({"aggregate", "window", "set"})
 
 
 @dataclass(slots=True)
@@ -94,33 +94,33 @@ def analyze_select(
     *,
     parent: Scope | None,
     with_names: dict[str, WithBinding],
-) -> Result:
+) -> QueryRelation:
     """Analyze one SELECT into a relation whose output columns are its select list."""
     spend(100)
     source = analyze_from(context, select.tables, parent=parent, with_names=with_names)
-    windows = _windows(select)
-    where = _where(context, source.scope, select)
+    windows = _named_windows(select)
+    where = _analyze_where(context, source.scope, select)
     clauses = Clauses(context, source)
-    _select_list(clauses, select, windows)
-    _group_by(clauses, select)
-    _having(clauses, select, windows)
-    _order_by(clauses, order_by, windows)
+    _analyze_select_list(clauses, select, windows)
+    _analyze_group_by(clauses, select)
+    _analyze_having(clauses, select, windows)
+    _analyze_order_by(clauses, order_by, windows)
     if select.qualify is not None:
-        _qualify(clauses, select.qualify, windows)
+        _analyze_qualify(clauses, select.qualify, windows)
     if select.distinct_on:
-        _distinct_on(clauses, select.distinct_on, windows)
+        _analyze_distinct_on(clauses, select.distinct_on, windows)
     # All expressions are analyzed now, so the scans know which columns to read.
     relation = source.relation()
     if where is not None:
         relation = Filter(with_applies(relation, where[1]), where[0])
     if clauses.is_grouped:
-        relation = _aggregated(clauses, relation)
+        relation = _add_aggregation(clauses, relation)
     elif clauses.having is not None:
         relation = Filter(relation, clauses.having)
-    return _projected(clauses, relation, is_distinct=select.is_distinct)
+    return _add_projection(clauses, relation, is_distinct=select.is_distinct)
 
 
-def _windows(select: tree.Select) -> dict[str, tree.WindowDef]:
+def _named_windows(select: tree.Select) -> dict[str, tree.WindowDef]:
     windows: dict[str, tree.WindowDef] = {}
     for name, window in select.windows:
         if name in windows:
@@ -129,27 +129,27 @@ def _windows(select: tree.Select) -> dict[str, tree.WindowDef]:
     return windows
 
 
-def _where(context: Context, scope: Scope, select: tree.Select) -> tuple[Expression, list[PendingApply]] | None:
+def _analyze_where(context: Context, scope: Scope, select: tree.Select) -> tuple[Expression, list[PendingApply]] | None:
     """Return the analyzed WHERE condition with its pending subqueries, or None if there is no WHERE."""
     if select.where is None:
         return None
-    a = ExpressionAnalyzer(context, scope, place="WHERE")
-    return a.condition(select.where), a.applies
+    a = ExpressionAnalyzer(context, scope, clause="WHERE")
+    return a.analyze_condition(select.where), a.applies
 
 
-def _select_list(clauses: Clauses, select: tree.Select, windows: dict[str, tree.WindowDef]) -> None:
+def _analyze_select_list(clauses: Clauses, select: tree.Select, windows: dict[str, tree.WindowDef]) -> None:
     a = ExpressionAnalyzer(
-        clauses.context, clauses.source.scope, place="the select list", allows=_EVERYTHING, windows=windows
+        clauses.context, clauses.source.scope, clause="the select list", allows=_ALL_FUNCTION_KINDS, windows=windows
     )
     for item in select.items:
         if isinstance(item.expression, tree.Star):
             if not select.tables and not item.expression.qualifier:
                 raise SQLParseError('"SELECT *" requires a FROM clause')
-            for name, column in clauses.source.scope.star(item.expression.qualifier):
+            for name, column in clauses.source.scope.expand_star(item.expression.qualifier):
                 spend(4)
                 clauses.outputs.append(Output(name, column, None))
             continue
-        expression = settled(a.analyze(item.expression))
+        expression = default_to_any_json(a.analyze(item.expression))
         name = item.alias if item.alias is not None else output_name(item.expression)
         clauses.outputs.append(Output(name, expression, item.expression, item.alias))
     _collect(clauses, a)
@@ -166,7 +166,7 @@ def _collect(clauses: Clauses, a: ExpressionAnalyzer) -> None:
 # --- GROUP BY, HAVING, ORDER BY --------------------------------------------------------------------------------------
 
 
-def _group_by(clauses: Clauses, select: tree.Select) -> None:
+def _analyze_group_by(clauses: Clauses, select: tree.Select) -> None:
     if select.groups_all:
         for output in clauses.outputs:
             if not any(isinstance(node, Aggregate | Window) for node in nodes(output.expression)):
@@ -174,7 +174,7 @@ def _group_by(clauses: Clauses, select: tree.Select) -> None:
         clauses.is_grouped = True
     for node in select.group_by:
         clauses.is_grouped = True
-        expression, name = _group_key(clauses, node)
+        expression, name = _resolve_group_key(clauses, node)
         _add_group_key(clauses, expression, name)
     clauses.is_grouped = clauses.is_grouped or clauses.has_aggregate
 
@@ -190,7 +190,7 @@ def _add_group_key(clauses: Clauses, expression: Expression, name: str) -> None:
     clauses.group_keys.append((expression, name))
 
 
-def _group_key(clauses: Clauses, node: tree.Node) -> tuple[Expression, str]:
+def _resolve_group_key(clauses: Clauses, node: tree.Node) -> tuple[Expression, str]:
     """Resolve a GROUP BY item to its expression and name.
 
     An integer is a position in the select list. A name is an input column, or else an alias.
@@ -201,11 +201,11 @@ def _group_key(clauses: Clauses, node: tree.Node) -> tuple[Expression, str]:
             raise SQLParseError(f"GROUP BY position {position} is not in select list")
         output = clauses.outputs[position - 1]
         return output.expression, output.name
-    a = ExpressionAnalyzer(clauses.context, clauses.source.scope, place="GROUP BY")
+    a = ExpressionAnalyzer(clauses.context, clauses.source.scope, clause="GROUP BY")
     try:
-        expression = settled(a.analyze(node))
+        expression = default_to_any_json(a.analyze(node))
     except ColumnUnknown:
-        alias = _alias(clauses, node)
+        alias = _find_alias(clauses, node)
         if alias is None:
             raise
         return alias.expression, alias.name
@@ -213,7 +213,7 @@ def _group_key(clauses: Clauses, node: tree.Node) -> tuple[Expression, str]:
     return expression, output_name(node)
 
 
-def _alias(clauses: Clauses, node: tree.Node) -> Output | None:
+def _find_alias(clauses: Clauses, node: tree.Node) -> Output | None:
     """Return the select list item whose alias the node names, or None."""
     if isinstance(node, tree.Name) and len(node.parts) == 1:
         for output in clauses.outputs:
@@ -222,20 +222,22 @@ def _alias(clauses: Clauses, node: tree.Node) -> Output | None:
     return None
 
 
-def _having(clauses: Clauses, select: tree.Select, windows: dict[str, tree.WindowDef]) -> None:
+def _analyze_having(clauses: Clauses, select: tree.Select, windows: dict[str, tree.WindowDef]) -> None:
     if select.having is None:
         return
     a = ExpressionAnalyzer(
-        clauses.context, clauses.source.scope, place="HAVING", allows=frozenset({"aggregate"}), windows=windows
+        clauses.context, clauses.source.scope, clause="HAVING", allows=frozenset({"aggregate"}), windows=windows
     )
-    clauses.having = a.condition(select.having)
+    clauses.having = a.analyze_condition(select.having)
     _collect(clauses, a)
     clauses.is_grouped = clauses.is_grouped or a.has_aggregate
     if not clauses.is_grouped:
         raise SQLParseError("HAVING clause can only be used in GROUP BY or global aggregate queries")
 
 
-def _order_by(clauses: Clauses, order_by: tuple[tree.SortItem, ...], windows: dict[str, tree.WindowDef]) -> None:
+def _analyze_order_by(
+    clauses: Clauses, order_by: tuple[tree.SortItem, ...], windows: dict[str, tree.WindowDef]
+) -> None:
     for item in order_by:
         position = ordinal(item.expression)
         if position is not None:
@@ -248,44 +250,46 @@ def _order_by(clauses: Clauses, order_by: tuple[tree.SortItem, ...], windows: di
             clauses.sort.append((output.expression, item))
             continue
         a = ExpressionAnalyzer(
-            clauses.context, clauses.source.scope, place="ORDER BY", allows=_EVERYTHING, windows=windows
+            clauses.context, clauses.source.scope, clause="ORDER BY", allows=_ALL_FUNCTION_KINDS, windows=windows
         )
-        clauses.sort.append((settled(a.analyze(item.expression)), item))
+        clauses.sort.append((default_to_any_json(a.analyze(item.expression)), item))
         _collect(clauses, a)
         if a.has_aggregate:
             clauses.is_grouped = True
 
 
-def _qualify(clauses: Clauses, condition: tree.Node, windows: dict[str, tree.WindowDef]) -> None:
+def _analyze_qualify(clauses: Clauses, condition: tree.Node, windows: dict[str, tree.WindowDef]) -> None:
     """Analyze a QUALIFY condition. A name in it is a column of FROM, or else an alias from the select list."""
     scope = clauses.source.scope
     given = {name for source in scope.sources for name in source.names()}
     aliases = {out.alias: out.expression for out in clauses.outputs if out.alias and out.alias not in given}
     scope = replace(scope, merged=aliases | scope.merged)
-    a = ExpressionAnalyzer(clauses.context, scope, place="QUALIFY", allows=_EVERYTHING - {"set"}, windows=windows)
-    clauses.qualify = a.condition(condition)
+    a = ExpressionAnalyzer(
+        clauses.context, scope, clause="QUALIFY", allows=_ALL_FUNCTION_KINDS - {"set"}, windows=windows
+    )
+    clauses.qualify = a.analyze_condition(condition)
     _collect(clauses, a)
     clauses.is_grouped = clauses.is_grouped or a.has_aggregate
     if not clauses.has_window:
         raise SQLParseError("QUALIFY needs a window function in its condition or in the select list")
 
 
-def _distinct_on(clauses: Clauses, written: tuple[tree.Node, ...], windows: dict[str, tree.WindowDef]) -> None:
+def _analyze_distinct_on(clauses: Clauses, written: tuple[tree.Node, ...], windows: dict[str, tree.WindowDef]) -> None:
     """Analyze DISTINCT ON as a ``row_number()`` filter that keeps the first row of each group.
 
     Its expressions are resolved like those of ORDER BY.
     """
     order, clauses.sort = clauses.sort, []
-    _order_by(clauses, tuple(map(tree.SortItem, written)), windows)
+    _analyze_order_by(clauses, tuple(map(tree.SortItem, written)), windows)
     groups, clauses.sort = tuple(expression for expression, _ in clauses.sort), order
-    wanted = set(map(key_of, groups))
-    if not wanted.issuperset(key_of(expression) for expression, _ in order[: len(wanted)]):
+    wanted = set(map(expression_key, groups))
+    if not wanted.issuperset(expression_key(expression) for expression, _ in order[: len(wanted)]):
         raise SQLParseError("SELECT DISTINCT ON expressions must match initial ORDER BY expressions")
     keys = tuple(sort_key(expression, item) for expression, item in order)
     used = (*groups, *(key.expression for key in keys))
     if clauses.qualify is not None or clauses.sets or any(isinstance(n, Window) for e in used for n in nodes(e)):
         raise UnsupportedFeature("DISTINCT ON needs a subquery to follow QUALIFY, window functions or table functions")
-    clauses.qualify = is_first(row_number(groups, keys))
+    clauses.qualify = equals_one(row_number(groups, keys))
     clauses.has_window = True
 
 
@@ -295,19 +299,19 @@ def row_number(groups: tuple[Expression, ...], order: tuple[SortKey, ...] = ()) 
     return Window("row_number", (), result, partition_by=groups, order_by=order)
 
 
-def is_first(number: Expression) -> Expression:
+def equals_one(number: Expression) -> Expression:
     """Build the condition ``number = 1``."""
     return Call("op_=", (number, Literal(1, number.type)), BOOLEAN)
 
 
 def _named_output(clauses: Clauses, node: tree.Node) -> Output | None:
     """Return the output column that an ORDER BY name refers to, or None. Aliases take precedence over input columns."""
-    alias = _alias(clauses, node)
+    alias = _find_alias(clauses, node)
     if alias is not None:
         return alias
     if isinstance(node, tree.Name) and len(node.parts) == 1:
         found = [output for output in clauses.outputs if output.name == node.parts[0] and output.alias is None]
-        if found and all(key_of(output.expression) == key_of(found[0].expression) for output in found):
+        if found and all(expression_key(output.expression) == expression_key(found[0].expression) for output in found):
             return found[0]
     return None
 
@@ -315,12 +319,12 @@ def _named_output(clauses: Clauses, node: tree.Node) -> Output | None:
 # --- aggregation -----------------------------------------------------------------------------------------------------
 
 
-def _aggregated(clauses: Clauses, relation: Relation) -> Relation:
+def _add_aggregation(clauses: Clauses, relation: Relation) -> Relation:
     """Add the Aggregation and HAVING to the relation, and rewrite all later expressions to read its columns."""
     keys: list[Item] = []
     key_columns: dict[bytes, Column] = {}
     for expression, name in clauses.group_keys:
-        encoded = key_of(expression)
+        encoded = expression_key(expression)
         if encoded in key_columns:
             continue
         key_id = expression.id if isinstance(expression, Column) else clauses.context.next_id()
@@ -329,7 +333,7 @@ def _aggregated(clauses: Clauses, relation: Relation) -> Relation:
     aggregates: list[Item] = []
     aggregate_columns: dict[bytes, Column] = {}
     late_ids = {apply.id for apply in clauses.applies} | {item.id for item in clauses.sets}
-    plain_keys = {e.id: key_columns[key_of(e)] for e, _ in clauses.group_keys if isinstance(e, Column)}
+    plain_keys = {e.id: key_columns[expression_key(e)] for e, _ in clauses.group_keys if isinstance(e, Column)}
     dependent = _dependent_columns(clauses, set(plain_keys))
 
     def keep(column: Column) -> None:
@@ -344,11 +348,11 @@ def _aggregated(clauses: Clauses, relation: Relation) -> Relation:
             # The type may differ here: a varchar(3) is read as text where it is compared.
             return msgspec.structs.replace(plain_keys[expression.id], type=expression.type)
         if not isinstance(expression, Aggregate | Window):
-            key = key_columns.get(key_of(expression))
+            key = key_columns.get(expression_key(expression))
             if key is not None:
                 return key
         if isinstance(expression, Aggregate):
-            encoded = key_of(expression)
+            encoded = expression_key(expression)
             column = aggregate_columns.get(encoded)
             if column is None:
                 column = Column(clauses.context.next_id(), _aggregate_name(expression), expression.type)
@@ -357,8 +361,8 @@ def _aggregated(clauses: Clauses, relation: Relation) -> Relation:
                 aggregates.append(Item(column.id, column.name, expression))
             return column
         if isinstance(expression, Column) and expression.id not in late_ids:
-            raise _ungrouped(expression.name)
-        return map_parts(expression, replaced)
+            raise _ungrouped_column_error(expression.name)
+        return map_child_expressions(expression, replaced)
 
     for output in clauses.outputs:
         output.expression = replaced(output.expression)
@@ -381,12 +385,12 @@ def _aggregated(clauses: Clauses, relation: Relation) -> Relation:
     clauses.applies = [replace(apply, operand=operands[apply.id]) for apply in late]
     result: Relation = Aggregation(with_applies(relation, early), tuple(keys), tuple(aggregates))
     if clauses.having is not None:
-        inside, clauses.applies = _apart(clauses.applies, column_ids(clauses.having))
+        inside, clauses.applies = _partition_applies(clauses.applies, column_ids(clauses.having))
         result = Filter(with_applies(result, inside), clauses.having)
     return result
 
 
-def _ungrouped(name: str) -> GroupingError:
+def _ungrouped_column_error(name: str) -> GroupingError:
     return GroupingError(
         f"'{name}' must appear in the GROUP BY clause or be used in an aggregation function. "
         "Perhaps you grouped by an alias that clashes with a column in the relations"
@@ -412,7 +416,7 @@ def _check_outer_columns(relation: Relation, late: list[PendingApply], key_ids: 
     for apply in late:
         for column_id in sorted(outer_ids(apply.right)):
             if column_id in hidden:
-                raise _ungrouped(hidden[column_id])
+                raise _ungrouped_column_error(hidden[column_id])
 
 
 def _aggregate_name(aggregate: Aggregate) -> str:
@@ -423,10 +427,12 @@ def _split_applies(
     clauses: Clauses, keys: list[Item], aggregates: list[Item]
 ) -> tuple[list[PendingApply], list[PendingApply]]:
     """Split the subqueries into those below the Aggregation (used by group keys or aggregates) and those above it."""
-    return _apart(clauses.applies, {i for item in (*keys, *aggregates) for i in column_ids(item.expression)})
+    return _partition_applies(
+        clauses.applies, {i for item in (*keys, *aggregates) for i in column_ids(item.expression)}
+    )
 
 
-def _apart(applies: list[PendingApply], ids: set[int]) -> tuple[list[PendingApply], list[PendingApply]]:
+def _partition_applies(applies: list[PendingApply], ids: set[int]) -> tuple[list[PendingApply], list[PendingApply]]:
     """Split the subqueries into those needed to compute the columns ``ids``, and the rest.
 
     The first group includes subqueries that the operands of its members use. The order is kept: dependencies come
@@ -442,10 +448,10 @@ def _apart(applies: list[PendingApply], ids: set[int]) -> tuple[list[PendingAppl
 # --- window functions, set-returning functions, projection ------------------------------------------------------------
 
 
-def _projected(clauses: Clauses, relation: Relation, *, is_distinct: bool) -> Result:
+def _add_projection(clauses: Clauses, relation: Relation, *, is_distinct: bool) -> QueryRelation:
     """Add the remaining operators: windows, set-returning functions, QUALIFY, projection, DISTINCT and sorting."""
-    relation = _with_windows(clauses, relation) if clauses.has_window else with_applies(relation, clauses.applies)
-    relation = _with_sets(clauses, relation)
+    relation = _add_windows(clauses, relation) if clauses.has_window else with_applies(relation, clauses.applies)
+    relation = _add_project_sets(clauses, relation)
     if clauses.qualify is not None:
         relation = Filter(relation, clauses.qualify)
     context = clauses.context
@@ -458,14 +464,14 @@ def _projected(clauses: Clauses, relation: Relation, *, is_distinct: bool) -> Re
         taken.add(item_id)
         items.append(Item(item_id, output.name, expression))
         note_milliseconds(context, item_id, expression)
-        by_key.setdefault(key_of(expression), Column(item_id, output.name, expression.type))
+        by_key.setdefault(expression_key(expression), Column(item_id, output.name, expression.type))
     columns = tuple(OutputColumn(item.id, item.name, item.expression.type) for item in items)
     if is_distinct:
-        return _distinct(clauses, relation, items, columns, by_key)
+        return _add_distinct(clauses, relation, items, columns, by_key)
     keys: list[SortKey] = []
     hidden: list[Item] = []
     for expression, written in clauses.sort:
-        column = by_key.get(key_of(expression))
+        column = by_key.get(expression_key(expression))
         if column is None:
             hidden_id = (
                 expression.id if isinstance(expression, Column) and expression.id not in taken else context.next_id()
@@ -473,23 +479,23 @@ def _projected(clauses: Clauses, relation: Relation, *, is_distinct: bool) -> Re
             taken.add(hidden_id)
             column = Column(hidden_id, output_name(written.expression), expression.type)
             hidden.append(Item(hidden_id, column.name, expression))
-            by_key[key_of(expression)] = column
+            by_key[expression_key(expression)] = column
         keys.append(sort_key(column, written))
     result: Relation = Project(relation, (*items, *hidden))
     if keys:
         result = Sort(result, tuple(keys))
     if hidden:
         result = Project(result, tuple(Item(c.id, c.name, Column(c.id, c.name, c.type)) for c in columns))
-    return Result(result, columns)
+    return QueryRelation(result, columns)
 
 
-def _distinct(
+def _add_distinct(
     clauses: Clauses,
     relation: Relation,
     items: list[Item],
     columns: tuple[OutputColumn, ...],
     by_key: dict[bytes, Column],
-) -> Result:
+) -> QueryRelation:
     """Plan SELECT DISTINCT as an Aggregation by the whole select list. ORDER BY can only use items of that list."""
     result: Relation = Project(relation, tuple(items))
     passed = tuple(Item(c.id, c.name, Column(c.id, c.name, c.type)) for c in columns)
@@ -499,16 +505,16 @@ def _distinct(
     result = Aggregation(result, passed, ())
     keys: list[SortKey] = []
     for expression, written in clauses.sort:
-        found = by_key.get(key_of(expression))
+        found = by_key.get(expression_key(expression))
         if found is None:
             raise SQLParseError(
-                f"ORDER BY '{printed(written.expression)}' must appear in the select list of SELECT DISTINCT"
+                f"ORDER BY '{format_syntax_node(written.expression)}' must appear in the select list of SELECT DISTINCT"
             )
         keys.append(sort_key(found, written))
-    return Result(Sort(result, tuple(keys)) if keys else result, columns)
+    return QueryRelation(Sort(result, tuple(keys)) if keys else result, columns)
 
 
-def _with_windows(clauses: Clauses, relation: Relation) -> Relation:
+def _add_windows(clauses: Clauses, relation: Relation) -> Relation:
     """Add the WindowCalculation and the pending subqueries to the relation.
 
     Subqueries go below the window functions, which may use them, except for those that are compared with a window
@@ -519,7 +525,7 @@ def _with_windows(clauses: Clauses, relation: Relation) -> Relation:
 
     def replaced(expression: Expression) -> Expression:
         if isinstance(expression, Window):
-            encoded = key_of(expression)
+            encoded = expression_key(expression)
             column = known.get(encoded)
             if column is None:
                 column = Column(clauses.context.next_id(), expression.function, expression.type)
@@ -527,7 +533,7 @@ def _with_windows(clauses: Clauses, relation: Relation) -> Relation:
                 note_milliseconds(clauses.context, column.id, expression)
                 windows.append(Item(column.id, column.name, expression))
             return column
-        return map_parts(expression, replaced)
+        return map_child_expressions(expression, replaced)
 
     for output in clauses.outputs:
         output.expression = replaced(output.expression)
@@ -548,7 +554,7 @@ def _with_windows(clauses: Clauses, relation: Relation) -> Relation:
     return with_applies(WindowCalculation(relation, tuple(windows)) if windows else relation, late)
 
 
-def _with_sets(clauses: Clauses, relation: Relation) -> Relation:
+def _add_project_sets(clauses: Clauses, relation: Relation) -> Relation:
     """Add ProjectSet operators for the set-returning calls. A call that uses another's result goes above it."""
     waiting = list(clauses.sets)
     while waiting:

@@ -14,7 +14,7 @@ from cratepy.errors import (
     SQLParseError,
     UnsupportedFeature,
 )
-from cratepy.functions.catalog import name_parts
+from cratepy.functions.catalog import split_qualified_name
 from cratepy.functions.values import INTEGER_RANGES
 from cratepy.model.commands import CreateSequence, DropSequences, SetCounter
 from cratepy.model.names import check_relation_name, quoted_name
@@ -25,13 +25,13 @@ from cratepy.model.sequences import SequenceDefinition, own_sequence, own_sequen
 from cratepy.model.temporary import is_temporary
 from cratepy.model.types import BIGINT, DataType
 from cratepy.sql.analyze.context import Context
-from cratepy.sql.analyze.typing import data_type
+from cratepy.sql.analyze.typing import resolve_type_name
 from cratepy.sql.parse import statement_tree, tree
 
-Numbered = dict[str, SequenceDefinition]
+SequencesByColumn = dict[str, SequenceDefinition]
 
 
-def _options(written: statement_tree.SequenceClauses, kind: DataType) -> SequenceOptions:
+def _build_options(written: statement_tree.SequenceClauses, kind: DataType) -> SequenceOptions:
     """Validate the clauses of a sequence, and return its options with the defaults filled in."""
     if not kind.is_integer:
         raise BadRequest(f"The type of a sequence must be an integer type, not {kind.name}")
@@ -54,19 +54,19 @@ def identity_of(written: statement_tree.ColumnDef, kind: DataType) -> Identity |
         return None
     if written.default is not None or written.generated is not None:
         raise SQLParseError(f'Column "{written.name}" has a sequence, so it cannot have a default or be generated')
-    return Identity(written.identity, _options(written.sequence, kind))
+    return Identity(written.identity, _build_options(written.sequence, kind))
 
 
-def _sequence(context: Context, name: tuple[str, ...], permission: Permission) -> SequenceDefinition:
+def _resolve_sequence(context: Context, name: tuple[str, ...], permission: Permission) -> SequenceDefinition:
     """Return the sequence with this name, after checking that the user has the permission on it."""
     found = context.catalog.sequence(name)
     if found is None:
         raise RelationUnknown(f"Sequence '{'.'.join(name)}' unknown")
-    context.catalog.access.require(permission, *found.guarded_as)
+    context.catalog.access.require(permission, *found.privilege_target)
     return found
 
 
-def create_or_restart(context: Context, node: statement_tree.SequenceNode) -> Plan:
+def analyze_sequence_ddl(context: Context, node: statement_tree.SequenceNode) -> Plan:
     """Return the plan for CREATE SEQUENCE or ALTER SEQUENCE … RESTART."""
     clauses = node.clauses
     if node.action == "create":
@@ -74,11 +74,11 @@ def create_or_restart(context: Context, node: statement_tree.SequenceNode) -> Pl
         check_relation_name(name)
         if is_temporary(name.schema):
             raise UnsupportedFeature("A sequence cannot be temporary")
-        options = _options(clauses, BIGINT if clauses.type is None else data_type(context, clauses.type))
+        options = _build_options(clauses, BIGINT if clauses.type is None else resolve_type_name(context, clauses.type))
         return CommandPlan(command=CreateSequence(name=name, options=options, if_not_exists=node.is_optional))
     if node.is_optional and context.catalog.sequence(node.name) is None:
         return NoOperationPlan()
-    sequence = _sequence(context, node.name, "DDL")
+    sequence = _resolve_sequence(context, node.name, "DDL")
     options = sequence.options
     start = options.start if clauses.start is None else clauses.start
     if not options.minimum <= start <= options.maximum:
@@ -88,7 +88,9 @@ def create_or_restart(context: Context, node: statement_tree.SequenceNode) -> Pl
 
 def drop_sequences(context: Context, node: statement_tree.DropNode) -> DropSequences:
     found = [
-        _sequence(context, name, "DDL") for name in node.names if not node.if_exists or context.catalog.sequence(name)
+        _resolve_sequence(context, name, "DDL")
+        for name in node.names
+        if not node.if_exists or context.catalog.sequence(name)
     ]
     for sequence in found:
         if sequence.owner is not None:
@@ -98,7 +100,7 @@ def drop_sequences(context: Context, node: statement_tree.DropNode) -> DropSeque
     return DropSequences(keys=tuple(sequence.key for sequence in found), cascade=node.cascade)
 
 
-def restarting_truncate(context: Context, node: statement_tree.DeleteNode) -> ScriptPlan | None:
+def plan_truncate_restart(context: Context, node: statement_tree.DeleteNode) -> ScriptPlan | None:
     """Return a script for TRUNCATE … RESTART IDENTITY on a table with sequences, or None for any other DELETE."""
     owned = own_sequences([context.catalog.table(node.name, "DELETE")] if node.restarts_identity else [])
     restarts = [f"ALTER SEQUENCE {quoted_name(one.name.schema, one.name.name)} RESTART" for one in owned]
@@ -108,15 +110,15 @@ def restarting_truncate(context: Context, node: statement_tree.DeleteNode) -> Sc
 # --- INSERT ----------------------------------------------------------------------------------------------------------
 
 
-def drawn_from(context: Context, node: tree.Node) -> SequenceDefinition | None:
+def nextval_sequence(context: Context, node: tree.Node) -> SequenceDefinition | None:
     """Return the sequence if the node is a call ``nextval('name')``, and otherwise None."""
     match node:
-        case tree.Function((*_, "nextval"), (tree.StringWord(name) | tree.CastNode(tree.StringWord(name)),)):
-            return _sequence(context, name_parts(name), "DML")
+        case tree.Function((*_, "nextval"), (tree.StringLiteral(name) | tree.CastNode(tree.StringLiteral(name)),)):
+            return _resolve_sequence(context, split_qualified_name(name), "DML")
     return None
 
 
-def is_numbered(column: ColumnDefinition) -> bool:
+def has_sequence_default(column: ColumnDefinition) -> bool:
     """Return True if the column is an identity column or has ``nextval`` as its default."""
     return column.identity is not None or (column.default_sql or "").startswith("nextval(")
 
@@ -130,33 +132,35 @@ def _default_sequence(context: Context, table: TableDefinition, column: ColumnDe
     raise RelationUnknown(f"The sequence in the default of {column.name} is unknown: {column.default_sql}")
 
 
-def numbered_defaults(context: Context, table: TableDefinition, targets: Container[str]) -> Numbered:
+def omitted_sequence_columns(context: Context, table: TableDefinition, targets: Container[str]) -> SequencesByColumn:
     """Return the sequence of each column that has one as its default and is not in ``targets``."""
     return {
-        c.name: _default_sequence(context, table, c) for c in table.columns if is_numbered(c) and c.name not in targets
+        c.name: _default_sequence(context, table, c)
+        for c in table.columns
+        if has_sequence_default(c) and c.name not in targets
     }
 
 
-def numbered_insert(
+def extract_sequence_columns(
     context: Context, table: TableDefinition, targets: tuple[str, ...], node: statement_tree.InsertNode
-) -> tuple[statement_tree.InsertNode, Numbered]:
+) -> tuple[statement_tree.InsertNode, SequencesByColumn]:
     """Return the INSERT with NULL in place of each value that a sequence provides, and the sequences by column."""
-    numbered = numbered_defaults(context, table, targets)
-    columns = {column.name: column for column in table.columns if is_numbered(column)}
+    numbered = omitted_sequence_columns(context, table, targets)
+    columns = {column.name: column for column in table.columns if has_sequence_default(column)}
     given: set[str] = set()
 
-    def value(place: int, written: tree.Node) -> tree.Node:
-        name = targets[place] if place < len(targets) else ""
-        if isinstance(written, tree.DefaultWord) and name in columns:
+    def value(index: int, written: tree.Node) -> tree.Node:
+        name = targets[index] if index < len(targets) else ""
+        if isinstance(written, tree.DefaultKeyword) and name in columns:
             sequence: SequenceDefinition | None = _default_sequence(context, table, columns[name])
         else:
             given.add(name)
-            sequence = drawn_from(context, written)
+            sequence = nextval_sequence(context, written)
         if sequence is None or table.column(name) is None:
             return written
         if numbered.setdefault(name, sequence) != sequence:
             raise UnsupportedFeature(f"Column {name} cannot take values from two sequences in one statement")
-        return tree.NullWord()
+        return tree.NullLiteral()
 
     match node.query:
         case tree.Query(tree.ValuesNode(rows)) as query:

@@ -12,7 +12,7 @@ from msgspec.structs import replace
 from cratepy.errors import FunctionUnknown
 from cratepy.model.types import BIGINT, BOOLEAN, DataType
 from cratepy.sql.analyze.context import Context
-from cratepy.sql.analyze.naming import printed
+from cratepy.sql.analyze.naming import format_syntax_node
 from cratepy.sql.parse import tree
 
 #: For each function: its parameter types, the number of required arguments, and its result type.
@@ -24,7 +24,7 @@ SESSION_CALLS: Final[dict[str, tuple[tuple[str, ...], int, DataType]]] = {
 }
 
 
-def without_session_calls(context: Context, query: tree.Query) -> tuple[tree.Query, tuple[tuple[int, str], ...]]:
+def extract_session_calls(context: Context, query: tree.Query) -> tuple[tree.Query, tuple[tuple[int, str], ...]]:
     """Replace each session-level call in the select list by a JSON array of its arguments.
 
     Return the rewritten query, and the select list index and function name of each replaced call.
@@ -33,7 +33,7 @@ def without_session_calls(context: Context, query: tree.Query) -> tuple[tree.Que
     if not isinstance(select, tree.Select) or select.is_distinct:
         return query, ()
     items, calls = list(select.items), []
-    for place, item in enumerate(items):
+    for index, item in enumerate(items):
         match item.expression:
             case tree.Star():
                 break
@@ -41,10 +41,10 @@ def without_session_calls(context: Context, query: tree.Query) -> tuple[tree.Que
                 types, needed, _ = SESSION_CALLS[name]
                 if not needed <= len(arguments) <= len(types):
                     raise FunctionUnknown(
-                        f"Invalid arguments in: {printed(item.expression)}. Valid types: ({', '.join(types)})"
+                        f"Invalid arguments in: {format_syntax_node(item.expression)}. Valid types: ({', '.join(types)})"
                     )
                 cast = tuple(map(tree.CastNode, arguments, map(tree.TypeName, types)))
-                items[place] = tree.SelectItem(tree.Function(("json_build_array",), cast), item.alias or name)
-                calls.append((place, name))
+                items[index] = tree.SelectItem(tree.Function(("json_build_array",), cast), item.alias or name)
+                calls.append((index, name))
                 context.reads_catalog = True
     return replace(query, body=replace(select, items=tuple(items))), tuple(calls)

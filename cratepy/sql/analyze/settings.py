@@ -71,7 +71,7 @@ _INTEGER_MIN: Final = {
 _FIXED: Final = frozenset({"store.type", "soft_deletes.enabled", "number_of_routing_shards"})
 _ALLOCATION: Final = re.compile(r"routing\.allocation\.(include|require|exclude)\.[\w.-]+\Z")
 #: Cluster settings whose names end in an arbitrary suffix.
-_CLUSTER_OPEN: Final = re.compile(
+_WILDCARD_CLUSTER_SETTINGS: Final = re.compile(
     r"(?:logger(?:\..+)?|cluster\.routing\.allocation\.(?:include|exclude|require|awareness\.force)\..+)\Z"
 )
 _LEVELS: Final = frozenset({"trace", "debug", "info", "warn", "error", "off", "all"})
@@ -91,9 +91,9 @@ _SIZE_BYTES: Final = {None: 1, "b": 1, "kb": 1 << 10, "mb": 1 << 20, "gb": 1 << 
 _REPLICAS: Final = re.compile(r"(\d+)(?:-(\d+|all)?)?\Z")
 
 
-def constant(context: Context, node: tree.Node) -> Any:
+def evaluate_constant(context: Context, node: tree.Node) -> Any:
     """Evaluate a literal or constant expression to a Python value. Raise SQLParseError if it is not constant."""
-    a = ExpressionAnalyzer(context, Scope(), place="a setting")
+    a = ExpressionAnalyzer(context, Scope(), clause="a setting")
     expression = a.analyze(node)
     if isinstance(expression, Parameter):
         raise SQLParseError("Parameters are not supported in settings")
@@ -106,7 +106,7 @@ def constant(context: Context, node: tree.Node) -> Any:
 
 def table_settings(context: Context, written: tuple[tuple[str, tree.Node], ...]) -> dict[str, SettingValue]:
     """Validate the settings of CREATE TABLE … WITH or ALTER TABLE … SET, and return them in canonical form."""
-    return {name: table_setting(name, constant(context, node)) for name, node in written}
+    return {name: table_setting(name, evaluate_constant(context, node)) for name, node in written}
 
 
 def table_setting(name: str, value: Any) -> SettingValue:
@@ -118,9 +118,9 @@ def table_setting(name: str, value: Any) -> SettingValue:
         case None | "text":
             return text_value(value)
         case "replicas":
-            return _replicas(value)
+            return _parse_replicas(value)
         case "active shards":
-            return active_shards(value)
+            return parse_active_shards(value)
         case "boolean":
             return boolean_value(value)
         case "integer":
@@ -130,7 +130,7 @@ def table_setting(name: str, value: Any) -> SettingValue:
         case "size":
             return size_bytes(name, value)
         case _:
-            return _word(name, value, kind)
+            return _parse_keyword(name, value, kind)
 
 
 def check_changeable(name: str, definition: TableDefinition) -> None:
@@ -144,7 +144,7 @@ def check_table_setting_name(name: str) -> None:
         raise SQLParseError(f'Invalid property "{name}" passed to [ALTER | CREATE] TABLE statement')
 
 
-def _word(name: str, value: Any, words: str | tuple[str, ...]) -> str:
+def _parse_keyword(name: str, value: Any, words: str | tuple[str, ...]) -> str:
     """Return the allowed keyword that equals the value, ignoring case. Raise SQLParseError if there is none."""
     text = text_value(value)
     for word in words:
@@ -187,7 +187,7 @@ def integer_value(name: str, value: Any) -> int:
     return number
 
 
-def active_shards(value: Any) -> str:
+def parse_active_shards(value: Any) -> str:
     """Validate a ``wait_for_active_shards`` value, which is ``all`` or a number of shard copies, and
     return it as text.
     """
@@ -197,7 +197,7 @@ def active_shards(value: Any) -> str:
     return text
 
 
-def _replicas(value: Any) -> str:
+def _parse_replicas(value: Any) -> str:
     text = text_value(value)
     found = _REPLICAS.match(text)
     if found is None or (found[2] not in (None, "all") and int(found[2]) < int(found[1])):
@@ -250,18 +250,18 @@ def check_cluster_setting(name: str) -> None:
 
     A prefix of such settings is accepted too, as in ``RESET GLOBAL stats``.
     """
-    if _CLUSTER_OPEN.match(name):
+    if _WILDCARD_CLUSTER_SETTINGS.match(name):
         return
     known = CLUSTER_SETTINGS.get(name)
-    if known is None and not settings_below(name):
+    if known is None and not expand_setting_prefix(name):
         raise SQLParseError(f"Setting '{name}' is not supported")
     if known is not None and not known.is_dynamic:
         raise UnsupportedFeature(f"Setting '{name}' cannot be set/reset at runtime")
 
 
-def settings_below(name: str) -> tuple[str, ...]:
+def expand_setting_prefix(name: str) -> tuple[str, ...]:
     """Return the name itself if it is a cluster setting, and otherwise all dynamic settings with that prefix."""
-    if name in CLUSTER_SETTINGS or _CLUSTER_OPEN.match(name):
+    if name in CLUSTER_SETTINGS or _WILDCARD_CLUSTER_SETTINGS.match(name):
         return (name,)
     return tuple(
         sorted(
@@ -270,7 +270,7 @@ def settings_below(name: str) -> tuple[str, ...]:
     )
 
 
-def cluster_value(name: str, value: Any) -> SettingValue:
+def parse_cluster_value(name: str, value: Any) -> SettingValue:
     """Return a cluster setting's value in canonical form. Raise SQLParseError if it is invalid."""
     if isinstance(value, list):
         value = ",".join(text_value(item) for item in value)
@@ -280,11 +280,11 @@ def cluster_value(name: str, value: Any) -> SettingValue:
         return value if value is None else text_value(value)
     known = CLUSTER_SETTINGS.get(name)
     if known is None:
-        if not _CLUSTER_OPEN.match(name):
+        if not _WILDCARD_CLUSTER_SETTINGS.match(name):
             raise SQLParseError(f"Setting '{name}' is not supported")
         return value if value is None else text_value(value)
     if known.words:
-        return _cluster_word(known, value)
+        return _parse_cluster_keyword(known, value)
     match known.kind:
         case "boolean":
             return boolean_value(value)
@@ -294,18 +294,18 @@ def cluster_value(name: str, value: Any) -> SettingValue:
                 raise SQLParseError(f"Failed to parse value [{value}] for setting [{name}] must be >= {known.minimum}")
             return number
         case "number":
-            return _number(name, value)
+            return _parse_non_negative_float(name, value)
         case "time":
             return time_ms(name, value)
         case "size":
             return size_bytes(name, value)
         case "share":
-            return _share(name, value)
+            return _parse_percent_or_size(name, value)
         case _:
             return value if value is None else text_value(value)
 
 
-def _cluster_word(setting: ClusterSetting, value: Any) -> str:
+def _parse_cluster_keyword(setting: ClusterSetting, value: Any) -> str:
     """Return the setting's allowed keyword that equals the value, ignoring case.
 
     Raise SQLParseError if there is none.
@@ -319,7 +319,7 @@ def _cluster_word(setting: ClusterSetting, value: Any) -> str:
     )
 
 
-def _number(name: str, value: Any) -> float:
+def _parse_non_negative_float(name: str, value: Any) -> float:
     try:
         number = float(value)
     except (TypeError, ValueError):
@@ -329,7 +329,7 @@ def _number(name: str, value: Any) -> float:
     return number
 
 
-def _share(name: str, value: Any) -> SettingValue:
+def _parse_percent_or_size(name: str, value: Any) -> SettingValue:
     """Validate a value that is a percentage or a size in bytes, and return it as written."""
     text = text_value(value)
     if text.endswith("%"):

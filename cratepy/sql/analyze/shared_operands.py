@@ -11,7 +11,7 @@ from collections.abc import Callable, Sequence
 from cratepy import limits
 from cratepy.functions.evaluate import is_volatile
 from cratepy.model.expressions import Expression, bind_operands
-from cratepy.sql.analyze.typing import settled
+from cratepy.sql.analyze.typing import default_to_any_json
 from cratepy.sql.plan.walk import count_nodes
 
 
@@ -22,15 +22,15 @@ def share_operands(
 
     Volatile or large operands are bound so that they are evaluated once, and ``build`` gets references to them.
     """
-    places = [place for place, operand in enumerate(operands) if not _may_copy(operand, uses)]
-    if not places:
+    indexes = [index for index, operand in enumerate(operands) if not _may_copy(operand, uses)]
+    if not indexes:
         return build(operands)
 
     def build_body(references: Sequence[Expression]) -> Expression:
-        bound = dict(zip(places, references, strict=True))
-        return build([bound.get(place, operand) for place, operand in enumerate(operands)])
+        bound = dict(zip(indexes, references, strict=True))
+        return build([bound.get(index, operand) for index, operand in enumerate(operands)])
 
-    return bind_operands([settled(operands[place]) for place in places], build_body)
+    return bind_operands([default_to_any_json(operands[index]) for index in indexes], build_body)
 
 
 def _may_copy(operand: Expression, uses: int) -> bool:

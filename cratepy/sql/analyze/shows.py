@@ -15,7 +15,7 @@ from cratepy.model.names import SYSTEM_SCHEMAS, quote_identifier, quoted_name
 from cratepy.model.plan import ShowPlan
 from cratepy.model.relations import OutputColumn, Values
 from cratepy.model.schema import ColumnDefinition, SettingValue, TableDefinition
-from cratepy.model.search import IndexDefinition, part_path
+from cratepy.model.search import IndexDefinition, subcolumn_path
 from cratepy.model.sql_text import quote_literal, strip_line_comments
 from cratepy.model.subcolumns import split_path
 from cratepy.model.types import TEXT, DataType, Field
@@ -26,31 +26,31 @@ from cratepy.sql.parse import statement_tree, tree
 from cratepy.sql.parse.tree import Node
 
 
-def show(context: Context, node: statement_tree.ShowStatement) -> AnalyzedStatement:
+def analyze_show(context: Context, node: statement_tree.ShowStatement) -> AnalyzedStatement:
     match node.kind:
         case "tables":
-            return _query(context, "tables", ("table_name",), _tables_where(context, node), node)
+            return _query_information_schema(context, "tables", ("table_name",), _tables_where(context, node), node)
         case "schemas":
-            return _query(context, "schemata", ("schema_name",), [], node)
+            return _query_information_schema(context, "schemata", ("schema_name",), [], node)
         case "columns":
-            return _columns(context, node)
+            return _show_columns(context, node)
         case "create_table":
-            return _create_table(context, node)
+            return _show_create_table(context, node)
         case "all":
             names = ("name", "setting", "description")
-            return _direct(context, ShowPlan(name=None), names)
+            return _show_settings(context, ShowPlan(name=None), names)
         case _:
             name = node.name[0]
-            return _direct(context, ShowPlan(name=name), (name.lower(),))
+            return _show_settings(context, ShowPlan(name=name), (name.lower(),))
 
 
-def _direct(context: Context, plan: ShowPlan, names: tuple[str, ...]) -> AnalyzedDirect:
+def _show_settings(context: Context, plan: ShowPlan, names: tuple[str, ...]) -> AnalyzedDirect:
     columns = tuple(OutputColumn(context.next_id(), name, TEXT) for name in names)
     return AnalyzedDirect(plan=plan, columns=columns, tag="SHOW")
 
 
 def _equals(name: str, value: str) -> Node:
-    return tree.Binary("=", tree.Name((name,)), tree.StringWord(value))
+    return tree.Binary("=", tree.Name((name,)), tree.StringLiteral(value))
 
 
 def _tables_where(context: Context, node: statement_tree.ShowStatement) -> list[Node]:
@@ -58,27 +58,27 @@ def _tables_where(context: Context, node: statement_tree.ShowStatement) -> list[
     if node.schema is not None:
         conditions.append(_equals("table_schema", node.schema))
     else:
-        hidden = tuple(tree.StringWord(schema) for schema in sorted(SYSTEM_SCHEMAS))
+        hidden = tuple(tree.StringLiteral(schema) for schema in sorted(SYSTEM_SCHEMAS))
         conditions.append(tree.InItems(tree.Name(("table_schema",)), hidden, True))
     return conditions
 
 
-def _columns(context: Context, node: statement_tree.ShowStatement) -> AnalyzedStatement:
+def _show_columns(context: Context, node: statement_tree.ShowStatement) -> AnalyzedStatement:
     name = node.name[-1]
     schema = node.schema if node.schema is not None else node.name[-2] if len(node.name) > 1 else None
     if schema is None:
         found = context.catalog.find(node.name)
         schema = found.name.schema if found is not None else context.catalog.current_schema
     conditions = [_equals("table_schema", schema), _equals("table_name", name)]
-    return _query(context, "columns", ("column_name", "data_type"), conditions, node)
+    return _query_information_schema(context, "columns", ("column_name", "data_type"), conditions, node)
 
 
-def _query(
+def _query_information_schema(
     context: Context, table: str, columns: tuple[str, ...], conditions: list[Node], node: statement_tree.ShowStatement
 ) -> AnalyzedQuery:
     """Build and analyze ``SELECT columns FROM information_schema.<table> WHERE …``, ordered by the first column."""
     if node.like is not None:
-        conditions.append(tree.Like(tree.Name((columns[0],)), tree.StringWord(node.like), None, False, False))
+        conditions.append(tree.Like(tree.Name((columns[0],)), tree.StringLiteral(node.like), None, False, False))
     if node.where is not None:
         conditions.append(node.where)
     where: Node | None = None
@@ -98,7 +98,7 @@ def _query(
 # --- SHOW CREATE TABLE -----------------------------------------------------------------------------------------------
 
 
-def _create_table(context: Context, node: statement_tree.ShowStatement) -> AnalyzedStatement:
+def _show_create_table(context: Context, node: statement_tree.ShowStatement) -> AnalyzedStatement:
     found = context.catalog.relation(node.name)
     if not isinstance(found, TableDefinition):
         raise OperationOnInaccessibleRelation(
@@ -162,7 +162,7 @@ def _index_text(index: IndexDefinition) -> str:
 def _quoted_path(path: str) -> str:
     """Quote the column name in a path: ``o['a']`` becomes ``"o"['a']``."""
     name, keys = split_path(path)
-    return part_path(quoted_name(name), *keys)
+    return subcolumn_path(quoted_name(name), *keys)
 
 
 def _column_text(
@@ -216,7 +216,7 @@ def type_text(
             return text
         pad = "   " * (depth + 1)
         parts = ",\n".join(
-            f"{pad}{quoted_name(field.name)} {_part_text(field, depth + 1, path, part_indexes, rules)}"
+            f"{pad}{quoted_name(field.name)} {_subcolumn_text(field, depth + 1, path, part_indexes, rules)}"
             for field in kind.fields
         )
         return f"{text} AS (\n{parts}\n{'   ' * depth})"
@@ -230,11 +230,11 @@ def type_text(
     return kind.name.upper()
 
 
-def _part_text(
+def _subcolumn_text(
     field: Field, depth: int, path: str, part_indexes: Mapping[str, IndexDefinition], rules: Mapping[str, str]
 ) -> str:
     """Format the type, constraints and index of a sub-column as DDL."""
-    path = part_path(path, field.name)
+    path = subcolumn_path(path, field.name)
     text = type_text(field.type, depth, path, part_indexes, rules) + rules.get(path, "")
     index = part_indexes.get(path)
     if index is None:

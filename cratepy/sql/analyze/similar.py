@@ -11,34 +11,34 @@ from typing import Final
 
 from cratepy.limits import SIMILAR_NAMES_MAX, SUGGESTED_NAMES_MAX
 
-_ALIKE: Final = 0.7
+_SIMILARITY_THRESHOLD: Final = 0.7
 
 
 def similar_names(name: str, known: Iterable[str]) -> list[str]:
     """Return the names in ``known`` that are similar to ``name``, most similar first and then alphabetically."""
     wanted = name.lower()
-    candidates = [other for other in sorted(set(known)) if other != name and _may_be_alike(wanted, other.lower())]
-    scored = ((_likeness(wanted, other.lower()), other) for other in candidates[:SIMILAR_NAMES_MAX])
-    alike = sorted((-likeness, other) for likeness, other in scored if likeness > _ALIKE)
+    candidates = [other for other in sorted(set(known)) if other != name and _may_be_similar(wanted, other.lower())]
+    scored = ((_similarity(wanted, other.lower()), other) for other in candidates[:SIMILAR_NAMES_MAX])
+    alike = sorted((-likeness, other) for likeness, other in scored if likeness > _SIMILARITY_THRESHOLD)
     return [other for _, other in alike[:SUGGESTED_NAMES_MAX]]
 
 
-def _may_be_alike(one: str, other: str) -> bool:
+def _may_be_similar(one: str, other: str) -> bool:
     """Return True if the lengths of two names are close enough for the names to be similar."""
     longer, shorter = max(len(one), len(other)), min(len(one), len(other))
-    return shorter > _ALIKE * longer
+    return shorter > _SIMILARITY_THRESHOLD * longer
 
 
-def _likeness(one: str, other: str) -> float:
+def _similarity(one: str, other: str) -> float:
     """Return the similarity of two names, from 1 for equal names to 0 for names with nothing in common."""
-    return 1 - _distance(one, other) / max(len(one), len(other), 1)
+    return 1 - _edit_distance(one, other) / max(len(one), len(other), 1)
 
 
-def _distance(one: str, other: str) -> int:
+def _edit_distance(one: str, other: str) -> int:
     """Return the Levenshtein distance between two names."""
     before = list(range(len(other) + 1))
-    for place, character in enumerate(one, start=1):
-        row = [place]
+    for position, character in enumerate(one, start=1):
+        row = [position]
         for column, known in enumerate(other, start=1):
             row.append(min(before[column] + 1, row[-1] + 1, before[column - 1] + (character != known)))
         before = row

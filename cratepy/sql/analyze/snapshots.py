@@ -40,7 +40,14 @@ from cratepy.sql.analyze.context import Context
 from cratepy.sql.analyze.expressions import ExpressionAnalyzer
 from cratepy.sql.analyze.partition_clause import partition_uuid
 from cratepy.sql.analyze.scope import Scope
-from cratepy.sql.analyze.settings import boolean_value, constant, integer_value, size_bytes, text_value, time_ms
+from cratepy.sql.analyze.settings import (
+    boolean_value,
+    evaluate_constant,
+    integer_value,
+    size_bytes,
+    text_value,
+    time_ms,
+)
 from cratepy.sql.analyze.statements import AnalyzedDirect, AnalyzedStatement
 from cratepy.sql.parse import statement_tree, tree
 
@@ -56,21 +63,21 @@ _CREATE_OPTIONS = frozenset({"wait_for_completion", "ignore_unavailable"})
 _RENAMINGS = ("schema_rename_pattern", "schema_rename_replacement", "table_rename_pattern", "table_rename_replacement")
 
 
-def keep_or_restore(context: Context, node: _Node) -> tuple[AnalyzedStatement, str]:
+def analyze_snapshot_statement(context: Context, node: _Node) -> tuple[AnalyzedStatement, str]:
     """Analyze a statement on a repository or snapshot, and return it with its command tag."""
     context.is_cacheable = False
-    plan, tag = _plan(context, node)
+    plan, tag = _build_plan(context, node)
     return AnalyzedDirect(plan=plan, columns=None, tag=tag), tag
 
 
-def _plan(context: Context, node: _Node) -> tuple[Plan, str]:
+def _build_plan(context: Context, node: _Node) -> tuple[Plan, str]:
     match node:
         case statement_tree.CreateRepositoryNode():
             return _create_repository(context, node), "CREATE"
         case statement_tree.AlterRepositoryNode():
             return _alter_repository(context, node), "ALTER"
         case statement_tree.DropRepositoryNode(name):
-            _repository(context, name)
+            _get_repository(context, name)
             return CommandPlan(command=DropRepository(name)), "DROP"
         case statement_tree.CreateSnapshotNode():
             return _create_snapshot(context, node), "CREATE"
@@ -89,25 +96,25 @@ def _plan(context: Context, node: _Node) -> tuple[Plan, str]:
 def _create_repository(context: Context, node: statement_tree.CreateRepositoryNode) -> PutRepositoryPlan:
     if not node.name or len(node.name.encode()) > limits.IDENTIFIER_BYTES_MAX:
         raise BadRequest(f"The name of a repository has 1 to {limits.IDENTIFIER_BYTES_MAX} bytes")
-    settings = _settings(context, node.type, node.settings)
+    settings = _parse_repository_settings(context, node.type, node.settings)
     repository = Repository(name=node.name, type=node.type, settings=settings, named_by=_authority(context))
-    return PutRepositoryPlan(repository=_complete(repository))
+    return PutRepositoryPlan(repository=_check_required_settings(repository))
 
 
 def _alter_repository(context: Context, node: statement_tree.AlterRepositoryNode) -> PutRepositoryPlan:
-    known = _repository(context, node.name)
-    changes = _settings(context, known.type, node.settings)
+    known = _get_repository(context, node.name)
+    changes = _parse_repository_settings(context, known.type, node.settings)
     for name in node.resets:
-        _setting(known.type, name)
+        _get_setting_definition(known.type, name)
     kept = {name: value for name, value in known.settings.items() if name not in node.resets}
     settings, named_by = {**kept, **changes}, known.named_by
     if any(settings.get(name) != known.settings.get(name) for name in ADDRESS_SETTINGS):
         named_by = _authority(context)
-        if any(_setting(known.type, name).is_secret for name in kept.keys() - changes.keys()):
+        if any(_get_setting_definition(known.type, name).is_secret for name in kept.keys() - changes.keys()):
             # The new address would receive credentials that this user did not supply.
             context.catalog.access.require("AL")
     changed = Repository(name=known.name, type=known.type, settings=settings, named_by=named_by)
-    return PutRepositoryPlan(repository=_complete(changed), replaced=known)
+    return PutRepositoryPlan(repository=_check_required_settings(changed), replaced=known)
 
 
 def _authority(context: Context) -> Authority:
@@ -116,14 +123,14 @@ def _authority(context: Context) -> Authority:
     return "superuser" if access.is_superuser else "administrator" if access.may("AL") else "user"
 
 
-def _repository(context: Context, name: str) -> Repository:
+def _get_repository(context: Context, name: str) -> Repository:
     found = context.catalog.state.repositories.get(name)
     if found is None:
         raise RepositoryUnknown(f"[{name}] missing")
     return found
 
 
-def _complete(repository: Repository) -> Repository:
+def _check_required_settings(repository: Repository) -> Repository:
     """Return the repository unchanged. Raise SQLParseError if a required setting is missing."""
     known = REPOSITORY_TYPES[repository.type]
     missing = [name for name, setting in known.items() if setting.is_required and name not in repository.settings]
@@ -137,20 +144,25 @@ def _complete(repository: Repository) -> Repository:
     return repository
 
 
-def _settings(context: Context, kind: str, written: tuple[tuple[str, tree.Node], ...]) -> dict[str, SettingValue]:
+def _parse_repository_settings(
+    context: Context, kind: str, written: tuple[tuple[str, tree.Node], ...]
+) -> dict[str, SettingValue]:
     if kind not in REPOSITORY_TYPES:
         raise SQLParseError(f'Invalid repository type "{kind}"')
-    return {name: _value(name, _setting(kind, name), constant(context, node)) for name, node in written}
+    return {
+        name: _parse_setting_value(name, _get_setting_definition(kind, name), evaluate_constant(context, node))
+        for name, node in written
+    }
 
 
-def _setting(kind: str, name: str) -> RepositorySetting:
+def _get_setting_definition(kind: str, name: str) -> RepositorySetting:
     known = REPOSITORY_TYPES[kind].get(name)
     if known is None:
         raise SQLParseError(f"Setting '{name}' for '{kind}' repository is not supported")
     return known
 
 
-def _value(name: str, setting: RepositorySetting, value: Any) -> SettingValue:
+def _parse_setting_value(name: str, setting: RepositorySetting, value: Any) -> SettingValue:
     match setting.kind:
         case "boolean":
             return boolean_value(value)
@@ -179,11 +191,11 @@ def _snapshot_name(context: Context, parts: tuple[str, ...]) -> tuple[str, str]:
     if len(parts) != 2:
         raise BadRequest('Snapshot must be specified by "<repository_name>"."<snapshot_name>"')
     repository, name = parts
-    _repository(context, repository)
+    _get_repository(context, repository)
     return repository, name
 
 
-def _options(
+def _parse_snapshot_options(
     context: Context, written: tuple[tuple[str, tree.Node], ...], known: Collection[str]
 ) -> dict[str, SettingValue]:
     for name, _ in written:
@@ -191,12 +203,12 @@ def _options(
             raise SQLParseError(f"Setting '{name}' is not supported")
     return {
         name: boolean_value(value) if name in _CREATE_OPTIONS else text_value(value)
-        for name, value in ((name, constant(context, node)) for name, node in written)
+        for name, value in ((name, evaluate_constant(context, node)) for name, node in written)
     }
 
 
 def _create_snapshot(context: Context, node: statement_tree.CreateSnapshotNode) -> CreateSnapshotPlan:
-    options = _options(context, node.options, _CREATE_OPTIONS)
+    options = _parse_snapshot_options(context, node.options, _CREATE_OPTIONS)
     repository, name = _snapshot_name(context, node.name)
     _check_new_name(repository, name)
     state = context.catalog.state
@@ -204,7 +216,7 @@ def _create_snapshot(context: Context, node: statement_tree.CreateSnapshotNode) 
     relations: dict[str, None] = {}
     whole_tables: list[str] = []
     if node.tables is None:
-        relations = {uuid: None for uuid, table in state.tables.items() if table.definition.is_lasting}
+        relations = {uuid: None for uuid, table in state.tables.items() if table.definition.is_permanent}
         entries = {uuid: None for relation in relations for uuid in tables_with_shards(state, relation)}
     for reference in node.tables or ():
         try:
@@ -253,7 +265,7 @@ def _check_new_name(repository: str, name: str) -> None:
 
 
 def _restore_snapshot(context: Context, node: statement_tree.RestoreSnapshotNode) -> RestoreSnapshotPlan:
-    options = _options(context, node.options, {*_CREATE_OPTIONS, *_RENAMINGS})
+    options = _parse_snapshot_options(context, node.options, {*_CREATE_OPTIONS, *_RENAMINGS})
     repository, name = _snapshot_name(context, node.name)
     sections = [section.upper() for section in node.sections]
     if sections == ["ALL"]:
@@ -270,7 +282,7 @@ def _restore_snapshot(context: Context, node: statement_tree.RestoreSnapshotNode
         repository=repository,
         name=name,
         sections=tuple(sections),
-        tables=tuple(_chosen(context, reference) for reference in node.tables) if node.tables else None,
+        tables=tuple(_table_to_restore(context, reference) for reference in node.tables) if node.tables else None,
         has_settings=node.sections in (("all",), ("metadata",)),
         ignores_missing=options.get("ignore_unavailable") is True,
         waits=options.get("wait_for_completion") is True,
@@ -279,14 +291,14 @@ def _restore_snapshot(context: Context, node: statement_tree.RestoreSnapshotNode
     )
 
 
-def _chosen(context: Context, reference: statement_tree.TableReference) -> ChosenTable:
+def _table_to_restore(context: Context, reference: statement_tree.TableReference) -> ChosenTable:
     """Return the name and partition values of a table to restore.
 
     Whether the snapshot has the table, and the types of its partition columns, are known only when the statement runs.
     """
     values: list[tuple[str, Literal]] = []
     for column, written in reference.partition:
-        a = ExpressionAnalyzer(context, Scope(), place="PARTITION")
+        a = ExpressionAnalyzer(context, Scope(), clause="PARTITION")
         (value,) = context.fold([a.analyze(written)])
         if not isinstance(value, Literal):
             raise SQLParseError("The values of a PARTITION clause must be constants")

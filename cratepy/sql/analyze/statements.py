@@ -85,13 +85,13 @@ class AnalyzedDelete(msgspec.Struct, frozen=True, kw_only=True):
     columns: tuple[OutputColumn, ...] | None
 
 
-ChainStep = AnalyzedQuery | AnalyzedInsert | AnalyzedUpdate | AnalyzedDelete
+AnalyzedStep = AnalyzedQuery | AnalyzedInsert | AnalyzedUpdate | AnalyzedDelete
 
 
-class AnalyzedChain(msgspec.Struct, frozen=True, kw_only=True):
+class AnalyzedMultiStep(msgspec.Struct, frozen=True, kw_only=True):
     """An analyzed multi-step write (MERGE or a data-modifying WITH). It has the fields of ChainPlan."""
 
-    steps: tuple[ChainStep, ...]
+    steps: tuple[AnalyzedStep, ...]
     first_parameter: int
     merge: int | None = None
 
@@ -150,7 +150,7 @@ AnalyzedStatement = (
     | AnalyzedCreateTableAs
     | AnalyzedUpdate
     | AnalyzedDelete
-    | AnalyzedChain
+    | AnalyzedMultiStep
     | AnalyzedSessionCalls
     | AnalyzedCopyFrom
     | AnalyzedCopyTo

@@ -6,8 +6,8 @@ from cratepy.errors import UnsupportedFeature
 from cratepy.model.expressions import Column, Expression
 from cratepy.model.relations import Item, OutputColumn, Project, Relation
 from cratepy.model.types import BOOLEAN, DataType, array_of, common_type
-from cratepy.sql.analyze.expressions import ExpressionAnalyzer, PendingApply, negated
-from cratepy.sql.analyze.naming import output_name, printed
+from cratepy.sql.analyze.expressions import ExpressionAnalyzer, PendingApply, negate_if
+from cratepy.sql.analyze.naming import format_syntax_node, output_name
 from cratepy.sql.analyze.time_comparisons import align_with_time, note_milliseconds
 from cratepy.sql.analyze.typing import cast_to
 from cratepy.sql.parse import tree
@@ -20,27 +20,29 @@ def analyze_subquery(
     match node:
         case tree.ScalarSubquery():
             relation, column = _single_column(a, node.query)
-            value = _pending(a, "scalar", relation, output_name(node), column.type)
+            value = _add_pending_apply(a, "scalar", relation, output_name(node), column.type)
             note_milliseconds(a.context, value.id, Column(column.id, column.name, column.type))
             return value
         case tree.ArraySubquery():
             relation, column = _single_column(a, node.query)
-            return _pending(a, "array", relation, output_name(node), array_of(column.type))
+            return _add_pending_apply(a, "array", relation, output_name(node), array_of(column.type))
         case tree.ExistsNode():
-            relation, _ = _query(a, node.query)
-            return _pending(a, "exists", relation, output_name(node), BOOLEAN)
+            relation, _ = _analyze_inner_query(a, node.query)
+            return _add_pending_apply(a, "exists", relation, output_name(node), BOOLEAN)
         case tree.InSubquery():
             operand = a.analyze(node.operand)
-            found = _compared(a, "any", "=", operand, node.query, printed(node))
-            return negated(found, node.is_negated)
+            found = _compare_with_subquery(a, "any", "=", operand, node.query, format_syntax_node(node))
+            return negate_if(found, node.is_negated)
 
 
-def quantified_subquery(a: ExpressionAnalyzer, node: tree.Quantified, query: tree.Query) -> Expression:
+def analyze_quantified_subquery(a: ExpressionAnalyzer, node: tree.Quantified, query: tree.Query) -> Expression:
     """Analyze ``left OP ANY (SELECT …)`` or ``left OP ALL (SELECT …)``, and return the column for its result."""
-    return _compared(a, node.quantifier, node.operator, a.analyze(node.left), query, printed(node))
+    return _compare_with_subquery(
+        a, node.quantifier, node.operator, a.analyze(node.left), query, format_syntax_node(node)
+    )
 
 
-def _compared(
+def _compare_with_subquery(
     a: ExpressionAnalyzer, kind: str, operator: str, operand: Expression, query: tree.Query, name: str
 ) -> Expression:
     """Analyze an ANY or ALL comparison of the operand with a subquery, and return the column for its result."""
@@ -53,11 +55,11 @@ def _compared(
     if column.type != target:
         cast = cast_to(a.context, value, target)
         relation = Project(relation, (Item(a.context.next_id(), column.name, cast),))
-    return _pending(a, kind, relation, name, BOOLEAN, operand=cast_operand, operator=f"op_{operator}")
+    return _add_pending_apply(a, kind, relation, name, BOOLEAN, operand=cast_operand, operator=f"op_{operator}")
 
 
-def _query(a: ExpressionAnalyzer, query: tree.Query) -> tuple[Relation, tuple[OutputColumn, ...]]:
-    if a.place in ("DEFAULT", "CHECK", "a generated column", "RETURNING", "LIMIT", "EXECUTE"):
+def _analyze_inner_query(a: ExpressionAnalyzer, query: tree.Query) -> tuple[Relation, tuple[OutputColumn, ...]]:
+    if a.clause in ("DEFAULT", "CHECK", "a generated column", "RETURNING", "LIMIT", "EXECUTE"):
         raise UnsupportedFeature("Subquery not supported in this statement")
     from cratepy.sql.analyze.queries import analyze_query  # avoids an import cycle
 
@@ -67,13 +69,13 @@ def _query(a: ExpressionAnalyzer, query: tree.Query) -> tuple[Relation, tuple[Ou
 
 def _single_column(a: ExpressionAnalyzer, query: tree.Query) -> tuple[Relation, OutputColumn]:
     """Analyze a subquery that must have exactly one column, and return its relation and that column."""
-    relation, columns = _query(a, query)
+    relation, columns = _analyze_inner_query(a, query)
     if len(columns) != 1:
         raise UnsupportedFeature("Subqueries with more than 1 column are not supported.")
     return relation, columns[0]
 
 
-def _pending(
+def _add_pending_apply(
     a: ExpressionAnalyzer,
     kind: str,
     relation: Relation,

@@ -18,7 +18,7 @@ from cratepy.errors import (
 from cratepy.limits import TABLE_SHARDS_MAX
 from cratepy.model.commands import CreateTable
 from cratepy.model.expressions import Column
-from cratepy.model.guesses import as_guessed
+from cratepy.model.guesses import mark_as_guessed
 from cratepy.model.names import DEFAULT_SCHEMA, RelationName, check_column_name, check_relation_name
 from cratepy.model.plan import CommandPlan, InsertPlan
 from cratepy.model.relations import ExternalScan, Project, Relation, Scan, children, output_columns
@@ -31,32 +31,32 @@ from cratepy.model.schema import (
     TableDefinition,
     check_total_columns,
 )
-from cratepy.model.search import part_path
-from cratepy.model.subcolumns import key_part, split_path
+from cratepy.model.search import subcolumn_path
+from cratepy.model.subcolumns import find_key_column, split_path
 from cratepy.model.temporary import is_temporary
 from cratepy.model.types import BOOLEAN, UNDEFINED, DataType, numeric
 from cratepy.sql.analyze.context import Context
 from cratepy.sql.analyze.expressions import ExpressionAnalyzer
-from cratepy.sql.analyze.generated_columns import with_generated
-from cratepy.sql.analyze.indexes import column_index, custom_analyzers, named_indexes, part_indexes
+from cratepy.sql.analyze.generated_columns import analyze_generated_columns
+from cratepy.sql.analyze.indexes import column_index, custom_analyzers, named_indexes, nested_indexes
 from cratepy.sql.analyze.like_tables import like_definition
-from cratepy.sql.analyze.part_rules import part_checks, part_defaults, required_parts
+from cratepy.sql.analyze.part_rules import analyze_subcolumn_defaults, not_null_subcolumns, subcolumn_checks
 from cratepy.sql.analyze.partition_clause import check_partition_column
-from cratepy.sql.analyze.queries import analyze_query, as_types
-from cratepy.sql.analyze.schema_text import stored_text, table_scope
+from cratepy.sql.analyze.queries import analyze_query, cast_columns
+from cratepy.sql.analyze.schema_text import table_scope, to_stored_sql
 from cratepy.sql.analyze.scope import Scope
-from cratepy.sql.analyze.sequences import drawn_from, identity_of
-from cratepy.sql.analyze.settings import constant, table_settings
+from cratepy.sql.analyze.sequences import identity_of, nextval_sequence
+from cratepy.sql.analyze.settings import evaluate_constant, table_settings
 from cratepy.sql.analyze.statements import AnalyzedCreateTableAs, AnalyzedInsert, AnalyzedQuery
 from cratepy.sql.analyze.storable import check_storable
 from cratepy.sql.analyze.suggestions import unknown_column
-from cratepy.sql.analyze.typing import cast_to, data_type
+from cratepy.sql.analyze.typing import cast_to, resolve_type_name
 from cratepy.sql.analyze.walk import nodes
 from cratepy.sql.parse import statement_tree, tree
 
 #: CrateDB's index methods for geo_shape. No such index is built here; the clause is kept for SHOW CREATE TABLE.
 _SHAPE_TREES: Final = frozenset({"bkdtree", "geohash", "quadtree"})
-_NO_KEY: Final = frozenset({"object", "geo_point", "geo_shape", "json", "jsonb", "composite"})
+_INVALID_KEY_KINDS: Final = frozenset({"object", "geo_point", "geo_shape", "json", "jsonb", "composite"})
 
 
 def create_table(context: Context, node: statement_tree.CreateTableNode, *, is_blob: bool = False) -> CommandPlan:
@@ -65,7 +65,7 @@ def create_table(context: Context, node: statement_tree.CreateTableNode, *, is_b
     check_relation_name(RelationName(DEFAULT_SCHEMA, name.name) if is_blob else name)
     if node.like is not None:
         made = like_definition(context, node.like, name, frozenset(node.like_parts))
-        return _created(context, made, node)
+        return _plan_create(context, made, node)
     settings = table_settings(context, node.settings)
     seen: set[str] = set()
     for written in node.columns:
@@ -86,19 +86,19 @@ def create_table(context: Context, node: statement_tree.CreateTableNode, *, is_b
         primary_key=key,
         primary_key_name=key_name,
         clustered_by=_clustered_by(node, plain, key),
-        required_parts=required_parts(node.columns),
-        part_defaults=part_defaults(context, node.columns),
+        required_parts=not_null_subcolumns(node.columns),
+        part_defaults=analyze_subcolumn_defaults(context, node.columns),
     )
-    definition = with_generated(context, definition, node.columns)
+    definition = analyze_generated_columns(context, definition, node.columns)
     definition = _with_indexes(context, definition, node)
-    definition = _partitioned(definition, node)
-    definition = msgspec.structs.replace(definition, checks=_checks(context, definition, node))
+    definition = _with_partitioning(definition, node)
+    definition = msgspec.structs.replace(definition, checks=_collect_checks(context, definition, node))
     definition = _with_layout(context, definition, node, settings)
     check_total_columns(definition)
-    return _created(context, definition, node)
+    return _plan_create(context, definition, node)
 
 
-def _created(context: Context, definition: TableDefinition, node: statement_tree.CreateTableNode) -> CommandPlan:
+def _plan_create(context: Context, definition: TableDefinition, node: statement_tree.CreateTableNode) -> CommandPlan:
     """Return the plan that creates the table. Raise RelationAlreadyExists on a conflict without IF NOT EXISTS."""
     name = definition.name
     if context.catalog.find((name.schema, name.name)) is not None and not node.if_not_exists:
@@ -109,7 +109,7 @@ def _created(context: Context, definition: TableDefinition, node: statement_tree
 def _with_indexes(
     context: Context, definition: TableDefinition, node: statement_tree.CreateTableNode
 ) -> TableDefinition:
-    parts = [index for written in node.columns for index in part_indexes(context, written.type, written.name)]
+    parts = [index for written in node.columns for index in nested_indexes(context, written.type, written.name)]
     indexes = (*parts, *named_indexes(context, node.indexes, definition.columns))
     analyzers = custom_analyzers(context, definition.columns, indexes)
     return msgspec.structs.replace(definition, indexes=indexes, analyzers=analyzers)
@@ -118,7 +118,7 @@ def _with_indexes(
 # --- columns ---------------------------------------------------------------------------------------------------------
 
 
-def written_type(context: Context, written: statement_tree.ColumnDef) -> DataType:
+def resolve_column_type(context: Context, written: statement_tree.ColumnDef) -> DataType:
     """Resolve the declared type of a column.
 
     Raise SQLParseError or UnsupportedFeature if it is missing or not storable.
@@ -128,7 +128,7 @@ def written_type(context: Context, written: statement_tree.ColumnDef) -> DataTyp
             f"Column [{written.name}]: data type needs to be provided or column should be defined as a generated "
             "expression"
         )
-    result = data_type(context, written.type)
+    result = resolve_type_name(context, written.type)
     check_storable(result)
     return result
 
@@ -145,20 +145,20 @@ def column_definition(
     if written.generated is not None and written.type is None:
         kind = UNDEFINED
     else:
-        kind = written_type(context, written)
+        kind = resolve_column_type(context, written)
     index, analyzer = column_index(context, written, kind)
     index_options: tuple[tuple[str, str], ...] = ()
     if kind.kind == "geo_shape" and written.index in _SHAPE_TREES:
         index = written.index
-        index_options = tuple((name, str(constant(context, value))) for name, value in written.index_options)
+        index_options = tuple((name, str(evaluate_constant(context, value))) for name, value in written.index_options)
     default_sql = None
     if written.default is not None:
-        default_sql = default_text(context, written.name, written.default, kind)
+        default_sql = analyze_default_sql(context, written.name, written.default, kind)
     has_columnstore = True
     for option, value in written.storage:
         if option != "columnstore":
             raise SQLParseError(f"Invalid STORAGE WITH option `{option}` for column `{written.name}`")
-        has_columnstore = bool(constant(context, value))
+        has_columnstore = bool(evaluate_constant(context, value))
     return ColumnDefinition(
         oid=oid,
         name=written.name,
@@ -180,7 +180,7 @@ def check_new_column_name(name: str) -> None:
         raise InvalidColumnName(f'"{name}" conflicts with system column')
 
 
-def default_text(context: Context, name: str, default: tuple[tree.Node, str], kind: DataType) -> str:
+def analyze_default_sql(context: Context, name: str, default: tuple[tree.Node, str], kind: DataType) -> str:
     """Validate a column's DEFAULT, and return the SQL to store.
 
     Raise SQLParseError or UnsupportedFeature if invalid.
@@ -188,9 +188,9 @@ def default_text(context: Context, name: str, default: tuple[tree.Node, str], ki
     node, text = default
     if kind.kind == "object":
         raise SQLParseError(f"Default values are not allowed for object columns: {name}")
-    if (kind.is_numeric or kind.kind == "text") and "[" not in name and (sequence := drawn_from(context, node)):
+    if (kind.is_numeric or kind.kind == "text") and "[" not in name and (sequence := nextval_sequence(context, node)):
         return sequence.default_sql
-    a = ExpressionAnalyzer(context, Scope(), place="DEFAULT")
+    a = ExpressionAnalyzer(context, Scope(), clause="DEFAULT")
     try:
         expression = a.analyze(node)
     except ColumnUnknown as error:
@@ -200,20 +200,20 @@ def default_text(context: Context, name: str, default: tuple[tree.Node, str], ki
             f"Maybe you wanted to use a string literal with single quotes instead: '{column}'"
         ) from error
     cast_to(context, expression, kind)
-    return stored_text(context, text)
+    return to_stored_sql(context, text)
 
 
-def _checks(
+def _collect_checks(
     context: Context, definition: TableDefinition, node: statement_tree.CreateTableNode
 ) -> tuple[CheckConstraint, ...]:
     written: list[tuple[str | None, str | None, tree.Node, str]]
     written = [(column.name, *check) for column in node.columns for check in column.checks]
-    written += part_checks(node.columns)
+    written += subcolumn_checks(node.columns)
     written += [(None, *check) for check in node.checks]
-    return check_constraints(context, definition, written)
+    return analyze_check_constraints(context, definition, written)
 
 
-def check_constraints(
+def analyze_check_constraints(
     context: Context,
     definition: TableDefinition,
     written: Iterable[tuple[str | None, str | None, tree.Node, str]],
@@ -225,7 +225,7 @@ def check_constraints(
     found: list[CheckConstraint] = []
     scope, _ = table_scope(context, definition)
     for column, name, tree_node, text in written:
-        a = ExpressionAnalyzer(context, scope, place="CHECK")
+        a = ExpressionAnalyzer(context, scope, clause="CHECK")
         expression = a.analyze(tree_node)
         if expression.type != BOOLEAN:
             expression = cast_to(context, expression, BOOLEAN)
@@ -235,8 +235,8 @@ def check_constraints(
                     f"CHECK constraint on column `{column}` cannot refer to column `{part.name}`. "
                     "Use full path to refer to a sub-column or a table check constraint instead"
                 )
-        sql = stored_text(context, text)
-        found.append(CheckConstraint(name or _check_name(definition.name, column, sql), sql))
+        sql = to_stored_sql(context, text)
+        found.append(CheckConstraint(name or _generate_check_name(definition.name, column, sql), sql))
     names = [check.name for check in found]
     for name in names:
         if names.count(name) > 1:
@@ -244,7 +244,7 @@ def check_constraints(
     return tuple(found)
 
 
-def _check_name(table: RelationName, column: str | None, sql: str) -> str:
+def _generate_check_name(table: RelationName, column: str | None, sql: str) -> str:
     """Generate a name for an unnamed CHECK constraint."""
     digest = hashlib.sha256(f"{table}/{column}/{sql}".encode()).hexdigest()[:12]
     middle = ""
@@ -257,14 +257,14 @@ def _check_name(table: RelationName, column: str | None, sql: str) -> str:
 # --- key, routing, shards --------------------------------------------------------------------------------------------
 
 
-def _column_of(node: tree.Node) -> str:
+def _column_path(node: tree.Node) -> str:
     """Return the path of the column or sub-column (``o['id']``) that a syntax node refers to."""
     path: list[str] = []
-    while isinstance(node, tree.Subscript) and isinstance(node.index, tree.StringWord):
+    while isinstance(node, tree.Subscript) and isinstance(node.index, tree.StringLiteral):
         path.insert(0, node.index.value)
         node = node.base
     if isinstance(node, tree.Name) and len(node.parts) == 1:
-        return part_path(node.parts[0], *path)
+        return subcolumn_path(node.parts[0], *path)
     raise UnsupportedFeature(
         "PRIMARY KEY, CLUSTERED BY and PARTITIONED BY take columns and parts of object columns only"
     )
@@ -272,7 +272,7 @@ def _column_of(node: tree.Node) -> str:
 
 def _key_type(definition: TableDefinition, name: str) -> DataType:
     """Return the type of a column or sub-column that is used in a key. Raise ColumnUnknown or UnsupportedFeature."""
-    found = key_part(definition, name)
+    found = find_key_column(definition, name)
     if found is not None:
         return found.type
     base, path = split_path(name)
@@ -284,33 +284,33 @@ def _key_type(definition: TableDefinition, name: str) -> DataType:
         kind = None if kind is None else kind.field(key)
     if kind is None:
         raise unknown_column(base, (column.name for column in definition.columns), shown=name)
-    if kind.kind not in (*_NO_KEY, "array"):
+    if kind.kind not in (*_INVALID_KEY_KINDS, "array"):
         raise UnsupportedFeature(f"Column {name} of an IGNORED object cannot be in a key")
     return kind
 
 
-def _keys_in(
+def _inline_primary_keys(
     columns: tuple[statement_tree.ColumnDef, ...], path: tuple[str, ...] = ()
 ) -> Iterator[tuple[str, statement_tree.ColumnDef]]:
     """Yield the path and declaration of each column and sub-column with an inline PRIMARY KEY."""
     for written in columns:
-        name = part_path(path[0], *path[1:], written.name) if path else written.name
+        name = subcolumn_path(path[0], *path[1:], written.name) if path else written.name
         if written.is_primary_key:
             yield name, written
         if written.type is not None and written.type.columns:
-            yield from _keys_in(written.type.columns, (*path, written.name))
+            yield from _inline_primary_keys(written.type.columns, (*path, written.name))
 
 
 def _primary_key(
     node: statement_tree.CreateTableNode, definition: TableDefinition
 ) -> tuple[tuple[str, ...], str | None]:
     """Return the columns of the primary key and the name of its constraint, if it has one."""
-    written_keys = list(_keys_in(node.columns))
+    written_keys = list(_inline_primary_keys(node.columns))
     key = [name for name, _ in written_keys]
     names = [column.primary_key_name for _, column in written_keys if column.primary_key_name]
     if node.primary_key is not None:
         for written in node.primary_key:
-            name = _column_of(written)
+            name = _column_path(written)
             if name in key:
                 raise SQLParseError(f"Columns `{name}` appears twice in primary key constraint")
             key.append(name)
@@ -320,7 +320,7 @@ def _primary_key(
         kind = _key_type(definition, name)
         if kind.kind == "array":
             raise UnsupportedFeature(f'Cannot use column "{name}" with type "{kind.name}" as primary key')
-        if kind.kind in _NO_KEY:
+        if kind.kind in _INVALID_KEY_KINDS:
             raise UnsupportedFeature(f'Cannot use columns of type "{kind.kind}" as primary key')
     return tuple(key), names[0] if names else None
 
@@ -331,7 +331,7 @@ def _clustered_by(
     """Return the routing column, or None if rows are routed by ``_id``."""
     if node.clustered_by is None:
         return key[0] if len(key) == 1 else None
-    name = _column_of(node.clustered_by)
+    name = _column_path(node.clustered_by)
     if name == "_id":
         return None
     _key_type(definition, name)
@@ -350,7 +350,7 @@ def _with_layout(
     data_nodes = sum(1 for info in context.catalog.state.nodes.values() if info.is_data)
     shards = 1 if is_temporary(definition.name.schema) else max(4, 2 * data_nodes)
     if node.shards is not None:
-        shards = checked_shards(constant(context, node.shards))
+        shards = validate_shard_count(evaluate_constant(context, node.shards))
     kept = dict(settings)
     if "number_of_shards" in kept:
         raise SQLParseError('Invalid property "number_of_shards" passed to [ALTER | CREATE] TABLE statement')
@@ -372,12 +372,12 @@ def _with_layout(
     )
 
 
-def _partitioned(definition: TableDefinition, node: statement_tree.CreateTableNode) -> TableDefinition:
+def _with_partitioning(definition: TableDefinition, node: statement_tree.CreateTableNode) -> TableDefinition:
     """Return the definition with its PARTITIONED BY columns.
 
     Raise ColumnUnknown or SQLParseError if they are invalid.
     """
-    names = [_column_of(written) for written in node.partitioned_by]
+    names = [_column_path(written) for written in node.partitioned_by]
     if node.clustered_by is None and definition.clustered_by in names:
         # The only primary key column is constant within a partition, so it is useless for routing.
         definition = msgspec.structs.replace(definition, clustered_by=None)
@@ -400,7 +400,7 @@ def _column_type(definition: TableDefinition, name: str) -> DataType:
     return kind
 
 
-def checked_shards(value: object) -> int:
+def validate_shard_count(value: object) -> int:
     """Return the number of shards. Raise SQLParseError unless it is an integer in the allowed range."""
     if not isinstance(value, int) or isinstance(value, bool):
         raise SQLParseError(f"Failed to parse value [{value}] for setting [number_of_shards]")
@@ -430,7 +430,9 @@ def _find_guessed(context: Context, relation: Relation) -> dict[int, ColumnDefin
             found |= {column.id: known[column.source] for column in columns if column.source in known}
         case ExternalScan(columns=columns):
             inferred = (column for column in columns if column.id in context.guessed_ids)
-            found |= {one.id: as_guessed(ColumnDefinition(oid=0, name=one.name, type=one.type)) for one in inferred}
+            found |= {
+                one.id: mark_as_guessed(ColumnDefinition(oid=0, name=one.name, type=one.type)) for one in inferred
+            }
     return found
 
 
@@ -459,7 +461,7 @@ def create_table_as(context: Context, node: statement_tree.CreateTableNode, quer
     plan = InsertPlan(
         table_uuid=definition.uuid, table=name, targets=tuple(column.name for column in definition.columns)
     )
-    relation = as_types(context, result, [column.type for column in columns])
+    relation = cast_columns(context, result, [column.type for column in columns])
     source = AnalyzedQuery(relation=relation, columns=output_columns(relation), tables=tuple(context.tables))
     return AnalyzedCreateTableAs(
         command=CreateTable(definition=definition, if_not_exists=node.if_not_exists),

@@ -13,7 +13,7 @@ from cratepy.model.names import SUPERUSER, RelationName
 from cratepy.model.oids import system_relation_oids
 from cratepy.model.schema import ViewDefinition
 from cratepy.model.system_tables import system_tables
-from cratepy.sql.analyze.naming import printed
+from cratepy.sql.analyze.naming import format_syntax_node
 from cratepy.sql.parse import tree
 
 SIZE_FUNCTIONS: Final = frozenset({"pg_relation_size", "pg_table_size", "pg_total_relation_size", "pg_database_size"})
@@ -48,12 +48,12 @@ def built_in_views() -> dict[RelationName, ViewDefinition]:
     return views
 
 
-def size_query(call: tree.Function) -> tree.Node:
+def rewrite_size_call(call: tree.Function) -> tree.Node:
     """Rewrite a call of one of ``SIZE_FUNCTIONS`` as a scalar subquery over the view of table sizes."""
     if len(call.arguments) not in (1, 2):
-        raise FunctionUnknown(f"Invalid arguments in: {printed(call)}. Valid types: (regclass)")
+        raise FunctionUnknown(f"Invalid arguments in: {format_syntax_node(call)}. Valid types: (regclass)")
     oid = tree.CastNode(tree.CastNode(call.arguments[0], tree.TypeName("regclass")), tree.TypeName("integer"))
     where = None if call.name[-1] == "pg_database_size" else tree.Binary("=", tree.Name(("#oid",)), oid)
     total = tree.SelectItem(tree.Function(("sum",), (tree.Name(("#bytes",)),)))
     select = tree.Select((total,), tables=(tree.TableName((SIZES.schema, SIZES.name)),), where=where)
-    return tree.Function(("coalesce",), (tree.ScalarSubquery(tree.Query(select)), tree.NumberWord("0")))
+    return tree.Function(("coalesce",), (tree.ScalarSubquery(tree.Query(select)), tree.NumberLiteral("0")))

@@ -34,14 +34,14 @@ from cratepy.model.types import BIGINT, innermost
 from cratepy.records import dataclass
 from cratepy.sql.analyze import schema_text
 from cratepy.sql.analyze.catalog import CatalogView
-from cratepy.sql.analyze.composed import balanced
+from cratepy.sql.analyze.composed import build_balanced_tree
 from cratepy.sql.analyze.context import VIEW_DEPTH_MAX, Context
 from cratepy.sql.analyze.expressions import ExpressionAnalyzer, PendingApply, compare
 from cratepy.sql.analyze.files import FILE_FUNCTIONS, file_scan, split_hidden_columns
 from cratepy.sql.analyze.foreign import foreign_scan
-from cratepy.sql.analyze.lateral import column_names, lateral_function
+from cratepy.sql.analyze.lateral import analyze_lateral_function, column_names
 from cratepy.sql.analyze.materialization import needs_materializing, read_materialized
-from cratepy.sql.analyze.naming import output_name, printed
+from cratepy.sql.analyze.naming import format_syntax_node, output_name
 from cratepy.sql.analyze.scope import DerivedSource, Scope, Source, TableSource, WithBinding
 from cratepy.sql.analyze.table_sizes import SIZES, built_in_views
 from cratepy.sql.analyze.typing import cast_to
@@ -49,7 +49,7 @@ from cratepy.sql.analyze.walk import outer_ids
 from cratepy.sql.parse import tree
 from cratepy.sql.parse.parser import parse
 
-Builder = Callable[[], Relation]
+RelationBuilder = Callable[[], Relation]
 
 
 @dataclass(slots=True)
@@ -57,7 +57,7 @@ class FromClause:
     """The scope of a FROM clause, and a function that builds its relation after all expressions are analyzed."""
 
     scope: Scope
-    relation: Builder
+    relation: RelationBuilder
 
 
 def empty_row() -> Relation:
@@ -76,12 +76,14 @@ def analyze_from(
     scope = Scope(parent=parent, with_names=with_names)
     if not tables:
         return FromClause(scope, empty_row)
-    return FromClause(scope, joined(context, _analyze_table(context, tables[0], scope), tables[1:], scope))
+    return FromClause(scope, cross_join_tables(context, _analyze_table(context, tables[0], scope), tables[1:], scope))
 
 
-def joined(context: Context, first: Builder, tables: tuple[tree.TableNode, ...], scope: Scope) -> Builder:
+def cross_join_tables(
+    context: Context, first: RelationBuilder, tables: tuple[tree.TableNode, ...], scope: Scope
+) -> RelationBuilder:
     """Add the tables to the scope, and return a builder for their cross (or lateral) join with ``first``."""
-    steps = [_next_table(context, table, scope) for table in tables]
+    steps = [_analyze_next_table(context, table, scope) for table in tables]
 
     def build() -> Relation:
         relation = first()
@@ -92,9 +94,9 @@ def joined(context: Context, first: Builder, tables: tuple[tree.TableNode, ...],
     return build
 
 
-def _next_table(context: Context, table: tree.TableNode, scope: Scope) -> Callable[[Relation], Relation]:
+def _analyze_next_table(context: Context, table: tree.TableNode, scope: Scope) -> Callable[[Relation], Relation]:
     """Add a FROM item to the scope, and return a function that joins it to the relation on its left."""
-    lateral = lateral_function(context, table, scope)
+    lateral = analyze_lateral_function(context, table, scope)
     if lateral is None:
         right = _analyze_table(context, table, scope)
         return lambda left: Join("cross", left, right(), None)
@@ -112,16 +114,16 @@ def _check_alias(scope: Scope, added: Source) -> None:
         raise SQLParseError(f'"{shown}" specified more than once in the FROM clause')
 
 
-def _analyze_table(context: Context, table: tree.TableNode, scope: Scope) -> Builder:
+def _analyze_table(context: Context, table: tree.TableNode, scope: Scope) -> RelationBuilder:
     match table:
         case tree.TableName():
-            source = _named(context, table, scope)
+            source = _analyze_table_name(context, table, scope)
         case tree.DerivedTable():
-            source = _derived(context, table, scope)
+            source = _analyze_derived_table(context, table, scope)
         case tree.FunctionTable():
-            source = _function(context, table, scope)
+            source = _analyze_function_table(context, table, scope)
         case tree.JoinTable():
-            return _join(context, table, scope)
+            return _analyze_join(context, table, scope)
     _check_alias(scope, source)
     scope.sources.append(source)
     return source.relation
@@ -130,10 +132,10 @@ def _analyze_table(context: Context, table: tree.TableNode, scope: Scope) -> Bui
 # --- single tables ---------------------------------------------------------------------------------------------------
 
 
-def _named(context: Context, table: tree.TableName, scope: Scope) -> Source:
+def _analyze_table_name(context: Context, table: tree.TableName, scope: Scope) -> Source:
     """Resolve a name in FROM to a WITH query, a view, or a foreign, system or user table."""
     if len(table.parts) == 1 and table.parts[0] in scope.with_names:
-        return _with_name(context, table, scope.with_names[table.parts[0]])
+        return _analyze_with_reference(context, table, scope.with_names[table.parts[0]])
     found = (
         built_in_views()[SIZES] if table.parts == (SIZES.schema, SIZES.name) else context.catalog.relation(table.parts)
     )
@@ -142,12 +144,12 @@ def _named(context: Context, table: tree.TableName, scope: Scope) -> Source:
     schema = None if table.alias is not None else found.name.schema
     if isinstance(found, ForeignTable):
         scan = foreign_scan(context, found)
-        return _from_columns(scan, output_columns(scan), alias, schema, table.columns)
-    if context.catalog.hides_parts(found):
+        return _make_derived_source(scan, output_columns(scan), alias, schema, table.columns)
+    if context.catalog.hides_blob_content(found):
         listed = f"SELECT digest, last_modified FROM {quoted_name(BLOB_SCHEMA, found.name.name)} WHERE part = ''"
         found = ViewDefinition(found.name, 0, listed, SUPERUSER)
     if isinstance(found, ViewDefinition):
-        return _view(context, table, found, alias, schema)
+        return _expand_view(context, table, found, alias, schema)
     if isinstance(found, TableDefinition):
         check_blocks(found, "READ")
         context.tables[found.uuid] = None
@@ -159,7 +161,9 @@ def _named(context: Context, table: tree.TableName, scope: Scope) -> Source:
     return source
 
 
-def _view(context: Context, table: tree.TableName, view: ViewDefinition, alias: str, schema: str | None) -> Source:
+def _expand_view(
+    context: Context, table: tree.TableName, view: ViewDefinition, alias: str, schema: str | None
+) -> Source:
     """Expand a view by analyzing its SQL with its owner's privileges and the search path of its definition."""
     from cratepy.sql.analyze.queries import analyze_query  # avoids an import cycle
 
@@ -175,7 +179,7 @@ def _view(context: Context, table: tree.TableName, view: ViewDefinition, alias: 
         raise RoleUnknown(f"The owner '{view.owner}' of view '{view.name}' does not exist any more")
     # The relations inside a view are read with the privileges of its owner.
     context.catalog = CatalogView(outside.state, view.search_path or outside.search_path, view.owner)
-    context.catalog.sees_blob_parts = view.name.schema == BLOB_SCHEMA
+    context.catalog.sees_blob_content = view.name.schema == BLOB_SCHEMA
     context.catalog.suggests_names = outside.suggests_names and (
         outside.access.is_superuser or outside.access.user == view.owner
     )
@@ -186,10 +190,10 @@ def _view(context: Context, table: tree.TableName, view: ViewDefinition, alias: 
         context.catalog = outside
         context.open_views.pop()
     outside.reveal_types(column.type for column in result.columns)
-    return _from_columns(result.relation, result.columns, alias, schema, table.columns)
+    return _make_derived_source(result.relation, result.columns, alias, schema, table.columns)
 
 
-def _with_name(context: Context, table: tree.TableName, binding: WithBinding) -> Source:
+def _analyze_with_reference(context: Context, table: tree.TableName, binding: WithBinding) -> Source:
     """Return the source for a reference to a WITH query, which is either inlined or materialized."""
 
     alias = table.alias if table.alias is not None else table.parts[0]
@@ -200,10 +204,12 @@ def _with_name(context: Context, table: tree.TableName, binding: WithBinding) ->
             raise UnsupportedFeature(f'WITH query "{item.name}" does not have a RETURNING clause')
         columns = tuple(OutputColumn(context.next_id(), field.name, field.type) for field in fields)
         given = TableFunction(function="_rows", arguments=(binding.rows,), columns=columns)
-        return _from_columns(given, _renamed(columns, item.columns, item.name), alias, None, table.columns)
+        return _make_derived_source(
+            given, _rename_columns(columns, item.columns, item.name), alias, None, table.columns
+        )
     if binding.reference is not None:
         columns = tuple(OutputColumn(context.next_id(), name, kind) for name, kind in binding.reference)
-        return _from_columns(RecursiveReference(item.name, columns), columns, alias, None, table.columns)
+        return _make_derived_source(RecursiveReference(item.name, columns), columns, alias, None, table.columns)
     if binding.materialized is None:
         requests_before = context.inlined_materialized
         relation, columns = _expand_with_query(context, binding)
@@ -212,36 +218,40 @@ def _with_name(context: Context, table: tree.TableName, binding: WithBinding) ->
         assert binding.readers is not None
         if not needs_materializing(item.name, relation, binding.readers, is_requested=is_requested):
             context.inlined_materialized += item.is_materialized
-            return _from_columns(relation, columns, alias, None, table.columns)
+            return _make_derived_source(relation, columns, alias, None, table.columns)
         binding.materialized = len(context.materialized), columns
         context.materialized.append(relation)
     number, columns = binding.materialized
     relation = read_materialized(context, number, item.name, columns)
-    return _from_columns(relation, output_columns(relation), alias, None, table.columns)
+    return _make_derived_source(relation, output_columns(relation), alias, None, table.columns)
 
 
 def _expand_with_query(context: Context, binding: WithBinding) -> tuple[Relation, tuple[OutputColumn, ...]]:
-    from cratepy.sql.analyze.queries import analyze_query, recursive_query  # avoids an import cycle
+    from cratepy.sql.analyze.queries import analyze_query, analyze_recursive_query  # avoids an import cycle
 
     context.count_expansion()
     if binding.is_recursive:
-        return recursive_query(context, binding)
+        return analyze_recursive_query(context, binding)
     item = binding.item
     result = analyze_query(context, item.query, parent=binding.parent, with_names=binding.names)
-    return result.relation, _renamed(result.columns, item.columns, item.name)
+    return result.relation, _rename_columns(result.columns, item.columns, item.name)
 
 
-def _renamed(columns: tuple[OutputColumn, ...], names: tuple[str, ...], of: str | None) -> tuple[OutputColumn, ...]:
+def _rename_columns(
+    columns: tuple[OutputColumn, ...], names: tuple[str, ...], table_name: str | None
+) -> tuple[OutputColumn, ...]:
     """Return the columns with the leading ones renamed to ``names``. ``table_name`` is used in the error message."""
     if len(names) > len(columns):
-        raise SQLParseError(f'table "{of}" has {len(columns)} columns available but {len(names)} columns specified')
+        raise SQLParseError(
+            f'table "{table_name}" has {len(columns)} columns available but {len(names)} columns specified'
+        )
     return tuple(
         OutputColumn(column.id, names[i] if i < len(names) else column.name, column.type)
         for i, column in enumerate(columns)
     )
 
 
-def _from_columns(
+def _make_derived_source(
     relation: Relation,
     columns: tuple[OutputColumn, ...],
     alias: str | None,
@@ -249,31 +259,31 @@ def _from_columns(
     names: tuple[str, ...],
 ) -> DerivedSource:
     """Wrap a relation as a FROM item, with its leading columns renamed to ``names``."""
-    renamed = _renamed(columns, names, alias)
+    renamed = _rename_columns(columns, names, alias)
     pairs: tuple[tuple[str, Expression], ...] = tuple((c.name, Column(c.id, c.name, c.type)) for c in renamed)
     return DerivedSource(relation, pairs, alias, schema)
 
 
-def _derived(context: Context, table: tree.DerivedTable, scope: Scope) -> Source:
+def _analyze_derived_table(context: Context, table: tree.DerivedTable, scope: Scope) -> Source:
     from cratepy.sql.analyze.queries import analyze_query  # avoids an import cycle
 
     if table.alias is None and not isinstance(table.query.body, tree.ValuesNode):
         raise UnsupportedFeature("subquery in FROM clause must have an alias")
     result = analyze_query(context, table.query, parent=scope.parent, with_names=scope.with_names)
-    return _from_columns(result.relation, result.columns, table.alias, None, table.columns)
+    return _make_derived_source(result.relation, result.columns, table.alias, None, table.columns)
 
 
-def _function(context: Context, table: tree.FunctionTable, scope: Scope) -> Source:
+def _analyze_function_table(context: Context, table: tree.FunctionTable, scope: Scope) -> Source:
     """Analyze a function in FROM. A scalar function becomes a table with one row and one column."""
     call = table.call
     if isinstance(call, tree.Function) and call.name[-1] in FILE_FUNCTIONS and not table.with_ordinality:
         scan = file_scan(context, call)
         shown, hidden = split_hidden_columns(scan)
-        source = _from_columns(scan, shown, table.alias or call.name[-1], None, table.columns)
+        source = _make_derived_source(scan, shown, table.alias or call.name[-1], None, table.columns)
         source.hidden = {column.name: Column(column.id, column.name, column.type) for column in hidden}
         return source
     around = Scope(parent=scope.parent, with_names=scope.with_names)
-    a = ExpressionAnalyzer(context, around, place="a function in FROM")
+    a = ExpressionAnalyzer(context, around, clause="a function in FROM")
     if not isinstance(call, tree.Function) or not registry.is_table_function(".".join(call.name)):
         return _scalar_table(context, table, a)
     name = ".".join(call.name)
@@ -281,7 +291,7 @@ def _function(context: Context, table: tree.FunctionTable, scope: Scope) -> Sour
     if a.applies:
         raise UnsupportedFeature("Subqueries are not supported in the arguments of a table function")
     types = [argument.type for argument in arguments]
-    chosen = registry.resolve_table_function(name, types, shown=printed(call))
+    chosen = registry.resolve_table_function(name, types, shown=format_syntax_node(call))
     cast = tuple(cast_to(context, e, t) for e, t in zip(arguments, chosen.argument_types, strict=True))
     names = column_names(table, [column for column, _ in chosen.columns])
     columns = tuple(
@@ -293,7 +303,7 @@ def _function(context: Context, table: tree.FunctionTable, scope: Scope) -> Sour
         function=chosen.function, arguments=cast, columns=columns, with_ordinality=table.with_ordinality
     )
     alias = table.alias if table.alias is not None else call.name[-1]
-    source = _from_columns(relation, columns, alias, None, table.columns)
+    source = _make_derived_source(relation, columns, alias, None, table.columns)
     source.is_function = True
     return source
 
@@ -314,7 +324,7 @@ def _scalar_table(context: Context, table: tree.FunctionTable, a: ExpressionAnal
     for apply in a.applies:
         relation = Project(with_applies(empty_row(), [apply]), (Item(column.id, column.name, value),))
     alias = table.alias if table.alias is not None else column.name
-    source = _from_columns(relation, (column,), alias, None, table.columns)
+    source = _make_derived_source(relation, (column,), alias, None, table.columns)
     source.is_function = True
     return source
 
@@ -322,24 +332,24 @@ def _scalar_table(context: Context, table: tree.FunctionTable, a: ExpressionAnal
 # --- joins -----------------------------------------------------------------------------------------------------------
 
 
-def _join(context: Context, table: tree.JoinTable, scope: Scope) -> Builder:
+def _analyze_join(context: Context, table: tree.JoinTable, scope: Scope) -> RelationBuilder:
     if table.is_natural:
         raise UnsupportedFeature("join criteria NaturalJoin not supported")
     before = len(scope.sources)
     left = _analyze_table(context, table.left, scope)
     middle = len(scope.sources)
     if table.kind == "cross" or (
-        table.kind == "inner" and table.on == tree.BooleanWord(True) and isinstance(table.right, tree.FunctionTable)
+        table.kind == "inner" and table.on == tree.BooleanLiteral(True) and isinstance(table.right, tree.FunctionTable)
     ):
         visible = dataclasses.replace(scope, sources=scope.sources[before:])
-        crossed = joined(context, left, (table.right,), visible)
+        crossed = cross_join_tables(context, left, (table.right,), visible)
         for source in visible.sources[middle - before :]:
             _check_alias(scope, source)
             scope.sources.append(source)
         return crossed
     right = _analyze_table(context, table.right, scope)
     if table.using:
-        condition = _using(context, table, scope, scope.sources[before:middle], scope.sources[middle:])
+        condition = _analyze_using(context, table, scope, scope.sources[before:middle], scope.sources[middle:])
         return lambda: Join(table.kind, left(), right(), condition)
     assert table.on is not None
     # Only the tables of this join are visible in its condition.
@@ -350,8 +360,8 @@ def _join(context: Context, table: tree.JoinTable, scope: Scope) -> Builder:
         merged=scope.merged,
         merged_sources=scope.merged_sources,
     )
-    a = ExpressionAnalyzer(context, visible, place="ON")
-    on = a.condition(table.on)
+    a = ExpressionAnalyzer(context, visible, clause="ON")
+    on = a.analyze_condition(table.on)
     if not a.applies:
         return lambda: Join(table.kind, left(), right(), on)
     applies = list(a.applies)
@@ -368,7 +378,7 @@ def _join_with_subqueries(
 
     right_ids = {column.id for column in output_columns(right)}
     left_ids = {column.id for column in output_columns(left)}
-    all_named = _named_together(applies)
+    all_named = _outer_dependencies(applies)
     if any(named & left_ids and named & right_ids for named in all_named):
         if kind != "inner":
             raise UnsupportedFeature(
@@ -383,7 +393,7 @@ def _join_with_subqueries(
     return Join(kind, left, right, on)
 
 
-def _named_together(applies: list[PendingApply]) -> list[set[int]]:
+def _outer_dependencies(applies: list[PendingApply]) -> list[set[int]]:
     """Return the ids of the outer columns that each subquery depends on.
 
     Subqueries that are compared with each other share their ids, because they must be on the same side of the join.
@@ -404,16 +414,21 @@ def _operand_ids(apply: PendingApply) -> set[int]:
     return set() if apply.operand is None else column_ids(apply.operand)
 
 
-def _using(
+def _analyze_using(
     context: Context, table: tree.JoinTable, scope: Scope, left: list[Source], right: list[Source]
 ) -> Expression:
     """Return the condition for JOIN … USING, and add its merged columns to the scope."""
-    a = ExpressionAnalyzer(context, scope, place="USING")
-    left_scope = Scope(sources=left, merged={n: e for n, e in scope.merged.items() if _is_of(scope, n, left)})
-    right_scope = Scope(sources=right, merged={n: e for n, e in scope.merged.items() if _is_of(scope, n, right)})
+    a = ExpressionAnalyzer(context, scope, clause="USING")
+    left_scope = Scope(sources=left, merged={n: e for n, e in scope.merged.items() if _is_merged_from(scope, n, left)})
+    right_scope = Scope(
+        sources=right, merged={n: e for n, e in scope.merged.items() if _is_merged_from(scope, n, right)}
+    )
     conditions: list[Expression] = []
     for name in table.using:
-        first, second = _shared(left_scope, name, "left"), _shared(right_scope, name, "right")
+        first, second = (
+            _resolve_using_column(left_scope, name, "left"),
+            _resolve_using_column(right_scope, name, "right"),
+        )
         conditions.append(compare(a, "=", first, second, tree.Name((name,))))
         if table.kind == "right":
             shared = second
@@ -423,17 +438,17 @@ def _using(
             shared = first
         scope.merged[name] = shared
         scope.merged_sources[name] = [*scope.merged_sources.get(name, ()), *left, *right]
-    return balanced("op_and", conditions)
+    return build_balanced_tree("op_and", conditions)
 
 
-def _shared(scope: Scope, name: str, side: str) -> Expression:
+def _resolve_using_column(scope: Scope, name: str, side: str) -> Expression:
     try:
         return scope.resolve((name,))
     except ColumnUnknown:
         raise SQLParseError(f"column {name} specified in USING clause does not exist in {side} table") from None
 
 
-def _is_of(scope: Scope, name: str, sources: list[Source]) -> bool:
+def _is_merged_from(scope: Scope, name: str, sources: list[Source]) -> bool:
     """Return True if the merged USING column ``name`` comes from one of the sources."""
     return any(merged is source for merged in scope.merged_sources.get(name, ()) for source in sources)
 

@@ -39,16 +39,16 @@ from cratepy.model.types import (
     common_type,
     decimal_digits,
     innermost,
-    is_open,
+    is_undetermined,
 )
 from cratepy.sql.analyze import schema_text
 from cratepy.sql.analyze.context import Context
 from cratepy.sql.analyze.expressions import ExpressionAnalyzer
-from cratepy.sql.analyze.naming import output_name, printed
+from cratepy.sql.analyze.naming import format_syntax_node, output_name
 from cratepy.sql.analyze.scope import Scope, TableSource
 from cratepy.sql.analyze.storable import check_storable
 from cratepy.sql.analyze.suggestions import unknown_column
-from cratepy.sql.analyze.typing import cast_to, exact_number, settled
+from cratepy.sql.analyze.typing import cast_to, default_to_any_json, to_exact_numeric
 from cratepy.sql.parse import tree
 
 #: A decimal with at most this many digits survives a round trip through double precision.
@@ -66,7 +66,7 @@ def target_names(table: TableDefinition, columns: tuple[tree.Node, ...]) -> tupl
     targets: list[str] = []
     for node in columns:
         if not isinstance(node, tree.Name) or len(node.parts) != 1:
-            raise UnsupportedFeature(f"Cannot insert into part of a column: {printed(node)}")
+            raise UnsupportedFeature(f"Cannot insert into part of a column: {format_syntax_node(node)}")
         name = node.parts[0]
         if name in SYSTEM_COLUMNS:
             raise InvalidColumnName(f'"{name}" Cannot write to system column')
@@ -121,7 +121,7 @@ def has_fraction(expression: Expression) -> bool:
     return element.is_numeric and not element.is_integer
 
 
-def without_cast(context: Context, expression: Expression, guessed: DataType) -> Expression:
+def keep_raw_value(context: Context, expression: Expression, guessed: DataType) -> Expression:
     """Prepare a value for a column or key with a guessed type, without casting it. The writer checks each value.
 
     An untyped parameter is described to the client as having the guessed type.
@@ -130,8 +130,8 @@ def without_cast(context: Context, expression: Expression, guessed: DataType) ->
         context.guessed_parameters.add(expression.index)
         return cast_to(context, expression, guessed) if expression.type.kind == "undefined" else expression
     if isinstance(expression, Literal) and expression.written is not None and guessed.kind == "numeric":
-        return exact_number(expression)
-    return _with_numbers(settled(expression), UNDEFINED)
+        return to_exact_numeric(expression)
+    return _convert_undeclared_numerics(default_to_any_json(expression), UNDEFINED)
 
 
 def cast_declared(
@@ -152,7 +152,7 @@ def cast_declared(
         return expression
     declared = declared_type(column, kind, keys)
     if isinstance(expression, Literal):
-        constant = _with_numbers(expression, declared)
+        constant = _convert_undeclared_numerics(expression, declared)
         try:
             return cast_to(context, constant, declared)
         except ConversionError:
@@ -183,20 +183,20 @@ def _with_short_numerics(declared: DataType, kind: DataType, source: DataType) -
     return msgspec.structs.replace(declared, fields=tuple(Field(name, one) for name, one in types.items()))
 
 
-def _with_numbers(expression: Expression, declared: DataType) -> Expression:
+def _convert_undeclared_numerics(expression: Expression, declared: DataType) -> Expression:
     """Convert the numerics under the undeclared keys of an object literal from strings to numbers."""
     if not isinstance(expression, Literal) or not innermost(expression.type).fields:
         return expression
-    return msgspec.structs.replace(expression, value=_as_numbers(expression.value, expression.type, declared))
+    return msgspec.structs.replace(expression, value=_numerics_to_numbers(expression.value, expression.type, declared))
 
 
-def _as_numbers(value: Any, kind: DataType, declared: DataType) -> Any:
+def _numerics_to_numbers(value: Any, kind: DataType, declared: DataType) -> Any:
     """Recursively convert the numerics under undeclared keys from strings to numbers, unless digits would be lost."""
     if isinstance(value, list) and kind.element is not None:
-        return [_as_numbers(item, kind.element, declared.element or UNDEFINED) for item in value]
+        return [_numerics_to_numbers(item, kind.element, declared.element or UNDEFINED) for item in value]
     if isinstance(value, dict) and declared.policy != "ignored":
         return {
-            key: _as_numbers(part, kind.field(key) or UNDEFINED, declared.field(key) or UNDEFINED)
+            key: _numerics_to_numbers(part, kind.field(key) or UNDEFINED, declared.field(key) or UNDEFINED)
             for key, part in value.items()
         }
     if kind.kind != "numeric" or declared.kind != "undefined":
@@ -212,21 +212,21 @@ def _keys_of(target: tree.Node) -> Keys:
     """Return the keys of objects in the left side of an assignment, without the indexes of arrays."""
     if not isinstance(target, tree.Subscript):
         return ()
-    return (*_keys_of(target.base), *((target.index.value,) if isinstance(target.index, tree.StringWord) else ()))
+    return (*_keys_of(target.base), *((target.index.value,) if isinstance(target.index, tree.StringLiteral) else ()))
 
 
-def assignment(
+def analyze_assignment(
     context: Context, table: TableDefinition, a: ExpressionAnalyzer, target: tree.Node, node: tree.Node
 ) -> Item:
     """Analyze ``column = value`` or ``o['a'] = value``, casting the value to the target's type."""
-    name, kind, column = _assigned(context, table, target)
+    name, kind, column = _resolve_assignment_target(context, table, target)
     if column is not None:
         _check_updatable(table, column.name, name)
         if column.identity is not None and column.identity.kind == "always":
             raise GeneratedAlways(f'Column "{name}" is GENERATED ALWAYS, and cannot be updated')
-        if column.identity is not None and isinstance(node, tree.DefaultWord):
+        if column.identity is not None and isinstance(node, tree.DefaultKeyword):
             raise UnsupportedFeature(f'Column "{name}" takes a value from its sequence only when a row is inserted')
-    if isinstance(node, tree.DefaultWord):
+    if isinstance(node, tree.DefaultKeyword):
         value: Expression = Literal(None, kind)
         if column is not None and column.default_sql is not None and name == column.name:
             value = schema_text.default_expression(context, column.default_sql, kind)
@@ -234,13 +234,13 @@ def assignment(
     expression = a.analyze(node)
     keys = _keys_of(target)
     is_guessed = column is not None and is_guessed_at(column, keys)
-    if (is_guessed and not is_open(kind) and innermost(kind).kind != "object") or (
-        is_open(kind) and not keys and innermost(expression.type).kind == "numeric"
+    if (is_guessed and not is_undetermined(kind) and innermost(kind).kind != "object") or (
+        is_undetermined(kind) and not keys and innermost(expression.type).kind == "numeric"
     ):
-        return Item(context.next_id(), name, without_cast(context, expression, kind))
-    if is_open(kind):
+        return Item(context.next_id(), name, keep_raw_value(context, expression, kind))
+    if is_undetermined(kind):
         # A new column or sub-column takes its type from the expression, or else from the runtime values.
-        wanted, expression = dynamic_type(expression.type), _with_numbers(expression, UNDEFINED)
+        wanted, expression = dynamic_type(expression.type), _convert_undeclared_numerics(expression, UNDEFINED)
         return Item(context.next_id(), name, cast_to(context, expression, wanted))
     try:
         cast = (
@@ -252,7 +252,7 @@ def assignment(
         if "too long" in error.message or "length" in error.message:
             raise
         raise ColumnValidation(
-            f"Validation failed for {name}: Cannot cast expression `{printed(node)}` of type "
+            f"Validation failed for {name}: Cannot cast expression `{format_syntax_node(node)}` of type "
             f"`{expression.type.name}` to `{kind.name}`"
         ) from error
     return Item(context.next_id(), name, cast)
@@ -263,18 +263,18 @@ def _check_updatable(table: TableDefinition, name: str, shown: str) -> None:
 
     ``name`` is the top-level column, and ``shown`` is the assigned path: that column or one of its sub-columns.
     """
-    if any(_touches(name, shown, key) for key in table.primary_key):
+    if any(_assignment_changes_key(name, shown, key) for key in table.primary_key):
         raise ColumnValidation(f"Validation failed for {name}: Updating a primary key is not supported")
-    if table.clustered_by is not None and _touches(name, shown, table.clustered_by):
+    if table.clustered_by is not None and _assignment_changes_key(name, shown, table.clustered_by):
         raise ColumnValidation(f"Validation failed for {name}: Updating a clustered-by column is not supported")
-    if any(_touches(name, shown, key) for key in table.partitioned_by):
+    if any(_assignment_changes_key(name, shown, key) for key in table.partitioned_by):
         raise ColumnValidation(f"Validation failed for {name}: Updating a partitioned-by column is not supported")
     for key in table.partitioned_by:
         column = table.column(key)
         if (
             column is not None
             and column.generated_sql is not None
-            and name in schema_text.names_in(column.generated_sql)
+            and name in schema_text.referenced_column_names(column.generated_sql)
         ):
             raise ColumnValidation(
                 f"Validation failed for {name}: Updating a column which is referenced in a partitioned by generated column "
@@ -282,12 +282,12 @@ def _check_updatable(table: TableDefinition, name: str, shown: str) -> None:
             )
 
 
-def _touches(name: str, shown: str, key: str) -> bool:
+def _assignment_changes_key(name: str, shown: str, key: str) -> bool:
     """Return True if assigning to the path ``shown`` changes ``key``: they are equal, or one contains the other."""
     return name == key or shown == key or key.startswith(f"{shown}[") or shown.startswith(f"{key}[")
 
 
-def _assigned(
+def _resolve_assignment_target(
     context: Context, table: TableDefinition, target: tree.Node
 ) -> tuple[str, DataType, ColumnDefinition | None]:
     """Resolve the left side of an assignment to its path, its type and its top-level column.
@@ -300,7 +300,7 @@ def _assigned(
         path.insert(0, node.index)
         node = node.base
     if not isinstance(node, tree.Name):
-        raise SQLParseError(f"Cannot assign to {printed(target)}")
+        raise SQLParseError(f"Cannot assign to {format_syntax_node(target)}")
     name = node.parts[-1]
     if name in SYSTEM_COLUMNS:
         raise ColumnValidation(f"Validation failed for {name}: Updating a system column is not supported")
@@ -309,24 +309,24 @@ def _assigned(
         check_new_column(table, name)
     kind, shown = UNDEFINED if column is None else column.type, name
     for index in path:
-        if isinstance(index, tree.StringWord):
+        if isinstance(index, tree.StringLiteral):
             if kind.kind == "array":
                 raise SQLParseError("Updating fields of object arrays is not supported")
             if kind.kind not in ("object", "undefined"):
-                raise ColumnUnknown(f"Column {printed(target)} unknown")
+                raise ColumnUnknown(f"Column {format_syntax_node(target)} unknown")
             part = kind.field(index.value)
             if part is None and kind.policy == "strict":
-                raise ColumnUnknown(f"Column {printed(target)} unknown")
+                raise ColumnUnknown(f"Column {format_syntax_node(target)} unknown")
             kind = part if part is not None else UNDEFINED
             escaped = index.value.replace("'", "''")
             shown += f"['{escaped}']"
-        elif isinstance(index, tree.NumberWord) and kind.kind in ("array", "undefined"):
+        elif isinstance(index, tree.NumberLiteral) and kind.kind in ("array", "undefined"):
             if int(index.text) < 1:
                 raise UnsupportedFeature("Updating arrays with indexes <= 0 is not supported")
             kind = UNDEFINED if kind.element is None else kind.element
             shown += f"[{index.text}]"
         else:
-            raise SQLParseError(f"Cannot assign to {printed(target)}")
+            raise SQLParseError(f"Cannot assign to {format_syntax_node(target)}")
     return shown, kind, column
 
 
@@ -337,11 +337,11 @@ def returning_items(
     if not items:
         return ()
     scope = Scope(sources=[source])
-    a = ExpressionAnalyzer(context, scope, place="RETURNING")
+    a = ExpressionAnalyzer(context, scope, clause="RETURNING")
     found: list[Item] = []
     for item in items:
         if isinstance(item.expression, tree.Star):
-            for name, column in scope.star(item.expression.qualifier):
+            for name, column in scope.expand_star(item.expression.qualifier):
                 found.append(Item(context.next_id(), name, column))
             continue
         name = item.alias if item.alias is not None else output_name(item.expression)

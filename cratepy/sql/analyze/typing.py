@@ -13,7 +13,7 @@ import msgspec
 
 from cratepy.errors import ConversionError, CrateError, SQLParseError, UnsupportedFeature
 from cratepy.functions import registry
-from cratepy.functions.casts import convert, plain_text
+from cratepy.functions.casts import convert, format_for_message
 from cratepy.functions.texts_of_literals import literal_text
 from cratepy.functions.values import INTEGER_RANGES
 from cratepy.model.expressions import Call, Cast, Column, Expression, Literal, Parameter
@@ -50,7 +50,7 @@ _LENGTH_MAX: Final = 2**31 - 1
 _WITH_LENGTH: Final = frozenset({"text", "character", "bit", "float_vector"})
 
 
-def data_type(context: Context, written: TypeName) -> DataType:
+def resolve_type_name(context: Context, written: TypeName) -> DataType:
     """Resolve a type name to its DataType. Raise SQLParseError if it is unknown or has invalid parameters."""
     result = _scalar_type(context, written)
     for _ in range(written.depth):
@@ -68,7 +68,7 @@ def _scalar_type(context: Context, written: TypeName) -> DataType:
         raise SQLParseError(f"Cannot find data type: {written.name}")
     arguments = written.arguments
     if known.kind == "object":
-        fields = tuple(Field(column.name, _part_type(context, column)) for column in written.columns or ())
+        fields = tuple(Field(column.name, _subcolumn_type(context, column)) for column in written.columns or ())
         return object_of(fields, written.policy or "dynamic")
     if not arguments:
         return known
@@ -106,14 +106,14 @@ def _with_length(known: DataType, arguments: tuple[int, ...]) -> DataType:
     return DataType(known.kind, length=length)
 
 
-def _part_type(context: Context, column: ColumnDef) -> DataType:
+def _subcolumn_type(context: Context, column: ColumnDef) -> DataType:
     if column.identity is not None:
         raise UnsupportedFeature(f"Sub-column {column.name} of an object cannot have a sequence")
     if column.type is None:
         raise SQLParseError(
             f"Column [{column.name}]: data type needs to be provided or column should be defined as a generated expression"
         )
-    return data_type(context, column.type)
+    return resolve_type_name(context, column.type)
 
 
 # --- implicit casts --------------------------------------------------------------------------------------------------
@@ -132,20 +132,20 @@ def cast_to(context: Context, expression: Expression, target: DataType) -> Expre
     if source == ANY_JSON:
         return _read_as(expression, target)
     if isinstance(expression, Parameter) and source.kind == "undefined":
-        return context.typed_parameter(expression, target)
+        return context.infer_parameter_type(expression, target)
     if isinstance(expression, Parameter) and source == OBJECT and target.kind in JSON_TEXT_KINDS:
         # A parameter that the client declares as JSON need not be an object.
-        return context.retyped(expression, target)
+        return context.override_parameter_type(expression, target)
     if isinstance(expression, Literal):
         return _cast_literal(expression, target)
     if not registry.can_cast(source, target, explicit=False):
         raise SQLParseError(f"Cannot cast expressions from type `{source.name}` to type `{target.name}`")
     if _is_wider(source, target):
-        return _relabelled(expression, target)
+        return _relabel_column(expression, target)
     return Cast(expression, target, is_implicit=True)
 
 
-def settled(expression: Expression) -> Expression:
+def default_to_any_json(expression: Expression) -> Expression:
     """Give an untyped subscript (an undeclared object key) the type ANY_JSON. Return other expressions unchanged."""
     if expression.type.kind == "undefined" and isinstance(expression, Call) and expression.function == "subscript":
         return Call("subscript", expression.arguments, ANY_JSON)
@@ -159,7 +159,7 @@ def _read_as(expression: Expression, target: DataType) -> Expression:
     return Call("subscript", (carrier, name), target)
 
 
-def resolved(
+def resolve_overload(
     resolve: Callable[[list[DataType]], registry.Resolution], arguments: Sequence[Expression]
 ) -> tuple[registry.Resolution, list[Expression]]:
     """Choose a function's overload with ``resolve``, and return it with the arguments adapted to it.
@@ -167,27 +167,27 @@ def resolved(
     An untyped subscript that is passed to a parameter of any type becomes ANY_JSON. That can change the result type,
     for example to an array of JSON values.
     """
-    known = exact_numbers(arguments)
+    known = floats_to_numerics(arguments)
     types = [UNDEFINED if argument.type == ANY_JSON else argument.type for argument in known]
     chosen = resolve(types)
     taken = False
-    for place, wanted in enumerate(chosen.argument_types):
-        if wanted.kind == "undefined" and settled(known[place]).type == ANY_JSON:
-            known[place], types[place], taken = settled(known[place]), ANY_JSON, True
+    for index, wanted in enumerate(chosen.argument_types):
+        if wanted.kind == "undefined" and default_to_any_json(known[index]).type == ANY_JSON:
+            known[index], types[index], taken = default_to_any_json(known[index]), ANY_JSON, True
     return (resolve(types) if taken else chosen), known
 
 
-def exact_numbers(expressions: Sequence[Expression]) -> list[Expression]:
+def floats_to_numerics(expressions: Sequence[Expression]) -> list[Expression]:
     """Convert float literals to numerics if any of the expressions is a numeric.
 
     The literal then has the decimal value that was written, not the nearest binary fraction.
     """
     if not any(expression.type.kind == "numeric" for expression in expressions):
         return list(expressions)
-    return [exact_number(e) if e.type == DOUBLE and isinstance(e, Literal) else e for e in expressions]
+    return [to_exact_numeric(e) if e.type == DOUBLE and isinstance(e, Literal) else e for e in expressions]
 
 
-def exact_number(literal: Literal) -> Literal:
+def to_exact_numeric(literal: Literal) -> Literal:
     """Convert a literal to a numeric with exactly its written digits. Return it unchanged if it is not a number."""
     try:
         written = literal if literal.written is None else Literal(literal.written, TEXT)
@@ -204,7 +204,7 @@ def _is_wider(source: DataType, target: DataType) -> bool:
     return source.kind == target.kind == "text" and target.length is None
 
 
-def _relabelled(expression: Expression, target: DataType) -> Expression:
+def _relabel_column(expression: Expression, target: DataType) -> Expression:
     """Return a column with its type changed to ``target`` without a cast. Return other expressions unchanged."""
     return msgspec.structs.replace(expression, type=target) if isinstance(expression, Column) else expression
 
@@ -213,10 +213,10 @@ def _cast_literal(literal: Literal, target: DataType) -> Expression:
     if literal.value is None:
         return Literal(None, target)
     if not registry.can_cast(literal.type, target, explicit=literal.type.kind == "text"):
-        raise _no_conversion(literal, target)
+        raise _conversion_error(literal, target)
     if target.kind == literal.type.kind == "bit" and target.length not in (None, len(literal.value)):
         raise SQLParseError(f"bit string length {len(literal.value)} does not match type {target.name}")
-    exact = exact_number(literal) if literal.written is not None and target.kind == "numeric" else literal
+    exact = to_exact_numeric(literal) if literal.written is not None and target.kind == "numeric" else literal
     try:
         value = convert(exact.value, exact.type, target, is_implicit=True)
     except UnsupportedFeature:
@@ -224,7 +224,7 @@ def _cast_literal(literal: Literal, target: DataType) -> Expression:
     except CrateError as error:
         if "too long" in error.message or "length" in error.message:
             raise SQLParseError(error.message) from error
-        raise _no_conversion(literal, target) from error
+        raise _conversion_error(literal, target) from error
     return Literal(value, target)
 
 
@@ -238,7 +238,7 @@ def _fits(part: Any, source: DataType | None, target: DataType) -> bool:
     return True
 
 
-def _no_conversion(literal: Literal, target: DataType) -> ConversionError:
+def _conversion_error(literal: Literal, target: DataType) -> ConversionError:
     """Return the ConversionError, with CrateDB's message, for a literal that cannot be cast."""
     value = literal.value
     if isinstance(value, dict) and target.kind == "object":
@@ -246,20 +246,20 @@ def _no_conversion(literal: Literal, target: DataType) -> ConversionError:
             wanted = target.field(name)
             if wanted is not None and not _fits(part, literal.type.field(name), wanted):
                 return ConversionError(
-                    f"Cannot cast object element `{name}` with value `{plain_text(part)}` to type `{wanted.name}`"
+                    f"Cannot cast object element `{name}` with value `{format_for_message(part)}` to type `{wanted.name}`"
                 )
     if isinstance(value, list) and literal.type.element is not None and target.element is not None:
         # Naming the offending element is more helpful than naming the whole array.
         for item in value:
             if item is not None and not _fits(item, literal.type.element, target.element):
-                return _no_conversion(Literal(item, literal.type.element), target.element)
+                return _conversion_error(Literal(item, literal.type.element), target.element)
     if isinstance(value, str) and target.kind == "object" and literal.type.kind == "text":
         return ConversionError(f"Cannot cast value `{value}` to type `object`")
     shown = literal_text(value, literal.type)
     return ConversionError(f"Cannot cast `{shown}` of type `{literal.type.name}` to type `{target.name}`")
 
 
-def merged(left: DataType, right: DataType) -> DataType:
+def merge_types(left: DataType, right: DataType) -> DataType:
     """Return the common type for implicit casts of two types.
 
     That is the type of higher precedence if both can be cast to it, and otherwise the other one. If neither works, the
@@ -274,35 +274,35 @@ def merged(left: DataType, right: DataType) -> DataType:
     return other if registry.can_cast(target, other, explicit=False) else target
 
 
-def common(types: Sequence[DataType]) -> DataType:
+def find_common_type(types: Sequence[DataType]) -> DataType:
     """Return the common type to which all of the types are implicitly cast."""
     result = UNDEFINED
     #: The last type that left the result unchanged. Lists of thousands of literals have only one or two types.
     settling: DataType | None = None
     for one in types:
         if one is not settling:
-            before, result = result, merged(result, one)
+            before, result = result, merge_types(result, one)
             settling = one if result == before else None
     return result
 
 
-def same_types(
+def cast_to_common_type(
     context: Context, expressions: Sequence[Expression], *, keeps_column: bool = False
 ) -> tuple[Expression, ...]:
     """Cast all expressions to their common type. With ``keeps_column``, constants that fit take the column's type."""
-    expressions = exact_numbers(expressions)
-    target = common([expression.type for expression in expressions])
+    expressions = floats_to_numerics(expressions)
+    target = find_common_type([expression.type for expression in expressions])
     if target.kind == "undefined":
-        return tuple(map(settled, expressions))
-    filled = with_blanks(context, expressions) if keeps_column else None
+        return tuple(map(default_to_any_json, expressions))
+    filled = pad_character_operands(context, expressions) if keeps_column else None
     if filled is not None:
         return filled
     if keeps_column:
-        target = _fit_columns(expressions, target)
+        target = _prefer_column_type(expressions, target)
     return tuple(cast_to(context, expression, target) for expression in expressions)
 
 
-def comparable(context: Context, left: Expression, right: Expression) -> tuple[Expression, Expression]:
+def coerce_for_comparison(context: Context, left: Expression, right: Expression) -> tuple[Expression, Expression]:
     """Return both sides of a comparison, cast to a common type if there is one.
 
     An integer literal that is compared with an integer column takes the column's type if it fits. The column then needs
@@ -311,15 +311,15 @@ def comparable(context: Context, left: Expression, right: Expression) -> tuple[E
     if left.type == right.type:
         return left, right
     if isinstance(right, Parameter) and right.type == BYTEA and isinstance(left, Column) and left.type.kind == "text":
-        return comparable(context, left, context.retyped(right, TEXT))
-    left, right = exact_numbers((left, right))
-    filled = with_blanks(context, (left, right))
+        return coerce_for_comparison(context, left, context.override_parameter_type(right, TEXT))
+    left, right = floats_to_numerics((left, right))
+    filled = pad_character_operands(context, (left, right))
     if filled is not None:
         return filled[0], filled[1]
-    narrowed = _narrowed(left, right)
+    narrowed = _narrow_literal(left, right)
     if narrowed is not None:
         return left, narrowed
-    narrowed = _narrowed(right, left)
+    narrowed = _narrow_literal(right, left)
     if narrowed is not None:
         return narrowed, right
     # As in CrateDB, a number compared with a text column becomes text, so the column's values need not be numbers.
@@ -327,7 +327,7 @@ def comparable(context: Context, left: Expression, right: Expression) -> tuple[E
         return left, cast_to(context, right, left.type)
     if isinstance(right, Column) and isinstance(left, Literal) and right.type.kind == "text" and left.type.is_numeric:
         return cast_to(context, left, right.type), right
-    target = merged(left.type, right.type)
+    target = merge_types(left.type, right.type)
     if ANY_JSON not in (left.type, right.type) and not (
         registry.can_cast(left.type, target, explicit=False) and registry.can_cast(right.type, target, explicit=False)
     ):
@@ -336,7 +336,7 @@ def comparable(context: Context, left: Expression, right: Expression) -> tuple[E
     return cast_to(context, left, target), cast_to(context, right, target)
 
 
-def with_blanks(context: Context, expressions: Sequence[Expression]) -> tuple[Expression, ...] | None:
+def pad_character_operands(context: Context, expressions: Sequence[Expression]) -> tuple[Expression, ...] | None:
     """Pad the operands of a comparison with a ``character(n)`` to one length, so that trailing spaces do not matter.
 
     Return None if there is no ``character(n)``, or if another operand is neither one nor a string constant. All
@@ -351,13 +351,13 @@ def with_blanks(context: Context, expressions: Sequence[Expression]) -> tuple[Ex
         if expression.type.kind == "character":
             filled.append(cast_to(context, expression, target))
         elif isinstance(expression, Literal | Parameter) and expression.type.kind in ("text", "undefined"):
-            filled.append(filled_up(context, expression, target))
+            filled.append(pad_constant(context, expression, target))
         else:
             return None
     return tuple(filled)
 
 
-def filled_up(context: Context, constant: Expression, target: DataType) -> Expression:
+def pad_constant(context: Context, constant: Expression, target: DataType) -> Expression:
     """Pad a string constant, or an array of them, to a ``character(n)`` type. A longer string equals no such value."""
     wanted, given = target, TEXT
     if constant.type.element is not None:
@@ -367,16 +367,18 @@ def filled_up(context: Context, constant: Expression, target: DataType) -> Expre
     return Call("_filled_up", (cast_to(context, constant, given), Literal(target.length, INTEGER)), wanted)
 
 
-def _narrowed(operand: Expression, literal: Expression) -> Literal | None:
+def _narrow_literal(operand: Expression, literal: Expression) -> Literal | None:
     """Return the literal converted to the operand's integer or numeric type, or None if it does not fit exactly."""
     kind = operand.type.kind
     if not isinstance(literal, Literal) or isinstance(operand, Literal):
         return None
     if operand.type.precision is not None and literal.type.is_numeric and literal.value is not None:
         # A numeric(p, s) is compared with a number that it may be able to hold.
-        exact = exact_number(literal)
+        exact = to_exact_numeric(literal)
         return (
-            Literal(convert(exact.value, exact.type, operand.type), operand.type) if _is_held(exact, operand) else None
+            Literal(convert(exact.value, exact.type, operand.type), operand.type)
+            if _fits_numeric(exact, operand)
+            else None
         )
     if kind not in INTEGER_KINDS:
         return None
@@ -394,28 +396,28 @@ def _narrowed(operand: Expression, literal: Expression) -> Literal | None:
     return None
 
 
-def _is_held(number: Literal, operand: Expression) -> bool:
+def _fits_numeric(number: Literal, operand: Expression) -> bool:
     """Return True if the operand's numeric type can hold the literal exactly."""
     return number.type.kind == "numeric" and common_type(operand.type, number.type) == operand.type
 
 
 #: The types for which ``||`` reads an untyped NULL as a value of the same type.
-_JOINED: Final = frozenset({"text", "character", "array", "object", "json", "jsonb", "undefined"})
+_CONCATENATED_KINDS: Final = frozenset({"text", "character", "array", "object", "json", "jsonb", "undefined"})
 
 
-def appendable(operand: Expression, other: Expression) -> Expression:
+def coerce_concat_operand(operand: Expression, other: Expression) -> Expression:
     """Return an operand of ``||``.
 
     An untyped NULL becomes an array if ``other`` is not a string, array, object or JSON.
     """
     is_null = isinstance(operand, Literal) and operand.type == UNDEFINED
-    return Literal(None, array_of(other.type)) if is_null and other.type.kind not in _JOINED else operand
+    return Literal(None, array_of(other.type)) if is_null and other.type.kind not in _CONCATENATED_KINDS else operand
 
 
 _INFINITE: Final = float("inf")
 
 
-def _fit_columns(expressions: Sequence[Expression], target: DataType) -> DataType:
+def _prefer_column_type(expressions: Sequence[Expression], target: DataType) -> DataType:
     """Return the type of the non-constant expressions if they share one that all literals fit, else ``target``.
 
     For example, ``id IN (1, 2)`` on a smallint column is compared as smallint.
@@ -429,6 +431,6 @@ def _fit_columns(expressions: Sequence[Expression], target: DataType) -> DataTyp
     probe = next(e for e in expressions if e.type == single)
     for expression in expressions:
         if isinstance(expression, Literal) and expression.value is not None and expression.type != single:
-            if _narrowed(probe, expression) is None:
+            if _narrow_literal(probe, expression) is None:
                 return target
     return single

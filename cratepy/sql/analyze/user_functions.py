@@ -20,8 +20,8 @@ from cratepy.model.expressions import Call, Expression
 from cratepy.model.names import check_relation_name
 from cratepy.model.types import ANY_JSON, UNDEFINED, DataType
 from cratepy.sql.analyze.context import Context
-from cratepy.sql.analyze.naming import printed
-from cratepy.sql.analyze.typing import cast_to, data_type
+from cratepy.sql.analyze.naming import format_syntax_node
+from cratepy.sql.analyze.typing import cast_to, resolve_type_name
 from cratepy.sql.parse import tree
 from cratepy.sql.parse.statement_tree import FunctionNode
 
@@ -29,14 +29,14 @@ if TYPE_CHECKING:
     from cratepy.sql.analyze.expressions import ExpressionAnalyzer
 
 #: Clauses of a table definition. A user who writes to the table needs no privilege on the functions in them.
-_STORED_PLACES: Final = frozenset({"DEFAULT", "CHECK", "a generated column"})
+_STORED_CLAUSES: Final = frozenset({"DEFAULT", "CHECK", "a generated column"})
 
 
-def define_function(context: Context, node: FunctionNode) -> Command:
+def analyze_function_ddl(context: Context, node: FunctionNode) -> Command:
     """Return the command for CREATE FUNCTION or DROP FUNCTION."""
-    parameters = tuple(data_type(context, written) for written in node.parameters)
+    parameters = tuple(resolve_type_name(context, written) for written in node.parameters)
     if node.result is None:
-        return _drop(context, node, parameters)
+        return _drop_function(context, node, parameters)
     name = context.catalog.new_relation(node.name)
     if name.schema != "pg_catalog":
         check_relation_name(name)
@@ -51,14 +51,14 @@ def define_function(context: Context, node: FunctionNode) -> Command:
     function = UserFunction(
         name=name,
         parameters=parameters,
-        result=data_type(context, node.result),
+        result=resolve_type_name(context, node.result),
         language=node.language,
         source=textwrap.dedent(node.source) if node.language == "python" else node.source,
         is_aggregate=node.is_aggregate,
     )
     for known in context.catalog.functions((name.schema, name.name)):
         if known.is_aggregate != function.is_aggregate or (
-            known.key == function.key and known.result != function.result and _is_stored(context, known)
+            known.key == function.key and known.result != function.result and _is_used_by_table(context, known)
         ):
             raise SQLParseError(
                 f"The {known.key} already exists as another kind of function or with another result type; drop it first"
@@ -66,7 +66,7 @@ def define_function(context: Context, node: FunctionNode) -> Command:
     return PutObjects(objects=(function,), if_exists="replace" if node.is_optional else "fail")
 
 
-def _is_stored(context: Context, function: UserFunction) -> bool:
+def _is_used_by_table(context: Context, function: UserFunction) -> bool:
     """Return True if a generated column or a default of any table calls the function."""
     tables = context.catalog.state.tables.values()
     return any(
@@ -76,7 +76,7 @@ def _is_stored(context: Context, function: UserFunction) -> bool:
     )
 
 
-def _drop(context: Context, node: FunctionNode, parameters: tuple[DataType, ...]) -> Command:
+def _drop_function(context: Context, node: FunctionNode, parameters: tuple[DataType, ...]) -> Command:
     names = [kind.name for kind in parameters]
     found = [
         known for known in context.catalog.functions(node.name) if [kind.name for kind in known.parameters] == names
@@ -88,14 +88,14 @@ def _drop(context: Context, node: FunctionNode, parameters: tuple[DataType, ...]
     return DropObjects(objects=tuple(found))
 
 
-def user_call(a: ExpressionAnalyzer, node: tree.Function, overloads: list[UserFunction]) -> Expression:
+def analyze_user_call(a: ExpressionAnalyzer, node: tree.Function, overloads: list[UserFunction]) -> Expression:
     """Resolve a call of a user-defined function. An aggregate is called with the ``array_agg`` of each argument."""
-    if a.place not in _STORED_PLACES or a.context.is_defining:
+    if a.clause not in _STORED_CLAUSES or a.context.is_ddl:
         a.context.catalog.access.require("DQL", overloads[0].name.schema)
     if overloads[0].is_aggregate and not (node.is_distinct and len(node.arguments) > 1):
         arguments = [a.analyze(replace(node, name=("array_agg",), arguments=(one,))) for one in node.arguments]
     elif node.over or node.filter or node.is_distinct or node.order_by:
-        raise UnsupportedFeature(f"{printed(node)} takes no DISTINCT, ORDER BY, FILTER or OVER")
+        raise UnsupportedFeature(f"{format_syntax_node(node)} takes no DISTINCT, ORDER BY, FILTER or OVER")
     else:
         arguments = [a.analyze(one) for one in node.arguments]
     types = [UNDEFINED if one.type == ANY_JSON else one.type for one in arguments]

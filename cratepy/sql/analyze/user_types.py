@@ -19,7 +19,7 @@ from cratepy.model.names import check_relation_name
 from cratepy.model.types import TYPE_NAMES, DataType, Field, NamedType, type_oid
 from cratepy.sql.analyze.context import Context
 from cratepy.sql.analyze.storable import check_composite
-from cratepy.sql.analyze.typing import data_type
+from cratepy.sql.analyze.typing import resolve_type_name
 from cratepy.sql.parse.statement_tree import AddLabelNode, CreateTypeNode, DropNode
 
 
@@ -30,9 +30,9 @@ def create_type(context: Context, node: CreateTypeNode) -> PutObjects:
         raise DuplicateObject(f'type "{name.name}" already exists')
     named = NamedType(name.schema, name.name, _new_oid(context))
     if node.labels is not None:
-        return PutObjects(objects=(user_type(_enum(named, node.labels)),))
+        return PutObjects(objects=(user_type(_build_enum(named, node.labels)),))
     _check_distinct("attribute", (attribute for attribute, _ in node.attributes))
-    attributes = tuple(Field(attribute, data_type(context, written)) for attribute, written in node.attributes)
+    attributes = tuple(Field(attribute, resolve_type_name(context, written)) for attribute, written in node.attributes)
     made = DataType("composite", named=replace(named, attributes=attributes))
     check_composite(made)
     return PutObjects(objects=(user_type(made),))
@@ -51,7 +51,7 @@ def _new_oid(context: Context) -> int:
 
 
 def add_label(context: Context, node: AddLabelNode) -> PutObjects:
-    known = _own_type(context, node.name)
+    known = _resolve_type_for_ddl(context, node.name)
     if known.named is None or known.kind != "enum":
         raise SQLParseError(f"{known.name} is not an enum")
     labels = list(known.named.labels)
@@ -63,15 +63,15 @@ def add_label(context: Context, node: AddLabelNode) -> PutObjects:
         labels.insert(labels.index(node.neighbour) + (not node.is_before), node.label)
     else:
         raise SQLParseError(f'"{node.neighbour}" is not an existing enum label')
-    return PutObjects(objects=(user_type(_enum(known.named, tuple(labels))),), if_exists="replace")
+    return PutObjects(objects=(user_type(_build_enum(known.named, tuple(labels))),), if_exists="replace")
 
 
 def drop_types(context: Context, node: DropNode) -> DropObjects:
     names = [name for name in node.names if not node.if_exists or context.catalog.user_type(name) is not None]
-    return DropObjects(objects=tuple(user_type(_own_type(context, name)) for name in names))
+    return DropObjects(objects=tuple(user_type(_resolve_type_for_ddl(context, name)) for name in names))
 
 
-def _own_type(context: Context, name: tuple[str, ...]) -> DataType:
+def _resolve_type_for_ddl(context: Context, name: tuple[str, ...]) -> DataType:
     """Return the user-defined type with this name, after checking that the user has DDL on its schema."""
     known = context.catalog.user_type(name)
     if known is None:
@@ -80,7 +80,7 @@ def _own_type(context: Context, name: tuple[str, ...]) -> DataType:
     return known
 
 
-def _enum(named: NamedType, labels: tuple[str, ...]) -> DataType:
+def _build_enum(named: NamedType, labels: tuple[str, ...]) -> DataType:
     if len(labels) > limits.ENUM_LABELS_MAX or any(
         len(label.encode()) > limits.ENUM_LABEL_BYTES_MAX for label in labels
     ):

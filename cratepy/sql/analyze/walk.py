@@ -8,7 +8,7 @@ from typing import Any
 import msgspec
 
 from cratepy.model.expressions import Column, Expression, OuterColumn
-from cratepy.sql.plan.walk import parts
+from cratepy.sql.plan.walk import child_expressions
 
 
 def nodes(expression: Expression) -> Iterator[Expression]:
@@ -17,26 +17,26 @@ def nodes(expression: Expression) -> Iterator[Expression]:
     while stack:
         current = stack.pop()
         yield current
-        stack.extend(parts(current))
+        stack.extend(child_expressions(current))
 
 
 def column_ids(expression: Expression) -> set[int]:
     return {node.id for node in nodes(expression) if isinstance(node, Column)}
 
 
-def key_of(expression: Expression) -> bytes:
+def expression_key(expression: Expression) -> bytes:
     """Return a hashable key that is equal for equal expressions, which may contain lists and so are not hashable."""
     return msgspec.msgpack.encode(expression)
 
 
-def is_written_alike(one: Any, other: Any) -> bool:
+def is_same_syntax(one: Any, other: Any) -> bool:
     """Return True if two syntax nodes are equal, ignoring their positions in the SQL text."""
     if isinstance(one, tuple) and isinstance(other, tuple):
-        return len(one) == len(other) and all(map(is_written_alike, one, other))
+        return len(one) == len(other) and all(map(is_same_syntax, one, other))
     if not isinstance(one, msgspec.Struct) or type(one) is not type(other):
         return bool(one == other)
     names = [name for name in one.__struct_fields__ if name != "start" or not isinstance(getattr(one, name), int)]
-    return all(is_written_alike(getattr(one, name), getattr(other, name)) for name in names)
+    return all(is_same_syntax(getattr(one, name), getattr(other, name)) for name in names)
 
 
 def outer_ids(relation: Any) -> set[int]:

@@ -15,7 +15,7 @@ from sqlglot import exp
 from sqlglot.tokens import Token, TokenType
 
 from cratepy.errors import ParsingError
-from cratepy.sql.parse.tokens import QUOTED, STRING, cursors
+from cratepy.sql.parse.tokens import QUOTED, STRING, tokenize_statements
 
 #: A letter without an upper case, which sqlglot copies like any other.
 _MARK: Final = "\u02ac"
@@ -28,7 +28,7 @@ _STANDARD_STRING: Final = re.compile(r"'(?:[^']|'')*+'")
 def find_pasted_keyword(tree: exp.Expr, tokens: Sequence[Token]) -> Token | None:
     """Return a quoted token that sqlglot's parser has turned into a bogus keyword, or None if there is none."""
     pasted = {node.name.upper() for node in tree.find_all(exp.Var) if not _KEYWORDS.fullmatch(node.name)}
-    return next((token for token in _quoted(tokens) if token.text.upper() in pasted), None) if pasted else None
+    return next((token for token in _quoted_tokens(tokens) if token.text.upper() in pasted), None) if pasted else None
 
 
 def find_unquoted(tokens: Sequence[Token], output: str, translate: Callable[[], str]) -> Token | None:
@@ -37,9 +37,9 @@ def find_unquoted(tokens: Sequence[Token], output: str, translate: Callable[[], 
     Tokens that do not appear unchanged in the output, such as formats and paths, are marked. The statement is then
     translated again, and every mark must end up in quotes. ``translate`` returns "" if it rejects the marked statement.
     """
-    given = Counter(token.text for token in _quoted(tokens))
-    changed = given - Counter(_contents(output)) if given else given
-    suspects = [(token, token.text) for token in _quoted(tokens) if token.text in changed]
+    given = Counter(token.text for token in _quoted_tokens(tokens))
+    changed = given - Counter(_quoted_contents(output)) if given else given
+    suspects = [(token, token.text) for token in _quoted_tokens(tokens) if token.text in changed]
     if not suspects:
         return None
     for token, text in suspects:
@@ -52,13 +52,13 @@ def find_unquoted(tokens: Sequence[Token], output: str, translate: Callable[[], 
         for token, text in suspects:
             token.text = text
     try:
-        is_quoted = again.count(_MARK) == sum(content.count(_MARK) for content in _contents(again))
+        is_quoted = again.count(_MARK) == sum(content.count(_MARK) for content in _quoted_contents(again))
     except ParsingError:
         is_quoted = False
     return None if is_quoted else suspects[0][0]
 
 
-def find_other_escape(text: str, tokens: Sequence[Token]) -> Token | None:
+def find_incompatible_escape(text: str, tokens: Sequence[Token]) -> Token | None:
     """Return a quoted token that ends elsewhere by our rules than by the dialect's, or None.
 
     An example is a MySQL string that contains a backslash-escaped quote.
@@ -73,7 +73,7 @@ def find_other_escape(text: str, tokens: Sequence[Token]) -> Token | None:
     return None
 
 
-def _quoted(tokens: Sequence[Token]) -> list[Token]:
+def _quoted_tokens(tokens: Sequence[Token]) -> list[Token]:
     """Return the strings and quoted names among the tokens that contain more than a single word."""
     return [
         token
@@ -83,10 +83,10 @@ def _quoted(tokens: Sequence[Token]) -> list[Token]:
     ]
 
 
-def _contents(text: str) -> list[str]:
+def _quoted_contents(text: str) -> list[str]:
     """Return the contents of all strings and quoted names of a text in our SQL."""
     found = []
-    for cursor in cursors(text):
+    for cursor in tokenize_statements(text):
         while key := cursor.key:
             content = cursor.advance()
             if key in (STRING, QUOTED):

@@ -50,9 +50,9 @@ KEPT_CALLS: Final = {"date_bin": _DATE_BIN, "time_bucket": _DATE_BIN}
 #: An estimate of the characters that a node adds to the SQL of its arguments.
 _NODE_CHARS: Final = 8
 #: Dialects in which LIKE is case-insensitive.
-_LIKE_IN_ANY_CASE: Final = ("mysql", "sqlite", "tsql")
+_CASE_INSENSITIVE_LIKE: Final = ("mysql", "sqlite", "tsql")
 #: Dialects in which a cast to an integer truncates, as in cratepy. The others round.
-_CUTTING_CASTS: Final = (
+_TRUNCATING_CASTS: Final = (
     "sqlite",
     "clickhouse",
     "tsql",
@@ -67,7 +67,7 @@ _CUTTING_CASTS: Final = (
 _WHOLE_MATCHES: Final = ("snowflake",)
 
 
-def rewritten(tree: exp.Expr, dialect: str, *, source_chars: int) -> exp.Expr:
+def rewrite_tree(tree: exp.Expr, dialect: str, *, source_chars: int) -> exp.Expr:
     """Rewrite the tree in place, bottom-up, and return it. Raise StatementTooComplex if its SQL would grow too much.
 
     Our templates and sqlglot's repeat some arguments, which is exponential if such calls are nested. An upper bound is
@@ -80,7 +80,7 @@ def rewritten(tree: exp.Expr, dialect: str, *, source_chars: int) -> exp.Expr:
         parent, sizes = node.parent, argument_chars.pop(id(node), [])
         may_repeat = isinstance(node, exp.Func | exp.Predicate) and not isinstance(node, exp.And | exp.Or)
         chars = _NODE_CHARS + sum(sizes) + (max(sizes) * len(sizes) if may_repeat and sizes else 0)
-        if (new := _ours(node, dialect)) is not None:
+        if (new := _rewrite_node(node, dialect)) is not None:
             node.replace(new)
         if may_repeat and chars > chars_max:
             chars = len((new or node).sql("postgres", unsupported_level=ErrorLevel.IGNORE, comments=False))
@@ -93,41 +93,41 @@ def rewritten(tree: exp.Expr, dialect: str, *, source_chars: int) -> exp.Expr:
     return tree
 
 
-def _ours(node: Any, dialect: str) -> exp.Expr | None:
+def _rewrite_node(node: Any, dialect: str) -> exp.Expr | None:
     """Return the cratepy equivalent of a node, or None to keep the node. GROUP BY ALL is expanded in place."""
     given = {name: value for name, value in node.args.items() if isinstance(value, exp.Expr)}
     template = _TEMPLATES.get(type(node))
     if template and all(f":{name}" in template for name in given) and not node.expressions:
-        return _filled(template, **given)
+        return _fill_template(template, **given)
     if type(node) in _NAMES:
         return _call(_NAMES[type(node)], *given.values())
     match node:
         case exp.Anonymous() if node.name == _DATE_BIN:
             return _call("date_bin", *node.expressions)
-        case exp.Like() if dialect in _LIKE_IN_ANY_CASE:
+        case exp.Like() if dialect in _CASE_INSENSITIVE_LIKE:
             return exp.ILike(**node.args)
         case exp.RegexpLike() if dialect not in _WHOLE_MATCHES and "flag" not in given:
-            return _filled("(regexp_instr(:this, :expression) > 0)", **given)
+            return _fill_template("(regexp_instr(:this, :expression) > 0)", **given)
         case exp.DateDiff() if node.text("unit").lower() in ("", "day"):
             seconds = "extract(epoch FROM CAST(:this AS date)) - extract(epoch FROM CAST(:expression AS date))"
-            return _filled(f"CAST(({seconds}) / 86400 AS bigint)", **given)
+            return _fill_template(f"CAST(({seconds}) / 86400 AS bigint)", **given)
         case exp.TryCast():
             return exp.Var(this="TRY_" + exp.Cast(this=node.this, to=node.to).sql("postgres", comments=False))
-        case exp.Cast() if node.to.is_type(*exp.DataType.INTEGER_TYPES) and dialect not in _CUTTING_CASTS:
+        case exp.Cast() if node.to.is_type(*exp.DataType.INTEGER_TYPES) and dialect not in _TRUNCATING_CASTS:
             return exp.Cast(this=_call("_rounded", node.this), to=node.to)
         case exp.Count() if not given:
             return exp.Count(this=exp.Star())
         case exp.Select() if (group := node.args.get("group")) and group.args.get("all") and not group.expressions:
-            places = [
+            positions = [
                 n
                 for n, item in enumerate(node.selects, 1)
-                if not item.find(exp.AggFunc, exp.Window) and not _is_ours(item)
+                if not item.find(exp.AggFunc, exp.Window) and not _calls_native_aggregate(item)
             ]
-            node.set("group", exp.Group(expressions=list(map(exp.Literal.number, places))) if places else None)
+            node.set("group", exp.Group(expressions=list(map(exp.Literal.number, positions))) if positions else None)
     return None
 
 
-def _is_ours(item: exp.Expr) -> bool:
+def _calls_native_aggregate(item: exp.Expr) -> bool:
     """Return True if the item calls a cratepy aggregate that sqlglot does not recognize as an aggregate."""
     return any(is_aggregate(call.name.lower()) for call in item.find_all(exp.Anonymous))
 
@@ -136,7 +136,7 @@ def _call(name: str, *arguments: exp.Expr) -> exp.Expr:
     return exp.Anonymous(this=name, expressions=list(arguments))
 
 
-def _filled(template: str, **arguments: exp.Expr) -> exp.Expr:
+def _fill_template(template: str, **arguments: exp.Expr) -> exp.Expr:
     return parse_one(template).transform(
         lambda part: arguments[part.name].copy() if isinstance(part, exp.Placeholder) else part
     )

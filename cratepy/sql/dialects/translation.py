@@ -19,8 +19,8 @@ from sqlglot.tokens import Token, TokenType
 from cratepy import limits
 from cratepy.errors import ParsingError, StatementTooComplex, UnsupportedFeature
 from cratepy.model.compile_budget import count_text
-from cratepy.sql.dialects.quoting import find_other_escape, find_pasted_keyword, find_unquoted
-from cratepy.sql.dialects.rewrites import KEPT_CALLS, rewritten
+from cratepy.sql.dialects.quoting import find_incompatible_escape, find_pasted_keyword, find_unquoted
+from cratepy.sql.dialects.rewrites import KEPT_CALLS, rewrite_tree
 from cratepy.sql.parse.parser import parse
 
 _TRANSLATED: Final = frozenset({"select", "with", "from", "values", "(", "insert", "update", "delete", "merge"})
@@ -31,7 +31,7 @@ _SUSPECTS_MAX: Final = 100
 _SHOWN_CHARS: Final = 100
 
 
-def translated(text: str, name: str) -> list[tuple[int, str]] | None:
+def translate_statements(text: str, name: str) -> list[tuple[int, str]] | None:
     """Translate SQL text from the dialect ``name``, and return each statement with its offset in the text.
 
     Return None if the text refers to pg_catalog, which marks it as a driver's query in PostgreSQL's SQL.
@@ -51,7 +51,7 @@ def translated(text: str, name: str) -> list[tuple[int, str]] | None:
     for (is_end, tokens), following in itertools.zip_longest(runs, runs[1:]):
         if not is_end:
             start, end = tokens[0].start, following[1][0].start if following else len(text)
-            statements.append((start, _statement(text, tokens, end, name)))
+            statements.append((start, _translate_statement(text, tokens, end, name)))
     return statements
 
 
@@ -64,12 +64,12 @@ def _names_catalog(tokens: list[Token]) -> bool:
     )
 
 
-def _statement(text: str, tokens: list[Token], end: int, name: str) -> str:
+def _translate_statement(text: str, tokens: list[Token], end: int, name: str) -> str:
     own = text[tokens[0].start : end]
-    if (explain := _EXPLAIN.match(own)) and (explained := translated(own[explain.end() :], name)):
+    if (explain := _EXPLAIN.match(own)) and (explained := translate_statements(own[explain.end() :], name)):
         return explain[0] + explained[0][1]
     if tokens[0].text.lower() not in _TRANSLATED and not _DEFINITION.match(own):
-        return _untranslated(own, text, tokens, name)
+        return _pass_through(own, text, tokens, name)
     for token, following in itertools.pairwise(tokens):
         if token.token_type is TokenType.VAR and following.token_type is TokenType.L_PAREN:
             token.text = KEPT_CALLS.get(token.text.lower(), token.text)
@@ -80,9 +80,9 @@ def _statement(text: str, tokens: list[Token], end: int, name: str) -> str:
     try:
         tree = _parse(text, tokens, name)
         if tree is None or isinstance(tree, exp.Command):
-            return _untranslated(own, text, tokens, name)
+            return _pass_through(own, text, tokens, name)
         _refuse_token(find_pasted_keyword(tree, tokens), name)
-        output = _written(rewritten(tree, name, source_chars=len(text)), tokens[0], name)
+        output = _generate_checked_sql(rewrite_tree(tree, name, source_chars=len(text)), tokens[0], name)
         _refuse_token(find_unquoted(tokens, output, lambda: _translate_again(text, tokens, name)), name)
         return output
     except ParseError as error:
@@ -125,9 +125,9 @@ def _type_nesting(tokens: list[Token], type_tokens: Container[TokenType]) -> int
     return deepest
 
 
-def _untranslated(own: str, text: str, tokens: list[Token], name: str) -> str:
+def _pass_through(own: str, text: str, tokens: list[Token], name: str) -> str:
     """Return a statement unchanged, after checking that its quoted text ends where our parser would end it."""
-    _refuse_token(find_other_escape(text, tokens), name)
+    _refuse_token(find_incompatible_escape(text, tokens), name)
     return own
 
 
@@ -135,7 +135,7 @@ def _translate_again(text: str, tokens: list[Token], name: str) -> str:
     """Translate the (marked) tokens for the quoting check. Return "" if sqlglot fails."""
     try:
         tree = _parse(text, tokens, name)
-        return "" if tree is None else _sql(rewritten(tree, name, source_chars=len(text)))
+        return "" if tree is None else _generate_sql(rewrite_tree(tree, name, source_chars=len(text)))
     except (SqlglotError, AttributeError, LookupError, TypeError, ValueError):
         return ""
 
@@ -147,14 +147,14 @@ def _refuse_token(token: Token | None, name: str) -> None:
         raise UnsupportedFeature(f"{place}: this quoted text cannot be translated from {name}: it would be read as SQL")
 
 
-def _written(tree: exp.Expr, first: Token, name: str) -> str:
+def _generate_checked_sql(tree: exp.Expr, first: Token, name: str) -> str:
     """Return the tree as cratepy SQL. If that fails to parse, raise UnsupportedFeature naming the subexpression."""
     try:
-        text = _sql(tree)
+        text = _generate_sql(tree)
         parse(text)
     except (SqlglotError, ParsingError) as error:
         parts = [part for part in tree.walk() if isinstance(part, exp.Func | exp.Query | exp.Binary)]
-        culprit = next(filter(_is_refused, reversed(parts[:_SUSPECTS_MAX])), tree)
+        culprit = next(filter(_is_untranslatable, reversed(parts[:_SUSPECTS_MAX])), tree)
         place = next((part.meta for part in culprit.dfs() if "line" in part.meta), None)
         line, column = (place["line"], place["col"] - place["end"] + place["start"]) if place else (first.line, 1)
         shown = culprit.sql(name)[:_SHOWN_CHARS]
@@ -162,14 +162,14 @@ def _written(tree: exp.Expr, first: Token, name: str) -> str:
     return text
 
 
-def _is_refused(part: exp.Expr) -> bool:
+def _is_untranslatable(part: exp.Expr) -> bool:
     """Return True if the subexpression cannot be written as SQL that cratepy parses."""
     try:
-        parse(f"SELECT ({_sql(part)})")
+        parse(f"SELECT ({_generate_sql(part)})")
     except (SqlglotError, ParsingError):
         return True
     return False
 
 
-def _sql(tree: exp.Expr) -> str:
+def _generate_sql(tree: exp.Expr) -> str:
     return tree.sql("postgres", unsupported_level=ErrorLevel.IMMEDIATE, comments=False)

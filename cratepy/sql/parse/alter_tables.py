@@ -20,7 +20,7 @@ from cratepy.sql.parse.queries import parse_qualified_name
 from cratepy.sql.parse.statement_tree import AlterTableNode, ColumnDef, ScriptNode, Statement
 from cratepy.sql.parse.tokens import Cursor
 from cratepy.sql.parse.typenames import parse_type
-from cratepy.sql.parse.unenforced import column_list, note_unique, take_deferral, take_reference
+from cratepy.sql.parse.unenforced import parse_column_list, record_unenforced_unique, take_deferral, take_reference
 
 
 def parse_alter_table(cursor: Cursor) -> Statement:
@@ -36,7 +36,7 @@ def parse_alter_table(cursor: Cursor) -> Statement:
     texts: list[str] = []
     while not texts or cursor.take(","):
         start = cursor.start
-        node = _action(cursor, name)
+        node = _parse_action(cursor, name)
         texts.append(head + cursor.snippet(start, cursor.index))
     if len(texts) > 1:
         if cursor.parameters:
@@ -48,10 +48,10 @@ def parse_alter_table(cursor: Cursor) -> Statement:
     )
 
 
-def _action(cursor: Cursor, name: tuple[str, ...]) -> AlterTableNode:
+def _parse_action(cursor: Cursor, name: tuple[str, ...]) -> AlterTableNode:
     """Parse one action of ALTER TABLE for the table ``name``."""
     if cursor.take("add"):
-        return _add(cursor, name)
+        return _parse_add(cursor, name)
     if cursor.take("set"):
         return AlterTableNode(name=name, action="set", settings=parse_settings(cursor))
     if cursor.take("reset"):
@@ -69,19 +69,19 @@ def _action(cursor: Cursor, name: tuple[str, ...]) -> AlterTableNode:
         cursor.expect("to")
         return AlterTableNode(name=name, action="rename_column", paths=(old, parse_column_path(cursor)))
     if cursor.take("drop"):
-        return _drop(cursor, name)
+        return _parse_drop(cursor, name)
     if cursor.take("alter"):
-        return _alter_column(cursor, name)
+        return _parse_alter_column(cursor, name)
     if cursor.key in ("open", "close"):
         return AlterTableNode(name=name, action=cursor.advance())
     if cursor.take_words("owner", "to"):
         return AlterTableNode(name=name, action="owner", names=(cursor.any_word(),))
     if cursor.take("reroute"):
-        return _reroute(cursor, name)
+        return _parse_reroute(cursor, name)
     raise cursor.error()
 
 
-def _reroute(cursor: Cursor, name: tuple[str, ...]) -> AlterTableNode:
+def _parse_reroute(cursor: Cursor, name: tuple[str, ...]) -> AlterTableNode:
     """Parse the command after ALTER TABLE … REROUTE, which moves, allocates, promotes or cancels a shard copy."""
     words = {
         ("move",): "move",
@@ -105,10 +105,10 @@ def _reroute(cursor: Cursor, name: tuple[str, ...]) -> AlterTableNode:
     return AlterTableNode(name=name, action="reroute", names=(action,), settings=(*parts, *options))
 
 
-def _add(cursor: Cursor, name: tuple[str, ...]) -> AlterTableNode:
+def _parse_add(cursor: Cursor, name: tuple[str, ...]) -> AlterTableNode:
     """Parse the columns or the constraint after ALTER TABLE … ADD."""
     if _is_constraint(cursor, 0):
-        return _add_constraint(cursor, name)
+        return _parse_add_constraint(cursor, name)
     columns: list[ColumnDef] = []
     optional: list[tuple[str, ...]] = []
     while not columns or (not _is_constraint(cursor, 2) and cursor.take_words(",", "add")):
@@ -131,26 +131,26 @@ def _is_constraint(cursor: Cursor, ahead: int) -> bool:
     )
 
 
-def _add_constraint(cursor: Cursor, name: tuple[str, ...]) -> AlterTableNode:
+def _parse_add_constraint(cursor: Cursor, name: tuple[str, ...]) -> AlterTableNode:
     constraint = cursor.name() if cursor.take("constraint") else None
     if cursor.take_words("check", "("):
         check = (constraint, *parse_with_text(cursor))
         cursor.expect(")")
         return AlterTableNode(name=name, action="add_check", check=check)
     if cursor.take_words("primary", "key"):
-        columns = ", ".join(column_list(cursor))
+        columns = ", ".join(parse_column_list(cursor))
         cursor.unenforced.append(
             f"PRIMARY KEY ({columns}) is not enforced: the key determines the shard of each row, so only CREATE TABLE can set it"
         )
     elif cursor.take("unique"):
-        note_unique(cursor, f"({', '.join(column_list(cursor))})")
+        record_unenforced_unique(cursor, f"({', '.join(parse_column_list(cursor))})")
     elif not take_reference(cursor):
         raise cursor.error("expecting {'CHECK', 'UNIQUE', 'FOREIGN', 'PRIMARY'}")
     take_deferral(cursor)
     return AlterTableNode(name=name, action="unenforced")
 
 
-def _drop(cursor: Cursor, name: tuple[str, ...]) -> AlterTableNode:
+def _parse_drop(cursor: Cursor, name: tuple[str, ...]) -> AlterTableNode:
     """Parse the columns or the constraint after ALTER TABLE … DROP."""
     if cursor.take("constraint"):
         if_exists = cursor.take_words("if", "exists")
@@ -169,7 +169,7 @@ def _drop(cursor: Cursor, name: tuple[str, ...]) -> AlterTableNode:
             return AlterTableNode(name=name, action="drop", paths=tuple(paths), optional_paths=tuple(optional))
 
 
-def _alter_column(cursor: Cursor, name: tuple[str, ...]) -> AlterTableNode:
+def _parse_alter_column(cursor: Cursor, name: tuple[str, ...]) -> AlterTableNode:
     cursor.take("column")
     path = parse_column_path(cursor)
     for verb in ("set", "drop"):

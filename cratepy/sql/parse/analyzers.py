@@ -19,12 +19,12 @@ def parse_create_analyzer(cursor: Cursor) -> statement_tree.CreateAnalyzerNode:
     settings: list[tuple[str, tree.Node]] = []
     while True:
         if cursor.key == "tokenizer" and cursor.peek() != "=":
-            _once(cursor, fields, "tokenizer")
-            fields["tokenizer"] = _part(cursor)
+            _take_once(cursor, fields, "tokenizer")
+            fields["tokenizer"] = _parse_component(cursor)
         elif cursor.key in ("token_filters", "char_filters") and cursor.peek() == "(":
             kind = cursor.key
-            _once(cursor, fields, kind)
-            fields[kind] = _parts(cursor)
+            _take_once(cursor, fields, kind)
+            fields[kind] = _parse_components(cursor)
         else:
             setting = parse_setting_name(cursor)
             cursor.expect("=")
@@ -34,27 +34,27 @@ def parse_create_analyzer(cursor: Cursor) -> statement_tree.CreateAnalyzerNode:
             return statement_tree.CreateAnalyzerNode(name=name, extends=extends, settings=tuple(settings), **fields)
 
 
-def _once(cursor: Cursor, fields: dict[str, Any], kind: str) -> None:
+def _take_once(cursor: Cursor, fields: dict[str, Any], kind: str) -> None:
     """Consume the keyword of an analyzer element. Raises a syntax error if that element has already been given."""
     if kind in fields:
         raise cursor.error()
     cursor.advance()
 
 
-def _parts(cursor: Cursor) -> tuple[statement_tree.AnalyzerPart, ...]:
+def _parse_components(cursor: Cursor) -> tuple[statement_tree.AnalyzerComponent, ...]:
     """Parse a parenthesized list of token filters or character filters."""
     cursor.expect("(")
-    parts = [_part(cursor)]
+    parts = [_parse_component(cursor)]
     while cursor.take(","):
-        parts.append(_part(cursor))
+        parts.append(_parse_component(cursor))
     cursor.expect(")")
     return tuple(parts)
 
 
-def _part(cursor: Cursor) -> statement_tree.AnalyzerPart:
+def _parse_component(cursor: Cursor) -> statement_tree.AnalyzerComponent:
     """Parse a tokenizer or filter: ``name [WITH (settings)]``."""
     name = cursor.any_word()
-    return statement_tree.AnalyzerPart(name, parse_settings(cursor) if cursor.take("with") else ())
+    return statement_tree.AnalyzerComponent(name, parse_settings(cursor) if cursor.take("with") else ())
 
 
 def parse_drop_analyzer(cursor: Cursor) -> statement_tree.DropAnalyzerNode:

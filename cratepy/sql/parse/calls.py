@@ -29,7 +29,7 @@ BARE_CALLS: Final = {
 _UNITS: Final = frozenset({"year", "month", "week", "day", "hour", "minute", "second"})
 
 
-def parse_call(cursor: Cursor) -> Node | None:
+def parse_special_form(cursor: Cursor) -> Node | None:
     """Parse a call with special syntax, such as CAST or EXTRACT. Return None if none begins at the cursor."""
     key = cursor.key
     if key in BARE_CALLS and cursor.peek() not in ("(", "."):
@@ -38,63 +38,63 @@ def parse_call(cursor: Cursor) -> Node | None:
         cursor.advance()
         return tree.Function((BARE_CALLS[key],), without_parentheses=True)
     if cursor.peek() == STRING and key == "interval":
-        return _interval(cursor)
+        return _parse_interval(cursor)
     if key == "interval" and cursor.peek() in ("+", "-") and cursor.peek(2) == STRING:
-        return _interval(cursor)
+        return _parse_interval(cursor)
     if cursor.peek() != "(":
         return None
     match key:
         case "cast" | "try_cast":
-            return _cast(cursor)
+            return _parse_cast(cursor)
         case "extract":
-            return _extract(cursor)
+            return _parse_extract(cursor)
         case "trim":
-            return _trim(cursor)
+            return _parse_trim(cursor)
         case "substring" | "substr":
-            return _substring(cursor)
+            return _parse_substring(cursor)
         case "position":
-            return _position(cursor)
+            return _parse_position(cursor)
         case "match":
-            return _match(cursor)
+            return _parse_match(cursor)
         case _:
             return None
 
 
-def _expression(cursor: Cursor) -> Node:
+def _parse_expression(cursor: Cursor) -> Node:
     """Call ``parse_expression``, which is imported lazily to break an import cycle."""
     from cratepy.sql.parse.expressions import parse_expression  # expressions and calls import each other
 
     return parse_expression(cursor)
 
 
-def _value(cursor: Cursor) -> Node:
+def _parse_value(cursor: Cursor) -> Node:
     """Call ``parse_value``, which is imported lazily to break an import cycle."""
     from cratepy.sql.parse.expressions import parse_value  # as above
 
     return parse_value(cursor)
 
 
-def _cast(cursor: Cursor) -> Node:
+def _parse_cast(cursor: Cursor) -> Node:
     is_try = cursor.advance() == "try_cast"
     cursor.expect("(")
-    operand = _expression(cursor)
+    operand = _parse_expression(cursor)
     cursor.expect("as")
     written = parse_type(cursor)
     cursor.expect(")")
     return tree.CastNode(operand, written, is_try)
 
 
-def _extract(cursor: Cursor) -> Node:
+def _parse_extract(cursor: Cursor) -> Node:
     cursor.advance()
     cursor.expect("(")
     field = cursor.string() if cursor.key == STRING else cursor.any_word()
     cursor.expect("from")
-    operand = _expression(cursor)
+    operand = _parse_expression(cursor)
     cursor.expect(")")
-    return tree.Function(("extract",), (tree.StringWord(field.lower()), operand))
+    return tree.Function(("extract",), (tree.StringLiteral(field.lower()), operand))
 
 
-def _trim(cursor: Cursor) -> Node:
+def _parse_trim(cursor: Cursor) -> Node:
     cursor.advance()
     cursor.expect("(")
     side = "both"
@@ -102,13 +102,13 @@ def _trim(cursor: Cursor) -> Node:
     if has_side:
         side = cursor.advance()
     if cursor.take("from"):
-        arguments: tuple[Node, ...] = (_expression(cursor),)
+        arguments: tuple[Node, ...] = (_parse_expression(cursor),)
     else:
-        first = _expression(cursor)
+        first = _parse_expression(cursor)
         if cursor.take("from"):
-            arguments = (_expression(cursor), first)
+            arguments = (_parse_expression(cursor), first)
         elif cursor.take(","):
-            arguments = (first, _expression(cursor))
+            arguments = (first, _parse_expression(cursor))
         else:
             arguments = (first,)
     cursor.expect(")")
@@ -116,44 +116,44 @@ def _trim(cursor: Cursor) -> Node:
     return tree.Function((name,), arguments, label="trim")
 
 
-def _substring(cursor: Cursor) -> Node:
+def _parse_substring(cursor: Cursor) -> Node:
     """Parse ``substring(x FROM n FOR m)``, ``substring(x FROM 'regex')`` or the ordinary call."""
     name = cursor.advance()
     cursor.expect("(")
     if cursor.take(")"):
         return tree.Function((name,))
-    arguments = [_expression(cursor)]
+    arguments = [_parse_expression(cursor)]
     if cursor.take("from"):
-        arguments.append(_expression(cursor))
+        arguments.append(_parse_expression(cursor))
         if cursor.take("for"):
-            arguments.append(_expression(cursor))
+            arguments.append(_parse_expression(cursor))
     elif cursor.take("for"):
-        arguments += [tree.NumberWord("1"), _expression(cursor)]
+        arguments += [tree.NumberLiteral("1"), _parse_expression(cursor)]
     else:
         while cursor.take(","):
-            arguments.append(_expression(cursor))
+            arguments.append(_parse_expression(cursor))
     cursor.expect(")")
     return tree.Function((name,), tuple(arguments))
 
 
-def _position(cursor: Cursor) -> Node:
+def _parse_position(cursor: Cursor) -> Node:
     """Parse ``position(needle IN haystack)`` as a call of ``strpos``, or else an ordinary call of ``position``."""
     index = cursor.index
     cursor.advance()
     cursor.expect("(")
-    needle = _value(cursor)
+    needle = _parse_value(cursor)
     if not cursor.take("in"):
         cursor.rewind(index)
         cursor.advance()
         from cratepy.sql.parse.functions import parse_function  # as above
 
         return parse_function(cursor, ("position",))
-    haystack = _expression(cursor)
+    haystack = _parse_expression(cursor)
     cursor.expect(")")
     return tree.Function(("strpos",), (haystack, needle))
 
 
-def _interval(cursor: Cursor) -> Node:
+def _parse_interval(cursor: Cursor) -> Node:
     cursor.advance()
     is_negative = False
     if cursor.key in ("+", "-"):
@@ -165,23 +165,23 @@ def _interval(cursor: Cursor) -> Node:
         if cursor.key == "to" and cursor.peek() in _UNITS:
             cursor.advance()
             end = cursor.advance()
-    return tree.IntervalWord(text, unit, end, is_negative)
+    return tree.IntervalLiteral(text, unit, end, is_negative)
 
 
-def _match(cursor: Cursor) -> Node:
+def _parse_match(cursor: Cursor) -> Node:
     """Parse ``MATCH(col | (col boost, …), term) [USING method [WITH (options)]]``."""
     cursor.advance()
     cursor.expect("(")
     columns: list[tuple[Node, Node | None]] = []
     if cursor.take("("):
-        columns.append(_boosted(cursor))
+        columns.append(_parse_boosted_column(cursor))
         while cursor.take(","):
-            columns.append(_boosted(cursor))
+            columns.append(_parse_boosted_column(cursor))
         cursor.expect(")")
     else:
-        columns.append(_boosted(cursor))
+        columns.append(_parse_boosted_column(cursor))
     cursor.expect(",")
-    term = _expression(cursor)
+    term = _parse_expression(cursor)
     cursor.expect(")")
     method = None
     options: tuple[tuple[str, Node], ...] = ()
@@ -194,10 +194,10 @@ def _match(cursor: Cursor) -> Node:
     return tree.MatchNode(tuple(columns), term, method, options)
 
 
-def _boosted(cursor: Cursor) -> tuple[Node, Node | None]:
+def _parse_boosted_column(cursor: Cursor) -> tuple[Node, Node | None]:
     """Parse a column of MATCH and its optional boost."""
-    column = _value(cursor)
-    boost = None if cursor.key in (",", ")") else _value(cursor)
+    column = _parse_value(cursor)
+    boost = None if cursor.key in (",", ")") else _parse_value(cursor)
     return column, boost
 
 

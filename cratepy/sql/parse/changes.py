@@ -31,7 +31,7 @@ def parse_insert(cursor: Cursor) -> statement_tree.InsertNode:
     columns: tuple[Node, ...] = ()
     if cursor.key == "(" and not starts_query(cursor):
         cursor.advance()
-        columns = tuple(_target(cursor))
+        columns = tuple(_parse_targets(cursor))
         cursor.expect(")")
     overrides = cursor.take_words("overriding", "system", "value")
     query = None
@@ -51,7 +51,7 @@ def parse_insert(cursor: Cursor) -> statement_tree.InsertNode:
     )
 
 
-def _target(cursor: Cursor) -> list[Node]:
+def _parse_targets(cursor: Cursor) -> list[Node]:
     """Parse the comma-separated target columns of an INSERT."""
     targets = [parse_value(cursor)]
     while cursor.take(","):
@@ -71,13 +71,13 @@ def parse_insert_tail(cursor: Cursor) -> tuple[statement_tree.OnConflict | None,
         else:
             cursor.expect("update")
             cursor.expect("set")
-            assignments = _assignments(cursor)
+            assignments = _parse_assignments(cursor)
             where = parse_expression(cursor) if cursor.take("where") else None
             conflict = statement_tree.OnConflict(columns, assignments, where, constraint)
-    return conflict, _returning(cursor)
+    return conflict, _parse_returning(cursor)
 
 
-def _returning(cursor: Cursor) -> tuple[tree.SelectItem, ...]:
+def _parse_returning(cursor: Cursor) -> tuple[tree.SelectItem, ...]:
     if not cursor.take("returning"):
         return ()
     items = parse_select_items(cursor)
@@ -86,14 +86,14 @@ def _returning(cursor: Cursor) -> tuple[tree.SelectItem, ...]:
     return items
 
 
-def _assignments(cursor: Cursor) -> tuple[tuple[Node, Node], ...]:
-    assignments = _assignment(cursor)
+def _parse_assignments(cursor: Cursor) -> tuple[tuple[Node, Node], ...]:
+    assignments = _parse_assignment(cursor)
     while cursor.take(","):
-        assignments += _assignment(cursor)
+        assignments += _parse_assignment(cursor)
     return tuple(assignments)
 
 
-def _assignment(cursor: Cursor) -> list[tuple[Node, Node]]:
+def _parse_assignment(cursor: Cursor) -> list[tuple[Node, Node]]:
     """Parse ``a = 1`` or ``(a, b) = (1, 2)`` into (target, value) pairs."""
     target = parse_value(cursor)
     cursor.expect("=")
@@ -108,13 +108,13 @@ def _assignment(cursor: Cursor) -> list[tuple[Node, Node]]:
 def parse_update(cursor: Cursor) -> statement_tree.UpdateNode:
     cursor.advance()
     name = parse_qualified_name(cursor)
-    alias = _dml_alias(cursor, "set")
+    alias = _parse_dml_alias(cursor, "set")
     cursor.expect("set")
-    assignments = _assignments(cursor)
+    assignments = _parse_assignments(cursor)
     tables = parse_from(cursor) if cursor.take("from") else ()
     where = parse_expression(cursor) if cursor.take("where") else None
     return statement_tree.UpdateNode(
-        name=name, alias=alias, assignments=assignments, tables=tables, where=where, returning=_returning(cursor)
+        name=name, alias=alias, assignments=assignments, tables=tables, where=where, returning=_parse_returning(cursor)
     )
 
 
@@ -122,10 +122,12 @@ def parse_delete(cursor: Cursor) -> statement_tree.DeleteNode:
     cursor.advance()
     cursor.expect("from")
     name = parse_qualified_name(cursor)
-    alias = _dml_alias(cursor, "where")
+    alias = _parse_dml_alias(cursor, "where")
     tables = parse_from(cursor) if cursor.take("using") else ()
     where = parse_expression(cursor) if cursor.take("where") else None
-    return statement_tree.DeleteNode(name=name, alias=alias, tables=tables, where=where, returning=_returning(cursor))
+    return statement_tree.DeleteNode(
+        name=name, alias=alias, tables=tables, where=where, returning=_parse_returning(cursor)
+    )
 
 
 def parse_truncate(cursor: Cursor) -> Statement:
@@ -146,7 +148,7 @@ def parse_truncate(cursor: Cursor) -> Statement:
     )
 
 
-def _dml_alias(cursor: Cursor, following: str) -> str | None:
+def _parse_dml_alias(cursor: Cursor, following: str) -> str | None:
     """Parse the optional alias of a statement's target table. The keyword ``following`` is not taken as an alias."""
     if cursor.take("as"):
         return cursor.name()
@@ -158,20 +160,20 @@ def _dml_alias(cursor: Cursor, following: str) -> str | None:
 def parse_merge(cursor: Cursor) -> statement_tree.MergeNode:
     cursor.advance()
     cursor.expect("into")
-    name, alias = parse_qualified_name(cursor), _dml_alias(cursor, "using")
+    name, alias = parse_qualified_name(cursor), _parse_dml_alias(cursor, "using")
     cursor.expect("using")
     source, *others = parse_from(cursor)
     if others or isinstance(source, tree.JoinTable):
         raise UnsupportedFeature("The source of a MERGE is one relation; put a join into a subquery")
     cursor.expect("on")
     on = parse_expression(cursor)
-    branches = [_merge_branch(cursor)]
+    branches = [_parse_merge_branch(cursor)]
     while cursor.key == "when":
-        branches.append(_merge_branch(cursor))
+        branches.append(_parse_merge_branch(cursor))
     return statement_tree.MergeNode(name=name, alias=alias, source=source, on=on, branches=tuple(branches))
 
 
-def _merge_branch(cursor: Cursor) -> statement_tree.MergeBranch:
+def _parse_merge_branch(cursor: Cursor) -> statement_tree.MergeBranch:
     cursor.expect("when")
     is_matched = not cursor.take("not")
     cursor.expect("matched")
@@ -188,7 +190,7 @@ def _merge_branch(cursor: Cursor) -> statement_tree.MergeBranch:
         cursor.expect("values")
         values = parse_parenthesized_list(cursor)
     elif cursor.take_words("update", "set"):
-        columns, values = zip(*_assignments(cursor), strict=True)
+        columns, values = zip(*_parse_assignments(cursor), strict=True)
     elif not cursor.take("delete"):
         raise cursor.error("expecting {'UPDATE', 'DELETE', 'DO'}")
     return statement_tree.MergeBranch(
@@ -196,7 +198,7 @@ def _merge_branch(cursor: Cursor) -> statement_tree.MergeBranch:
     )
 
 
-_CHANGES: Final[dict[str, Callable[[Cursor], statement_tree.ChangeNode]]] = {
+_DML_PARSERS: Final[dict[str, Callable[[Cursor], statement_tree.ChangeNode]]] = {
     "insert": parse_insert,
     "update": parse_update,
     "delete": parse_delete,
@@ -207,17 +209,17 @@ def parse_with(cursor: Cursor) -> Statement:
     """Parse a statement that begins with WITH. The result is an ordinary query if nothing in it changes rows."""
     cursor.advance()
     is_recursive = cursor.take("recursive")
-    items: list[tree.WithItem | statement_tree.ChangingItem] = []
+    items: list[tree.WithItem | statement_tree.ModifyingWithItem] = []
     while not items or cursor.take(","):
         name, columns, is_materialized = parse_with_head(cursor)
-        if cursor.key in _CHANGES:
-            items.append(statement_tree.ChangingItem(name, columns, _CHANGES[cursor.key](cursor)))
+        if cursor.key in _DML_PARSERS:
+            items.append(statement_tree.ModifyingWithItem(name, columns, _DML_PARSERS[cursor.key](cursor)))
         else:
             items.append(tree.WithItem(name, columns, parse_query(cursor), is_materialized))
         cursor.expect(")")
     if cursor.key == "with":
         raise cursor.error()
-    statement = _CHANGES.get(cursor.key, parse_query)(cursor) if cursor.key != "merge" else parse_merge(cursor)
+    statement = _DML_PARSERS.get(cursor.key, parse_query)(cursor) if cursor.key != "merge" else parse_merge(cursor)
     queries = tuple(item for item in items if isinstance(item, tree.WithItem))
     if isinstance(statement, tree.Query) and len(queries) == len(items):
         return msgspec.structs.replace(statement, with_items=queries, is_recursive=is_recursive)

@@ -8,7 +8,7 @@ from __future__ import annotations
 from typing import Any
 
 from cratepy.errors import UnsupportedFeature
-from cratepy.model.search import part_path
+from cratepy.model.search import subcolumn_path
 from cratepy.model.types import TYPE_NAMES, UNDEFINED
 from cratepy.sql.parse import statement_tree, tree
 from cratepy.sql.parse.expressions import parse_expression, parse_list, parse_value
@@ -18,7 +18,7 @@ from cratepy.sql.parse.statement_tree import ColumnDef
 from cratepy.sql.parse.tokens import QUOTED, STRING, Cursor
 from cratepy.sql.parse.tree import Node
 from cratepy.sql.parse.typenames import parse_type
-from cratepy.sql.parse.unenforced import column_list, note_unique, take_deferral, take_reference
+from cratepy.sql.parse.unenforced import parse_column_list, record_unenforced_unique, take_deferral, take_reference
 
 _COLUMN_WORDS = frozenset(
     {
@@ -53,27 +53,27 @@ def parse_column(cursor: Cursor, uniques: list[list[str]] | None = None) -> Colu
     written = None
     if cursor.key not in _COLUMN_WORDS and cursor.key not in (",", ")", ""):
         written = parse_type(cursor)
-    parts: dict[str, Any] = {}
+    fields: dict[str, Any] = {}
     if written is not None and written.name in SERIAL_TYPES and not written.depth:
-        written, parts["identity"] = tree.TypeName(SERIAL_TYPES[written.name]), "serial"
+        written, fields["identity"] = tree.TypeName(SERIAL_TYPES[written.name]), "serial"
     checks: list[tuple[str | None, Node, str]] = []
     while True:
         constraint_name = cursor.name() if cursor.take("constraint") else None
-        if not _constraint(cursor, parts, checks, constraint_name):
+        if not _parse_constraint(cursor, fields, checks, constraint_name):
             if constraint_name is not None:
                 raise cursor.error()
-            if parts.pop("is_unique", False):
+            if fields.pop("is_unique", False):
                 if uniques is None:
-                    note_unique(cursor, f"({name})")
+                    record_unenforced_unique(cursor, f"({name})")
                 else:
                     uniques.append([name])
-            if parts.get("identity") == "always" and not _is_integer(written):
+            if fields.get("identity") == "always" and not _is_integer(written):
                 # A sequence cannot fill a non-integer column, so ``identity`` is the name of another column here.
-                del parts["identity"]
-                parts["generated"] = tree.Name(("identity",)), '"identity"'
-            if path and "identity" in parts:
+                del fields["identity"]
+                fields["generated"] = tree.Name(("identity",)), '"identity"'
+            if path and "identity" in fields:
                 raise UnsupportedFeature(f"A sub-column of object {name} cannot have a sequence")
-            return ColumnDef(name=name, type=written, checks=tuple(checks), path=tuple(path), **parts)
+            return ColumnDef(name=name, type=written, checks=tuple(checks), path=tuple(path), **fields)
 
 
 def parse_column_path(cursor: Cursor) -> tuple[str, ...]:
@@ -86,39 +86,39 @@ def parse_column_path(cursor: Cursor) -> tuple[str, ...]:
     return tuple(path)
 
 
-def _constraint(
-    cursor: Cursor, parts: dict[str, Any], checks: list[tuple[str | None, Node, str]], name: str | None
+def _parse_constraint(
+    cursor: Cursor, fields: dict[str, Any], checks: list[tuple[str | None, Node, str]], name: str | None
 ) -> bool:
     """Parse one column constraint into ``fields`` or ``checks``. Return False if there is none at the cursor."""
     if cursor.take_words("primary", "key"):
-        parts["is_primary_key"] = True
-        parts["primary_key_name"] = name
+        fields["is_primary_key"] = True
+        fields["primary_key_name"] = name
     elif cursor.take_words("not", "null"):
-        parts["declares_both"] = parts.get("is_nullable") is True
-        parts["is_nullable"] = False
+        fields["declares_both"] = fields.get("is_nullable") is True
+        fields["is_nullable"] = False
     elif cursor.take("null"):
-        parts["declares_both"] = parts.get("is_nullable") is False
-        parts["is_nullable"] = parts.get("is_nullable", True)
+        fields["declares_both"] = fields.get("is_nullable") is False
+        fields["is_nullable"] = fields.get("is_nullable", True)
     elif cursor.key == "index" and cursor.peek() in ("off", "using"):
         cursor.advance()
         if cursor.take("off"):
-            parts["index"] = "off"
+            fields["index"] = "off"
         else:
             cursor.advance()
-            parts["index"] = cursor.any_word()
+            fields["index"] = cursor.any_word()
             if cursor.take("with"):
-                parts["index_options"] = parse_settings(cursor)
+                fields["index_options"] = parse_settings(cursor)
     elif cursor.take_words("storage", "with"):
-        parts["storage"] = parse_settings(cursor)
+        fields["storage"] = parse_settings(cursor)
     elif cursor.take("default"):
-        parts["default"] = parse_with_text(cursor)
-    elif (identity := _identity(cursor)) is not None:
-        parts["identity"] = identity
+        fields["default"] = parse_with_text(cursor)
+    elif (identity := _parse_identity(cursor)) is not None:
+        fields["identity"] = identity
         if cursor.take("("):
-            parts["sequence"] = parse_sequence_clauses(cursor)
+            fields["sequence"] = parse_sequence_clauses(cursor)
             cursor.expect(")")
     elif cursor.take_words("generated", "always", "as") or cursor.take("as"):
-        parts["generated"] = parse_with_text(cursor)
+        fields["generated"] = parse_with_text(cursor)
         cursor.take("stored")
     elif cursor.take("check"):
         cursor.expect("(")
@@ -126,7 +126,7 @@ def _constraint(
         cursor.expect(")")
     elif cursor.take("unique"):
         take_deferral(cursor)
-        parts["is_unique"] = True
+        fields["is_unique"] = True
     else:
         return take_reference(cursor)
     return True
@@ -136,7 +136,7 @@ def _is_integer(written: tree.TypeName | None) -> bool:
     return written is not None and not written.depth and TYPE_NAMES.get(written.name, UNDEFINED).is_integer
 
 
-def _identity(cursor: Cursor) -> str | None:
+def _parse_identity(cursor: Cursor) -> str | None:
     """Parse ``GENERATED … AS IDENTITY`` and return ``by default`` or ``always``, or None if it is not there."""
     if cursor.take_words("generated", "by", "default", "as", "identity"):
         return "by default"
@@ -166,7 +166,7 @@ def parse_partition(cursor: Cursor) -> statement_tree.PartitionClause:
     while not values or cursor.take(","):
         name, *path = parse_column_path(cursor)
         cursor.expect("=")
-        values.append((part_path(name, *path) if path else name, parse_value(cursor)))
+        values.append((subcolumn_path(name, *path) if path else name, parse_value(cursor)))
     cursor.expect(")")
     return tuple(values)
 
@@ -202,7 +202,7 @@ def parse_setting_name(cursor: Cursor) -> str:
 def parse_setting_value(cursor: Cursor) -> Node:
     """Parse a setting's value: an expression, or a bare word such as ``on`` or ``read``, which becomes a string."""
     if cursor.key not in ("null", "true", "false", "default", "case", "cast") and _is_bare_word(cursor):
-        return tree.StringWord(cursor.advance())
+        return tree.StringLiteral(cursor.advance())
     return parse_value(cursor)
 
 
@@ -255,29 +255,31 @@ def parse_table_elements(cursor: Cursor) -> dict[str, Any]:
             checks.append((name, *parse_with_text(cursor)))
             cursor.expect(")")
         elif cursor.peek() == "(" and cursor.take("unique"):
-            uniques.append(column_list(cursor))
+            uniques.append(parse_column_list(cursor))
             take_deferral(cursor)
         elif cursor.key == "foreign" and cursor.peek() == "key":
             take_reference(cursor)
         elif name is not None:
             raise cursor.error()
         elif cursor.key == "index" and cursor.peek(2) == "using":
-            indexes.append(_index(cursor))
+            indexes.append(_parse_index(cursor))
         else:
             columns.append(parse_column(cursor, uniques))
         if not cursor.take(","):
             cursor.expect(")")
-            _note_uniques(cursor, uniques, columns, fields.get("primary_key", ()))
+            _record_unenforced_uniques(cursor, uniques, columns, fields.get("primary_key", ()))
             return {**fields, "columns": tuple(columns), "checks": tuple(checks), "indexes": tuple(indexes)}
 
 
-def _note_uniques(cursor: Cursor, uniques: list[list[str]], columns: list[ColumnDef], listed: tuple[Node, ...]) -> None:
+def _record_unenforced_uniques(
+    cursor: Cursor, uniques: list[list[str]], columns: list[ColumnDef], listed: tuple[Node, ...]
+) -> None:
     """Record each UNIQUE constraint as unenforced, unless it contains the whole primary key and so holds anyway."""
     key = {node.parts[0] if isinstance(node, tree.Name) else "" for node in listed}
     key |= {column.name for column in columns if _is_in_key(column)}
     for names in uniques:
         if not key or not key.issubset(names):
-            note_unique(cursor, f"({', '.join(names)})")
+            record_unenforced_unique(cursor, f"({', '.join(names)})")
 
 
 def _is_in_key(column: ColumnDef) -> bool:
@@ -285,7 +287,7 @@ def _is_in_key(column: ColumnDef) -> bool:
     return column.is_primary_key or (column.type is not None and any(map(_is_in_key, column.type.columns or ())))
 
 
-def _index(cursor: Cursor) -> statement_tree.IndexDef:
+def _parse_index(cursor: Cursor) -> statement_tree.IndexDef:
     cursor.advance()
     name = cursor.name()
     cursor.expect("using")

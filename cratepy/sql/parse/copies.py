@@ -26,10 +26,10 @@ def parse_copy(cursor: Cursor) -> Statement:
         text = cursor.snippet(start, cursor.index)
         cursor.expect(")")
         if not _goes_to_client(cursor):
-            return _copy_to(cursor, query=query)
+            return _parse_copy_to(cursor, query=query)
         cursor.expect("to")
         cursor.expect("stdout")
-        return statement_tree.CopyStreamNode(query=text, options=_stream_options(cursor))
+        return statement_tree.CopyStreamNode(query=text, options=_parse_stream_options(cursor))
     name = parse_qualified_name(cursor)
     partition = parse_partition(cursor)
     written: tuple[Node, ...] = ()
@@ -39,17 +39,17 @@ def parse_copy(cursor: Cursor) -> Statement:
         cursor.expect(")")
     if cursor.key in ("to", "where"):
         if _goes_to_client(cursor):
-            return _copy_to_client(cursor, name, columns_start, is_binary=is_binary)
+            return _parse_copy_to_client(cursor, name, columns_start, is_binary=is_binary)
         where = parse_expression(cursor) if cursor.take("where") else None
-        return _copy_to(cursor, name=name, partition=partition, columns=written, where=where)
+        return _parse_copy_to(cursor, name=name, partition=partition, columns=written, where=where)
     columns = None
     if written:
         cursor.rewind(columns_start + 1)
-        columns = _copied_names(cursor)
+        columns = _parse_column_names(cursor)
     cursor.expect("from")
     if cursor.take("stdin"):
         return statement_tree.CopyStreamNode(
-            name=name, columns=columns, is_from_client=True, options=_stream_options(cursor, is_binary=is_binary)
+            name=name, columns=columns, is_from_client=True, options=_parse_stream_options(cursor, is_binary=is_binary)
         )
     source = parse_expression(cursor)
     options = parse_settings(cursor) if cursor.take("with") else ()
@@ -64,7 +64,7 @@ def parse_copy(cursor: Cursor) -> Statement:
     )
 
 
-def _copied_names(cursor: Cursor) -> tuple[str, ...]:
+def _parse_column_names(cursor: Cursor) -> tuple[str, ...]:
     """Parse a list of column names and its closing parenthesis."""
     names = [cursor.name()]
     while cursor.take(","):
@@ -73,7 +73,7 @@ def _copied_names(cursor: Cursor) -> tuple[str, ...]:
     return tuple(names)
 
 
-def _copy_to(
+def _parse_copy_to(
     cursor: Cursor,
     *,
     name: tuple[str, ...] = (),
@@ -86,7 +86,7 @@ def _copy_to(
     cursor.expect("to")
     if not cursor.take("directory"):
         cursor.skip_rest()
-        return statement_tree.CopyOtherNode("Using COPY TO without specifying a DIRECTORY is not supported")
+        return statement_tree.UnsupportedCopyNode("Using COPY TO without specifying a DIRECTORY is not supported")
     directory = parse_expression(cursor)
     options = parse_settings(cursor) if cursor.take("with") else ()
     return statement_tree.CopyToNode(
@@ -102,18 +102,18 @@ def _goes_to_client(cursor: Cursor) -> bool:
     return cursor.key == "to" and cursor.peek() == "stdout"
 
 
-def _copy_to_client(cursor: Cursor, name: tuple[str, ...], columns_start: int, *, is_binary: bool) -> Statement:
+def _parse_copy_to_client(cursor: Cursor, name: tuple[str, ...], columns_start: int, *, is_binary: bool) -> Statement:
     """Parse ``[(columns)] TO STDOUT [options]`` of a table, rereading the columns from ``columns_start``."""
     cursor.rewind(columns_start)
-    columns = _copied_names(cursor) if cursor.take("(") else None
+    columns = _parse_column_names(cursor) if cursor.take("(") else None
     cursor.expect("to")
     cursor.expect("stdout")
     return statement_tree.CopyStreamNode(
-        name=name, columns=columns, options=_stream_options(cursor, is_binary=is_binary)
+        name=name, columns=columns, options=_parse_stream_options(cursor, is_binary=is_binary)
     )
 
 
-def _stream_options(cursor: Cursor, *, is_binary: bool = False) -> tuple[tuple[str, CopyOption], ...]:
+def _parse_stream_options(cursor: Cursor, *, is_binary: bool = False) -> tuple[tuple[str, CopyOption], ...]:
     """Parse the options of a streaming COPY: ``(FORMAT csv, HEADER, …)``, or ``CSV HEADER …`` as in PostgreSQL before
     9.0.
     """
@@ -123,31 +123,31 @@ def _stream_options(cursor: Cursor, *, is_binary: bool = False) -> tuple[tuple[s
         while True:
             name = cursor.any_word()
             cursor.take("=")
-            options.append((name, _stream_value(cursor)))
+            options.append((name, _parse_stream_value(cursor)))
             if not cursor.take(","):
                 break
         cursor.expect(")")
         return tuple(options)
     while cursor.key != "":
-        options.append(_old_option(cursor))
+        options.append(_parse_legacy_option(cursor))
     return tuple(options)
 
 
-def _stream_value(cursor: Cursor) -> CopyOption:
+def _parse_stream_value(cursor: Cursor) -> CopyOption:
     """Parse the value of a streaming COPY option. An option without a value is True."""
     if cursor.key in (",", ")"):
         return True
     if cursor.take("*"):
         return ("*",)
     if cursor.take("("):
-        return _copied_names(cursor)
+        return _parse_column_names(cursor)
     if cursor.key in (STRING, NUMBER):
         return cursor.advance()
     word = cursor.any_word()
     return {"true": True, "on": True, "false": False, "off": False}.get(word, word)
 
 
-def _old_option(cursor: Cursor) -> tuple[str, CopyOption]:
+def _parse_legacy_option(cursor: Cursor) -> tuple[str, CopyOption]:
     """Parse one COPY option in the syntax of PostgreSQL before 9.0, and return its modern name and value."""
     word = cursor.any_word()
     match word:

@@ -23,7 +23,7 @@ __all__ = ["TokenError", "TokenType", "tokenize"]
 
 
 @contextlib.contextmanager
-def _only_modules_asked_for(*packages: str) -> Iterator[None]:
+def _skip_package_init(*packages: str) -> Iterator[None]:
     """Let the block import modules of these packages without running the packages' own ``__init__``.
 
     Packages that are already loaded are not affected, and a later import of a package loads it completely.
@@ -41,7 +41,7 @@ def _only_modules_asked_for(*packages: str) -> Iterator[None]:
 
 
 # ``expressions`` is listed because the tokenizer's compiled helpers import it for type annotations.
-with _only_modules_asked_for("sqlglot", "sqlglot.expressions"):
+with _skip_package_init("sqlglot", "sqlglot.expressions"):
     from sqlglot.errors import TokenError
     from sqlglot.tokenizer_core import Token, TokenizerCore, TokenType
     from sqlglot.trie import new_trie

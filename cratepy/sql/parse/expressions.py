@@ -17,7 +17,7 @@ from cratepy.errors import StatementTooComplex
 from cratepy.functions.keywords import RESERVED
 from cratepy.limits import STATEMENT_NESTING_MAX
 from cratepy.sql.parse import tree
-from cratepy.sql.parse.calls import parse_call
+from cratepy.sql.parse.calls import parse_special_form
 from cratepy.sql.parse.tokens import BITS, NUMBER, PARAMETER, QUOTED, STRING, Cursor
 from cratepy.sql.parse.tree import Node, Query
 from cratepy.sql.parse.typenames import TYPE_WORDS, is_typed_literal, parse_type
@@ -46,38 +46,38 @@ _CHAIN_MAX: Final = STATEMENT_NESTING_MAX
 _POSTFIX: Final = frozenset({"::", "[", ".", "at"})
 _ITEM_ENDS: Final = frozenset({",", ")", "]"})
 #: The tokens that can follow a parenthesized query inside a larger query.
-_QUERY_GOES_ON: Final = frozenset({")", "", "union", "intersect", "except", "order", "limit", "offset", "fetch"})
+_QUERY_CONTINUATIONS: Final = frozenset({")", "", "union", "intersect", "except", "order", "limit", "offset", "fetch"})
 _NUMBER_WORD: Final = re.compile(r"[\w.]+")
 
 
 def parse_expression(cursor: Cursor) -> Node:
     """Parse a complete expression, starting at OR, the operator with the lowest precedence."""
-    first = _conjunction(cursor)
+    first = _parse_conjunction(cursor)
     if cursor.key != "or":
         return first
     operands = [first]
     while cursor.take("or"):
-        operands.append(_conjunction(cursor))
+        operands.append(_parse_conjunction(cursor))
     return tree.Logic("or", tuple(operands))
 
 
-def _conjunction(cursor: Cursor) -> Node:
-    first = _negation(cursor)
+def _parse_conjunction(cursor: Cursor) -> Node:
+    first = _parse_negation(cursor)
     if cursor.key != "and":
         return first
     operands = [first]
     while cursor.take("and"):
-        operands.append(_negation(cursor))
+        operands.append(_parse_negation(cursor))
     return tree.Logic("and", tuple(operands))
 
 
-def _negation(cursor: Cursor) -> Node:
+def _parse_negation(cursor: Cursor) -> Node:
     if cursor.take("not"):
-        return tree.Unary("not", _negation(cursor))
-    return _predicate(cursor)
+        return tree.Unary("not", _parse_negation(cursor))
+    return _parse_predicate(cursor)
 
 
-def _predicate(cursor: Cursor) -> Node:
+def _parse_predicate(cursor: Cursor) -> Node:
     """Parse a value and any comparisons or predicates (IS, IN, BETWEEN, LIKE) that follow it."""
     node = parse_value(cursor)
     for _ in range(_CHAIN_MAX):
@@ -85,9 +85,9 @@ def _predicate(cursor: Cursor) -> Node:
         operator = _COMPARISONS.get(key)
         if operator is not None:
             cursor.advance()
-            node = _compared(cursor, operator, node)
+            node = _parse_comparison(cursor, operator, node)
         elif key in _PREDICATE_WORDS:
-            following = _worded_predicate(cursor, node)
+            following = _parse_keyword_predicate(cursor, node)
             if following is None:
                 return node
             node = following
@@ -96,12 +96,12 @@ def _predicate(cursor: Cursor) -> Node:
     raise StatementTooComplex(f"More than {_CHAIN_MAX} predicates in a chain")
 
 
-def _compared(cursor: Cursor, operator: str, left: Node) -> Node:
+def _parse_comparison(cursor: Cursor, operator: str, left: Node) -> Node:
     """Parse the right side of a comparison, which may be ANY or ALL, and return the whole comparison."""
     if cursor.key in ("any", "some", "all"):
         quantifier = "all" if cursor.advance() == "all" else "any"
         cursor.expect("(")
-        right = _query_or_expression(cursor)
+        right = _parse_query_or_expression(cursor)
         cursor.expect(")")
         return tree.Quantified(operator, left, quantifier, right)
     right_value = parse_value(cursor)
@@ -114,26 +114,26 @@ def _compared(cursor: Cursor, operator: str, left: Node) -> Node:
             return tree.Binary(operator, left, right_value)
 
 
-def _query_or_expression(cursor: Cursor) -> Node | Query:
+def _parse_query_or_expression(cursor: Cursor) -> Node | Query:
     return parse_subquery(cursor) if holds_query(cursor) else parse_expression(cursor)
 
 
-def _worded_predicate(cursor: Cursor, node: Node) -> Node | None:
+def _parse_keyword_predicate(cursor: Cursor, node: Node) -> Node | None:
     """Parse a keyword predicate (IS, IN, BETWEEN, LIKE …) applied to ``node``. Return None if none follows."""
     key = cursor.key
     if key == "is":
-        return _is(cursor, node)
+        return _parse_is(cursor, node)
     if key == "isnull" or key == "notnull":
         cursor.advance()
         return tree.IsNull(node, key == "notnull")
     if key == "collate":
         cursor.advance()
-        _qualified(cursor)
+        _skip_qualified_name(cursor)
         return node
     if key == "operator":
         if cursor.peek() != "(":
             return None
-        return _qualified_operator(cursor, node)
+        return _parse_qualified_operator(cursor, node)
     is_negated = key == "not"
     if is_negated:
         if cursor.peek() not in ("in", "between", "like", "ilike"):
@@ -141,7 +141,7 @@ def _worded_predicate(cursor: Cursor, node: Node) -> Node | None:
         cursor.advance()
     word = cursor.advance()
     if word == "in":
-        return _in(cursor, node, is_negated)
+        return _parse_in(cursor, node, is_negated)
     if word == "between":
         is_symmetric = cursor.take("symmetric")
         if not is_symmetric:
@@ -150,13 +150,13 @@ def _worded_predicate(cursor: Cursor, node: Node) -> Node | None:
         cursor.expect("and")
         return tree.Between(node, low, parse_value(cursor), is_negated, is_symmetric)
     if cursor.key in ("any", "some", "all"):
-        return _compared(cursor, f"not {word}" if is_negated else word, node)
+        return _parse_comparison(cursor, f"not {word}" if is_negated else word, node)
     pattern = parse_value(cursor)
     escape = parse_value(cursor) if cursor.take("escape") else None
     return tree.Like(node, pattern, escape, is_negated, word == "ilike")
 
 
-def _is(cursor: Cursor, node: Node) -> Node:
+def _parse_is(cursor: Cursor, node: Node) -> Node:
     """Parse ``IS [NOT] NULL | TRUE | FALSE | UNKNOWN | DISTINCT FROM value`` applied to ``node``."""
     cursor.advance()
     is_negated = cursor.take("not")
@@ -169,7 +169,7 @@ def _is(cursor: Cursor, node: Node) -> Node:
     return tree.IsTruth(node, _TRUTHS[cursor.advance()], is_negated)
 
 
-def _in(cursor: Cursor, node: Node, is_negated: bool) -> Node:
+def _parse_in(cursor: Cursor, node: Node, is_negated: bool) -> Node:
     """Parse the list, subquery or array after ``node [NOT] IN``."""
     if cursor.key != "(":
         return tree.Quantified(
@@ -180,10 +180,10 @@ def _in(cursor: Cursor, node: Node, is_negated: bool) -> Node:
         query = parse_subquery(cursor)
         cursor.expect(")")
         return tree.InSubquery(node, query, is_negated)
-    return tree.InItems(node, _closed_list(cursor, ")"), is_negated)
+    return tree.InItems(node, _parse_list_until(cursor, ")"), is_negated)
 
 
-def _qualified_operator(cursor: Cursor, left: Node) -> Node:
+def _parse_qualified_operator(cursor: Cursor, left: Node) -> Node:
     """Parse a schema-qualified operator such as ``OPERATOR(pg_catalog.~)``, which psql uses, and its right operand."""
     cursor.advance()
     cursor.expect("(")
@@ -194,7 +194,7 @@ def _qualified_operator(cursor: Cursor, left: Node) -> Node:
     if key in _COMPARISONS:
         cursor.advance()
         cursor.expect(")")
-        return _compared(cursor, _COMPARISONS[key], left)
+        return _parse_comparison(cursor, _COMPARISONS[key], left)
     if key in _LEVEL_OF:
         cursor.advance()
         cursor.expect(")")
@@ -204,12 +204,12 @@ def _qualified_operator(cursor: Cursor, left: Node) -> Node:
 
 def parse_value(cursor: Cursor) -> Node:
     """Parse an expression without predicates or boolean operators, such as an operand of a comparison."""
-    return _binary(cursor, 0)
+    return _parse_binary(cursor, 0)
 
 
-def _binary(cursor: Cursor, lowest: int) -> Node:
+def _parse_binary(cursor: Cursor, lowest: int) -> Node:
     """Parse left-associative binary operators of precedence level ``lowest`` or higher, by precedence climbing."""
-    node = _unary(cursor)
+    node = _parse_unary(cursor)
     chain = 0
     while True:
         level = _LEVEL_OF.get(cursor.key)
@@ -225,41 +225,41 @@ def _binary(cursor: Cursor, lowest: int) -> Node:
             (operator, cursor.key) == ("#", "-") and cursor.peek() in (STRING, "array")
         ):
             operator += cursor.advance()
-        node = tree.Binary(operator, node, _binary(cursor, level + 1))
+        node = tree.Binary(operator, node, _parse_binary(cursor, level + 1))
 
 
-def _unary(cursor: Cursor) -> Node:
+def _parse_unary(cursor: Cursor) -> Node:
     key = cursor.key
     if key == "-":
         cursor.advance()
-        return tree.Unary("-", _unary(cursor))
+        return tree.Unary("-", _parse_unary(cursor))
     if key == "+":
         cursor.advance()
-        return _unary(cursor)
-    return _postfixed(cursor)
+        return _parse_unary(cursor)
+    return _parse_postfix(cursor)
 
 
-def _postfixed(cursor: Cursor) -> Node:
+def _parse_postfix(cursor: Cursor) -> Node:
     """Parse a primary expression followed by any casts, subscripts, field accesses and AT TIME ZONE."""
-    node = _primary(cursor)
+    node = _parse_primary(cursor)
     if cursor.key not in _POSTFIX:
         return node
     for _ in range(_CHAIN_MAX):
         if cursor.take("::"):
             node = tree.CastNode(node, parse_type(cursor))
         elif cursor.take("["):
-            node = _subscript(cursor, node)
+            node = _parse_subscript(cursor, node)
         elif cursor.key == "." and not isinstance(node, tree.Name):
             cursor.advance()
             node = tree.FieldOf(node, cursor.any_word())
         elif cursor.key == "at" and cursor.peek() == "time" and cursor.take_words("at", "time", "zone"):
-            node = tree.Function(("timezone",), (_unary(cursor), node))
+            node = tree.Function(("timezone",), (_parse_unary(cursor), node))
         else:
             return node
     raise StatementTooComplex(f"More than {_CHAIN_MAX} casts or subscripts in a chain")
 
 
-def _subscript(cursor: Cursor, base: Node) -> Node:
+def _parse_subscript(cursor: Cursor, base: Node) -> Node:
     if cursor.take(":"):
         high = None if cursor.key == "]" else parse_value(cursor)
         cursor.expect("]")
@@ -276,26 +276,26 @@ def _subscript(cursor: Cursor, base: Node) -> Node:
 # --- primaries -------------------------------------------------------------------------------------------------------
 
 
-def _primary(cursor: Cursor) -> Node:
+def _parse_primary(cursor: Cursor) -> Node:
     key = cursor.key
     if key == NUMBER:
-        return tree.NumberWord(_number(cursor))
+        return tree.NumberLiteral(_parse_number(cursor))
     if key == STRING:
-        return tree.StringWord(cursor.advance())
+        return tree.StringLiteral(cursor.advance())
     if key == PARAMETER or key == "?":
-        return _parameter(cursor)
+        return _parse_parameter(cursor)
     if key == "(":
-        return _parenthesis(cursor)
+        return _parse_parenthesized(cursor)
     if key == "[":
         cursor.advance()
-        return tree.ArrayNode(_closed_list(cursor, "]"))
+        return tree.ArrayNode(_parse_list_until(cursor, "]"))
     if key == "{":
-        return _object(cursor)
+        return _parse_object(cursor)
     if key == BITS:
-        return tree.BitsWord(cursor.advance())
+        return tree.BitStringLiteral(cursor.advance())
     if key == "." and cursor.peek() == NUMBER:
         cursor.advance()
-        return tree.NumberWord("0." + cursor.advance())
+        return tree.NumberLiteral("0." + cursor.advance())
     if key == "*":
         cursor.advance()
         return tree.Star()
@@ -303,10 +303,10 @@ def _primary(cursor: Cursor) -> Node:
         # The word is reserved, but it is also the name of an option of read_csv.
         cursor.advance()
         return tree.Name((key,))
-    return _worded_primary(cursor)
+    return _parse_keyword_primary(cursor)
 
 
-def _number(cursor: Cursor) -> str:
+def _parse_number(cursor: Cursor) -> str:
     """Consume a number token and return its text without underscores."""
     start, text = cursor.start, cursor.advance()
     word = _NUMBER_WORD.match(cursor.source, start)
@@ -317,7 +317,7 @@ def _number(cursor: Cursor) -> str:
     return text.replace("_", "")
 
 
-def _parameter(cursor: Cursor) -> Node:
+def _parse_parameter(cursor: Cursor) -> Node:
     if cursor.key == "?":
         cursor.advance()
         index = cursor.positional
@@ -329,10 +329,10 @@ def _parameter(cursor: Cursor) -> Node:
         cursor.advance()
         index = int(digits[:9]) - 1
     cursor.parameters = max(cursor.parameters, index + 1)
-    return tree.ParameterWord(index)
+    return tree.ParameterNode(index)
 
 
-def _parenthesis(cursor: Cursor) -> Node:
+def _parse_parenthesized(cursor: Cursor) -> Node:
     """Parse a scalar subquery, a row constructor or an expression in parentheses."""
     cursor.advance()
     if holds_query(cursor):
@@ -354,7 +354,7 @@ def _parenthesis(cursor: Cursor) -> Node:
     return first
 
 
-def _object(cursor: Cursor) -> Node:
+def _parse_object(cursor: Cursor) -> Node:
     cursor.advance()
     entries: list[tuple[str, Node]] = []
     while not cursor.take("}"):
@@ -367,25 +367,25 @@ def _object(cursor: Cursor) -> Node:
     return tree.ObjectNode(tuple(entries))
 
 
-def _worded_primary(cursor: Cursor) -> Node:
+def _parse_keyword_primary(cursor: Cursor) -> Node:
     """Parse a primary expression that begins with a word: a keyword literal, CASE, a call, a name and so on."""
     key = cursor.key
     match key:
         case "null":
             cursor.advance()
-            return tree.NullWord()
+            return tree.NullLiteral()
         case "true" | "false":
             cursor.advance()
-            return tree.BooleanWord(key == "true")
+            return tree.BooleanLiteral(key == "true")
         case "case":
-            return _case(cursor)
+            return _parse_case(cursor)
         case "default":
             cursor.advance()
-            return tree.DefaultWord()
+            return tree.DefaultKeyword()
         case "array" if cursor.peek() == "[":
             cursor.advance()
             cursor.advance()
-            return tree.ArrayNode(_closed_list(cursor, "]"))
+            return tree.ArrayNode(_parse_list_until(cursor, "]"))
         case "array" if cursor.peek() == "(":
             cursor.advance()
             cursor.advance()
@@ -401,19 +401,19 @@ def _worded_primary(cursor: Cursor) -> Node:
         case "row" if cursor.peek() == "(":
             cursor.advance()
             cursor.advance()
-            return tree.RowNode(_closed_list(cursor, ")"))
+            return tree.RowNode(_parse_list_until(cursor, ")"))
     if key in TYPE_WORDS and is_typed_literal(cursor):
         written = parse_type(cursor)
-        return tree.CastNode(tree.StringWord(cursor.string()), written)
-    special = parse_call(cursor)
+        return tree.CastNode(tree.StringLiteral(cursor.string()), written)
+    special = parse_special_form(cursor)
     if special is not None:
         return special
     if key == QUOTED or cursor.is_name() or (key in FUNCTION_WORDS and cursor.peek() == "("):
-        return _name_or_call(cursor)
+        return _parse_name_or_call(cursor)
     raise cursor.error()
 
 
-def _name_or_call(cursor: Cursor) -> Node:
+def _parse_name_or_call(cursor: Cursor) -> Node:
     start = cursor.start
     parts = [cursor.advance()]
     while cursor.key == ".":
@@ -430,7 +430,7 @@ def _name_or_call(cursor: Cursor) -> Node:
     return tree.Name(tuple(parts), start)
 
 
-def _case(cursor: Cursor) -> Node:
+def _parse_case(cursor: Cursor) -> Node:
     cursor.advance()
     operand = None if cursor.key == "when" else parse_expression(cursor)
     branches: list[tuple[Node, Node]] = []
@@ -445,14 +445,14 @@ def _case(cursor: Cursor) -> Node:
     return tree.CaseNode(operand, tuple(branches), default)
 
 
-def _qualified(cursor: Cursor) -> None:
+def _skip_qualified_name(cursor: Cursor) -> None:
     """Skip a dotted name."""
     cursor.any_word()
     while cursor.take("."):
         cursor.any_word()
 
 
-def _closed_list(cursor: Cursor, closing: str) -> tuple[Node, ...]:
+def _parse_list_until(cursor: Cursor, closing: str) -> tuple[Node, ...]:
     """Parse a possibly empty list of expressions, and the ``closing`` token that ends it."""
     if cursor.take(closing):
         return ()
@@ -470,16 +470,16 @@ def parse_parenthesized_list(cursor: Cursor) -> tuple[Node, ...]:
 
 def parse_list(cursor: Cursor) -> tuple[Node, ...]:
     """Parse one or more comma-separated expressions."""
-    items = [_list_item(cursor)]
+    items = [_parse_list_item(cursor)]
     while cursor.take(","):
-        items.append(_list_item(cursor))
+        items.append(_parse_list_item(cursor))
     return tuple(items)
 
 
-def _list_item(cursor: Cursor) -> Node:
+def _parse_list_item(cursor: Cursor) -> Node:
     """Parse one item of a list. A bare literal, which most items of long lists are, skips the operator levels."""
     if cursor.peek() in _ITEM_ENDS and cursor.key in (NUMBER, STRING):
-        return _primary(cursor)
+        return _parse_primary(cursor)
     return parse_expression(cursor)
 
 
@@ -506,24 +506,24 @@ def holds_query(cursor: Cursor) -> bool:
         inner += 1
     if not inner:
         return True
-    place = _after_closing(cursor, inner)
+    offset = _find_end_of_parentheses(cursor, inner)
     for _ in range(inner - 1):
-        if cursor.peek(place) not in _QUERY_GOES_ON:
+        if cursor.peek(offset) not in _QUERY_CONTINUATIONS:
             return False
-        place = _after_closing(cursor, place)
-    return cursor.peek(place) in _QUERY_GOES_ON
+        offset = _find_end_of_parentheses(cursor, offset)
+    return cursor.peek(offset) in _QUERY_CONTINUATIONS
 
 
-def _after_closing(cursor: Cursor, place: int) -> int:
+def _find_end_of_parentheses(cursor: Cursor, offset: int) -> int:
     """Return the lookahead offset just after the parenthesis that closes the one open at ``offset``."""
     depth = 1
     while depth:
-        key = cursor.peek(place)
+        key = cursor.peek(offset)
         if key == "":
-            return place
+            return offset
         depth += (key == "(") - (key == ")")
-        place += 1
-    return place
+        offset += 1
+    return offset
 
 
 def parse_subquery(cursor: Cursor) -> Query:

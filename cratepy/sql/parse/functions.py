@@ -21,7 +21,9 @@ def parse_function(cursor: Cursor, name: tuple[str, ...]) -> Node:
         is_distinct = cursor.take("distinct")
         if not is_distinct:
             cursor.take("all")
-        arguments = (_query_argument(cursor),) if starts_query(cursor) and cursor.key != "(" else parse_list(cursor)
+        arguments = (
+            (_parse_query_argument(cursor),) if starts_query(cursor) and cursor.key != "(" else parse_list(cursor)
+        )
         if cursor.take_words("order", "by"):
             order_by = parse_sort_items(cursor)
     cursor.expect(")")
@@ -38,7 +40,7 @@ def parse_function(cursor: Cursor, name: tuple[str, ...]) -> Node:
     over = None
     if cursor.key == "over" and (cursor.peek() == "(" or cursor.peek()[:1].isalpha() or cursor.peek() == '"'):
         cursor.advance()
-        over = _over(cursor)
+        over = _parse_over(cursor)
     return tree.Function(
         name,
         arguments,
@@ -51,7 +53,7 @@ def parse_function(cursor: Cursor, name: tuple[str, ...]) -> Node:
     )
 
 
-def _query_argument(cursor: Cursor) -> Node:
+def _parse_query_argument(cursor: Cursor) -> Node:
     from cratepy.sql.parse.queries import parse_query  # queries and calls import each other
 
     return tree.ScalarSubquery(parse_query(cursor))
@@ -59,13 +61,13 @@ def _query_argument(cursor: Cursor) -> Node:
 
 def parse_sort_items(cursor: Cursor) -> tuple[tree.SortItem, ...]:
     """Parse the sort items after ORDER BY."""
-    items = [_sort_item(cursor)]
+    items = [_parse_sort_item(cursor)]
     while cursor.take(","):
-        items.append(_sort_item(cursor))
+        items.append(_parse_sort_item(cursor))
     return tuple(items)
 
 
-def _sort_item(cursor: Cursor) -> tree.SortItem:
+def _parse_sort_item(cursor: Cursor) -> tree.SortItem:
     expression = parse_expression(cursor)
     is_descending = cursor.take("desc")
     if not is_descending:
@@ -80,7 +82,7 @@ def _sort_item(cursor: Cursor) -> tree.SortItem:
     return tree.SortItem(expression, is_descending, nulls_first)
 
 
-def _over(cursor: Cursor) -> tree.WindowDef:
+def _parse_over(cursor: Cursor) -> tree.WindowDef:
     if cursor.key != "(":
         return tree.WindowDef(base=cursor.name())
     return parse_window(cursor)
@@ -98,31 +100,31 @@ def parse_window(cursor: Cursor) -> tree.WindowDef:
         partition_by = parse_list(cursor)
     if cursor.take_words("order", "by"):
         order_by = parse_sort_items(cursor)
-    frame = _frame(cursor) if cursor.key in ("rows", "range", "groups") else None
+    frame = _parse_frame(cursor) if cursor.key in ("rows", "range", "groups") else None
     cursor.expect(")")
     return tree.WindowDef(base, partition_by, order_by, frame)
 
 
-def _frame(cursor: Cursor) -> tuple[str, tree.FrameEdge, tree.FrameEdge]:
+def _parse_frame(cursor: Cursor) -> tuple[str, tree.FrameBoundNode, tree.FrameBoundNode]:
     """Parse a window frame clause into its unit, start and end."""
     unit = cursor.advance()
     if cursor.take("between"):
-        start = _edge(cursor)
+        start = _parse_frame_bound(cursor)
         cursor.expect("and")
-        return unit, start, _edge(cursor)
-    return unit, _edge(cursor), tree.FrameEdge("current_row")
+        return unit, start, _parse_frame_bound(cursor)
+    return unit, _parse_frame_bound(cursor), tree.FrameBoundNode("current_row")
 
 
-def _edge(cursor: Cursor) -> tree.FrameEdge:
+def _parse_frame_bound(cursor: Cursor) -> tree.FrameBoundNode:
     if cursor.take("unbounded"):
         direction = cursor.any_word()
         if direction not in ("preceding", "following"):
             raise cursor.error("expecting {'PRECEDING', 'FOLLOWING'}")
-        return tree.FrameEdge(f"unbounded_{direction}")
+        return tree.FrameBoundNode(f"unbounded_{direction}")
     if cursor.take_words("current", "row"):
-        return tree.FrameEdge("current_row")
+        return tree.FrameBoundNode("current_row")
     offset = parse_value(cursor)
     direction = cursor.any_word()
     if direction not in ("preceding", "following"):
         raise cursor.error("expecting {'PRECEDING', 'FOLLOWING'}")
-    return tree.FrameEdge(direction, offset)
+    return tree.FrameBoundNode(direction, offset)

@@ -44,17 +44,17 @@ def scan_insert(text: str) -> statement_tree.InsertNode | None:
     head = _HEAD.match(text)
     if head is None:
         return None
-    name = _identifiers(head[1])
-    targets = _identifiers(head[2]) if head[2] else ()
+    name = _parse_identifiers(head[1])
+    targets = _parse_identifiers(head[2]) if head[2] else ()
     if name is None or targets is None:
         return None
-    rows = _rows(text, head.end())
+    rows = _parse_rows(text, head.end())
     if rows is None:
         return None
     return statement_tree.InsertNode(name=name, columns=tuple(tree.Name((target,)) for target in targets), rows=rows)
 
 
-def _identifiers(text: str) -> tuple[str, ...] | None:
+def _parse_identifiers(text: str) -> tuple[str, ...] | None:
     """Split text into identifiers, unquoted or folded to lower case. Return None if one is a reserved word."""
     names: list[str] = []
     for word in _NAME.findall(text):
@@ -68,7 +68,7 @@ def _identifiers(text: str) -> tuple[str, ...] | None:
 
 
 @functools.lru_cache(maxsize=256)
-def _patterns(width: int) -> tuple[re.Pattern[str], re.Pattern[str]]:
+def _compile_row_patterns(width: int) -> tuple[re.Pattern[str], re.Pattern[str]]:
     """Return two patterns for rows of ``width`` literals: one validates all rows, and one captures the literals of a
     row.
     """
@@ -83,34 +83,34 @@ def _patterns(width: int) -> tuple[re.Pattern[str], re.Pattern[str]]:
 _FIRST: Final = re.compile(rf"\s*+({_LITERAL})\s*+(,|\))", re.ASCII)
 
 
-def _width(text: str, start: int) -> int | None:
+def _count_first_row(text: str, start: int) -> int | None:
     """Count the literals in the first row. Return None if it has anything else or is too wide."""
-    place, width = start + 1, 0
+    offset, width = start + 1, 0
     while width <= _WIDTH_MAX:
-        found = _FIRST.match(text, place)
+        found = _FIRST.match(text, offset)
         if found is None:
             return None
         width += 1
-        place = found.end()
+        offset = found.end()
         if found[2] == ")":
             return width
     return None
 
 
-def _rows(text: str, start: int) -> statement_tree.LiteralRows | None:
+def _parse_rows(text: str, start: int) -> statement_tree.LiteralRows | None:
     """Parse the text from ``start`` into columns.
 
     Return None unless it consists only of literal rows of equal width.
     """
-    width = _width(text, start)
+    width = _count_first_row(text, start)
     if width is None:
         return None
-    whole, row = _patterns(width)
+    whole, row = _compile_row_patterns(width)
     if whole.match(text, start) is None:
         return None
     found = row.findall(text, start)
     columns: list[tuple[str, ...]] = [tuple(found)] if width == 1 else list(zip(*found, strict=True))
-    converted = [_column(column) for column in columns]
+    converted = [_convert_column(column) for column in columns]
     values: list[list[object]] = []
     kinds: list[frozenset[str]] = []
     for one in converted:
@@ -121,7 +121,7 @@ def _rows(text: str, start: int) -> statement_tree.LiteralRows | None:
     return statement_tree.LiteralRows(tuple(values), tuple(kinds))
 
 
-def _column(texts: tuple[str, ...]) -> tuple[list[object], frozenset[str]] | None:
+def _convert_column(texts: tuple[str, ...]) -> tuple[list[object], frozenset[str]] | None:
     """Convert one column of literals to Python values, and return them with the kinds of literal that occur.
 
     Returns None if the column mixes strings with non-integer numbers, since those are kept as strings too.
@@ -135,7 +135,7 @@ def _column(texts: tuple[str, ...]) -> tuple[list[object], frozenset[str]] | Non
     if heads <= _DIGITS:
         if joined.replace("-", "").isdigit() and len(max(texts, key=len)) <= limits.NUMBER_CHARS_MAX:
             return list(map(int, texts)), frozenset("i")
-        numbers: list[object] = [_number(text) for text in texts]
+        numbers: list[object] = [_parse_number(text) for text in texts]
         return numbers, frozenset("i" if isinstance(number, int) else "n" for number in numbers)
     values: list[object] = []
     kinds: set[str] = set()
@@ -145,7 +145,7 @@ def _column(texts: tuple[str, ...]) -> tuple[list[object], frozenset[str]] | Non
             values.append(text[1:-1].replace("''", "'"))
             kinds.add("s")
         elif head in _DIGITS:
-            number = _number(text)
+            number = _parse_number(text)
             values.append(number)
             kinds.add("i" if isinstance(number, int) else "n")
         else:
@@ -159,7 +159,7 @@ def _column(texts: tuple[str, ...]) -> tuple[list[object], frozenset[str]] | Non
 _DIGITS: Final = frozenset("0123456789-.")
 
 
-def _number(text: str) -> int | str:
+def _parse_number(text: str) -> int | str:
     """Parse an integer literal. A number with a point or an exponent stays a string until its type is known."""
     if len(text) > limits.NUMBER_CHARS_MAX:
         raise ParsingError(f"a number has more than {limits.NUMBER_CHARS_MAX} characters")

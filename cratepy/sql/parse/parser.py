@@ -15,7 +15,7 @@ from cratepy.model.compile_budget import count_text
 from cratepy.sql.parse.literal_rows import scan_insert
 from cratepy.sql.parse.statement_tree import ParsedStatement
 from cratepy.sql.parse.statements import parse_statement
-from cratepy.sql.parse.tokens import Cursor, cursors
+from cratepy.sql.parse.tokens import Cursor, tokenize_statements
 
 
 def parse(text: str, *, may_scan: bool = True) -> list[ParsedStatement]:
@@ -28,10 +28,10 @@ def parse(text: str, *, may_scan: bool = True) -> list[ParsedStatement]:
     scanned = scan_insert(text) if may_scan else None
     if scanned is not None:
         return [ParsedStatement(text, scanned)]
-    return [_parsed(cursor) for cursor in cursors(text)]
+    return [_parse_one_statement(cursor) for cursor in tokenize_statements(text)]
 
 
-def _parsed(cursor: Cursor) -> ParsedStatement:
+def _parse_one_statement(cursor: Cursor) -> ParsedStatement:
     """Parse the statement at the cursor, and return it with its source text and number of parameters."""
     start = cursor.start
     tree = parse_statement(cursor)

@@ -11,12 +11,12 @@ from cratepy.sql.parse.queries import parse_qualified_name
 from cratepy.sql.parse.statement_tree import NoOperation, Statement
 from cratepy.sql.parse.tokens import STRING, Cursor
 from cratepy.sql.parse.typenames import parse_type
-from cratepy.sql.parse.unenforced import note_lock, note_unique
+from cratepy.sql.parse.unenforced import record_unenforced_lock, record_unenforced_unique
 
 _MERGED: Final = "segments are merged in the background, or by OPTIMIZE TABLE"
 _NO_INDEXES: Final = "indexes are declared with their table"
 #: The first words of each statement that has no effect, and the reason.
-_NEEDLESS: Final = {
+_NO_OP_REASONS: Final = {
     "vacuum": _MERGED,
     "cluster": _MERGED,
     "reindex": _MERGED,
@@ -27,7 +27,7 @@ _NEEDLESS: Final = {
     "set constraints": "constraints are checked when a row is written",
 }
 #: The unsupported kinds of objects, and what to use instead.
-_LACKING: Final = {
+_UNSUPPORTED_OBJECTS: Final = {
     "domain": "use the base type with a CHECK",
     "extension": "all functions are built in",
     "trigger": "use a generated column",
@@ -36,27 +36,27 @@ _LACKING: Final = {
 }
 
 
-def parse_needless(cursor: Cursor) -> Statement | None:
+def parse_no_op_statement(cursor: Cursor) -> Statement | None:
     """Parse a statement that is accepted without effect, such as VACUUM or CREATE INDEX. Return None for any other.
 
     Raises UnsupportedFeature for an attempt to create an unsupported kind of object.
     """
-    for words, reason in _NEEDLESS.items():
+    for words, reason in _NO_OP_REASONS.items():
         if cursor.take_words(*words.split()):
             cursor.skip_rest()
             return NoOperation(words.upper(), notice=f"{words.upper()} does nothing: {reason}")
-    for kind, advice in _LACKING.items():
+    for kind, advice in _UNSUPPORTED_OBJECTS.items():
         if cursor.take_words("create", *kind.split()):
             raise UnsupportedFeature(f"CREATE {kind.upper()} is not supported: {advice}")
         if cursor.take_words("drop", *kind.split(), "if", "exists"):
             cursor.skip_rest()
             return NoOperation(f"DROP {kind.upper()}", notice=f"there is no such {kind}, skipping")
     if cursor.take_words("create", "unique", "index"):
-        note_unique(cursor, "INDEX")
+        record_unenforced_unique(cursor, "INDEX")
         cursor.skip_rest()
         return NoOperation("CREATE INDEX")
     if cursor.take("lock"):
-        note_lock(cursor, "LOCK TABLE")
+        record_unenforced_lock(cursor, "LOCK TABLE")
         cursor.skip_rest()
         return NoOperation("LOCK TABLE")
     return None

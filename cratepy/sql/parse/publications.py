@@ -23,7 +23,7 @@ def parse_create_replication(cursor: Cursor) -> Statement:
     if kind == "publication":
         if cursor.take_words("for", "all", "tables"):
             return statement_tree.PublicationNode(name=name, action="create", tables=None)
-        tables = _tables(cursor) if cursor.take("for") else ()
+        tables = _parse_table_names(cursor) if cursor.take("for") else ()
         return statement_tree.PublicationNode(name=name, action="create", tables=tables)
     cursor.expect("connection")
     connection = parse_value(cursor)
@@ -48,7 +48,7 @@ def parse_alter_replication(cursor: Cursor) -> Statement:
         return statement_tree.AlterSubscriptionNode(name=name, is_enabled=cursor.advance() == "enable")
     for action in ("add", "drop", "set"):
         if cursor.take(action):
-            return statement_tree.PublicationNode(name=name, action=action, tables=_tables(cursor))
+            return statement_tree.PublicationNode(name=name, action=action, tables=_parse_table_names(cursor))
     raise cursor.error("expecting {'ADD', 'DROP', 'SET'}")
 
 
@@ -65,7 +65,7 @@ def parse_read_publication(cursor: Cursor) -> Statement:
     return statement_tree.ReadPublicationNode(parse_value(cursor))
 
 
-def _tables(cursor: Cursor) -> tuple[tuple[str, ...], ...]:
+def _parse_table_names(cursor: Cursor) -> tuple[tuple[str, ...], ...]:
     cursor.expect("table")
     names = [parse_qualified_name(cursor)]
     while cursor.take(","):

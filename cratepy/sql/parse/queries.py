@@ -24,7 +24,7 @@ _ITEM_ENDS: Final = frozenset(
     {"", ")", "from", "where", "group", "having", "order", "limit", "offset", "union", "intersect", "except", "fetch"}
 )
 _JOIN_WORDS: Final = frozenset({"join", "inner", "left", "right", "full", "cross", "natural"})
-_BEHIND_ALIAS: Final = _ITEM_ENDS | _JOIN_WORDS | {",", "on", "using", "window", "returning"}
+_AFTER_ALIAS: Final = _ITEM_ENDS | _JOIN_WORDS | {",", "on", "using", "window", "returning"}
 
 
 def parse_query(cursor: Cursor) -> Query:
@@ -33,15 +33,15 @@ def parse_query(cursor: Cursor) -> Query:
     is_recursive = False
     if cursor.take("with"):
         is_recursive = cursor.take("recursive")
-        with_items.append(_with_item(cursor))
+        with_items.append(_parse_with_item(cursor))
         while cursor.take(","):
-            with_items.append(_with_item(cursor))
-    body = _set_operation(cursor)
+            with_items.append(_parse_with_item(cursor))
+    body = _parse_set_operation(cursor)
     order_by = parse_sort_items(cursor) if cursor.take_words("order", "by") else ()
     if cursor.key == "order":
         cursor.advance()
         cursor.expect("by")
-    limit, offset = _limit(cursor)
+    limit, offset = _parse_limit(cursor)
     return Query(body, tuple(with_items), is_recursive, order_by, limit, offset)
 
 
@@ -50,21 +50,21 @@ def parse_with_head(cursor: Cursor) -> tuple[str, tuple[str, ...], bool]:
     MATERIALIZED.
     """
     name = cursor.name()
-    columns = _names(cursor) if cursor.key == "(" else ()
+    columns = _parse_names(cursor) if cursor.key == "(" else ()
     cursor.expect("as")
     is_materialized = not cursor.take_words("not", "materialized") and cursor.take("materialized")
     cursor.expect("(")
     return name, columns, is_materialized
 
 
-def _with_item(cursor: Cursor) -> tree.WithItem:
+def _parse_with_item(cursor: Cursor) -> tree.WithItem:
     name, columns, is_materialized = parse_with_head(cursor)
     query = parse_query(cursor)
     cursor.expect(")")
     return tree.WithItem(name, columns, query, is_materialized)
 
 
-def _names(cursor: Cursor) -> tuple[str, ...]:
+def _parse_names(cursor: Cursor) -> tuple[str, ...]:
     """Parse a parenthesized list of names."""
     cursor.expect("(")
     names = [cursor.name()]
@@ -74,23 +74,23 @@ def _names(cursor: Cursor) -> tuple[str, ...]:
     return tuple(names)
 
 
-def _limit(cursor: Cursor) -> tuple[Node | None, Node | None]:
+def _parse_limit(cursor: Cursor) -> tuple[Node | None, Node | None]:
     """Parse LIMIT, OFFSET, FETCH and row-locking clauses in any order, and return the limit and the offset."""
     limit = offset = None
     while True:
         if cursor.key == "limit" and limit is None:
             cursor.advance()
-            limit = tree.NullWord() if cursor.take("all") else _bound(cursor)
+            limit = tree.NullLiteral() if cursor.take("all") else _parse_row_count(cursor)
         elif cursor.key == "offset" and offset is None:
             cursor.advance()
-            offset = _bound(cursor)
+            offset = _parse_row_count(cursor)
             if not cursor.take("rows"):
                 cursor.take("row")
         elif cursor.key == "fetch" and limit is None:
             cursor.advance()
             if not cursor.take("next"):
                 cursor.expect("first")
-            limit = tree.NumberWord("1") if cursor.key in ("row", "rows") else _bound(cursor)
+            limit = tree.NumberLiteral("1") if cursor.key in ("row", "rows") else _parse_row_count(cursor)
             if not cursor.take("rows"):
                 cursor.expect("row")
             cursor.expect("only")
@@ -98,47 +98,47 @@ def _limit(cursor: Cursor) -> tuple[Node | None, Node | None]:
             return limit, offset
 
 
-def _bound(cursor: Cursor) -> Node:
+def _parse_row_count(cursor: Cursor) -> Node:
     """Parse the count of LIMIT, OFFSET or FETCH: an integer, a parameter, NULL or a subquery, possibly with casts."""
     start = cursor.index
     node = parse_value(cursor)
     inner = node
     while isinstance(inner, tree.CastNode):
         inner = inner.operand
-    is_count = isinstance(inner, tree.NumberWord) and inner.text.isdigit()
-    if not is_count and not isinstance(inner, tree.ParameterWord | tree.NullWord | tree.ScalarSubquery):
+    is_count = isinstance(inner, tree.NumberLiteral) and inner.text.isdigit()
+    if not is_count and not isinstance(inner, tree.ParameterNode | tree.NullLiteral | tree.ScalarSubquery):
         # Drivers that interpolate values write '2', which PostgreSQL reads as a number.
-        if not isinstance(inner, tree.StringWord) or (inner is node and not inner.value.isdecimal()):
+        if not isinstance(inner, tree.StringLiteral) or (inner is node and not inner.value.isdecimal()):
             cursor.rewind(start)
             raise cursor.error()
     return node
 
 
-def _set_operation(cursor: Cursor) -> QueryBody:
-    left = _intersection(cursor)
+def _parse_set_operation(cursor: Cursor) -> QueryBody:
+    left = _parse_intersection(cursor)
     while cursor.key in ("union", "except"):
         kind = cursor.advance()
         is_all = cursor.take("all")
         if not is_all:
             cursor.take("distinct")
-        left = tree.SetNode(kind, is_all, left, _intersection(cursor))
+        left = tree.SetNode(kind, is_all, left, _parse_intersection(cursor))
     return left
 
 
-def _intersection(cursor: Cursor) -> QueryBody:
-    left = _query_term(cursor)
+def _parse_intersection(cursor: Cursor) -> QueryBody:
+    left = _parse_query_term(cursor)
     while cursor.take("intersect"):
         is_all = cursor.take("all")
         if not is_all:
             cursor.take("distinct")
-        left = tree.SetNode("intersect", is_all, left, _query_term(cursor))
+        left = tree.SetNode("intersect", is_all, left, _parse_query_term(cursor))
     return left
 
 
-def _query_term(cursor: Cursor) -> QueryBody:
+def _parse_query_term(cursor: Cursor) -> QueryBody:
     """Parse an operand of a set operation: SELECT, VALUES, ``TABLE name`` or a parenthesized query."""
     if cursor.key == "select":
-        return _select(cursor)
+        return _parse_select(cursor)
     if cursor.key == "values":
         cursor.advance()
         return parse_values(cursor)
@@ -149,7 +149,7 @@ def _query_term(cursor: Cursor) -> QueryBody:
         return query
     if cursor.key == "table" and cursor.peek() != "(":
         cursor.advance()
-        name = _table_name(cursor)
+        name = _parse_table_name(cursor)
         return tree.Select((SelectItem(tree.Star()),), tables=(name,))
     raise cursor.error("expecting {'SELECT', 'VALUES', 'WITH', '('}")
 
@@ -162,7 +162,7 @@ def parse_values(cursor: Cursor) -> tree.ValuesNode:
     return tree.ValuesNode(tuple(rows))
 
 
-def _select(cursor: Cursor) -> tree.Select:
+def _parse_select(cursor: Cursor) -> tree.Select:
     cursor.advance()
     distinct_on = parse_parenthesized_list(cursor) if cursor.take_words("distinct", "on") else ()
     is_distinct = not distinct_on and cursor.take("distinct")
@@ -180,9 +180,9 @@ def _select(cursor: Cursor) -> tree.Select:
     having = parse_expression(cursor) if cursor.take("having") else None
     windows: list[tuple[str, tree.WindowDef]] = []
     if cursor.take("window"):
-        windows.append(_named_window(cursor))
+        windows.append(_parse_named_window(cursor))
         while cursor.take(","):
-            windows.append(_named_window(cursor))
+            windows.append(_parse_named_window(cursor))
     qualify = parse_expression(cursor) if cursor.take("qualify") else None
     return tree.Select(
         items, is_distinct, tables, where, group_by, groups_all, having, tuple(windows), distinct_on, qualify
@@ -191,13 +191,13 @@ def _select(cursor: Cursor) -> tree.Select:
 
 def parse_from(cursor: Cursor) -> tuple[TableNode, ...]:
     """Parse the comma-separated tables and joins after FROM or USING."""
-    tables = [_table_expression(cursor)]
+    tables = [_parse_table_expression(cursor)]
     while cursor.take(","):
-        tables.append(_table_expression(cursor))
+        tables.append(_parse_table_expression(cursor))
     return tuple(tables)
 
 
-def _named_window(cursor: Cursor) -> tuple[str, tree.WindowDef]:
+def _parse_named_window(cursor: Cursor) -> tuple[str, tree.WindowDef]:
     name = cursor.name()
     cursor.expect("as")
     return name, parse_window(cursor)
@@ -207,13 +207,13 @@ def parse_select_items(cursor: Cursor) -> tuple[SelectItem, ...]:
     """Parse a select list or RETURNING list, which may be empty."""
     if cursor.key in _ITEM_ENDS:
         return ()
-    items = [_select_item(cursor)]
+    items = [_parse_select_item(cursor)]
     while cursor.take(","):
-        items.append(_select_item(cursor))
+        items.append(_parse_select_item(cursor))
     return tuple(items)
 
 
-def _select_item(cursor: Cursor) -> SelectItem:
+def _parse_select_item(cursor: Cursor) -> SelectItem:
     expression = parse_expression(cursor)
     if cursor.take("as"):
         return SelectItem(expression, cursor.any_word())
@@ -225,14 +225,14 @@ def _select_item(cursor: Cursor) -> SelectItem:
 # --- FROM ------------------------------------------------------------------------------------------------------------
 
 
-def _table_expression(cursor: Cursor) -> TableNode:
-    left = _table(cursor)
+def _parse_table_expression(cursor: Cursor) -> TableNode:
+    left = _parse_table(cursor)
     while cursor.key in _JOIN_WORDS:
-        left = _join(cursor, left)
+        left = _parse_join(cursor, left)
     return left
 
 
-def _join(cursor: Cursor, left: TableNode) -> TableNode:
+def _parse_join(cursor: Cursor, left: TableNode) -> TableNode:
     is_natural = cursor.take("natural")
     kind = "inner"
     if cursor.key in ("left", "right", "full"):
@@ -241,19 +241,19 @@ def _join(cursor: Cursor, left: TableNode) -> TableNode:
     elif cursor.key in ("inner", "cross"):
         kind = cursor.advance()
     cursor.expect("join")
-    right = _table(cursor)
+    right = _parse_table(cursor)
     if kind == "cross" or is_natural:
         return tree.JoinTable(kind, left, right, is_natural=is_natural)
     # In ``a JOIN b JOIN c ON … ON …``, the nested join is completed first.
     while cursor.key in _JOIN_WORDS:
-        right = _join(cursor, right)
+        right = _parse_join(cursor, right)
     if cursor.take("using"):
-        return tree.JoinTable(kind, left, right, using=_names(cursor))
+        return tree.JoinTable(kind, left, right, using=_parse_names(cursor))
     cursor.expect("on")
     return tree.JoinTable(kind, left, right, on=parse_expression(cursor))
 
 
-def _table(cursor: Cursor) -> TableNode:
+def _parse_table(cursor: Cursor) -> TableNode:
     """Parse one item of FROM without its joins: a table name, subquery, VALUES, function or parenthesized join."""
     if cursor.key == "lateral" and _is_lateral(cursor.peek(), cursor.peek(2)):
         cursor.advance()
@@ -264,20 +264,20 @@ def _table(cursor: Cursor) -> TableNode:
         if holds_query(cursor):
             query = parse_query(cursor)
             cursor.expect(")")
-            alias, columns = _alias(cursor)
+            alias, columns = _parse_alias(cursor)
             return tree.DerivedTable(query, alias, columns)
-        inner = _table_expression(cursor)
+        inner = _parse_table_expression(cursor)
         cursor.expect(")")
         return inner
     if cursor.key == "values" and cursor.peek() == "(":
         cursor.advance()
         values = parse_values(cursor)
-        alias, columns = _alias(cursor)
+        alias, columns = _parse_alias(cursor)
         return tree.DerivedTable(Query(values), alias, columns)
     is_call = _is_call(cursor)
     if is_call or (cursor.key in FUNCTION_WORDS and not cursor.is_name()):
-        return _function_table(cursor)
-    return _table_name(cursor)
+        return _parse_function_table(cursor)
+    return _parse_table_name(cursor)
 
 
 def _is_lateral(following: str, second: str) -> bool:
@@ -294,17 +294,17 @@ def _is_call(cursor: Cursor) -> bool:
     return cursor.peek(ahead + 1) == "("
 
 
-def _function_table(cursor: Cursor) -> TableNode:
+def _parse_function_table(cursor: Cursor) -> TableNode:
     call = parse_value(cursor)
     with_ordinality = cursor.take_words("with", "ordinality")
-    alias, columns = _alias(cursor)
+    alias, columns = _parse_alias(cursor)
     return tree.FunctionTable(call, alias, columns, with_ordinality)
 
 
-def _table_name(cursor: Cursor) -> tree.TableName:
+def _parse_table_name(cursor: Cursor) -> tree.TableName:
     start = cursor.start
     parts = parse_qualified_name(cursor)
-    alias, columns = _alias(cursor)
+    alias, columns = _parse_alias(cursor)
     return tree.TableName(parts, alias, columns, start)
 
 
@@ -317,21 +317,21 @@ def parse_qualified_name(cursor: Cursor) -> tuple[str, ...]:
     return tuple(parts)
 
 
-def _alias(cursor: Cursor) -> tuple[str | None, tuple[str, ...]]:
+def _parse_alias(cursor: Cursor) -> tuple[str | None, tuple[str, ...]]:
     """Parse an optional table alias and its optional column names."""
     alias = None
     if cursor.take("as"):
         alias = cursor.name()
-    elif cursor.key == "qualify" and cursor.peek() not in _BEHIND_ALIAS:
+    elif cursor.key == "qualify" and cursor.peek() not in _AFTER_ALIAS:
         return None, ()
     elif cursor.key == QUOTED or (cursor.is_name() and cursor.key not in NO_IMPLICIT_ALIAS):
         alias = cursor.advance()
     if alias is not None and cursor.key == "(":
-        return alias, _alias_columns(cursor)
+        return alias, _parse_alias_columns(cursor)
     return alias, ()
 
 
-def _alias_columns(cursor: Cursor) -> tuple[str, ...]:
+def _parse_alias_columns(cursor: Cursor) -> tuple[str, ...]:
     """Parse an alias's column names, ``(a, b)``.
 
     Types after the names, as for PostgreSQL's functions in FROM, are skipped.

@@ -54,7 +54,7 @@ def parse_privileges(cursor: Cursor) -> Statement:
     if cursor.take("all"):
         cursor.take("privileges")
     else:
-        names = _names(cursor)
+        names = _parse_names(cursor)
     kind, objects = "", []
     if cursor.take("on"):
         if cursor.key not in ("schema", "table", "view"):
@@ -65,11 +65,11 @@ def parse_privileges(cursor: Cursor) -> Statement:
             objects.append(parse_qualified_name(cursor))
     cursor.expect("from" if verb == "revoke" else "to")
     return statement_tree.PrivilegesNode(
-        verb=verb, names=tuple(names), kind=kind, objects=tuple(objects), roles=tuple(_names(cursor))
+        verb=verb, names=tuple(names), kind=kind, objects=tuple(objects), roles=tuple(_parse_names(cursor))
     )
 
 
-def _names(cursor: Cursor) -> list[str]:
+def _parse_names(cursor: Cursor) -> list[str]:
     names = [cursor.name()]
     while cursor.take(","):
         names.append(cursor.name())

@@ -7,7 +7,7 @@ from cratepy.model.temporary import DISCARD_TEMPORARY
 from cratepy.sql.parse import statement_tree, tree
 from cratepy.sql.parse.columns import parse_setting_name, parse_setting_value, parse_settings
 from cratepy.sql.parse.expressions import parse_expression
-from cratepy.sql.parse.postgres_statements import parse_needless
+from cratepy.sql.parse.postgres_statements import parse_no_op_statement
 from cratepy.sql.parse.queries import parse_qualified_name, parse_query
 from cratepy.sql.parse.statement_tree import Statement
 from cratepy.sql.parse.tokens import NUMBER, STRING, Cursor
@@ -15,35 +15,35 @@ from cratepy.sql.parse.tree import Node
 
 
 def parse_set(cursor: Cursor) -> Statement:
-    if cursor.peek() == "constraints" and (needless := parse_needless(cursor)) is not None:
-        return needless
+    if cursor.peek() == "constraints" and (no_op := parse_no_op_statement(cursor)) is not None:
+        return no_op
     cursor.advance()
     if cursor.take("global"):
         scope = "global persistent" if cursor.take("persistent") else "global"
         if scope == "global":
             cursor.take("transient")
-        return statement_tree.SetStatement(scope=scope, values=_assignments(cursor))
+        return statement_tree.SetStatement(scope=scope, values=_parse_assignments(cursor))
     scope = "session"
     if cursor.key in ("session", "local") and cursor.peek() not in ("=", "to", "."):
         scope = cursor.advance()
         if cursor.take_words("characteristics", "as"):
             cursor.take("transaction")
-            return _modes(cursor, "set_default")
+            return _parse_transaction_modes(cursor, "set_default")
     if cursor.key == "transaction" and cursor.peek() not in ("=", "to"):
         cursor.advance()
-        return _modes(cursor, "set")
+        return _parse_transaction_modes(cursor, "set")
     if cursor.take_words("time", "zone"):
-        return statement_tree.SetStatement(scope=scope, values=(("timezone", _time_zone(cursor)),))
+        return statement_tree.SetStatement(scope=scope, values=(("timezone", _parse_time_zone(cursor)),))
     if cursor.take("names"):
         value: tuple[Node, ...] | None = None if cursor.take("default") else (parse_setting_value(cursor),)
         return statement_tree.SetStatement(scope=scope, values=(("client_encoding", value),))
     if cursor.take_words("session", "authorization") or cursor.take("authorization"):
         value = None if cursor.take("default") else (parse_setting_value(cursor),)
         return statement_tree.SetStatement(scope=scope, values=(("session_authorization", value),))
-    return statement_tree.SetStatement(scope=scope, values=_assignments(cursor))
+    return statement_tree.SetStatement(scope=scope, values=_parse_assignments(cursor))
 
 
-def _time_zone(cursor: Cursor) -> tuple[Node, ...] | None:
+def _parse_time_zone(cursor: Cursor) -> tuple[Node, ...] | None:
     """Parse the value of SET TIME ZONE. Return None for DEFAULT or LOCAL."""
     if cursor.take("default") or cursor.take("local"):
         return None
@@ -51,11 +51,11 @@ def _time_zone(cursor: Cursor) -> tuple[Node, ...] | None:
         cursor.advance()
         text = cursor.string()
         cursor.take_words("hour", "to", "minute")
-        return (tree.StringWord(text),)
+        return (tree.StringLiteral(text),)
     return (parse_setting_value(cursor),)
 
 
-def _modes(cursor: Cursor, action: str) -> Statement:
+def _parse_transaction_modes(cursor: Cursor, action: str) -> Statement:
     """Parse transaction modes (ISOLATION LEVEL …, READ ONLY, DEFERRABLE) into a transaction statement
     with this action.
     """
@@ -73,7 +73,7 @@ def _modes(cursor: Cursor, action: str) -> Statement:
         cursor.take(",")
 
 
-def _assignments(cursor: Cursor) -> tuple[tuple[str, tuple[Node, ...] | None], ...]:
+def _parse_assignments(cursor: Cursor) -> tuple[tuple[str, tuple[Node, ...] | None], ...]:
     """Parse ``name = value, …`` of a SET. Each name gets a tuple of values, or None for DEFAULT."""
     values: list[tuple[str, tuple[Node, ...] | None]] = []
     while True:
@@ -123,18 +123,18 @@ def parse_show(cursor: Cursor) -> Statement:
     if cursor.key == "tables":
         cursor.advance()
         schema = cursor.name() if cursor.take("from") or cursor.take("in") else None
-        like, where = _show_filter(cursor)
+        like, where = _parse_show_filter(cursor)
         return statement_tree.ShowStatement(kind="tables", schema=schema, like=like, where=where)
     if cursor.key == "schemas":
         cursor.advance()
-        like, where = _show_filter(cursor)
+        like, where = _parse_show_filter(cursor)
         return statement_tree.ShowStatement(kind="schemas", like=like, where=where)
     if cursor.key == "columns" and cursor.peek() in ("from", "in"):
         cursor.advance()
         cursor.advance()
         name = parse_qualified_name(cursor)
         schema = cursor.name() if cursor.take("from") or cursor.take("in") else None
-        like, where = _show_filter(cursor)
+        like, where = _parse_show_filter(cursor)
         return statement_tree.ShowStatement(kind="columns", name=name, schema=schema, like=like, where=where)
     if cursor.take_words("create", "table"):
         return statement_tree.ShowStatement(kind="create_table", name=parse_qualified_name(cursor))
@@ -149,7 +149,7 @@ def parse_show(cursor: Cursor) -> Statement:
     return statement_tree.ShowStatement(kind="setting", name=(parse_setting_name(cursor),))
 
 
-def _show_filter(cursor: Cursor) -> tuple[str | None, Node | None]:
+def _parse_show_filter(cursor: Cursor) -> tuple[str | None, Node | None]:
     """Parse the optional LIKE or WHERE of a SHOW statement, and return (pattern, condition)."""
     if cursor.take("like"):
         return cursor.string(), None
@@ -169,19 +169,19 @@ def parse_transaction(cursor: Cursor) -> Statement:
         cursor.take("transaction")
     match word:
         case "begin" | "start":
-            return _modes(cursor, "begin")
+            return _parse_transaction_modes(cursor, "begin")
         case "commit" | "end":
-            _chain(cursor)
+            _skip_and_chain(cursor)
             return statement_tree.TransactionStatement(action="commit")
         case _:
             if cursor.take("to"):
                 cursor.take("savepoint")
                 return statement_tree.TransactionStatement(action="rollback_to", name=cursor.name())
-            _chain(cursor)
+            _skip_and_chain(cursor)
             return statement_tree.TransactionStatement(action="rollback")
 
 
-def _chain(cursor: Cursor) -> None:
+def _skip_and_chain(cursor: Cursor) -> None:
     """Skip an optional ``AND [NO] CHAIN``."""
     if cursor.take_words("and", "no", "chain"):
         return
@@ -220,13 +220,13 @@ def parse_declare(cursor: Cursor) -> Statement:
 
 def parse_fetch(cursor: Cursor) -> Statement:
     is_move = cursor.advance() == "move"
-    direction, count = _direction(cursor)
+    direction, count = _parse_direction(cursor)
     if not cursor.take("from"):
         cursor.take("in")
     return statement_tree.FetchStatement(name=cursor.name(), direction=direction, count=count, is_move=is_move)
 
 
-def _direction(cursor: Cursor) -> tuple[str, int | None]:
+def _parse_direction(cursor: Cursor) -> tuple[str, int | None]:
     """Parse the direction and row count of FETCH or MOVE. A count of None means ALL."""
     key = cursor.key
     if key == NUMBER or (key == "-" and cursor.peek() == NUMBER):
@@ -286,9 +286,11 @@ def parse_notification(cursor: Cursor) -> Statement:
 def parse_alter_cluster(cursor: Cursor) -> Statement:
     """Parse the rest of an ALTER CLUSTER statement."""
     if cursor.take("decommission"):
-        return statement_tree.AlterClusterStatement("decommission", _node_name(cursor))
+        return statement_tree.AlterClusterStatement("decommission", _parse_node_name(cursor))
     if cursor.take_words("step", "down"):
-        return statement_tree.AlterClusterStatement("step_down", _node_name(cursor) if cursor.take("to") else None)
+        return statement_tree.AlterClusterStatement(
+            "step_down", _parse_node_name(cursor) if cursor.take("to") else None
+        )
     if cursor.take_words("reroute", "retry", "failed"):
         return statement_tree.AlterClusterStatement("retry_failed")
     if cursor.take_words("gc", "dangling", "artifacts"):
@@ -302,10 +304,10 @@ def parse_alter_cluster(cursor: Cursor) -> Statement:
     raise cursor.error("expecting {'DECOMMISSION', 'GC', 'REROUTE', 'STEP', 'SWAP'}")
 
 
-def _node_name(cursor: Cursor) -> tree.Node:
+def _parse_node_name(cursor: Cursor) -> tree.Node:
     if cursor.key in (STRING, "?", "$"):
         return parse_expression(cursor)
-    return tree.StringWord(cursor.name())
+    return tree.StringLiteral(cursor.name())
 
 
 def parse_kill(cursor: Cursor) -> Statement:

@@ -17,7 +17,7 @@ def parse_create_repository(cursor: Cursor) -> statement_tree.CreateRepositoryNo
     """Parse ``name TYPE type [WITH (…)]`` after CREATE REPOSITORY."""
     name = cursor.name()
     cursor.expect("type")
-    return statement_tree.CreateRepositoryNode(name=name, type=cursor.name(), settings=_options(cursor))
+    return statement_tree.CreateRepositoryNode(name=name, type=cursor.name(), settings=_parse_options(cursor))
 
 
 def parse_alter_repository(cursor: Cursor) -> statement_tree.AlterRepositoryNode:
@@ -44,10 +44,10 @@ def parse_create_snapshot(cursor: Cursor) -> statement_tree.CreateSnapshotNode:
     """Parse ``repository.snapshot ALL | TABLE table [PARTITION (…)], … [WITH (…)]`` after CREATE SNAPSHOT."""
     name = parse_qualified_name(cursor)
     if cursor.take("all"):
-        return statement_tree.CreateSnapshotNode(name=name, tables=None, options=_options(cursor))
+        return statement_tree.CreateSnapshotNode(name=name, tables=None, options=_parse_options(cursor))
     if not cursor.take("table"):
         raise cursor.error("expecting {'ALL', 'TABLE'}")
-    return statement_tree.CreateSnapshotNode(name=name, tables=parse_tables(cursor), options=_options(cursor))
+    return statement_tree.CreateSnapshotNode(name=name, tables=parse_tables(cursor), options=_parse_options(cursor))
 
 
 def parse_drop_snapshot(cursor: Cursor) -> statement_tree.DropSnapshotNode:
@@ -60,13 +60,15 @@ def parse_restore_snapshot(cursor: Cursor) -> statement_tree.RestoreSnapshotNode
     cursor.expect("snapshot")
     name = parse_qualified_name(cursor)
     if cursor.take("table"):
-        return statement_tree.RestoreSnapshotNode(name=name, tables=parse_tables(cursor), options=_options(cursor))
+        return statement_tree.RestoreSnapshotNode(
+            name=name, tables=parse_tables(cursor), options=_parse_options(cursor)
+        )
     sections = [cursor.any_word()]
     while sections[0] not in ("all", "metadata") and cursor.take(","):
         sections.append(cursor.any_word())
-    return statement_tree.RestoreSnapshotNode(name=name, sections=tuple(sections), options=_options(cursor))
+    return statement_tree.RestoreSnapshotNode(name=name, sections=tuple(sections), options=_parse_options(cursor))
 
 
-def _options(cursor: Cursor) -> _SETTINGS:
+def _parse_options(cursor: Cursor) -> _SETTINGS:
     """Parse an optional ``WITH (…)`` clause."""
     return parse_settings(cursor) if cursor.take("with") else ()

@@ -88,7 +88,7 @@ class CreateSchemaNode(msgspec.Struct, frozen=True, kw_only=True):
     if_not_exists: bool = False
 
 
-class AnalyzerPart(msgspec.Struct, frozen=True):
+class AnalyzerComponent(msgspec.Struct, frozen=True):
     """A tokenizer or filter of an analyzer. If the statement defines the name itself, the settings include ``type``."""
 
     name: str
@@ -98,9 +98,9 @@ class AnalyzerPart(msgspec.Struct, frozen=True):
 class CreateAnalyzerNode(msgspec.Struct, frozen=True, kw_only=True):
     name: str
     extends: str | None = None
-    tokenizer: AnalyzerPart | None = None
-    token_filters: tuple[AnalyzerPart, ...] | None = None
-    char_filters: tuple[AnalyzerPart, ...] | None = None
+    tokenizer: AnalyzerComponent | None = None
+    token_filters: tuple[AnalyzerComponent, ...] | None = None
+    char_filters: tuple[AnalyzerComponent, ...] | None = None
     settings: tuple[tuple[str, Node], ...] = ()
 
 
@@ -229,7 +229,7 @@ class CopyStreamNode(msgspec.Struct, frozen=True, kw_only=True):
     options: tuple[tuple[str, CopyOption], ...] = ()
 
 
-class CopyOtherNode(msgspec.Struct, frozen=True):
+class UnsupportedCopyNode(msgspec.Struct, frozen=True):
     """An unsupported form of COPY, with the reason to report."""
 
     reason: str
@@ -463,7 +463,7 @@ class MergeNode(msgspec.Struct, frozen=True, kw_only=True):
     branches: tuple[MergeBranch, ...]
 
 
-class ChangingItem(msgspec.Struct, frozen=True):
+class ModifyingWithItem(msgspec.Struct, frozen=True):
     """A data-modifying WITH item, such as ``name AS (DELETE … RETURNING …)``."""
 
     name: str
@@ -474,7 +474,7 @@ class ChangingItem(msgspec.Struct, frozen=True):
 class WithNode(msgspec.Struct, frozen=True):
     """A statement with a WITH clause, in which an item or the main statement changes rows."""
 
-    items: tuple[WithItem | ChangingItem, ...]
+    items: tuple[WithItem | ModifyingWithItem, ...]
     is_recursive: bool
     statement: Query | ChangeNode | MergeNode
 
@@ -596,7 +596,7 @@ Statement = (
     | CopyFromNode
     | CopyToNode
     | CopyStreamNode
-    | CopyOtherNode
+    | UnsupportedCopyNode
     | RefreshNode
     | OptimizeNode
     | SetStatement

@@ -18,7 +18,7 @@ from cratepy.sql.parse.columns import parse_like, parse_settings, parse_table_el
 from cratepy.sql.parse.copies import parse_copy
 from cratepy.sql.parse.expressions import parse_list, parse_value
 from cratepy.sql.parse.foreign import parse_foreign, parse_import
-from cratepy.sql.parse.postgres_statements import parse_comment, parse_execute, parse_needless, parse_prepare
+from cratepy.sql.parse.postgres_statements import parse_comment, parse_execute, parse_no_op_statement, parse_prepare
 from cratepy.sql.parse.publications import (
     parse_alter_replication,
     parse_create_replication,
@@ -54,26 +54,26 @@ from cratepy.sql.parse.snapshots import (
 from cratepy.sql.parse.statement_tree import Statement
 from cratepy.sql.parse.tokens import Cursor
 from cratepy.sql.parse.tree import Node
-from cratepy.sql.parse.user_functions import parse_function
+from cratepy.sql.parse.user_functions import parse_function_statement
 from cratepy.sql.parse.user_types import parse_alter_type, parse_create_type
 
 
 def parse_statement(cursor: Cursor) -> Statement:
     """Parse one statement, which must use all tokens of the cursor. Raises ParsingError."""
-    statement = _statement(cursor)
+    statement = _dispatch_statement(cursor)
     if cursor.key != "":
         raise cursor.error("expecting {<EOF>, ';'}")
     return statement
 
 
-def _statement(cursor: Cursor) -> Statement:
+def _dispatch_statement(cursor: Cursor) -> Statement:
     """Dispatch on the first word and parse a statement, without checking that the tokens end after it."""
     if cursor.key == "(" or cursor.key in ("select", "values", "table"):
         return parse_query(cursor)
     parse = _STATEMENTS.get(cursor.key)
     if parse is None:
-        if (needless := parse_needless(cursor)) is not None:
-            return needless
+        if (no_op := parse_no_op_statement(cursor)) is not None:
+            return no_op
         raise cursor.error(
             "expecting {'SELECT', 'INSERT', 'UPDATE', 'DELETE', 'CREATE', 'ALTER', 'DROP', 'COPY', 'SET', 'SHOW', …}"
         )
@@ -83,7 +83,7 @@ def _statement(cursor: Cursor) -> Statement:
 # --- DDL -------------------------------------------------------------------------------------------------------------
 
 
-def _create(cursor: Cursor) -> Statement:
+def _parse_create(cursor: Cursor) -> Statement:
     start = cursor.index
     cursor.advance()
     or_replace = cursor.take_words("or", "replace")
@@ -91,9 +91,9 @@ def _create(cursor: Cursor) -> Statement:
         _ = cursor.take("local") or cursor.take("global")
     is_temporary = cursor.peek() in ("table", "view") and (cursor.take("temp") or cursor.take("temporary"))
     if not or_replace and (cursor.take("table") or cursor.take_words("unlogged", "table")):
-        return _create_table(cursor, is_temporary=is_temporary)
+        return _parse_create_table(cursor, is_temporary=is_temporary)
     if cursor.take("view"):
-        name = _new_name(cursor, is_temporary=is_temporary)
+        name = _parse_new_name(cursor, is_temporary=is_temporary)
         cursor.expect("as")
         text_start = cursor.start
         query = parse_query(cursor)
@@ -106,11 +106,11 @@ def _create(cursor: Cursor) -> Statement:
     if not or_replace and cursor.take("sequence"):
         return parse_create_sequence(cursor)
     if cursor.key in ("function", "aggregate"):
-        return parse_function(cursor, is_drop=False, or_replace=or_replace)
+        return parse_function_statement(cursor, is_drop=False, or_replace=or_replace)
     if not or_replace and (foreign := parse_foreign(cursor, "create")):
         return foreign
     if not or_replace and cursor.take_words("blob", "table"):
-        return _create_blob_table(cursor)
+        return _parse_create_blob_table(cursor)
     if not or_replace and cursor.take("type"):
         return parse_create_type(cursor)
     if not or_replace and cursor.take("analyzer"):
@@ -123,21 +123,21 @@ def _create(cursor: Cursor) -> Statement:
         return parse_create_replication(cursor)
     if not or_replace and cursor.key in ("user", "role") and cursor.peek() != "mapping":
         return parse_create_role(cursor)
-    return _refused(cursor, start)
+    return _parse_no_op_or_fail(cursor, start)
 
 
-def _refused(cursor: Cursor, start: int) -> Statement:
+def _parse_no_op_or_fail(cursor: Cursor, start: int) -> Statement:
     """Reparse an unrecognized CREATE, DROP or ALTER from token ``start`` as a no-op statement, or raise
     a syntax error.
     """
     cursor.rewind(start)
-    if (needless := parse_needless(cursor)) is not None:
-        return needless
+    if (no_op := parse_no_op_statement(cursor)) is not None:
+        return no_op
     cursor.advance()
     raise cursor.error()
 
 
-def _new_name(cursor: Cursor, *, is_temporary: bool) -> tuple[str, ...]:
+def _parse_new_name(cursor: Cursor, *, is_temporary: bool) -> tuple[str, ...]:
     """Parse the name of a table or view that is being created. A temporary one is put in the schema ``pg_temp``."""
     name = parse_qualified_name(cursor)
     if is_temporary and name[:-1] not in ((), (PG_TEMP,)):
@@ -145,23 +145,23 @@ def _new_name(cursor: Cursor, *, is_temporary: bool) -> tuple[str, ...]:
     return (PG_TEMP, name[-1]) if is_temporary else name
 
 
-def _on_commit(cursor: Cursor) -> None:
+def _skip_on_commit(cursor: Cursor) -> None:
     """Skip an optional ON COMMIT PRESERVE ROWS. Raises UnsupportedFeature for any other ON COMMIT action."""
     if cursor.take_words("on", "commit") and not cursor.take_words("preserve", "rows"):
         raise UnsupportedFeature("Only ON COMMIT PRESERVE ROWS is supported: a temporary table ends with its session")
 
 
-def _create_table(cursor: Cursor, *, is_temporary: bool) -> Statement:
+def _parse_create_table(cursor: Cursor, *, is_temporary: bool) -> Statement:
     if_not_exists = cursor.take_words("if", "not", "exists")
-    name = _new_name(cursor, is_temporary=is_temporary)
-    _on_commit(cursor)
+    name = _parse_new_name(cursor, is_temporary=is_temporary)
+    _skip_on_commit(cursor)
     if cursor.take("as"):
         return statement_tree.CreateTableNode(name=name, if_not_exists=if_not_exists, query=parse_query(cursor))
     if cursor.key == "(" and cursor.peek() == "like":
         like, like_parts = parse_like(cursor)
         return statement_tree.CreateTableNode(name=name, if_not_exists=if_not_exists, like=like, like_parts=like_parts)
     elements = parse_table_elements(cursor)
-    _on_commit(cursor)
+    _skip_on_commit(cursor)
     partitioned_by: tuple[Node, ...] = ()
     clustered_by = shards = None
     while cursor.key in ("partitioned", "clustered"):
@@ -192,9 +192,9 @@ def _create_table(cursor: Cursor, *, is_temporary: bool) -> Statement:
     )
 
 
-def _create_blob_table(cursor: Cursor) -> Statement:
+def _parse_create_blob_table(cursor: Cursor) -> Statement:
     if_not_exists = cursor.take_words("if", "not", "exists")
-    name, shards = _blob_name(parse_qualified_name(cursor)), None
+    name, shards = _qualify_blob_name(parse_qualified_name(cursor)), None
     if cursor.take_words("clustered", "into"):
         shards = parse_value(cursor)
         cursor.expect("shards")
@@ -204,22 +204,22 @@ def _create_blob_table(cursor: Cursor) -> Statement:
     )
 
 
-def _blob_name(parts: tuple[str, ...]) -> tuple[str, ...]:
+def _qualify_blob_name(parts: tuple[str, ...]) -> tuple[str, ...]:
     """Qualify a BLOB table's name with the schema ``blob``. Raises SQLParseError if it names another schema."""
     if parts[:-1] not in ((), (BLOB_SCHEMA,)):
         raise SQLParseError(f'The Schema "{parts[-2]}" isn\'t valid in a [CREATE | ALTER] BLOB TABLE clause')
     return BLOB_SCHEMA, parts[-1]
 
 
-def _drop(cursor: Cursor) -> Statement:
+def _parse_drop(cursor: Cursor) -> Statement:
     start = cursor.index
     cursor.advance()
     if cursor.key in ("function", "aggregate"):
-        return parse_function(cursor, is_drop=True)
+        return parse_function_statement(cursor, is_drop=True)
     if cursor.take_words("blob", "table"):
         if_exists = cursor.take_words("if", "exists")
         return statement_tree.DropNode(
-            kind="table", names=(_blob_name(parse_qualified_name(cursor)),), if_exists=if_exists
+            kind="table", names=(_qualify_blob_name(parse_qualified_name(cursor)),), if_exists=if_exists
         )
     if cursor.take("analyzer"):
         return parse_drop_analyzer(cursor)
@@ -233,7 +233,7 @@ def _drop(cursor: Cursor) -> Statement:
         cursor.advance()
         return parse_drop_role(cursor)
     if cursor.key not in ("table", "view", "schema", "sequence", "type"):
-        return parse_foreign(cursor, "drop") or _refused(cursor, start)
+        return parse_foreign(cursor, "drop") or _parse_no_op_or_fail(cursor, start)
     kind = cursor.advance()
     if_exists = cursor.take_words("if", "exists")
     names = [parse_qualified_name(cursor)]
@@ -248,7 +248,7 @@ def _drop(cursor: Cursor) -> Statement:
     return statement_tree.DropNode(kind=kind, names=tuple(names), if_exists=if_exists, cascade=cascade)
 
 
-def _alter(cursor: Cursor) -> Statement:
+def _parse_alter(cursor: Cursor) -> Statement:
     start = cursor.index
     cursor.advance()
     if cursor.take("sequence"):
@@ -259,7 +259,7 @@ def _alter(cursor: Cursor) -> Statement:
         node = parse_alter_table(cursor)
         if not isinstance(node, statement_tree.AlterTableNode):
             raise cursor.error()
-        return replace(node, name=_blob_name(node.name))
+        return replace(node, name=_qualify_blob_name(node.name))
     if cursor.take("cluster"):
         return parse_alter_cluster(cursor)
     if cursor.key in ("user", "role") and cursor.peek() != "mapping":
@@ -270,27 +270,27 @@ def _alter(cursor: Cursor) -> Statement:
     if cursor.key in ("publication", "subscription"):
         return parse_alter_replication(cursor)
     if not (cursor.take("table") or cursor.take("view")):
-        return parse_foreign(cursor, "alter") or _refused(cursor, start)
+        return parse_foreign(cursor, "alter") or _parse_no_op_or_fail(cursor, start)
     return parse_alter_table(cursor)
 
 
 # --- other statements ------------------------------------------------------------------------------------------------
 
 
-def _refresh(cursor: Cursor) -> Statement:
+def _parse_refresh(cursor: Cursor) -> Statement:
     cursor.advance()
     cursor.expect("table")
     return statement_tree.RefreshNode(parse_tables(cursor))
 
 
-def _optimize(cursor: Cursor) -> Statement:
+def _parse_optimize(cursor: Cursor) -> Statement:
     cursor.advance()
     cursor.expect("table")
     tables = parse_tables(cursor)
     return statement_tree.OptimizeNode(tables, parse_settings(cursor) if cursor.take("with") else ())
 
 
-def _explain(cursor: Cursor) -> Statement:
+def _parse_explain(cursor: Cursor) -> Statement:
     cursor.advance()
     flags = {"analyze": False, "verbose": False, "costs": False}
     if cursor.key == "(" and cursor.peek() in flags:
@@ -307,14 +307,14 @@ def _explain(cursor: Cursor) -> Statement:
         while cursor.key in ("analyze", "verbose"):
             flags[cursor.advance()] = True
     return statement_tree.ExplainStatement(
-        statement=_statement(cursor),
+        statement=_dispatch_statement(cursor),
         is_analyze=flags["analyze"],
         is_verbose=flags["verbose"],
         shows_costs=flags["costs"],
     )
 
 
-def _analyze(cursor: Cursor) -> Statement:
+def _parse_analyze(cursor: Cursor) -> Statement:
     cursor.advance()
     if cursor.is_name():
         parse_qualified_name(cursor)
@@ -331,15 +331,15 @@ _STATEMENTS: Final[dict[str, Callable[[Cursor], Statement]]] = {
     "prepare": parse_prepare,
     "execute": parse_execute,
     "comment": parse_comment,
-    "create": _create,
-    "drop": _drop,
-    "alter": _alter,
+    "create": _parse_create,
+    "drop": _parse_drop,
+    "alter": _parse_alter,
     "copy": parse_copy,
     "import": parse_import,
-    "refresh": _refresh,
-    "optimize": _optimize,
-    "explain": _explain,
-    "analyze": _analyze,
+    "refresh": _parse_refresh,
+    "optimize": _parse_optimize,
+    "explain": _parse_explain,
+    "analyze": _parse_analyze,
     "set": parse_set,
     "reset": parse_reset,
     "show": parse_show,

@@ -96,8 +96,8 @@ class Cursor:
 
     def peek(self, ahead: int = 1) -> str:
         """Return the key of the token ``ahead`` positions after the current one, without moving."""
-        place = self.index + ahead
-        return self._keys[place] if place < len(self._keys) else END
+        position = self.index + ahead
+        return self._keys[position] if position < len(self._keys) else END
 
     def advance(self) -> str:
         """Move to the next token, and return the text of the token that was current."""
@@ -178,7 +178,7 @@ class Cursor:
     def signed_integer(self) -> int:
         return -self.integer() if self.take("-") else self.integer()
 
-    def listed(self, parse: Callable[[], _Item]) -> tuple[_Item, ...]:
+    def parse_parenthesized(self, parse: Callable[[], _Item]) -> tuple[_Item, ...]:
         """Parse a possibly empty, comma-separated list in parentheses, calling ``parse`` for each item."""
         items: list[_Item] = []
         self.expect("(")
@@ -217,13 +217,13 @@ def syntax_error(source: str, start: int, message: str) -> ParsingError:
     return ParsingError(f"line {line}:{column}: {message}", position=start + 1)
 
 
-def cursors(text: str) -> list[Cursor]:
+def tokenize_statements(text: str) -> list[Cursor]:
     """Tokenize the text and return one cursor for each non-empty statement.
 
     Raises ParsingError for a lexical error, and StatementTooComplex for excessive nesting.
     """
     bodies: dict[int, str] = {}
-    plain = _without_dollar_quotes(text, bodies) if "$" in text and _DOLLAR_QUOTE.search(text) else text
+    plain = _replace_dollar_quotes(text, bodies) if "$" in text and _DOLLAR_QUOTE.search(text) else text
     try:
         tokens = tokenize(plain)
     except TokenError:
@@ -239,7 +239,7 @@ def cursors(text: str) -> list[Cursor]:
         if key is None:
             if content == ";":
                 if keys:
-                    found.append(_checked(Cursor(text, keys, texts, starts, start)))
+                    found.append(_check_nesting(Cursor(text, keys, texts, starts, start)))
                     keys, texts, starts = [], [], []
                 continue
             key = content.lower()
@@ -258,16 +258,16 @@ def cursors(text: str) -> list[Cursor]:
         elif key == STRING and start in bodies:
             content = bodies[start]
         elif key == STRING and token.token_type == TokenType.BYTE_STRING:
-            content = _unescaped(plain, start + 2, token.end)
+            content = _decode_escapes(plain, start + 2, token.end)
         keys.append(key)
         texts.append(content)
         starts.append(start)
     if keys:
-        found.append(_checked(Cursor(text, keys, texts, starts, len(text))))
+        found.append(_check_nesting(Cursor(text, keys, texts, starts, len(text))))
     return found
 
 
-def _checked(cursor: Cursor) -> Cursor:
+def _check_nesting(cursor: Cursor) -> Cursor:
     """Return the cursor, or raise StatementTooComplex if its statement nests too deeply for the recursive compiler."""
     depth = deepest = prefixes = 0
     for key in cursor._keys:
@@ -290,7 +290,7 @@ def _checked(cursor: Cursor) -> Cursor:
     return cursor
 
 
-def _without_dollar_quotes(text: str, bodies: dict[int, str]) -> str:
+def _replace_dollar_quotes(text: str, bodies: dict[int, str]) -> str:
     """Return the text with each dollar-quoted string replaced by an ordinary string of the same length.
 
     The original contents are stored in ``bodies`` by offset.
@@ -308,13 +308,13 @@ def _without_dollar_quotes(text: str, bodies: dict[int, str]) -> str:
 
 def _lexical_error(text: str) -> ParsingError:
     """Return a syntax error that points at the unterminated string, identifier or comment in the text."""
-    place = 0
+    position = 0
     for match in _PIECES.finditer(text):
         opening = match[0][:2] if match[0].startswith("/*") else match[0][0]
         if match.end() == len(text) and (opening == "/*" or opening in "'\"") and not _is_closed(match[0], opening):
             return syntax_error(text, match.start(), f"mismatched input '{opening}' expecting <EOF>")
-        place = match.end()
-    return syntax_error(text, place, "token recognition error")
+        position = match.end()
+    return syntax_error(text, position, "token recognition error")
 
 
 def _is_closed(piece: str, opening: str) -> bool:
@@ -328,7 +328,7 @@ _ESCAPE: Final = re.compile(r"\\(u[0-9A-Fa-f]{4}|U[0-9A-Fa-f]{8}|x[0-9A-Fa-f]{1,
 _CONTROLS: Final = {"b": "\b", "f": "\f", "n": "\n", "r": "\r", "t": "\t"}
 
 
-def _unescaped(text: str, start: int, end: int) -> str:
+def _decode_escapes(text: str, start: int, end: int) -> str:
     """Decode the escapes of an ``E'…'`` string whose content is ``text[start:end]``. Raises ParsingError."""
 
     def value(match: re.Match[str]) -> str:

@@ -30,27 +30,27 @@ class TypeName(msgspec.Struct, frozen=True):
 # --- expressions -----------------------------------------------------------------------------------------------------
 
 
-class NullWord(msgspec.Struct, frozen=True):
+class NullLiteral(msgspec.Struct, frozen=True):
     pass
 
 
-class BooleanWord(msgspec.Struct, frozen=True):
+class BooleanLiteral(msgspec.Struct, frozen=True):
     value: bool
 
 
-class NumberWord(msgspec.Struct, frozen=True):
+class NumberLiteral(msgspec.Struct, frozen=True):
     text: str
 
 
-class StringWord(msgspec.Struct, frozen=True):
+class StringLiteral(msgspec.Struct, frozen=True):
     value: str
 
 
-class BitsWord(msgspec.Struct, frozen=True):
+class BitStringLiteral(msgspec.Struct, frozen=True):
     text: str
 
 
-class IntervalWord(msgspec.Struct, frozen=True):
+class IntervalLiteral(msgspec.Struct, frozen=True):
     """An interval literal such as ``INTERVAL '1' DAY``. ``unit`` and ``end`` are None if no field is given."""
 
     text: str
@@ -59,13 +59,13 @@ class IntervalWord(msgspec.Struct, frozen=True):
     is_negative: bool = False
 
 
-class ParameterWord(msgspec.Struct, frozen=True):
+class ParameterNode(msgspec.Struct, frozen=True):
     """A parameter placeholder. ``index`` counts from 0."""
 
     index: int
 
 
-class DefaultWord(msgspec.Struct, frozen=True):
+class DefaultKeyword(msgspec.Struct, frozen=True):
     """The keyword DEFAULT in a VALUES row or an assignment."""
 
 
@@ -166,7 +166,7 @@ class SortItem(msgspec.Struct, frozen=True):
     nulls_first: bool | None = None
 
 
-class FrameEdge(msgspec.Struct, frozen=True):
+class FrameBoundNode(msgspec.Struct, frozen=True):
     kind: str
     offset: Node | None = None
 
@@ -177,7 +177,7 @@ class WindowDef(msgspec.Struct, frozen=True):
     base: str | None = None
     partition_by: tuple[Node, ...] = ()
     order_by: tuple[SortItem, ...] = ()
-    frame: tuple[str, FrameEdge, FrameEdge] | None = None
+    frame: tuple[str, FrameBoundNode, FrameBoundNode] | None = None
 
 
 class Function(msgspec.Struct, frozen=True):
@@ -262,14 +262,14 @@ class MatchNode(msgspec.Struct, frozen=True):
 
 
 Node = (
-    NullWord
-    | BooleanWord
-    | NumberWord
-    | StringWord
-    | BitsWord
-    | IntervalWord
-    | ParameterWord
-    | DefaultWord
+    NullLiteral
+    | BooleanLiteral
+    | NumberLiteral
+    | StringLiteral
+    | BitStringLiteral
+    | IntervalLiteral
+    | ParameterNode
+    | DefaultKeyword
     | Name
     | Star
     | Unary

@@ -47,9 +47,9 @@ def parse_type(cursor: Cursor) -> TypeName:
         written = replace(element, depth=element.depth + 1)
     elif cursor.key == "object":
         cursor.advance()
-        written = _object_type(cursor)
+        written = _parse_object_type(cursor)
     else:
-        written = _plain_type(cursor)
+        written = _parse_named_type(cursor)
     depth = written.depth
     while cursor.key == "[" and cursor.peek() == "]":
         cursor.advance()
@@ -58,7 +58,7 @@ def parse_type(cursor: Cursor) -> TypeName:
     return replace(written, depth=depth)
 
 
-def _plain_type(cursor: Cursor) -> TypeName:
+def _parse_named_type(cursor: Cursor) -> TypeName:
     """Parse a possibly qualified type name and its numeric parameters."""
     is_quoted = cursor.key == QUOTED
     name = cursor.any_word()
@@ -68,7 +68,7 @@ def _plain_type(cursor: Cursor) -> TypeName:
         is_quoted = cursor.key == QUOTED
         name = cursor.any_word()
     if not is_quoted:
-        name = _words(cursor, name)
+        name = _complete_type_name(cursor, name)
     arguments: list[int] = []
     if cursor.key == "(" and cursor.peek() == NUMBER:
         cursor.advance()
@@ -77,11 +77,11 @@ def _plain_type(cursor: Cursor) -> TypeName:
             arguments.append(cursor.integer())
         cursor.expect(")")
         if name in ("timestamp", "time"):
-            name = _words(cursor, name)
+            name = _complete_type_name(cursor, name)
     return TypeName(name, tuple(arguments), is_quoted=is_quoted, schema=schema)
 
 
-def _words(cursor: Cursor, name: str) -> str:
+def _complete_type_name(cursor: Cursor, name: str) -> str:
     """Consume the remaining words of a multi-word type that begins with ``name``, and return the full name."""
     if name == "double" and cursor.take("precision"):
         return "double precision"
@@ -95,7 +95,7 @@ def _words(cursor: Cursor, name: str) -> str:
     return name
 
 
-def _object_type(cursor: Cursor) -> TypeName:
+def _parse_object_type(cursor: Cursor) -> TypeName:
     policy = None
     if cursor.key == "(" and cursor.peek() in ("dynamic", "strict", "ignored"):
         cursor.advance()

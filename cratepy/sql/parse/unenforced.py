@@ -5,26 +5,26 @@ from __future__ import annotations
 from cratepy.sql.parse.tokens import Cursor
 
 
-def note_unique(cursor: Cursor, what: str) -> None:
+def record_unenforced_unique(cursor: Cursor, what: str) -> None:
     """Record that a UNIQUE constraint or index is not enforced."""
     cursor.unenforced.append(
         f"UNIQUE {what} is not enforced: only rows with the same primary key are guaranteed to be on the same shard"
     )
 
 
-def note_lock(cursor: Cursor, what: str) -> None:
+def record_unenforced_lock(cursor: Cursor, what: str) -> None:
     """Record that a lock is not enforced."""
     cursor.unenforced.append(f"{what} is not enforced: there are no locks; compare _seq_no and _primary_term instead")
 
 
-def column_list(cursor: Cursor) -> list[str]:
+def parse_column_list(cursor: Cursor) -> list[str]:
     cursor.expect("(")
-    names = _words(cursor, ",")
+    names = _parse_separated_words(cursor, ",")
     cursor.expect(")")
     return names
 
 
-def _words(cursor: Cursor, between: str) -> list[str]:
+def _parse_separated_words(cursor: Cursor, between: str) -> list[str]:
     """Parse one or more words separated by the token ``between``."""
     names = [cursor.any_word()]
     while cursor.take(between):
@@ -41,13 +41,13 @@ def take_deferral(cursor: Cursor) -> None:
 def take_reference(cursor: Cursor) -> bool:
     """Skip ``[FOREIGN KEY (…)] REFERENCES table …`` and record it as unenforced. Return False if it is not there."""
     if cursor.take_words("foreign", "key"):
-        column_list(cursor)
+        parse_column_list(cursor)
         cursor.expect("references")
     elif not cursor.take("references"):
         return False
-    table = ".".join(_words(cursor, "."))
+    table = ".".join(_parse_separated_words(cursor, "."))
     if cursor.key == "(":
-        column_list(cursor)
+        parse_column_list(cursor)
     if cursor.take("match"):
         cursor.any_word()
     while cursor.take_words("on", "delete") or cursor.take_words("on", "update"):
@@ -63,8 +63,8 @@ def take_row_lock(cursor: Cursor) -> bool:
     for strength in ("update", "no key update", "share", "key share"):
         if cursor.take_words("for", *strength.split()):
             if cursor.take("of"):
-                _words(cursor, ",")
+                _parse_separated_words(cursor, ",")
             _ = cursor.take("nowait") or cursor.take_words("skip", "locked")
-            note_lock(cursor, f"FOR {strength.upper()}")
+            record_unenforced_lock(cursor, f"FOR {strength.upper()}")
             return True
     return False

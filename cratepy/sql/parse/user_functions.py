@@ -11,14 +11,14 @@ from cratepy.sql.parse.tree import TypeName
 from cratepy.sql.parse.typenames import parse_type
 
 
-def parse_function(cursor: Cursor, *, is_drop: bool, or_replace: bool = False) -> FunctionNode:
+def parse_function_statement(cursor: Cursor, *, is_drop: bool, or_replace: bool = False) -> FunctionNode:
     """Parse the rest of CREATE or DROP for a FUNCTION or AGGREGATE. The cursor is at that keyword."""
     is_aggregate = cursor.advance() == "aggregate"
     is_optional = or_replace or (is_drop and cursor.take_words("if", "exists"))
     name = parse_qualified_name(cursor)
     node = FunctionNode(
         name=name,
-        parameters=cursor.listed(lambda: _parameter(cursor)),
+        parameters=cursor.parse_parenthesized(lambda: _parse_parameter(cursor)),
         is_aggregate=is_aggregate,
         is_optional=is_optional,
     )
@@ -35,7 +35,7 @@ def parse_function(cursor: Cursor, *, is_drop: bool, or_replace: bool = False) -
     return replace(node, result=result, language=language, source=source)
 
 
-def _parameter(cursor: Cursor) -> TypeName:
+def _parse_parameter(cursor: Cursor) -> TypeName:
     """Parse a parameter, a type with an optional name before it, and return the type."""
     first = parse_type(cursor)
     return first if cursor.key in (",", ")") else parse_type(cursor)

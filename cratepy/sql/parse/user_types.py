@@ -12,10 +12,10 @@ from cratepy.sql.parse.typenames import parse_type
 def parse_create_type(cursor: Cursor) -> Statement:
     name = parse_qualified_name(cursor)
     if cursor.take_words("as", "enum"):
-        return CreateTypeNode(name=name, labels=cursor.listed(cursor.string))
+        return CreateTypeNode(name=name, labels=cursor.parse_parenthesized(cursor.string))
     if not cursor.take("as") or cursor.key != "(":
         raise UnsupportedFeature("CREATE TYPE is supported for enums and composite types only")
-    return CreateTypeNode(name=name, attributes=cursor.listed(lambda: (cursor.name(), parse_type(cursor))))
+    return CreateTypeNode(name=name, attributes=cursor.parse_parenthesized(lambda: (cursor.name(), parse_type(cursor))))
 
 
 def parse_alter_type(cursor: Cursor) -> Statement:

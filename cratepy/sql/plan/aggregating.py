@@ -20,12 +20,18 @@ from cratepy.functions.split import split_aggregate
 from cratepy.model.expressions import Aggregate, Column
 from cratepy.model.relations import Aggregation, Item, Project
 from cratepy.records import dataclass
-from cratepy.sql.plan.fragments import Fragment, Workshop, computed, grown, is_partitionable
+from cratepy.sql.plan.fragments import (
+    Fragment,
+    FragmentBuilder,
+    add_computed_columns,
+    extend_fragment,
+    is_partitionable,
+)
 from cratepy.sql.plan.likely_rows import has_small_groups
 
 
 @dataclass(frozen=True, slots=True)
-class Parts:
+class SplitAggregates:
     """An aggregation's aggregates, split into partial aggregates, their merge, and the final expressions."""
 
     partial: tuple[Item, ...]
@@ -33,21 +39,25 @@ class Parts:
     final: tuple[Item, ...]
 
 
-def distribute_aggregation(aggregation: Aggregation, fragment: Fragment, shop: Workshop) -> Fragment:
+def distribute_aggregation(aggregation: Aggregation, fragment: Fragment, builder: FragmentBuilder) -> Fragment:
     """Return the fragment that aggregates the rows of ``fragment``, adding exchanges where they are needed."""
-    if fragment.is_together or _keeps_groups_apart(aggregation, fragment):
-        return _whole(aggregation, fragment)
-    parts = split_aggregates(aggregation.aggregates, shop.new_id)
+    if fragment.is_single_node or _are_groups_colocated(aggregation, fragment):
+        return _aggregate_in_place(aggregation, fragment)
+    parts = split_aggregates(aggregation.aggregates, builder.new_id)
     keys = _hash_keys(aggregation)
     if parts is None:
-        is_few = shop.estimates.is_small(aggregation.child)
-        return _unsplit(aggregation, fragment, shop, keys=() if is_few else keys)
-    if keys and aggregation.likely_rows > limits.GATHERED_GROUPS_MAX and has_small_groups(aggregation, shop.estimates):
-        return _unsplit(aggregation, fragment, shop, keys=keys)
+        is_few = builder.estimates.is_small(aggregation.child)
+        return _exchange_then_aggregate(aggregation, fragment, builder, keys=() if is_few else keys)
+    if (
+        keys
+        and aggregation.likely_rows > limits.GATHERED_GROUPS_MAX
+        and has_small_groups(aggregation, builder.estimates)
+    ):
+        return _exchange_then_aggregate(aggregation, fragment, builder, keys=keys)
     # DISTINCT often keeps most of its rows, whereas queries with aggregates usually reduce them.
-    is_many = shop.estimates.is_large(aggregation.child) or aggregation.likely_rows > limits.GATHERED_GROUPS_MAX
-    is_many = is_many or not (aggregation.aggregates or shop.estimates.is_small(aggregation.child))
-    return _in_parts(aggregation, fragment, parts, shop, keys=keys if is_many else ())
+    is_many = builder.estimates.is_large(aggregation.child) or aggregation.likely_rows > limits.GATHERED_GROUPS_MAX
+    is_many = is_many or not (aggregation.aggregates or builder.estimates.is_small(aggregation.child))
+    return _aggregate_in_two_steps(aggregation, fragment, parts, builder, keys=keys if is_many else ())
 
 
 def _hash_keys(aggregation: Aggregation) -> tuple[int, ...]:
@@ -58,7 +68,7 @@ def _hash_keys(aggregation: Aggregation) -> tuple[int, ...]:
     return tuple(item.id for item in aggregation.keys if is_partitionable(item.expression.type))
 
 
-def _keeps_groups_apart(aggregation: Aggregation, fragment: Fragment) -> bool:
+def _are_groups_colocated(aggregation: Aggregation, fragment: Fragment) -> bool:
     """Return True if each group is already on a single node, because the rows are partitioned by group keys only."""
     if fragment.partitioning is None or not aggregation.keys:
         return False
@@ -66,9 +76,9 @@ def _keeps_groups_apart(aggregation: Aggregation, fragment: Fragment) -> bool:
     return all(columns & grouped for columns in fragment.partitioning)
 
 
-def _whole(aggregation: Aggregation, fragment: Fragment) -> Fragment:
+def _aggregate_in_place(aggregation: Aggregation, fragment: Fragment) -> Fragment:
     """Aggregate the fragment's rows in one step on the nodes where they are, keeping the partitioning if possible."""
-    below = grown(fragment, msgspec.structs.replace(aggregation, child=fragment.relation))
+    below = extend_fragment(fragment, msgspec.structs.replace(aggregation, child=fragment.relation))
     renamed: dict[int, set[int]] = {}
     for item in aggregation.keys:
         if isinstance(item.expression, Column):
@@ -84,7 +94,7 @@ def _whole(aggregation: Aggregation, fragment: Fragment) -> Fragment:
     )
 
 
-def split_aggregates(aggregates: tuple[Item, ...], new_id: Callable[[], int]) -> Parts | None:
+def split_aggregates(aggregates: tuple[Item, ...], new_id: Callable[[], int]) -> SplitAggregates | None:
     """Split all aggregates into partial, merge and final steps. Return None if one of them cannot be split."""
     partial: list[Item] = []
     merged: list[Item] = []
@@ -98,36 +108,47 @@ def split_aggregates(aggregates: tuple[Item, ...], new_id: Callable[[], int]) ->
         partial.extend(split.partial)
         merged.extend(split.merge)
         final.append(Item(item.id, item.name, split.final))
-    return Parts(tuple(partial), tuple(merged), tuple(final))
+    return SplitAggregates(tuple(partial), tuple(merged), tuple(final))
 
 
-def passed_keys(aggregation: Aggregation) -> tuple[Item, ...]:
+def pass_through_keys(aggregation: Aggregation) -> tuple[Item, ...]:
     """Return items that pass the aggregation's output key columns through to the operator above it."""
     return tuple(Item(k.id, k.name, Column(k.id, k.name, k.expression.type)) for k in aggregation.keys)
 
 
-def _in_parts(
-    aggregation: Aggregation, fragment: Fragment, parts: Parts, shop: Workshop, *, keys: tuple[int, ...]
+def _aggregate_in_two_steps(
+    aggregation: Aggregation,
+    fragment: Fragment,
+    parts: SplitAggregates,
+    builder: FragmentBuilder,
+    *,
+    keys: tuple[int, ...],
 ) -> Fragment:
     """Aggregate partially on each node, then merge the results: partitioned by ``keys``, or on the handler node if
     none.
     """
-    partial = grown(fragment, msgspec.structs.replace(aggregation, child=fragment.relation, aggregates=parts.partial))
-    moved = shop.partitioned(partial, keys, fragment.nodes) if keys else shop.at_handler(partial)
-    passed = passed_keys(aggregation)
-    merged = grown(
+    partial = extend_fragment(
+        fragment, msgspec.structs.replace(aggregation, child=fragment.relation, aggregates=parts.partial)
+    )
+    moved = builder.repartition(partial, keys, fragment.nodes) if keys else builder.move_to_handler(partial)
+    passed = pass_through_keys(aggregation)
+    merged = extend_fragment(
         moved, msgspec.structs.replace(aggregation, child=moved.relation, keys=passed, aggregates=parts.merged)
     )
-    return grown(merged, Project(merged.relation, (*passed, *parts.final))) if parts.final else merged
+    return extend_fragment(merged, Project(merged.relation, (*passed, *parts.final))) if parts.final else merged
 
 
-def _unsplit(aggregation: Aggregation, fragment: Fragment, shop: Workshop, *, keys: tuple[int, ...]) -> Fragment:
+def _exchange_then_aggregate(
+    aggregation: Aggregation, fragment: Fragment, builder: FragmentBuilder, *, keys: tuple[int, ...]
+) -> Fragment:
     """Send the raw rows, partitioned by ``keys`` or gathered if there are none, and aggregate them in one step."""
     if not keys:
-        return _whole(aggregation, shop.at_handler(fragment))
+        return _aggregate_in_place(aggregation, builder.move_to_handler(fragment))
     # Computed or renamed keys must become columns before the rows are sent.
     new = [
         item for item in aggregation.keys if not (isinstance(item.expression, Column) and item.expression.id == item.id)
     ]
-    moved = shop.partitioned(computed(fragment, new), keys, fragment.nodes)
-    return grown(moved, msgspec.structs.replace(aggregation, child=moved.relation, keys=passed_keys(aggregation)))
+    moved = builder.repartition(add_computed_columns(fragment, new), keys, fragment.nodes)
+    return extend_fragment(
+        moved, msgspec.structs.replace(aggregation, child=moved.relation, keys=pass_through_keys(aggregation))
+    )

@@ -28,7 +28,7 @@ Ids = frozenset[int]
 
 
 @dataclass(frozen=True, slots=True)
-class Pulled:
+class Decorrelated:
     """A subquery that no longer refers to the outer columns, and the predicates that did, rewritten to use ordinary
     columns.
     """
@@ -37,7 +37,7 @@ class Pulled:
     predicates: tuple[Expression, ...]
 
 
-def pull_for_existence(right: Relation, outer: Ids) -> Pulled | None:
+def pull_for_existence(right: Relation, outer: Ids) -> Decorrelated | None:
     """Pull up the correlated predicates of an EXISTS subquery, like :func:`pull_up_predicates`.
 
     Only the existence of a row matters, so projections, sorts and positive limits at the top are dropped first.
@@ -49,10 +49,10 @@ def pull_for_existence(right: Relation, outer: Ids) -> Pulled | None:
             case Limit(count=Literal(value=int(n)), offset=None | Literal(value=None | 0)) if n >= 1:
                 right = right.child
             case _:
-                return pull(right, outer)
+                return pull_up_predicates(right, outer)
 
 
-def pull(relation: Relation, outer: Ids) -> Pulled | None:
+def pull_up_predicates(relation: Relation, outer: Ids) -> Decorrelated | None:
     """Separate a subquery from its predicates on the ``outer`` columns, keeping all of its output columns.
 
     Returns None if a reference to an outer column cannot be pulled up.
@@ -63,10 +63,10 @@ def pull(relation: Relation, outer: Ids) -> Pulled | None:
     return result
 
 
-def _pull(relation: Relation, outer: Ids) -> Pulled | None:
+def _pull(relation: Relation, outer: Ids) -> Decorrelated | None:
     """Pull the predicates on the ``outer`` columns up through one operator and its inputs, or return None."""
     if not outer_references(relation) & outer:
-        return Pulled(relation, ())
+        return Decorrelated(relation, ())
     match relation:
         case Filter():
             return _pull_filter(relation, outer)
@@ -80,18 +80,18 @@ def _pull(relation: Relation, outer: Ids) -> Pulled | None:
             return None
 
 
-def _pull_filter(relation: Filter, outer: Ids) -> Pulled | None:
+def _pull_filter(relation: Filter, outer: Ids) -> Decorrelated | None:
     """Pull up the correlated predicates of a filter and its input. The other predicates stay in the filter."""
     below = _pull(relation.child, outer)
     if below is None:
         return None
-    own, pulled = _separate(conjuncts(relation.predicate), outer)
+    own, pulled = _split_correlated(conjuncts(relation.predicate), outer)
     predicate = conjunction(own)
     child = below.relation if predicate is None else Filter(below.relation, predicate)
-    return Pulled(child, (*below.predicates, *pulled))
+    return Decorrelated(child, (*below.predicates, *pulled))
 
 
-def _pull_project(relation: Project, outer: Ids) -> Pulled | None:
+def _pull_project(relation: Project, outer: Ids) -> Decorrelated | None:
     """Pull correlated predicates up through a projection, adding the columns that they need to its output."""
     if any(outer_columns_of(item.expression) & outer for item in relation.items):
         return None
@@ -105,33 +105,33 @@ def _pull_project(relation: Project, outer: Ids) -> Pulled | None:
         for node in nodes(predicate):
             if isinstance(node, Column) and node.id in inner and node.id not in given:
                 extra[node.id] = Item(node.id, node.name, node)
-    return Pulled(Project(below.relation, (*relation.items, *extra.values())), below.predicates)
+    return Decorrelated(Project(below.relation, (*relation.items, *extra.values())), below.predicates)
 
 
-def _pull_join(relation: Join, outer: Ids) -> Pulled | None:
+def _pull_join(relation: Join, outer: Ids) -> Decorrelated | None:
     """Pull correlated predicates up through an inner or cross join, or from the left input of a left join."""
     left = _pull(relation.left, outer)
-    right = _pull(relation.right, outer) if relation.kind != "left" else Pulled(relation.right, ())
+    right = _pull(relation.right, outer) if relation.kind != "left" else Decorrelated(relation.right, ())
     if left is None or right is None:
         return None
     if relation.kind == "left":
         # The condition of a left join decides which rows match, not which are returned, so it has to stay.
-        return Pulled(msgspec.structs.replace(relation, left=left.relation), left.predicates)
-    own, pulled = _separate(conjuncts(relation.condition), outer)
+        return Decorrelated(msgspec.structs.replace(relation, left=left.relation), left.predicates)
+    own, pulled = _split_correlated(conjuncts(relation.condition), outer)
     condition = conjunction(own)
     join = Join("cross" if condition is None else "inner", left.relation, right.relation, condition)
-    return Pulled(join, (*left.predicates, *right.predicates, *pulled))
+    return Decorrelated(join, (*left.predicates, *right.predicates, *pulled))
 
 
-def _separate(predicates: Sequence[Expression], outer: Ids) -> tuple[list[Expression], list[Expression]]:
+def _split_correlated(predicates: Sequence[Expression], outer: Ids) -> tuple[list[Expression], list[Expression]]:
     """Split predicates into those that do not refer to ``outer`` columns and those that do, rewritten to ordinary
     columns.
     """
     own = [p for p in predicates if not outer_columns_of(p) & outer]
-    return own, [as_plain(p, outer) for p in predicates if outer_columns_of(p) & outer]
+    return own, [localize_outer_columns(p, outer) for p in predicates if outer_columns_of(p) & outer]
 
 
-def as_plain(expression: Expression, outer: Ids) -> Expression:
+def localize_outer_columns(expression: Expression, outer: Ids) -> Expression:
     """Replace each OuterColumn whose id is in ``outer`` with an ordinary Column."""
 
     def change(node: Expression) -> Expression:
@@ -142,7 +142,7 @@ def as_plain(expression: Expression, outer: Ids) -> Expression:
     return transform(expression, change)
 
 
-def equality_with(predicate: Expression, outer: Ids) -> tuple[Expression, Expression] | None:
+def split_correlated_equality(predicate: Expression, outer: Ids) -> tuple[Expression, Expression] | None:
     """Return (outer side, inner side) if the predicate equates an outer expression with an inner one,
     otherwise None.
     """

@@ -48,7 +48,7 @@ from cratepy.model.relations import (
 )
 from cratepy.model.schema import TableDefinition
 from cratepy.model.state import ClusterState
-from cratepy.model.subcolumns import known_key_part
+from cratepy.model.subcolumns import get_key_column
 from cratepy.model.types import BOOLEAN, INTEGER_KINDS, DataType
 from cratepy.records import dataclass
 from cratepy.sql.plan.placement import shard_sources
@@ -126,7 +126,7 @@ def as_key_read(relation: Relation, state: ClusterState) -> Relation | None:
     if not isinstance(scan, Scan) or scan.filter is None or scan.matches:
         return None
     table = state.tables.get(scan.table_uuid)
-    pinned = None if table is None else _keys_of(scan, table.definition)
+    pinned = None if table is None else _extract_keys(scan, table.definition)
     if pinned is None:
         return None
     if any(calls_any(e, VOLATILE_FUNCTIONS | _INDEX_FUNCTIONS) for operator in above for e in expressions_of(operator)):
@@ -142,14 +142,14 @@ def as_key_read(relation: Relation, state: ClusterState) -> Relation | None:
     )
     result: Relation = read
     for operator in reversed(above):
-        if len(pinned.keys) != 1 or not _keeps_a_row(operator):
-            result = _over(operator, result)
+        if len(pinned.keys) != 1 or not _is_no_op_for_one_row(operator):
+            result = _attach_operator(operator, result)
     result = prune_columns(result)
     read_columns = [column for leaf in operators(result) if isinstance(leaf, KeyRead) for column in leaf.columns]
     return result if all(_is_readable(column) for column in read_columns) else None
 
 
-def _over(operator: Project | Sort | Limit, child: Relation) -> Relation:
+def _attach_operator(operator: Project | Sort | Limit, child: Relation) -> Relation:
     """Put the operator on top of ``child``.
 
     A projection that only selects columns is pushed down, if possible into the read.
@@ -165,22 +165,22 @@ def _over(operator: Project | Sort | Limit, child: Relation) -> Relation:
             columns = tuple(ScanColumn(item.id, item.name, column.type, column.source) for item, column in taken)
             return msgspec.structs.replace(child, columns=columns)
         case Limit():
-            return with_children(child, [_over(operator, child.child)])
+            return with_children(child, [_attach_operator(operator, child.child)])
         case Sort() if all(isinstance(k.expression, Column) and k.expression.id in chosen for k in child.keys):
-            keys = map_keys(child.keys, lambda key: _renamed(key, chosen))
-            return Sort(_over(operator, child.child), keys)
+            keys = map_keys(child.keys, lambda key: _projected_column(key, chosen))
+            return Sort(_attach_operator(operator, child.child), keys)
         case _:
             return with_children(operator, [child])
 
 
-def _renamed(column: Expression, chosen: Mapping[int, Item]) -> Expression:
+def _projected_column(column: Expression, chosen: Mapping[int, Item]) -> Expression:
     """Return a reference to the output column under which a projection passes ``column`` on."""
     assert isinstance(column, Column)
     item = chosen[column.id]
     return Column(item.id, item.name, column.type)
 
 
-def _keeps_a_row(operator: Project | Sort | Limit) -> bool:
+def _is_no_op_for_one_row(operator: Project | Sort | Limit) -> bool:
     """Return True if the operator has no effect on an input of at most one row."""
     match operator:
         case Sort():
@@ -200,7 +200,7 @@ def _is_readable(column: ScanColumn) -> bool:
 
 
 @dataclass(frozen=True, slots=True)
-class _Pinned:
+class _PinnedKeys:
     """The keys and the residual predicate that were extracted from a filter. The fields are as in :class:`KeyRead`."""
 
     keys: tuple[tuple[Expression, ...], ...]
@@ -209,47 +209,47 @@ class _Pinned:
     key_list: Expression | None = None
 
 
-def _keys_of(scan: Scan, table: TableDefinition) -> _Pinned | None:
+def _extract_keys(scan: Scan, table: TableDefinition) -> _PinnedKeys | None:
     """Extract the primary keys (or ``_id`` values) and the residual predicate from a scan's filter.
 
     Returns None if the filter does not pin the key.
     """
     assert scan.filter is not None
-    if is_volatile(scan.filter) or _asks_index(scan.filter):
+    if is_volatile(scan.filter) or _needs_index(scan.filter):
         return None
     sources = {column.id: column.source for column in scan.columns}
-    primary = tuple(known_key_part(table, name).source for name in table.primary_key)
+    primary = tuple(get_key_column(table, name).source for name in table.primary_key)
     choices: list[tuple[tuple[str, ...], bool]] = [(primary, False)] if primary else []
     choices += [(("_id",), True), (("_uid",), True)]
     for wanted, is_by_id in choices:
         kept = {id_: source for id_, source in sources.items() if source in wanted}
-        found = _allowed(scan.filter, kept)
+        found = _allowed_keys(scan.filter, kept)
         if found is None and len(wanted) == 1:
-            pinned = _listed(scan.filter, kept, is_by_id=is_by_id)
+            pinned = _extract_key_array(scan.filter, kept, is_by_id=is_by_id)
             if pinned is not None:
                 return pinned
         if found is None or not all(assignment.keys() == set(wanted) for assignment in found.assignments):
             continue
-        keys = _different([tuple(assignment[source] for source in wanted) for assignment in found.assignments])
-        return _Pinned(keys, None if found.is_exact else _residual(scan.filter, kept), is_by_id)
+        keys = _deduplicate_keys([tuple(assignment[source] for source in wanted) for assignment in found.assignments])
+        return _PinnedKeys(keys, None if found.is_exact else _residual_predicate(scan.filter, kept), is_by_id)
     return None
 
 
-def _listed(predicate: Expression, sources: dict[int, str], *, is_by_id: bool) -> _Pinned | None:
+def _extract_key_array(predicate: Expression, sources: dict[int, str], *, is_by_id: bool) -> _PinnedKeys | None:
     """Extract a conjunct ``key = ANY(array)`` whose array is known only at run time, or return None if
     there is none.
     """
     parts = conjuncts(predicate)
-    for place, part in enumerate(parts):
+    for index, part in enumerate(parts):
         match part:
             case Call(function="op_any_=", arguments=(operand, array)) if not isinstance(array, Literal):
                 column, element = _key_column(operand), array.type.element
                 is_known = column is not None and column.id in sources and is_constant(array)
                 if not is_known or element is None or element.kind != operand.type.kind or element.kind == "numeric":
                     continue
-                others = conjunction([other for i, other in enumerate(parts) if i != place])
+                others = conjunction([other for i, other in enumerate(parts) if i != index])
                 keys = _with_both_zeros(array, element) if element.kind in FLOAT_KINDS else array
-                return _Pinned((), others, is_by_id, key_list=keys)
+                return _PinnedKeys((), others, is_by_id, key_list=keys)
             case _:
                 continue
     return None
@@ -267,20 +267,20 @@ def _key_column(operand: Expression) -> Column | None:
     return operand if isinstance(operand, Column) else None
 
 
-def _residual(predicate: Expression, sources: dict[int, str]) -> Expression | None:
+def _residual_predicate(predicate: Expression, sources: dict[int, str]) -> Expression | None:
     """Return the part of the predicate that must still be evaluated after reading by key.
 
     That is the conjuncts that do not restrict the key, or the whole predicate if they cannot be separated.
     """
     parts = conjuncts(predicate)
-    found = [_allowed(part, sources) for part in parts]
-    keyed = _all_of([keys for keys in found if keys is not None])
+    found = [_allowed_keys(part, sources) for part in parts]
+    keyed = _combine_and([keys for keys in found if keys is not None])
     if keyed is None or not keyed.is_exact:
         return predicate
     return conjunction([part for part, keys in zip(parts, found, strict=True) if keys is None])
 
 
-def _different(keys: list[tuple[Expression, ...]]) -> tuple[tuple[Expression, ...], ...]:
+def _deduplicate_keys(keys: list[tuple[Expression, ...]]) -> tuple[tuple[Expression, ...], ...]:
     """Remove duplicate keys if all their values are literals. Otherwise return the keys unchanged."""
     if all(isinstance(value, Literal) for key in keys for value in key):
         # Compare as strings, which distinguishes 0.0 from -0.0.
@@ -289,32 +289,32 @@ def _different(keys: list[tuple[Expression, ...]]) -> tuple[tuple[Expression, ..
     return tuple(keys)
 
 
-def _asks_index(expression: Expression) -> bool:
-    """Return True if the expression calls ``match`` or ``knn_match``, which need an index."""
+def _needs_index(expression: Expression) -> bool:
+    """Return True if the expression calls ``match`` or ``analyze_knn_match``, which need an index."""
     return any(isinstance(node, Call) and node.function in _INDEX_FUNCTIONS for node in nodes(expression))
 
 
-def _allowed(predicate: Expression, sources: dict[int, str]) -> KeySet | None:
+def _allowed_keys(predicate: Expression, sources: dict[int, str]) -> KeySet | None:
     """Return the keys that the predicate allows, or None if it does not restrict the key columns in ``sources``."""
     match predicate:
         case Call(function="op_and"):
-            return _all_of([_allowed(part, sources) for part in conjuncts(predicate)])
+            return _combine_and([_allowed_keys(part, sources) for part in conjuncts(predicate)])
         case Call(function="op_or"):
-            return _any_of([_allowed(part, sources) for part in disjuncts(predicate)])
+            return _combine_or([_allowed_keys(part, sources) for part in disjuncts(predicate)])
         case Call(function="op_=", arguments=(one, other)):
-            return _one_of(one, [other], sources) or _one_of(other, [one], sources)
+            return _keys_from_values(one, [other], sources) or _keys_from_values(other, [one], sources)
         case InList(operand=operand, items=items):
-            return _one_of(operand, items, sources)
+            return _keys_from_values(operand, items, sources)
         case Call(function="op_any_=", arguments=(operand, Literal(value=list(values), type=array))):
             if array.element is None:
                 return None
             element = array.element
-            return _one_of(operand, [Literal(value, element) for value in values], sources)
+            return _keys_from_values(operand, [Literal(value, element) for value in values], sources)
         case _:
             return None
 
 
-def _one_of(operand: Expression, values: Sequence[Expression], sources: dict[int, str]) -> KeySet | None:
+def _keys_from_values(operand: Expression, values: Sequence[Expression], sources: dict[int, str]) -> KeySet | None:
     """Return the keys allowed by ``operand IN (values)``, or None unless it compares a key column with constants."""
     column = _key_column(operand)
     if column is None or column.id not in sources or len(values) > limits.PRIMARY_KEY_GETS_MAX:
@@ -346,7 +346,7 @@ def _with_both_zeros(array: Expression, element: DataType) -> Expression:
     return Case((Branch(has_zero, extended),), array, array.type)
 
 
-def _all_of(found: list[KeySet | None]) -> KeySet | None:
+def _combine_and(found: list[KeySet | None]) -> KeySet | None:
     """Combine the key sets of predicates joined by AND. Return None if there is none, or there are too many keys."""
     result: KeySet | None = None
     is_exact = None not in found
@@ -370,7 +370,7 @@ def _all_of(found: list[KeySet | None]) -> KeySet | None:
     return None if result is None else KeySet(result.assignments, is_exact and result.is_exact)
 
 
-def _any_of(found: list[KeySet | None]) -> KeySet | None:
+def _combine_or(found: list[KeySet | None]) -> KeySet | None:
     """Combine the key sets of predicates joined by OR. Return None if one is missing, or there are too many keys."""
     total: list[Assignment] = []
     is_exact = True

@@ -42,11 +42,11 @@ from cratepy.model.relations import (
     output_columns,
     with_children,
 )
-from cratepy.sql.plan.aggregating import passed_keys, split_aggregates
+from cratepy.sql.plan.aggregating import pass_through_keys, split_aggregates
 from cratepy.sql.plan.estimates import Estimates
 from cratepy.sql.plan.fragments import is_partitionable
-from cratepy.sql.plan.joining import equal_pairs
-from cratepy.sql.plan.likely_rows import likely_rows
+from cratepy.sql.plan.joining import find_equi_join_keys
+from cratepy.sql.plan.likely_rows import estimate_cardinality
 from cratepy.sql.plan.volatility import is_volatile
 from cratepy.sql.plan.walk import columns_of, output_ids
 
@@ -59,16 +59,16 @@ _NUMBERS: Final = frozenset({"byte", "smallint", "integer", "bigint", "real"})
 Bounds = Mapping[int, float]
 
 
-def group_early(relation: Relation, estimates: Estimates, new_id: Callable[[], int]) -> Relation:
+def apply_eager_aggregation(relation: Relation, estimates: Estimates, new_id: Callable[[], int]) -> Relation:
     """Push partial aggregations below the joins of a relation wherever that greatly reduces the rows to join."""
     if isinstance(relation, Aggregation) and isinstance(relation.child, Join):
-        early = _grouped(relation, estimates, {}, new_id)
+        early = _group_before_join(relation, estimates, {}, new_id)
         if early is not None:
             return early
-    return with_children(relation, [group_early(child, estimates, new_id) for child in children(relation)])
+    return with_children(relation, [apply_eager_aggregation(child, estimates, new_id) for child in children(relation)])
 
 
-def _grouped(
+def _group_before_join(
     aggregation: Aggregation, estimates: Estimates, known: Bounds, new_id: Callable[[], int]
 ) -> Relation | None:
     """Rewrite an aggregation over a join so that one side is grouped first.
@@ -77,34 +77,34 @@ def _grouped(
     """
     join = aggregation.child
     assert isinstance(join, Join)
-    side = _side(join, estimates)
-    if side is None or join.condition is None or not _is_simple(aggregation, join, output_ids(side)):
+    side = _choose_side(join, estimates)
+    if side is None or join.condition is None or not _can_aggregate_early(aggregation, join, output_ids(side)):
         return None
     bounds = {**known, **_bounds_of_keys(join, side, estimates)}
     named = columns_of(join.condition, *(key.expression for key in aggregation.keys))
     keys = tuple(column for column in output_columns(side) if column.id in named)
     # Rows that the join would drop would not have been grouped at all.
-    rows = min(likely_rows(side, estimates) or 0, likely_rows(join, estimates) or 0)
-    groups = _groups({key.id for key in keys}, side, bounds, estimates)
+    rows = min(estimate_cardinality(side, estimates) or 0, estimate_cardinality(join, estimates) or 0)
+    groups = _max_groups({key.id for key in keys}, side, bounds, estimates)
     if rows < limits.EARLY_GROUPING_ROWS_MIN or groups * limits.EARLY_GROUPING_FACTOR > rows:
         return None
     parts = split_aggregates(aggregation.aggregates, new_id) if all(_may_group(key) for key in keys) else None
     if parts is None:
         return None
-    whole = Aggregation(side, tuple(_passed(key) for key in keys), parts.partial)
-    partial = (_grouped(whole, estimates, bounds, new_id) if isinstance(side, Join) else None) or whole
+    whole = Aggregation(side, tuple(_pass_through(key) for key in keys), parts.partial)
+    partial = (_group_before_join(whole, estimates, bounds, new_id) if isinstance(side, Join) else None) or whole
     is_left = side is join.left
     joined = msgspec.structs.replace(join, left=partial) if is_left else msgspec.structs.replace(join, right=partial)
     merged = Aggregation(joined, aggregation.keys, parts.merged)
-    return Project(merged, (*passed_keys(aggregation), *parts.final))
+    return Project(merged, (*pass_through_keys(aggregation), *parts.final))
 
 
-def _passed(column: OutputColumn) -> Item:
+def _pass_through(column: OutputColumn) -> Item:
     """Return an item that passes the column through unchanged."""
     return Item(column.id, column.name, Column(column.id, column.name, column.type))
 
 
-def _side(join: Join, estimates: Estimates) -> Relation | None:
+def _choose_side(join: Join, estimates: Estimates) -> Relation | None:
     """Return the larger input of the join if the join kind allows grouping it first, otherwise None."""
     left, right = estimates.rows(join.left), estimates.rows(join.right)
     if left is None or right is None:
@@ -114,7 +114,7 @@ def _side(join: Join, estimates: Estimates) -> Relation | None:
     return join.right if join.kind in _RIGHT_KINDS else None
 
 
-def _is_simple(aggregation: Aggregation, join: Join, ids: frozenset[int]) -> bool:
+def _can_aggregate_early(aggregation: Aggregation, join: Join, ids: frozenset[int]) -> bool:
     """Return True if the aggregates can be computed before the join.
 
     They must use only the columns ``ids``, be unable to fail and have no ORDER BY. The group keys and the join
@@ -127,12 +127,16 @@ def _is_simple(aggregation: Aggregation, join: Join, ids: frozenset[int]) -> boo
         aggregate = item.expression
         assert isinstance(aggregate, Aggregate)
         given = [*aggregate.arguments, *([] if aggregate.filter is None else [aggregate.filter])]
-        if aggregate.order_by or not all(_is_safe(expression) for expression in given) or not columns_of(*given) <= ids:
+        if (
+            aggregate.order_by
+            or not all(_cannot_fail(expression) for expression in given)
+            or not columns_of(*given) <= ids
+        ):
             return False
     return True
 
 
-def _is_safe(expression: Expression) -> bool:
+def _cannot_fail(expression: Expression) -> bool:
     """Return True if the expression cannot fail on any row: a column, or a numeric column cast to double precision."""
     if isinstance(expression, Cast):
         return expression.type.kind == "double precision" and (
@@ -153,20 +157,20 @@ def _bounds_of_keys(join: Join, side: Relation, estimates: Estimates) -> dict[in
     is_left = side is join.left
     other = join.right if is_left else join.left
     found: dict[int, float] = {}
-    for left, right in equal_pairs(join):
+    for left, right in find_equi_join_keys(join):
         mine, theirs = (left, right) if is_left else (right, left)
         if isinstance(mine, Column) and isinstance(theirs, Column):
-            found[mine.id] = min(found.get(mine.id, math.inf), _groups({theirs.id}, other, {}, estimates))
+            found[mine.id] = min(found.get(mine.id, math.inf), _max_groups({theirs.id}, other, {}, estimates))
     return found
 
 
-def _groups(ids: Iterable[int], relation: Relation, bounds: Bounds, estimates: Estimates) -> float:
+def _max_groups(ids: Iterable[int], relation: Relation, bounds: Bounds, estimates: Estimates) -> float:
     """Return an upper bound on the distinct combinations of these columns.
 
     Each joined table contributes at most its rows.
     """
     wanted, groups = set(ids), 1.0
-    for member in _members(relation):
+    for member in _join_inputs(relation):
         mine = wanted & output_ids(member)
         if mine:
             rows = estimates.rows(member)
@@ -175,8 +179,8 @@ def _groups(ids: Iterable[int], relation: Relation, bounds: Bounds, estimates: E
     return groups
 
 
-def _members(relation: Relation) -> list[Relation]:
+def _join_inputs(relation: Relation) -> list[Relation]:
     """Return the inputs of a tree of joins, from left to right."""
     if isinstance(relation, Join):
-        return [*_members(relation.left), *_members(relation.right)]
+        return [*_join_inputs(relation.left), *_join_inputs(relation.right)]
     return [relation]

@@ -35,7 +35,7 @@ from cratepy.model.relations import (
 )
 from cratepy.model.state import TableState
 from cratepy.model.statistics import Statistics, no_statistics
-from cratepy.model.subcolumns import known_key_part
+from cratepy.model.subcolumns import get_key_column
 from cratepy.records import dataclass
 
 #: The assumed row count of a system table. Such tables are about as large as the schema or the cluster.
@@ -80,13 +80,13 @@ class Estimates:
             case Aggregation(keys=()):
                 return 1
             case Limit():
-                return self._limited(relation)
+                return self._estimate_limit(relation)
             case Join():
-                return self._joined(relation)
+                return self._estimate_join(relation)
             case Apply():
                 return self.rows(relation.left)
             case SetOperation():
-                return self._sum(relation.children)
+                return self._estimate_total(relation.children)
             case RecursiveQuery():
                 return None
             case _:
@@ -96,7 +96,7 @@ class Estimates:
     def has_key(self, scan: Scan, ids: Set[int]) -> bool:
         """Return True if the scanned table has a primary key and all its columns are among ``ids``."""
         table = self.tables.get(scan.table_uuid)
-        key = [] if table is None else [known_key_part(table.definition, part) for part in table.definition.primary_key]
+        key = [] if table is None else [get_key_column(table.definition, part) for part in table.definition.primary_key]
         return bool(key) and {part.source for part in key} <= {c.source for c in scan.columns if c.id in ids}
 
     def is_small(self, relation: Relation) -> bool:
@@ -104,7 +104,7 @@ class Estimates:
         rows = self.rows(relation)
         return rows is not None and rows <= limits.BROADCAST_ROWS_MAX
 
-    def is_spread(self, scan: Scan) -> bool:
+    def should_spread(self, scan: Scan) -> bool:
         """Return True if the table is, or may be, so large that several nodes read it faster than one."""
         rows = self.table_rows.get(scan.table_uuid)
         return rows is None or rows > limits.NEAR_ROWS_MAX
@@ -114,13 +114,13 @@ class Estimates:
         rows = self.rows(relation)
         return rows is not None and rows > limits.GATHERED_ROWS_MAX
 
-    def _limited(self, limit: Limit) -> int | None:
+    def _estimate_limit(self, limit: Limit) -> int | None:
         below = self.rows(limit.child)
         if isinstance(limit.count, Literal) and isinstance(limit.count.value, int):
             return limit.count.value if below is None else min(below, limit.count.value)
         return below
 
-    def _joined(self, join: Join) -> int | None:
+    def _estimate_join(self, join: Join) -> int | None:
         left, right = self.rows(join.left), self.rows(join.right)
         if join.kind in ("semi", "anti"):
             return left
@@ -129,7 +129,7 @@ class Estimates:
         # An equi-join mostly follows a key of one side.
         return left * right if join.kind == "cross" else max(left, right)
 
-    def _sum(self, relations: tuple[Relation, ...]) -> int | None:
+    def _estimate_total(self, relations: tuple[Relation, ...]) -> int | None:
         total = 0
         for relation in relations:
             rows = self.rows(relation)

@@ -16,7 +16,7 @@ from cratepy.sql.plan.rules.columns import prune_columns, remove_redundant_proje
 from cratepy.sql.plan.walk import map_relations, operators, with_output
 
 
-def narrow_exchanges(phases: tuple[Phase, ...]) -> tuple[Phase, ...]:
+def prune_exchange_columns(phases: tuple[Phase, ...]) -> tuple[Phase, ...]:
     """Return the phases with each one sending only the columns that its receiver reads.
 
     The final output is unchanged.
@@ -26,7 +26,7 @@ def narrow_exchanges(phases: tuple[Phase, ...]) -> tuple[Phase, ...]:
         # Receivers come after their senders, so this phase's own output is already final.
         phase = narrowed[at]
         relation = remove_redundant_projects(prune_columns(phase.relation))
-        relation = map_relations(relation, lambda node: _with_keys(node, narrowed))
+        relation = map_relations(relation, lambda node: _keep_partition_keys(node, narrowed))
         relation = with_output(relation, output_columns(phase.relation))
         narrowed[at] = msgspec.structs.replace(phase, relation=relation)
         for node in operators(relation):
@@ -37,7 +37,7 @@ def narrow_exchanges(phases: tuple[Phase, ...]) -> tuple[Phase, ...]:
     return tuple(narrowed)
 
 
-def _with_keys(relation: Relation, phases: Sequence[Phase]) -> Relation:
+def _keep_partition_keys(relation: Relation, phases: Sequence[Phase]) -> Relation:
     """If the operator is an exchange input, add back its hash partitioning columns, which the sender needs even if
     unread.
     """

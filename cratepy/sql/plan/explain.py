@@ -19,15 +19,15 @@ from __future__ import annotations
 from collections.abc import Callable, Sequence
 from typing import TypeGuard, assert_never
 
-from cratepy.functions.cast_kernels import cast_kernel, cast_name
+from cratepy.functions.cast_kernels import cast_name, find_cast_kernel
 from cratepy.functions.engine_casts import native_cast
-from cratepy.functions.patterns import like_tests
+from cratepy.functions.patterns import expand_quantified_like
 from cratepy.functions.registry import declaration_of, is_table_function
-from cratepy.functions.texts import is_plain_split
+from cratepy.functions.texts import is_native_split_part
 from cratepy.functions.user_functions import USER_FUNCTION
 from cratepy.model.expressions import Call, Cast, Expression
 from cratepy.model.external import ForeignQuery
-from cratepy.model.masking import masked
+from cratepy.model.masking import mask_secrets
 from cratepy.model.partitions import partitions_of
 from cratepy.model.plan import Broadcast, Gather, HashPartition, Phase, QueryPlan, direct_leaf
 from cratepy.model.relations import (
@@ -59,7 +59,7 @@ from cratepy.model.relations import (
     output_columns,
 )
 from cratepy.model.state import ClusterState
-from cratepy.sql.plan.joining import equal_pairs
+from cratepy.sql.plan.joining import find_equi_join_keys
 from cratepy.sql.plan.optimizer import Optimized
 from cratepy.sql.plan.text import expression_text, expressions_text, items_text, keys_text
 from cratepy.sql.plan.walk import columns_of, expressions_of, nodes, operators
@@ -75,18 +75,18 @@ def no_note(_: Relation) -> str:
 
 def tree_text(relation: Relation, note: Note = no_note) -> str:
     """Format an operator tree with one line per operator."""
-    return "\n".join(_lines(relation, note))
+    return "\n".join(_tree_lines(relation, note))
 
 
-def _lines(relation: Relation, note: Note) -> list[str]:
+def _tree_lines(relation: Relation, note: Note) -> list[str]:
     """Format an operator and everything below it as a list of indented lines."""
-    below = [_lines(child, note) for child in children(relation)]
+    below = [_tree_lines(child, note) for child in children(relation)]
     if isinstance(relation, Apply):
-        below[1] = _nested("SubPlan", [below[1]])
-    return _nested(operator_text(relation) + note(relation), below)
+        below[1] = _nest_lines("SubPlan", [below[1]])
+    return _nest_lines(operator_text(relation) + note(relation), below)
 
 
-def _nested(head: str, below: Sequence[list[str]]) -> list[str]:
+def _nest_lines(head: str, below: Sequence[list[str]]) -> list[str]:
     """Return ``head`` followed by the lines of each child, indented with tree-drawing characters."""
     lines = [head]
     for i, child in enumerate(below):
@@ -102,12 +102,12 @@ def operator_text(relation: Relation) -> str:
         case Scan() | SystemScan():
             return _scan_text(relation)
         case KeyRead():
-            return _key_read_text(relation, _names(relation.columns), relation.filter)
+            return _key_read_text(relation, _join_names(relation.columns), relation.filter)
         case RowCount():
             return f"Count[{relation.table} | true]"
         case TableFunction():
             arguments = expressions_text(relation.arguments)
-            return f"TableFunction[{relation.function}({arguments}) | [{_names(relation.columns)}] | true]"
+            return f"TableFunction[{relation.function}({arguments}) | [{_join_names(relation.columns)}] | true]"
         case Values():
             return _values_text(relation)
         case Filter():
@@ -115,14 +115,14 @@ def operator_text(relation: Relation) -> str:
         case Project():
             return f"Eval[{items_text(relation.items)}]"
         case ProjectSet():
-            return f"ProjectSet[{items_text(relation.items)} | {_names(output_columns(relation.child))}]"
+            return f"ProjectSet[{items_text(relation.items)} | {_join_names(output_columns(relation.child))}]"
         case Aggregation():
             if not relation.keys:
                 return f"HashAggregate[{items_text(relation.aggregates)}]"
             aggregates = f" | {items_text(relation.aggregates)}" if relation.aggregates else ""
             return f"GroupHashAggregate[{items_text(relation.keys)}{aggregates}]"
         case WindowCalculation():
-            return f"WindowAgg[{_names(output_columns(relation.child))}] | [{items_text(relation.items)}]"
+            return f"WindowAgg[{_join_names(output_columns(relation.child))}] | [{items_text(relation.items)}]"
         case Join():
             return _join_text(relation)
         case Apply():
@@ -134,18 +134,18 @@ def operator_text(relation: Relation) -> str:
             return f"Limit[{count};{'0' if relation.offset is None else expression_text(relation.offset)}]"
         case SetOperation():
             name = {"union_all": "Union", "union": "UnionDistinct"}.get(relation.kind, relation.kind.capitalize())
-            return f"{name}[{_names(relation.columns)}]"
+            return f"{name}[{_join_names(relation.columns)}]"
         case RecursiveQuery():
-            return f"Recursive[{relation.name} | {_names(relation.columns)}]"
+            return f"Recursive[{relation.name} | {_join_names(relation.columns)}]"
         case RecursiveReference():
-            return f"RecursiveReference[{relation.name} | {_names(relation.columns)}]"
+            return f"RecursiveReference[{relation.name} | {_join_names(relation.columns)}]"
         case ExchangeInput():
-            return f"Receive[phase {relation.phase} | {_names(relation.columns)}]"
+            return f"Receive[phase {relation.phase} | {_join_names(relation.columns)}]"
         case _:
             assert_never(relation)
 
 
-def _names(columns: Sequence[OutputColumn | ScanColumn]) -> str:
+def _join_names(columns: Sequence[OutputColumn | ScanColumn]) -> str:
     return ", ".join(column.name for column in columns)
 
 
@@ -156,12 +156,12 @@ def _scan_text(scan: Scan | SystemScan) -> str:
         ties = " with ties" if scan.best.with_ties else ""
         limit = f" | best {expression_text(scan.best.count)}{ties} by _score"
     if isinstance(scan, MaterializedScan):
-        return f"MaterializedCollect[#{scan.number} {scan.table.name} | [{_names(scan.columns)}] | {condition}]"
+        return f"MaterializedCollect[#{scan.number} {scan.table.name} | [{_join_names(scan.columns)}] | {condition}]"
     if isinstance(scan, ExternalScan):
         if isinstance(scan.origin, ForeignQuery):
-            return f"ForeignCollect[{scan.table} | [{_names(scan.columns)}] | {condition} | {scan.origin.sql}]"
-        return f"FileCollect[{masked(', '.join(scan.origin.uris))} | [{_names(scan.columns)}] | {condition}{limit}]"
-    return f"Collect[{scan.table} | [{_names(scan.columns)}] | {condition}{limit}]"
+            return f"ForeignCollect[{scan.table} | [{_join_names(scan.columns)}] | {condition} | {scan.origin.sql}]"
+        return f"FileCollect[{mask_secrets(', '.join(scan.origin.uris))} | [{_join_names(scan.columns)}] | {condition}{limit}]"
+    return f"Collect[{scan.table} | [{_join_names(scan.columns)}] | {condition}{limit}]"
 
 
 def _condition_text(scan: Scan | SystemScan) -> str:
@@ -179,16 +179,16 @@ def _condition_text(scan: Scan | SystemScan) -> str:
 
 def _values_text(values: Values) -> str:
     if not values.rows:
-        return f"Empty[{_names(values.columns)}]"
+        return f"Empty[{_join_names(values.columns)}]"
     name = "empty_row" if len(values.rows) == 1 and not values.columns else "_values"
-    return f"TableFunction[{name} | [{_names(values.columns)}] | true]"
+    return f"TableFunction[{name} | [{_join_names(values.columns)}] | true]"
 
 
 def _join_text(join: Join) -> str:
     kind = join.kind.upper()
     if join.condition is None:
         return f"NestedLoopJoin[{kind}]"
-    name = "HashJoin" if equal_pairs(join) else "NestedLoopJoin"
+    name = "HashJoin" if find_equi_join_keys(join) else "NestedLoopJoin"
     return f"{name}[{kind} | {expression_text(join.condition)}]"
 
 
@@ -196,7 +196,7 @@ def _apply_text(apply: Apply) -> str:
     what = apply.kind.upper()
     if apply.operand is not None and apply.operator is not None:
         what = f"{expression_text(apply.operand)} {apply.operator.removeprefix('op_')} {what}"
-    return f"CorrelatedJoin[{_names(output_columns(apply.left))} | {what}]"
+    return f"CorrelatedJoin[{_join_names(output_columns(apply.left))} | {what}]"
 
 
 # --- plans -----------------------------------------------------------------------------------------------------------
@@ -211,9 +211,9 @@ def logical_text(plan: QueryPlan, optimized: Optimized, note: Note = no_note) ->
         case RowCount() as count:
             return operator_text(count)
         case None:
-            main = _lines(optimized.relation, note)
+            main = _tree_lines(optimized.relation, note)
             if optimized.subqueries:
-                main = _nested("MultiPhase", [main, *(_lines(s.relation, note) for s in optimized.subqueries)])
+                main = _nest_lines("MultiPhase", [main, *(_tree_lines(s.relation, note) for s in optimized.subqueries)])
             return "\n".join(main)
 
 
@@ -221,11 +221,13 @@ def _key_read_lines(relation: Relation, condition: Expression | None) -> list[st
     """Format the operators of a read by key. The read's line shows the keys, the output and the whole WHERE clause."""
     match relation:
         case KeyRead():
-            return [_key_read_text(relation, _names(relation.columns), condition)]
+            return [_key_read_text(relation, _join_names(relation.columns), condition)]
         case Project(child=KeyRead() as read):
             return [_key_read_text(read, items_text(relation.items), condition)]
         case _:
-            return _nested(operator_text(relation), [_key_read_lines(child, condition) for child in children(relation)])
+            return _nest_lines(
+                operator_text(relation), [_key_read_lines(child, condition) for child in children(relation)]
+            )
 
 
 def _key_read_text(read: KeyRead, output: str, condition: Expression | None) -> str:
@@ -258,7 +260,7 @@ def _phase_lines(phase: Phase, state: ClusterState) -> list[str]:
     return [
         head,
         *("  " + line for line in _partition_lines(phase, state)),
-        *("  " + line for line in _lines(phase.relation, no_note)),
+        *("  " + line for line in _tree_lines(phase.relation, no_note)),
     ]
 
 
@@ -301,24 +303,24 @@ def row_by_row_text(plan: QueryPlan) -> str:
     """
     used = (one for phase in plan.phases for operator in operators(phase.relation) for one in expressions_of(operator))
     parts = (part for one in used for part in nodes(one) if isinstance(part, Call | Cast) and columns_of(part))
-    names = sorted({name for part in parts if (name := _in_python(part))})
+    names = sorted({name for part in parts if (name := _name_if_row_by_row(part))})
     return f"In Python, row by row: {', '.join(names)}" if names and direct_leaf(plan) is None else ""
 
 
-def _in_python(part: Call | Cast) -> str:
+def _name_if_row_by_row(part: Call | Cast) -> str:
     """Return the name of a call or cast if it is evaluated row by row in Python, otherwise an empty string."""
     if isinstance(part, Call):
         return part.function.removeprefix("op_") if _is_row_by_row(part) else ""
     types = part.argument.type, part.type
-    return "" if native_cast("x", *types) or cast_kernel(*types) else cast_name(*types)
+    return "" if native_cast("x", *types) or find_cast_kernel(*types) else cast_name(*types)
 
 
 def _is_row_by_row(call: Call) -> bool:
     if call.function in ("op_like", "op_ilike") and columns_of(call.arguments[1]):
         return True
-    if like_tests(call) is not None or call.function == "if":
+    if expand_quantified_like(call) is not None or call.function == "if":
         return False
-    if is_table_function(call.function) or call.function.startswith(USER_FUNCTION) or is_plain_split(call):
+    if is_table_function(call.function) or call.function.startswith(USER_FUNCTION) or is_native_split_part(call):
         return False
     if (
         call.function.startswith(("op_any_", "op_all_"))

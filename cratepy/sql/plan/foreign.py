@@ -31,9 +31,9 @@ from cratepy.model.relations import (
     with_children,
 )
 from cratepy.model.types import INTERVAL, NUMERIC_KINDS, TIMESTAMP_KINDS, Field
-from cratepy.sql.plan.rules.limits import rows_wanted
+from cratepy.sql.plan.rules.limits import max_input_rows
 from cratepy.sql.plan.volatility import is_volatile
-from cratepy.sql.plan.walk import conjunction, is_constant, is_passed_on
+from cratepy.sql.plan.walk import conjunction, is_constant, is_pass_through
 
 _COMPARISONS: Final = {
     "op_=": exp.EQ,
@@ -48,31 +48,31 @@ _ORDERED: Final = NUMERIC_KINDS - {"byte"} | {"date"}
 _EQUAL: Final = _ORDERED | {"text", "boolean", "uuid"}
 
 
-class _Local(Exception):
+class _NotPushable(Exception):
     """Raised when an expression or operator cannot be pushed down and must be evaluated locally."""
 
 
-def pushed_down(relation: Relation) -> Relation:
+def push_down_to_foreign(relation: Relation) -> Relation:
     """Return the relation with the remote SQL of each foreign scan filled in, pushing down the operators
     that allow it.
     """
-    below = _without_projections(relation.child) if isinstance(relation, Limit | Aggregation) else relation
+    below = _skip_projections(relation.child) if isinstance(relation, Limit | Aggregation) else relation
     keys = below.keys if isinstance(below, Sort) and isinstance(relation, Limit) else ()
-    scan = _without_projections(children(below)[0]) if keys else below
+    scan = _skip_projections(children(below)[0]) if keys else below
     if isinstance(scan, ExternalScan) and isinstance(scan.origin, ForeignQuery):
-        with contextlib.suppress(_Local):  # On failure, the recursion below pushes down only the scan.
-            query = _Query(scan, scan.origin)
+        with contextlib.suppress(_NotPushable):  # On failure, the recursion below pushes down only the scan.
+            query = _RemoteQuery(scan, scan.origin)
             if isinstance(relation, Aggregation):
-                return query.grouped(relation)
+                return query.push_aggregation(relation)
             if isinstance(relation, Limit):
-                query.limit(keys, rows_wanted(relation))
-            return _with_leaf(relation, query.rows())
-    return with_children(relation, [pushed_down(child) for child in children(relation)])
+                query.push_limit(keys, max_input_rows(relation))
+            return _with_leaf(relation, query.build_scan())
+    return with_children(relation, [push_down_to_foreign(child) for child in children(relation)])
 
 
-def _without_projections(relation: Relation) -> Relation:
+def _skip_projections(relation: Relation) -> Relation:
     """Return the first operator below any projections that only pass columns through."""
-    while isinstance(relation, Project) and all(map(is_passed_on, relation.items)):
+    while isinstance(relation, Project) and all(map(is_pass_through, relation.items)):
         relation = relation.child
     return relation
 
@@ -83,13 +83,13 @@ def _with_leaf(relation: Relation, leaf: Relation) -> Relation:
     return with_children(relation, [_with_leaf(below[0], leaf)]) if below else leaf
 
 
-class _Query:
+class _RemoteQuery:
     """Builds the remote SELECT for one foreign scan, starting with the filter conditions that can be pushed down."""
 
     def __init__(self, scan: ExternalScan, origin: ForeignQuery) -> None:
         self._scan, self._origin = scan, origin
         self._parameters: list[Expression] = []
-        self._kept: list[Expression] = []
+        self._local_conditions: list[Expression] = []
         #: The remote names of the columns that the query computes with, and of those that it compares between rows.
         self._compared: set[str] = set()
         self._keys: set[str] = set()
@@ -97,42 +97,45 @@ class _Query:
         for condition in conjuncts(scan.filter):
             before, compared, keys = len(self._parameters), set(self._compared), set(self._keys)
             try:
-                self._select = self._select.where(self._sql(condition))
-            except _Local:
+                self._select = self._select.where(self._translate(condition))
+            except _NotPushable:
                 del self._parameters[before:]
                 self._compared, self._keys = compared, keys
-                self._kept.append(condition)
+                self._local_conditions.append(condition)
 
-    def limit(self, keys: Sequence[SortKey], count: Expression | None) -> None:
+    def push_limit(self, keys: Sequence[SortKey], count: Expression | None) -> None:
         """Add ORDER BY and LIMIT to the remote query. Raises _NotPushable if that could change the result."""
-        if self._kept or count is None:
-            raise _Local
+        if self._local_conditions or count is None:
+            raise _NotPushable
         for key in keys:
-            value = self._sql(key.expression, _ORDERED | TIMESTAMP_KINDS if key is keys[-1] else _ORDERED)
+            value = self._translate(key.expression, _ORDERED | TIMESTAMP_KINDS if key is keys[-1] else _ORDERED)
             self._select = self._select.order_by(
                 exp.Ordered(this=value, desc=key.is_descending, nulls_first=key.nulls_first)
             )
-        self._note_keys(*(key.expression for key in keys[:-1]))
-        self._select = self._select.limit(self._sql(count))
+        self._record_keys(*(key.expression for key in keys[:-1]))
+        self._select = self._select.limit(self._translate(count))
 
-    def rows(self) -> ExternalScan:
+    def build_scan(self) -> ExternalScan:
         """Return the scan with a remote query that selects its columns."""
-        return self._giving({column: _column(column) for column in self._scan.columns})
+        return self._finish({column: _remote_column(column) for column in self._scan.columns})
 
-    def grouped(self, aggregation: Aggregation) -> ExternalScan:
+    def push_aggregation(self, aggregation: Aggregation) -> ExternalScan:
         """Return a scan whose remote query computes the aggregation. Raises _NotPushable if it cannot."""
-        if self._kept or not all(isinstance(key.expression, Column) for key in aggregation.keys):
-            raise _Local
-        self._select = self._select.group_by(*(self._sql(key.expression, _EQUAL) for key in aggregation.keys))
-        self._note_keys(*(key.expression for key in aggregation.keys))
+        if self._local_conditions or not all(isinstance(key.expression, Column) for key in aggregation.keys):
+            raise _NotPushable
+        self._select = self._select.group_by(*(self._translate(key.expression, _EQUAL) for key in aggregation.keys))
+        self._record_keys(*(key.expression for key in aggregation.keys))
         items = aggregation.keys + aggregation.aggregates
         if not items:
-            raise _Local
-        return self._giving(
-            {ScanColumn(one.id, one.name, one.expression.type, one.name): self._sql(one.expression) for one in items}
+            raise _NotPushable
+        return self._finish(
+            {
+                ScanColumn(one.id, one.name, one.expression.type, one.name): self._translate(one.expression)
+                for one in items
+            }
         )
 
-    def _giving(self, columns: dict[ScanColumn, Any]) -> ExternalScan:
+    def _finish(self, columns: dict[ScanColumn, Any]) -> ExternalScan:
         """Finish the remote query with this select list, and return the scan that runs it."""
         items = [exp.alias_(value, f"c{column.id}") for column, value in columns.items()] or [exp.true()]
         select = self._select.select(*items)
@@ -148,21 +151,21 @@ class _Query:
             compared=tuple(sorted(self._compared)),
             keys=tuple(sorted(self._keys)),
         )
-        return replace(self._scan, columns=tuple(columns), filter=conjunction(self._kept), origin=origin)
+        return replace(self._scan, columns=tuple(columns), filter=conjunction(self._local_conditions), origin=origin)
 
-    def _note_keys(self, *expressions: Expression) -> None:
+    def _record_keys(self, *expressions: Expression) -> None:
         """Record the columns among these expressions as ones whose values the remote query compares with each other."""
         ids = {expression.id for expression in expressions if isinstance(expression, Column)}
         self._keys.update(column.source for column in self._scan.columns if column.id in ids)
 
-    def _sql(self, expression: Expression, kinds: Collection[str] = _EQUAL | TIMESTAMP_KINDS) -> Any:
+    def _translate(self, expression: Expression, kinds: Collection[str] = _EQUAL | TIMESTAMP_KINDS) -> Any:
         """Translate an expression to a sqlglot node.
 
         Raises _NotPushable if it is unsupported or not of one of ``kinds``.
         """
         kind = expression.type.kind
         if kind not in kinds or is_volatile(expression) or len(self._parameters) >= limits.FOREIGN_PARAMETERS_MAX:
-            raise _Local
+            raise _NotPushable
         if is_constant(expression):
             self._parameters.append(expression)
             parameter = exp.Parameter(this=exp.Literal.number(len(self._parameters)))
@@ -172,28 +175,28 @@ class _Query:
             case Column():
                 column = next(column for column in self._scan.columns if column.id == expression.id)
                 self._compared.add(column.source)
-                return _column(column)
+                return _remote_column(column)
             case Cast(argument, is_implicit=True) if argument.type.is_integer and kind in (
                 "bigint",
                 "double precision",
             ):
-                return exp.cast(self._sql(argument), kind, dialect="postgres")
+                return exp.cast(self._translate(argument), kind, dialect="postgres")
             case Call("op_and" | "op_or" as name, arguments):
-                return exp.paren((exp.and_ if name == "op_and" else exp.or_)(*map(self._sql, arguments)))
+                return exp.paren((exp.and_ if name == "op_and" else exp.or_)(*map(self._translate, arguments)))
             case Call("op_not", (argument,)):
-                return exp.paren(exp.not_(self._sql(argument)))
+                return exp.paren(exp.not_(self._translate(argument)))
             case Call("op_isnull", (argument,)):
-                return exp.paren(self._sql(argument).is_(exp.null()))
+                return exp.paren(self._translate(argument).is_(exp.null()))
             case Call("op_like", (text, Literal(str(written)) as pattern)) if "\\" not in written:
-                return exp.paren(self._sql(text).like(self._sql(pattern)))
+                return exp.paren(self._translate(text).like(self._translate(pattern)))
             case Call(name, (left, right)) if name in _COMPARISONS:
                 if not is_constant(left) and not is_constant(right):
-                    self._note_keys(left, right)
-                return exp.paren(self._comparison(name, left, right))
+                    self._record_keys(left, right)
+                return exp.paren(self._translate_comparison(name, left, right))
             case InList(operand, items):
                 if not all(map(is_constant, items)):
-                    self._note_keys(operand, *items)
-                return exp.paren(self._sql(operand, _EQUAL).isin(*map(self._sql, items)))
+                    self._record_keys(operand, *items)
+                return exp.paren(self._translate(operand, _EQUAL).isin(*map(self._translate, items)))
             case Aggregate(name, arguments, filter=None, order_by=()) if name in _AGGREGATES:
                 of = (
                     _EQUAL
@@ -203,27 +206,30 @@ class _Query:
                     else _ORDERED - {"date", "real"}
                 )
                 if (expression.is_distinct and name != "count") or (name == "avg" and kind == "numeric"):
-                    raise _Local
+                    raise _NotPushable
                 if expression.is_distinct:
-                    self._note_keys(*arguments)
-                value = self._sql(arguments[0], of) if arguments else exp.Star()
+                    self._record_keys(*arguments)
+                value = self._translate(arguments[0], of) if arguments else exp.Star()
                 return _AGGREGATES[name](this=exp.Distinct(expressions=[value]) if expression.is_distinct else value)
-        raise _Local
+        raise _NotPushable
 
-    def _comparison(self, name: str, left: Expression, right: Expression) -> Any:
+    def _translate_comparison(self, name: str, left: Expression, right: Expression) -> Any:
         """Translate a comparison, adjusting timestamp bounds for the remote side's higher precision."""
         if not left.type.is_timestamp:
             return _COMPARISONS[name](
-                this=self._sql(left, _EQUAL if name in ("op_=", "op_<>") else _ORDERED), expression=self._sql(right)
+                this=self._translate(left, _EQUAL if name in ("op_=", "op_<>") else _ORDERED),
+                expression=self._translate(right),
             )
         if not is_constant(right) or name in ("op_=", "op_<>"):
-            raise _Local
+            raise _NotPushable
         # Every remote instant within a millisecond is read as that millisecond.
         bound = right if name in ("op_<", "op_>=") else Call("op_+", (right, Literal([0, 0, 1], INTERVAL)), right.type)
-        return (exp.LT if name in ("op_<", "op_<=") else exp.GTE)(this=self._sql(left), expression=self._sql(bound))
+        return (exp.LT if name in ("op_<", "op_<=") else exp.GTE)(
+            this=self._translate(left), expression=self._translate(bound)
+        )
 
 
-def _column(column: ScanColumn) -> Any:
+def _remote_column(column: ScanColumn) -> Any:
     """Return the sqlglot reference to a remote column.
 
     Text and user-defined types are cast to text, which any type allows.

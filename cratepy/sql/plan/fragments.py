@@ -52,13 +52,13 @@ class Fragment:
         return not self.nodes
 
     @property
-    def is_together(self) -> bool:
+    def is_single_node(self) -> bool:
         """True if all of the fragment's rows are on one node."""
         return len(self.nodes) <= 1
 
 
 @dataclass(slots=True)
-class Workshop:
+class FragmentBuilder:
     """Turns the fragments of one query into phases and exchanges, and holds the phases that are closed so far."""
 
     state: ClusterState
@@ -91,58 +91,58 @@ class Workshop:
         self.phases.append(phase)
         return phase
 
-    def _sent(self, fragment: Fragment, output: Output) -> ExchangeInput:
+    def _send(self, fragment: Fragment, output: Output) -> ExchangeInput:
         """Close the fragment as a phase with this output, and return the operator that receives its rows."""
         phase = self.close(fragment, output)
         return ExchangeInput(phase.id, output_columns(fragment.relation))
 
-    def at_handler(self, fragment: Fragment) -> Fragment:
+    def move_to_handler(self, fragment: Fragment) -> Fragment:
         """Return a fragment with all rows on the handler node, adding a gather exchange only if they are elsewhere."""
         if fragment.is_anywhere:
             return replace(fragment, nodes=(self.handler_id,))
         if fragment.nodes == (self.handler_id,):
             return fragment
-        return self.gathered(fragment)
+        return self.gather(fragment)
 
-    def gathered(self, fragment: Fragment) -> Fragment:
+    def gather(self, fragment: Fragment) -> Fragment:
         """Send all rows to the handler node through an exchange, even if they are already there, so the fragment runs
         only once.
         """
-        return Fragment(relation=self._sent(fragment, Gather(_LATER)), nodes=(self.handler_id,))
+        return Fragment(relation=self._send(fragment, Gather(_UNASSIGNED_PHASE)), nodes=(self.handler_id,))
 
-    def together(self, fragment: Fragment) -> Fragment:
+    def move_to_one_node(self, fragment: Fragment) -> Fragment:
         """Return a fragment with all rows on one node: the current one if there is only one, otherwise the handler
         node.
         """
-        return fragment if fragment.is_together else self.at_handler(fragment)
+        return fragment if fragment.is_single_node else self.move_to_handler(fragment)
 
-    def partitioned(self, fragment: Fragment, keys: Sequence[int], nodes: tuple[str, ...]) -> Fragment:
+    def repartition(self, fragment: Fragment, keys: Sequence[int], nodes: tuple[str, ...]) -> Fragment:
         """Add an exchange that hash-partitions the rows by the columns ``keys`` over ``nodes``, and return the
         receiving fragment.
         """
-        sent = self._sent(fragment, HashPartition(_LATER, tuple(keys)))
+        sent = self._send(fragment, HashPartition(_UNASSIGNED_PHASE, tuple(keys)))
         return Fragment(relation=sent, nodes=nodes, partitioning=tuple(frozenset({key}) for key in keys))
 
     def broadcast(self, fragment: Fragment) -> ExchangeInput:
         """Add an exchange that sends all rows to every node of the receiving fragment, and return its
         input operator.
         """
-        return self._sent(fragment, Broadcast(_LATER))
+        return self._send(fragment, Broadcast(_UNASSIGNED_PHASE))
 
 
 #: The placeholder for the id of a receiving phase that is not closed yet.
-_LATER: Final = -1
+_UNASSIGNED_PHASE: Final = -1
 
 
-def grown(fragment: Fragment, relation: Relation) -> Fragment:
+def extend_fragment(fragment: Fragment, relation: Relation) -> Fragment:
     """Return the fragment with ``relation``, its old relation plus operators that run in place, as its new root.
 
     The nodes stay the same, and the partitioning is kept if its key columns survive.
     """
-    return replace(fragment, relation=relation, partitioning=_carried(fragment.partitioning, relation))
+    return replace(fragment, relation=relation, partitioning=_map_partitioning(fragment.partitioning, relation))
 
 
-def _carried(partitioning: Partitioning | None, relation: Relation) -> Partitioning | None:
+def _map_partitioning(partitioning: Partitioning | None, relation: Relation) -> Partitioning | None:
     """Express a partitioning in the relation's output columns. Return None if the relation drops one of its keys."""
     if partitioning is None:
         return None
@@ -156,7 +156,7 @@ def _carried(partitioning: Partitioning | None, relation: Relation) -> Partition
     return carried if all(carried) else None
 
 
-def merged_shards(fragments: Sequence[Fragment]) -> tuple[ShardSource, ...]:
+def merge_shard_sources(fragments: Sequence[Fragment]) -> tuple[ShardSource, ...]:
     """Return the shards that any of the fragments reads, without duplicates and in a fixed order."""
     found = {source for fragment in fragments for source in fragment.shards}
     return tuple(sorted(found, key=lambda source: (source.node_id, source.table_uuid)))
@@ -167,9 +167,9 @@ def is_partitionable(data_type: DataType) -> bool:
     return data_type.kind not in _UNHASHABLE_KINDS and not may_hold_floats(data_type)
 
 
-def computed(fragment: Fragment, items: Sequence[Item]) -> Fragment:
+def add_computed_columns(fragment: Fragment, items: Sequence[Item]) -> Fragment:
     """Return the fragment with a projection on top that appends these computed columns."""
     if not items:
         return fragment
     passed = tuple(Item(c.id, c.name, Column(c.id, c.name, c.type)) for c in output_columns(fragment.relation))
-    return grown(fragment, Project(fragment.relation, (*passed, *items)))
+    return extend_fragment(fragment, Project(fragment.relation, (*passed, *items)))

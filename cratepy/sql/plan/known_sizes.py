@@ -7,36 +7,36 @@ import msgspec
 from cratepy.model.expressions import Column
 from cratepy.model.relations import Aggregation, Filter, Join, Limit, Project, Relation, Scan, Sort, children
 from cratepy.sql.plan.estimates import Estimates
-from cratepy.sql.plan.joining import equal_pairs
-from cratepy.sql.plan.likely_rows import likely_rows
+from cratepy.sql.plan.joining import find_equi_join_keys
+from cratepy.sql.plan.likely_rows import estimate_cardinality
 from cratepy.sql.plan.walk import map_relations, output_ids
 
 #: A cache by ``id(join)``: the join, the columns of its left side, and the columns that its condition equates.
 _JoinColumns = dict[int, tuple[Join, frozenset[int], set[int]]]
 
 
-def with_known_sizes(relation: Relation, estimates: Estimates) -> Relation:
+def add_size_hints(relation: Relation, estimates: Estimates) -> Relation:
     """Return the relation with estimated row counts on each join and GROUP BY, and ``follows_key`` on each join."""
     joins: _JoinColumns = {}
 
     def change(operator: Relation) -> Relation:
         if isinstance(operator, Aggregation) and operator.keys:
-            return msgspec.structs.replace(operator, likely_rows=likely_rows(operator, estimates) or 0)
+            return msgspec.structs.replace(operator, likely_rows=estimate_cardinality(operator, estimates) or 0)
         if not isinstance(operator, Join):
             return operator
-        left, right = likely_rows(operator.left, estimates), likely_rows(operator.right, estimates)
+        left, right = estimate_cardinality(operator.left, estimates), estimate_cardinality(operator.right, estimates)
         return msgspec.structs.replace(
             operator,
             likely_rows=None if left is None or right is None else (left, right),
-            follows_key=any(_is_unique(side, _equated(operator), estimates, joins) for side in children(operator)),
+            follows_key=any(_is_unique(side, _join_key_ids(operator), estimates, joins) for side in children(operator)),
         )
 
     return map_relations(relation, change)
 
 
-def _equated(join: Join) -> set[int]:
+def _join_key_ids(join: Join) -> set[int]:
     """Return the ids of the columns, of both sides, that are equi-join keys of the join."""
-    return {key.id for pair in equal_pairs(join) for key in pair if isinstance(key, Column)}
+    return {key.id for pair in find_equi_join_keys(join) for key in pair if isinstance(key, Column)}
 
 
 def _is_unique(relation: Relation, ids: set[int], estimates: Estimates, joins: _JoinColumns) -> bool:
@@ -56,7 +56,7 @@ def _is_unique(relation: Relation, ids: set[int], estimates: Estimates, joins: _
             return _is_unique(child, ids, estimates, joins)
         case Join(kind="inner", follows_key=True, left=left, right=right):
             if id(relation) not in joins:
-                joins[id(relation)] = (relation, output_ids(left), _equated(relation))
+                joins[id(relation)] = (relation, output_ids(left), _join_key_ids(relation))
             _, left_ids, equated = joins[id(relation)]
             one, other = (left, right) if ids & left_ids else (right, left)
             return _is_unique(one, ids, estimates, joins) and _is_unique(other, equated, estimates, joins)

@@ -30,7 +30,7 @@ def plan_materialized(
     needed: dict[int, set[str]] = {}
 
     def add_reads(relation: Relation, planned: QueryPlan) -> None:
-        for scan in _scans([relation] if is_step else _relations(planned)):
+        for scan in _find_materialized_scans([relation] if is_step else _phase_relations(planned)):
             needed.setdefault(scan.number, set()).update(column.source for column in scan.columns)
 
     add_reads(reader, reader_plan)
@@ -45,12 +45,12 @@ def plan_materialized(
     return tuple(reversed(subplans))
 
 
-def _relations(plan: QueryPlan) -> list[Relation]:
+def _phase_relations(plan: QueryPlan) -> list[Relation]:
     """Return the root operator of every phase of a plan and of its subplans."""
     return [phase.relation for one in (plan, *(subplan.plan for subplan in plan.subplans)) for phase in one.phases]
 
 
-def _scans(relations: Iterable[Relation]) -> list[MaterializedScan]:
+def _find_materialized_scans(relations: Iterable[Relation]) -> list[MaterializedScan]:
     """Return all MaterializedScan operators in these trees."""
     return [node for relation in relations for node in operators(relation) if isinstance(node, MaterializedScan)]
 

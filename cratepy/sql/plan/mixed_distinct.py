@@ -18,13 +18,13 @@ import msgspec
 
 from cratepy.model.expressions import Aggregate, Column
 from cratepy.model.relations import Aggregation, Item, Project, Relation, output_columns
-from cratepy.sql.plan.aggregating import passed_keys, split_aggregates
+from cratepy.sql.plan.aggregating import pass_through_keys, split_aggregates
 from cratepy.sql.plan.estimates import Estimates
-from cratepy.sql.plan.walk import map_relations, passed_on
+from cratepy.sql.plan.walk import map_relations, pass_through
 
 
 def split_mixed_distinct(
-    relation: Relation, estimates: Estimates, new_id: Callable[[], int], *, is_alone: bool
+    relation: Relation, estimates: Estimates, new_id: Callable[[], int], *, is_single_node: bool
 ) -> Relation:
     """Split each aggregation that mixes DISTINCT and ordinary aggregates into two aggregations, unless its input is
     small.
@@ -35,12 +35,16 @@ def split_mixed_distinct(
     def change(operator: Relation) -> Relation:
         if not isinstance(operator, Aggregation) or estimates.is_small(operator.child):
             return operator
-        return operator if is_alone and not estimates.is_large(operator.child) else _split(operator, new_id) or operator
+        return (
+            operator
+            if is_single_node and not estimates.is_large(operator.child)
+            else _split_aggregation(operator, new_id) or operator
+        )
 
     return map_relations(relation, change)
 
 
-def _split(step: Aggregation, new_id: Callable[[], int]) -> Relation | None:
+def _split_aggregation(step: Aggregation, new_id: Callable[[], int]) -> Relation | None:
     """Rewrite one aggregation to group by its DISTINCT argument first.
 
     Return None if its aggregates do not allow that.
@@ -63,5 +67,5 @@ def _split(step: Aggregation, new_id: Callable[[], int]) -> Relation | None:
     )
     inner = Aggregation(step.child, (*step.keys, value), parts.partial)
     finals = {item.id: item for item in parts.final}
-    items = tuple(finals.get(one.id) or passed_on(one) for one in output_columns(step))
-    return Project(Aggregation(inner, passed_keys(step), (*plain, *parts.merged)), items)
+    items = tuple(finals.get(one.id) or pass_through(one) for one in output_columns(step))
+    return Project(Aggregation(inner, pass_through_keys(step), (*plain, *parts.merged)), items)

@@ -38,7 +38,7 @@ from cratepy.sql.plan.rules.limits import push_limits_down, push_sorts_down
 from cratepy.sql.plan.rules.matches import require_matches, take_best_matches
 from cratepy.sql.plan.rules.subcolumns import take_leaves
 from cratepy.sql.plan.subqueries import Subqueries, rewrite_subqueries
-from cratepy.sql.plan.walk import all_ids, map_expressions, map_relations, with_short_chains
+from cratepy.sql.plan.walk import all_ids, balance_chains, map_expressions, map_relations
 
 Rule = Callable[[Relation], Relation]
 
@@ -113,11 +113,11 @@ def optimize(
     open_rules = [rule for rule in RULES if rule not in _PATHS or is_open(_PATHS[rule], settings)]
     rules = tuple([by_size if rule is order_joins else rule for rule in open_rules])
     steps: list[Step] = []
-    relation = map_relations(relation, lambda operator: map_expressions(operator, with_short_chains))
-    current = _stepped(relation, fold_constants(relation, fold), "fold_constants", steps)
-    current = _stepped(current, split_disjunctions(current), "split_disjunctions", steps)
+    relation = map_relations(relation, lambda operator: map_expressions(operator, balance_chains))
+    current = _record_step(relation, fold_constants(relation, fold), "fold_constants", steps)
+    current = _record_step(current, split_disjunctions(current), "split_disjunctions", steps)
     subqueries = Subqueries(itertools.count(max(all_ids(current), default=0) + 1).__next__)
-    current = _stepped(current, rewrite_subqueries(current, subqueries), "rewrite_subqueries", steps)
+    current = _record_step(current, rewrite_subqueries(current, subqueries), "rewrite_subqueries", steps)
     current = apply_rules(current, steps, rules)
     optimized = [OptimizedSubquery(s.slot, s.kind, apply_rules(s.relation, [], rules)) for s in subqueries.found]
     return Optimized(current, tuple(optimized), tuple(steps))
@@ -128,14 +128,14 @@ def apply_rules(relation: Relation, steps: list[Step], rules: Sequence[Rule] = R
     unchanged_by = 0
     for rule in itertools.islice(itertools.cycle(rules), limits.OPTIMIZER_PASSES_MAX * len(rules)):
         before = relation
-        relation = _stepped(before, rule(before), rule.__name__, steps)
+        relation = _record_step(before, rule(before), rule.__name__, steps)
         unchanged_by = unchanged_by + 1 if relation is before else 0
         if unchanged_by == len(rules):
             break
     return relation
 
 
-def _stepped(before: Relation, after: Relation, rule: str, steps: list[Step]) -> Relation:
+def _record_step(before: Relation, after: Relation, rule: str, steps: list[Step]) -> Relation:
     """Return the result of a rule and record it in ``steps``, or return ``before`` itself if nothing changed."""
     if after is before or after == before:
         return before

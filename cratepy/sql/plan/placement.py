@@ -18,7 +18,7 @@ from cratepy.functions.partition_filters import remaining_partitions
 from cratepy.model.names import RelationName
 from cratepy.model.plan import ShardSource
 from cratepy.model.relations import Scan
-from cratepy.model.searched_copies import searched_copies
+from cratepy.model.searched_copies import choose_copies_to_read
 from cratepy.model.state import ClusterState, TableState
 from cratepy.model.system_tables import PER_NODE_TABLES
 
@@ -41,36 +41,36 @@ def shard_sources(
     if table is None:
         raise RelationUnknown(f"Relation '{scan.table}' unknown")
     if not table.definition.partitioned_by:
-        chosen = searched_copies(
+        chosen = choose_copies_to_read(
             table, state.nodes, near=handler_id, is_large=is_large, busy=busy, primaries_only=primaries_only
         )
         return tuple(ShardSource(node, scan.table_uuid, tuple(shards)) for node, shards in chosen.items())
-    terms = (tuple(state.nodes), handler_id, is_large, busy, primaries_only)
+    inputs = (tuple(state.nodes), handler_id, is_large, busy, primaries_only)
     sources = [
         source
         for uuid in remaining_partitions(state, table.definition, scan)
-        for source in _partition_sources(state, uuid, terms)
+        for source in _partition_sources(state, uuid, inputs)
     ]
     return tuple(sorted(sources, key=_node_id))
 
 
 #: The inputs of the choice of copies, other than the partition: nodes, handler node, is_large, busy, primaries_only.
-_Terms = tuple[tuple[str, ...], str, bool, Set[str], bool]
+_ChoiceInputs = tuple[tuple[str, ...], str, bool, Set[str], bool]
 _node_id: Final = attrgetter("node_id")
 #: The last choice for each partition. Most partitions are unchanged when the next statement is planned.
-_CHOSEN: Final[OrderedDict[str, tuple[TableState, _Terms, tuple[ShardSource, ...]]]] = OrderedDict()
+_CHOSEN: Final[OrderedDict[str, tuple[TableState, _ChoiceInputs, tuple[ShardSource, ...]]]] = OrderedDict()
 
 
-def _partition_sources(state: ClusterState, uuid: str, terms: _Terms) -> tuple[ShardSource, ...]:
+def _partition_sources(state: ClusterState, uuid: str, inputs: _ChoiceInputs) -> tuple[ShardSource, ...]:
     """Choose the shard copies to read for one partition, reusing the last choice if its inputs are unchanged."""
     partition = state.tables[uuid]
     known = _CHOSEN.get(uuid)
-    if known is not None and known[0] is partition and known[1] == terms:
+    if known is not None and known[0] is partition and known[1] == inputs:
         return known[2]
-    _, handler_id, is_large, busy, primaries_only = terms
+    _, handler_id, is_large, busy, primaries_only = inputs
     definition = partition.definition
     assert definition.partition is not None
-    chosen = searched_copies(
+    chosen = choose_copies_to_read(
         partition,
         state.nodes,
         near=handler_id,
@@ -82,7 +82,7 @@ def _partition_sources(state: ClusterState, uuid: str, terms: _Terms) -> tuple[S
     sources = tuple(
         ShardSource(node, uuid, tuple(shards), definition.partition.table_uuid) for node, shards in chosen.items()
     )
-    _CHOSEN[uuid] = (partition, terms, sources)
+    _CHOSEN[uuid] = (partition, inputs, sources)
     while len(_CHOSEN) > limits.PARTITION_DEFINITIONS_KEPT:
         _CHOSEN.popitem(last=False)
     return sources

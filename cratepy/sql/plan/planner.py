@@ -17,17 +17,17 @@ from typing import Final, assert_never
 import msgspec
 
 from cratepy.errors import NO_MASTER, NoMaster, ShardUnavailable, UnsupportedFeature, VersioningValidation
-from cratepy.functions.partition_filters import names_partitions_only
+from cratepy.functions.partition_filters import filters_whole_partitions
 from cratepy.model.access_paths import AccessPath, is_open
 from cratepy.model.catalog_objects import ForeignTable
-from cratepy.model.masking import masked
+from cratepy.model.masking import mask_secrets
 from cratepy.model.plan import (
-    ChainPlan,
     CreateTableAsPlan,
     DeclarePlan,
     DeletePlan,
     ExplainPlan,
     InsertPlan,
+    MultiStepPlan,
     Phase,
     Plan,
     QueryPlan,
@@ -42,7 +42,6 @@ from cratepy.records import dataclass
 from cratepy.sql.analyze.session_calls import SESSION_CALLS
 from cratepy.sql.analyze.statements import (
     SEQ_NO_USAGE,
-    AnalyzedChain,
     AnalyzedCopyFrom,
     AnalyzedCopyTo,
     AnalyzedCreateTableAs,
@@ -51,6 +50,7 @@ from cratepy.sql.analyze.statements import (
     AnalyzedDirect,
     AnalyzedExplain,
     AnalyzedInsert,
+    AnalyzedMultiStep,
     AnalyzedQuery,
     AnalyzedSessionCalls,
     AnalyzedStatement,
@@ -59,7 +59,7 @@ from cratepy.sql.analyze.statements import (
 from cratepy.sql.plan.direct_reads import as_key_read, as_row_count
 from cratepy.sql.plan.estimates import Estimates
 from cratepy.sql.plan.explain import Note, logical_text, no_note, phases_text, row_by_row_text, tree_text
-from cratepy.sql.plan.likely_rows import likely_rows
+from cratepy.sql.plan.likely_rows import estimate_cardinality
 from cratepy.sql.plan.materialized import plan_materialized
 from cratepy.sql.plan.optimizer import Optimized, Step, optimize
 from cratepy.sql.plan.physical import plan_query
@@ -69,7 +69,7 @@ from cratepy.sql.plan.uniqueness import with_unique_columns
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)
-class Surroundings:
+class PlannerContext:
     """Everything other than the statement that its plan depends on."""
 
     state: ClusterState
@@ -83,7 +83,7 @@ class Surroundings:
     #: True while planning one step of a multi-step statement.
     is_step: bool = False
 
-    def with_materialized(self, queries: tuple[Relation, ...]) -> Surroundings:
+    def with_materialized(self, queries: tuple[Relation, ...]) -> PlannerContext:
         """Return a copy of the context for a statement with these materialized WITH queries."""
         if not queries:
             return self
@@ -91,7 +91,7 @@ class Surroundings:
 
 
 @dataclass(frozen=True, slots=True)
-class Planned:
+class PlannedStatement:
     """A statement's plan and its result columns, which are None if it has no result set."""
 
     plan: Plan
@@ -107,175 +107,175 @@ class PlannedQuery:
     optimized: Optimized
 
 
-def plan_statement(statement: AnalyzedStatement, around: Surroundings) -> Planned:
+def plan_statement(statement: AnalyzedStatement, context: PlannerContext) -> PlannedStatement:
     """Return the plan of an analyzed statement.
 
     Raises the CrateError of a failing constant expression, or ShardUnavailable. A write that needs an unavailable shard
     raises NoMaster instead if there is no master.
     """
     try:
-        return _planned(statement, around)
+        return _dispatch_statement(statement, context)
     except ShardUnavailable as error:
-        if around.state.master_id is None and isinstance(statement, AnalyzedInsert | AnalyzedUpdate | AnalyzedDelete):
+        if context.state.master_id is None and isinstance(statement, AnalyzedInsert | AnalyzedUpdate | AnalyzedDelete):
             # Without a master all writes are refused, whatever else is missing.
             raise NoMaster(NO_MASTER) from error
         raise
 
 
-def _planned(statement: AnalyzedStatement, around: Surroundings) -> Planned:
+def _dispatch_statement(statement: AnalyzedStatement, context: PlannerContext) -> PlannedStatement:
     """Dispatch on the kind of statement and build its plan."""
     match statement:
         case AnalyzedQuery():
-            query = plan_readable(statement, around)
-            return Planned(query.plan, query.columns)
+            query = plan_analyzed_query(statement, context)
+            return PlannedStatement(query.plan, query.columns)
         case AnalyzedInsert():
-            return Planned(_insert(statement, around), statement.columns)
+            return PlannedStatement(_plan_insert(statement, context), statement.columns)
         case AnalyzedCreateTableAs():
-            plan = CreateTableAsPlan(command=statement.command, insert=_insert(statement.insert, around))
-            return Planned(plan, statement.insert.columns)
+            plan = CreateTableAsPlan(command=statement.command, insert=_plan_insert(statement.insert, context))
+            return PlannedStatement(plan, statement.insert.columns)
         case AnalyzedUpdate():
-            return Planned(_update(statement, around), statement.columns)
+            return PlannedStatement(_plan_update(statement, context), statement.columns)
         case AnalyzedDelete():
-            return Planned(_delete(statement, around), statement.columns)
-        case AnalyzedChain():
-            return _chain(statement, around)
+            return PlannedStatement(_plan_delete(statement, context), statement.columns)
+        case AnalyzedMultiStep():
+            return _plan_multi_step(statement, context)
         case AnalyzedSessionCalls(calls=calls):
-            query = plan_readable(statement.query, around)
-            types = {place: SESSION_CALLS[name][2] for place, name in calls}
+            query = plan_analyzed_query(statement.query, context)
+            types = {index: SESSION_CALLS[name][2] for index, name in calls}
             columns = tuple(
-                OutputColumn(c.id, c.name, types.get(place, c.type)) for place, c in enumerate(query.columns)
+                OutputColumn(c.id, c.name, types.get(index, c.type)) for index, c in enumerate(query.columns)
             )
-            return Planned(SessionCallsPlan(query=query.plan, calls=calls), columns)
+            return PlannedStatement(SessionCallsPlan(query=query.plan, calls=calls), columns)
         case AnalyzedCopyFrom():
-            return Planned(statement.plan, statement.columns)
+            return PlannedStatement(statement.plan, statement.columns)
         case AnalyzedCopyTo():
-            found = plan_readable(statement.query, around, may_be_direct=False).plan
-            return Planned(msgspec.structs.replace(statement.plan, query=found), None)
+            found = plan_analyzed_query(statement.query, context, may_be_direct=False).plan
+            return PlannedStatement(msgspec.structs.replace(statement.plan, query=found), None)
         case AnalyzedExplain():
-            return _explain(statement, around)
+            return _plan_explain(statement, context)
         case AnalyzedDeclare():
             cursor = DeclarePlan(
                 name=statement.name,
-                query=plan_readable(statement.query, around).plan,
+                query=plan_analyzed_query(statement.query, context).plan,
                 is_scrollable=statement.is_scrollable,
                 is_holdable=statement.is_holdable,
             )
-            return Planned(cursor, None)
+            return PlannedStatement(cursor, None)
         case AnalyzedDirect():
-            return Planned(statement.plan, statement.columns)
+            return PlannedStatement(statement.plan, statement.columns)
         case _:
             assert_never(statement)
 
 
-def _chain(statement: AnalyzedChain, around: Surroundings) -> Planned:
+def _plan_multi_step(statement: AnalyzedMultiStep, context: PlannerContext) -> PlannedStatement:
     """Plan each step of a MERGE or data-modifying WITH, and combine them into one plan."""
-    planned = [plan_statement(step, replace(around, is_step=True)) for step in statement.steps]
+    planned = [plan_statement(step, replace(context, is_step=True)) for step in statement.steps]
     steps = tuple(one.plan for one in planned if isinstance(one.plan, QueryPlan | InsertPlan | UpdatePlan | DeletePlan))
-    plan = ChainPlan(steps=steps, first_parameter=statement.first_parameter, merge=statement.merge)
-    return Planned(plan, planned[-1].columns if statement.merge is None else None)
+    plan = MultiStepPlan(steps=steps, first_parameter=statement.first_parameter, merge=statement.merge)
+    return PlannedStatement(plan, planned[-1].columns if statement.merge is None else None)
 
 
-def plan_readable(
-    query: AnalyzedQuery, around: Surroundings, *, may_be_direct: bool = True, is_for_change: bool = False
+def plan_analyzed_query(
+    query: AnalyzedQuery, context: PlannerContext, *, may_be_direct: bool = True, is_for_change: bool = False
 ) -> PlannedQuery:
     """Plan a query, including the materialized WITH queries that it reads.
 
     ``may_be_direct`` allows reads by key and row counts. With ``is_for_change``, rows are read by key whenever
     possible, even if that access path is closed, because a scan would miss the newest writes.
     """
-    planned = _plan_phases(query, around, may_be_direct=may_be_direct, is_for_change=is_for_change)
-    if not around.materialized:
+    planned = _plan_phases(query, context, may_be_direct=may_be_direct, is_for_change=is_for_change)
+    if not context.materialized:
         return planned
 
     def plan_with_query(relation: Relation) -> QueryPlan:
         with_query = AnalyzedQuery(relation=relation, columns=output_columns(relation))
-        return _plan_phases(with_query, around, may_be_direct=False, is_for_change=False).plan
+        return _plan_phases(with_query, context, may_be_direct=False, is_for_change=False).plan
 
     first = plan_materialized(
-        query.relation, planned.plan, around.materialized, plan_with_query, is_step=around.is_step
+        query.relation, planned.plan, context.materialized, plan_with_query, is_step=context.is_step
     )
     return replace(planned, plan=msgspec.structs.replace(planned.plan, subplans=first + planned.plan.subplans))
 
 
 def _plan_phases(
-    query: AnalyzedQuery, around: Surroundings, *, may_be_direct: bool, is_for_change: bool
+    query: AnalyzedQuery, context: PlannerContext, *, may_be_direct: bool, is_for_change: bool
 ) -> PlannedQuery:
     """Optimize a query, apply foreign pushdown and direct reads, and cut it into phases."""
     relation = with_unique_columns(query.relation)
     columns = output_columns(relation)
-    optimized = optimize(relation, around.fold, around.settings, around.estimates)
-    if around.state.defined(ForeignTable):
-        from cratepy.sql.plan.foreign import pushed_down
+    optimized = optimize(relation, context.fold, context.settings, context.estimates)
+    if context.state.objects_of_kind(ForeignTable):
+        from cratepy.sql.plan.foreign import push_down_to_foreign
 
-        subqueries = tuple(replace(one, relation=pushed_down(one.relation)) for one in optimized.subqueries)
-        optimized = replace(optimized, relation=pushed_down(optimized.relation), subqueries=subqueries)
+        subqueries = tuple(replace(one, relation=push_down_to_foreign(one.relation)) for one in optimized.subqueries)
+        optimized = replace(optimized, relation=push_down_to_foreign(optimized.relation), subqueries=subqueries)
     direct: Relation | None = None
     if may_be_direct and not optimized.subqueries:
-        direct = _direct(optimized.relation, columns, around, is_for_change=is_for_change)
+        direct = _rewrite_as_direct_read(optimized.relation, columns, context, is_for_change=is_for_change)
     plan = plan_query(
         optimized if direct is None else replace(optimized, relation=direct),
         columns=columns,
         tables=query.tables,
-        state=around.state,
-        handler_id=around.handler_id,
-        estimates=around.estimates,
-        primaries_only=not is_open(AccessPath.REPLICA_READS, around.settings),
+        state=context.state,
+        handler_id=context.handler_id,
+        estimates=context.estimates,
+        primaries_only=not is_open(AccessPath.REPLICA_READS, context.settings),
     )
     return PlannedQuery(plan, columns, optimized)
 
 
-def _direct(
-    relation: Relation, columns: tuple[OutputColumn, ...], around: Surroundings, *, is_for_change: bool
+def _rewrite_as_direct_read(
+    relation: Relation, columns: tuple[OutputColumn, ...], context: PlannerContext, *, is_for_change: bool
 ) -> Relation | None:
     """Rewrite the relation to a row count or a read by key, which need no distributed phases.
 
     Return None if it needs a scan.
     """
     direct: Relation | None = None
-    if is_open(AccessPath.ROW_COUNTS, around.settings):
-        direct = as_row_count(relation, columns, around.state)
-    if direct is None and (is_for_change or is_open(AccessPath.KEY_READS, around.settings)):
-        direct = as_key_read(relation, around.state)
+    if is_open(AccessPath.ROW_COUNTS, context.settings):
+        direct = as_row_count(relation, columns, context.state)
+    if direct is None and (is_for_change or is_open(AccessPath.KEY_READS, context.settings)):
+        direct = as_key_read(relation, context.state)
     return direct
 
 
-def _insert(statement: AnalyzedInsert, around: Surroundings) -> InsertPlan:
+def _plan_insert(statement: AnalyzedInsert, context: PlannerContext) -> InsertPlan:
     if statement.query is None:
         return statement.plan
-    query = plan_readable(statement.query, around, may_be_direct=False).plan
+    query = plan_analyzed_query(statement.query, context, may_be_direct=False).plan
     return msgspec.structs.replace(statement.plan, query=query)
 
 
-def _found(query: AnalyzedQuery, around: Surroundings, *, expects_version: bool) -> QueryPlan:
+def _plan_row_lookup(query: AnalyzedQuery, context: PlannerContext, *, expects_version: bool) -> QueryPlan:
     """Plan the query that finds the rows of an UPDATE or DELETE.
 
     Raises VersioningValidation if a version check needs a scan.
     """
-    found = plan_readable(query, around, is_for_change=True).plan
+    found = plan_analyzed_query(query, context, is_for_change=True).plan
     if expects_version and any(phase.shards for phase in found.phases):
         # A scan sees the last refresh, so the version that it compares may be stale.
         raise VersioningValidation(SEQ_NO_USAGE)
     return found
 
 
-def _update(statement: AnalyzedUpdate, around: Surroundings) -> UpdatePlan:
+def _plan_update(statement: AnalyzedUpdate, context: PlannerContext) -> UpdatePlan:
     return UpdatePlan(
         table_uuid=statement.table_uuid,
         table=statement.table,
-        find=_found(statement.find, around, expects_version=statement.expects_version),
+        find=_plan_row_lookup(statement.find, context, expects_version=statement.expects_version),
         assignments=statement.assignments,
         generated=statement.generated,
         checks=statement.checks,
-        table_columns=around.state.tables[statement.table_uuid].definition.columns,
+        table_columns=context.state.tables[statement.table_uuid].definition.columns,
         returning=statement.returning,
         expects_version=statement.expects_version,
     )
 
 
-def _delete(statement: AnalyzedDelete, around: Surroundings) -> DeletePlan:
-    dropped = _whole_partitions(statement, around)
+def _plan_delete(statement: AnalyzedDelete, context: PlannerContext) -> DeletePlan:
+    dropped = _find_partition_drop(statement, context)
     if dropped is not None:
-        phase = Phase(id=0, nodes=(around.handler_id,), relation=dropped, output=None)
+        phase = Phase(id=0, nodes=(context.handler_id,), relation=dropped, output=None)
         return DeletePlan(
             table_uuid=statement.table_uuid,
             table=statement.table,
@@ -286,25 +286,25 @@ def _delete(statement: AnalyzedDelete, around: Surroundings) -> DeletePlan:
     return DeletePlan(
         table_uuid=statement.table_uuid,
         table=statement.table,
-        find=_found(statement.find, around, expects_version=statement.expects_version),
+        find=_plan_row_lookup(statement.find, context, expects_version=statement.expects_version),
         returning=statement.returning,
         expects_version=statement.expects_version,
         refreshes=statement.refreshes,
     )
 
 
-def _whole_partitions(statement: AnalyzedDelete, around: Surroundings) -> Scan | None:
+def _find_partition_drop(statement: AnalyzedDelete, context: PlannerContext) -> Scan | None:
     """Return the scan of a DELETE whose WHERE refers only to partition columns, so it drops whole partitions; otherwise
     None.
     """
-    table = around.state.tables.get(statement.table_uuid)
+    table = context.state.tables.get(statement.table_uuid)
     if table is None or not table.definition.partitioned_by or statement.returning or statement.expects_version:
         return None
-    optimized = optimize(statement.find.relation, around.fold, around.settings, around.estimates)
+    optimized = optimize(statement.find.relation, context.fold, context.settings, context.estimates)
     scan = optimized.relation
     while isinstance(scan, Project):
         scan = scan.child
-    if optimized.subqueries or not isinstance(scan, Scan) or scan.matches or not names_partitions_only(scan):
+    if optimized.subqueries or not isinstance(scan, Scan) or scan.matches or not filters_whole_partitions(scan):
         return None
     return scan
 
@@ -312,23 +312,25 @@ def _whole_partitions(statement: AnalyzedDelete, around: Surroundings) -> Scan |
 # --- EXPLAIN ---------------------------------------------------------------------------------------------------------
 
 
-def _explain(statement: AnalyzedExplain, around: Surroundings) -> Planned:
+def _plan_explain(statement: AnalyzedExplain, context: PlannerContext) -> PlannedStatement:
     if isinstance(statement.statement, AnalyzedInsert) and statement.statement.query is None:
         insert = statement.statement.plan
-        return _one_step(statement, "INSERT", f"InsertFromValues[{insert.table} | {', '.join(insert.targets)}]")
+        return _explain_without_query(
+            statement, "INSERT", f"InsertFromValues[{insert.table} | {', '.join(insert.targets)}]"
+        )
     if isinstance(statement.statement, AnalyzedCopyFrom):
         copy = statement.statement.plan
         options = ", ".join(f"{name} = {value!r}" for name, value in copy.options.items())
-        return _one_step(
-            statement, "COPY", masked(f"CopyFrom[{copy.table} | {expression_text(copy.uris)} | {options}]")
+        return _explain_without_query(
+            statement, "COPY", mask_secrets(f"CopyFrom[{copy.table} | {expression_text(copy.uris)} | {options}]")
         )
-    head, query = _explained(statement.statement)
+    head, query = _find_explained_query(statement.statement)
     if statement.is_analyze and head is not None:
         raise UnsupportedFeature(f"EXPLAIN ANALYZE is not supported for {head.split('[')[0].upper()}")
     may_be_direct = not isinstance(statement.statement, AnalyzedInsert)
-    planned = plan_readable(query, around, may_be_direct=may_be_direct)
-    note = _rows_note(around.estimates) if statement.shows_costs else no_note
-    phases = "\n".join(filter(None, (phases_text(planned.plan, around.state), row_by_row_text(planned.plan))))
+    planned = plan_analyzed_query(query, context, may_be_direct=may_be_direct)
+    note = _rows_note(context.estimates) if statement.shows_costs else no_note
+    phases = "\n".join(filter(None, (phases_text(planned.plan, context.state), row_by_row_text(planned.plan))))
     text = logical_text(planned.plan, planned.optimized, note)
     if head is not None:
         text = "\n".join([head, *("  " + line if i else f"  └ {line}" for i, line in enumerate(text.split("\n")))])
@@ -341,23 +343,23 @@ def _explain(statement: AnalyzedExplain, around: Surroundings) -> Planned:
         lines = (("\n".join(part for part in (text, phases) if part),),)
         columns = _COLUMNS
     analyzed = planned.plan if statement.is_analyze else None
-    return Planned(ExplainPlan(lines=lines, analyze=analyzed), columns)
+    return PlannedStatement(ExplainPlan(lines=lines, analyze=analyzed), columns)
 
 
 _COLUMNS: Final = (OutputColumn(1, "QUERY PLAN", TEXT),)
 _VERBOSE_COLUMNS: Final = (OutputColumn(1, "STEP", TEXT), OutputColumn(2, "QUERY PLAN", TEXT))
 
 
-def _one_step(statement: AnalyzedExplain, kind: str, text: str) -> Planned:
+def _explain_without_query(statement: AnalyzedExplain, kind: str, text: str) -> PlannedStatement:
     """Return the one-line EXPLAIN result of a statement without a query, such as INSERT … VALUES or COPY FROM."""
     if statement.is_analyze:
         raise UnsupportedFeature(f"EXPLAIN ANALYZE is not supported for {kind}")
     if statement.is_verbose:
-        return Planned(ExplainPlan(lines=(("Final logical plan", text),)), _VERBOSE_COLUMNS)
-    return Planned(ExplainPlan(lines=((text,),)), _COLUMNS)
+        return PlannedStatement(ExplainPlan(lines=(("Final logical plan", text),)), _VERBOSE_COLUMNS)
+    return PlannedStatement(ExplainPlan(lines=((text,),)), _COLUMNS)
 
 
-def _explained(statement: AnalyzedStatement) -> tuple[str | None, AnalyzedQuery]:
+def _find_explained_query(statement: AnalyzedStatement) -> tuple[str | None, AnalyzedQuery]:
     """Return the EXPLAIN heading of a write (None for a query), and the query that provides its rows.
 
     Raises UnsupportedFeature for a statement that cannot be explained.
@@ -382,7 +384,7 @@ def _rows_note(estimates: Estimates) -> Note:
     """Return a function that formats an operator's estimated rows for EXPLAIN."""
 
     def note(relation: Relation) -> str:
-        rows = estimates.rows(relation) and likely_rows(relation, estimates)
+        rows = estimates.rows(relation) and estimate_cardinality(relation, estimates)
         return f" (rows={'unknown' if rows is None else format(rows, '.0f')})"
 
     return note

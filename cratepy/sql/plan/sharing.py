@@ -18,12 +18,12 @@ from cratepy.model.expressions import Column, SubqueryValue
 from cratepy.model.plan import Phase, QueryPlan
 from cratepy.model.relations import Aggregation, Item, OutputColumn, Relation, Scan, ScanColumn, children, with_children
 from cratepy.sql.plan.estimates import Estimates
-from cratepy.sql.plan.likely_rows import likely_rows
-from cratepy.sql.plan.volatility import gives_same_rows_again
+from cratepy.sql.plan.likely_rows import estimate_cardinality
+from cratepy.sql.plan.volatility import is_repeatable_relation
 from cratepy.sql.plan.walk import expressions_of, nodes, operators, outer_references
 
 
-def with_shared_groups(plan: QueryPlan, estimates: Estimates) -> QueryPlan:
+def mark_common_aggregations(plan: QueryPlan, estimates: Estimates) -> QueryPlan:
     """Return the plan and its subplans with ``shared`` set on the outermost aggregations that occur more than once."""
     found = [
         (operator, phase)
@@ -35,7 +35,7 @@ def with_shared_groups(plan: QueryPlan, estimates: Estimates) -> QueryPlan:
     if len(found) < 2:
         return plan
     digests = {
-        id(operator): _digest(operator, phase) for operator, phase in found if _may_be_shared(operator, estimates)
+        id(operator): _fingerprint(operator, phase) for operator, phase in found if _may_be_shared(operator, estimates)
     }
     counts = Counter(digests.values())
 
@@ -62,19 +62,19 @@ def _may_be_shared(groups: Aggregation, estimates: Estimates) -> bool:
         all(isinstance(operator, Scan) for operator in below if not children(operator))
         and not any(isinstance(part, SubqueryValue) for part in parts)
         and not outer_references(groups)
-        and gives_same_rows_again(groups)
-        and (likely_rows(groups, estimates) or 0) <= limits.EARLY_ROWS_MAX
+        and is_repeatable_relation(groups)
+        and (estimate_cardinality(groups, estimates) or 0) <= limits.EARLY_ROWS_MAX
     )
 
 
-def _digest(groups: Aggregation, phase: Phase) -> int:
+def _fingerprint(groups: Aggregation, phase: Phase) -> int:
     """Return a non-zero hash of an aggregation's tree and the shards that it reads, ignoring column ids and names."""
     tables = {operator.table_uuid for operator in operators(groups) if isinstance(operator, Scan)}
     shards = sorted(repr(source) for source in phase.shards if source.scanned_uuid in tables)
-    return xxhash.xxh3_64_intdigest(repr([*_words(groups, {}), shards]).encode()) >> 1 | 1
+    return xxhash.xxh3_64_intdigest(repr([*_canonical_tokens(groups, {}), shards]).encode()) >> 1 | 1
 
 
-def _words(value: Any, numbers: dict[int, int]) -> Iterator[object]:
+def _canonical_tokens(value: Any, numbers: dict[int, int]) -> Iterator[object]:
     """Flatten a plan value into tokens for hashing.
 
     Columns are numbered in order of appearance, in place of ids and names.
@@ -82,7 +82,7 @@ def _words(value: Any, numbers: dict[int, int]) -> Iterator[object]:
     if isinstance(value, tuple):
         yield len(value)
         for item in value:
-            yield from _words(item, numbers)
+            yield from _canonical_tokens(item, numbers)
     elif isinstance(value, msgspec.Struct):
         yield type(value).__name__
         is_column = isinstance(value, Column | Item | ScanColumn | OutputColumn)
@@ -90,6 +90,6 @@ def _words(value: Any, numbers: dict[int, int]) -> Iterator[object]:
             if is_column and field == "id":
                 yield numbers.setdefault(getattr(value, field), len(numbers))
             elif not (is_column and field == "name"):
-                yield from _words(getattr(value, field), numbers)
+                yield from _canonical_tokens(getattr(value, field), numbers)
     else:
         yield value

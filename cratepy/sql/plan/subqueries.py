@@ -50,8 +50,13 @@ from cratepy.model.relations import (
 )
 from cratepy.model.types import BIGINT, BOOLEAN, INTEGER, array_of
 from cratepy.records import dataclass
-from cratepy.sql.plan.decorrelation import as_plain, equality_with, pull, pull_for_existence
-from cratepy.sql.plan.volatility import VOLATILE_FUNCTIONS, calls_any, gives_same_rows_again
+from cratepy.sql.plan.decorrelation import (
+    localize_outer_columns,
+    pull_for_existence,
+    pull_up_predicates,
+    split_correlated_equality,
+)
+from cratepy.sql.plan.volatility import VOLATILE_FUNCTIONS, calls_any, is_repeatable_relation
 from cratepy.sql.plan.walk import (
     columns_of,
     conjunction,
@@ -59,7 +64,7 @@ from cratepy.sql.plan.walk import (
     operators,
     outer_references,
     output_ids,
-    passed_on,
+    pass_through,
     reference,
     substitute,
     with_output,
@@ -119,17 +124,19 @@ def _with_operand_column(apply: Apply, column_id: int) -> Relation:
     with.
     """
     assert apply.operand is not None
-    left = Project(apply.left, (*map(passed_on, output_columns(apply.left)), Item(column_id, "operand", apply.operand)))
+    left = Project(
+        apply.left, (*map(pass_through, output_columns(apply.left)), Item(column_id, "operand", apply.operand))
+    )
     compared = msgspec.structs.replace(apply, left=left, operand=Column(column_id, "operand", apply.operand.type))
     return with_output(compared, output_columns(apply))
 
 
 def is_self_contained(relation: Relation) -> bool:
     """Return True if the tree can run on its own: it refers to no outer column and to no enclosing recursive query."""
-    return not outer_references(relation) and not _free_recursion(relation)
+    return not outer_references(relation) and not _has_outer_recursion(relation)
 
 
-def _free_recursion(relation: Relation) -> bool:
+def _has_outer_recursion(relation: Relation) -> bool:
     """Return True if the tree refers to a recursive query that is defined outside it."""
     bound = {node.name for node in operators(relation) if isinstance(node, RecursiveQuery)}
     return any(isinstance(node, RecursiveReference) and node.name not in bound for node in operators(relation))
@@ -160,24 +167,24 @@ def _rewrite_filter(relation: Filter, subqueries: Subqueries) -> Relation:
         if predicate is None or joined is None:
             base = msgspec.structs.replace(apply, left=base)
             continue
-        joined = _filter_before_nearest(joined, subqueries)
+        joined = _filter_before_knn_match(joined, subqueries)
         # All remaining rows have this value. It is most likely never read.
         value = Item(apply.id, apply.name, TRUE if wants_true is not None else FALSE)
-        base = Project(joined, (*(passed_on(c) for c in output_columns(base)), value))
+        base = Project(joined, (*(pass_through(c) for c in output_columns(base)), value))
         answered.append(predicate)
     predicate = conjunction([p for p in asked if p not in answered])
     return base if predicate is None else Filter(base, predicate)
 
 
-def _filter_before_nearest(joined: Relation, subqueries: Subqueries) -> Relation:
-    """Turn a semi or anti join above a ``knn_match`` into a filter, which the scan applies before it picks k rows.
+def _filter_before_knn_match(joined: Relation, subqueries: Subqueries) -> Relation:
+    """Turn a semi or anti join above a ``analyze_knn_match`` into a filter, which the scan applies before it picks k rows.
 
     As a join it would drop some of the k rows afterwards. This needs a single equality with a subquery that can run first.
     """
     match joined:
         case Filter(child=Join() as join):
-            return with_children(joined, [_filter_before_nearest(join, subqueries)])
-        case Join(condition=Call("op_=", (one, other))) if _has_nearest(joined.left):
+            return with_children(joined, [_filter_before_knn_match(join, subqueries)])
+        case Join(condition=Call("op_=", (one, other))) if _has_knn_match(joined.left):
             operand, value = (one, other) if columns_of(one) <= output_ids(joined.left) else (other, one)
             values = Project(joined.right, (Item(subqueries.new_id(), "value", value),))
             is_separable = columns_of(operand) <= output_ids(joined.left) and columns_of(value) <= output_ids(
@@ -193,8 +200,8 @@ def _filter_before_nearest(joined: Relation, subqueries: Subqueries) -> Relation
             return joined
 
 
-def _has_nearest(relation: Relation) -> bool:
-    """Return True if a scan in the tree has a ``knn_match``."""
+def _has_knn_match(relation: Relation) -> bool:
+    """Return True if a scan in the tree has a ``analyze_knn_match``."""
     scans = (node for node in operators(relation) if isinstance(node, Scan))
     return any(match.kind == NEAREST for scan in scans for match in scan.matches)
 
@@ -220,7 +227,7 @@ def _as_join(apply: Apply, left: Relation, *, is_wanted: bool, subqueries: Subqu
 
 def _in_join(apply: Apply, left: Relation, subqueries: Subqueries) -> Relation | None:
     """Rewrite ``x IN (subquery)`` as a semi join. Return None if the subquery cannot be decorrelated."""
-    pulled = pull(apply.right, output_ids(left))
+    pulled = pull_up_predicates(apply.right, output_ids(left))
     if pulled is None:
         return None
     right = rewrite_subqueries(pulled.relation, subqueries)
@@ -229,23 +236,23 @@ def _in_join(apply: Apply, left: Relation, subqueries: Subqueries) -> Relation |
 
 def _not_in_join(apply: Apply, left: Relation, subqueries: Subqueries) -> Relation | None:
     """Rewrite ``x NOT IN (subquery)`` as a NULL-aware anti join. Return None if it cannot be decorrelated."""
-    pulled = pull(apply.right, output_ids(left))
+    pulled = pull_up_predicates(apply.right, output_ids(left))
     if pulled is None:
         return None
     right = rewrite_subqueries(pulled.relation, subqueries)
     equality = _equality(apply)
     operand, value = equality.arguments
-    if pulled.predicates or not is_self_contained(right) or not gives_same_rows_again(right):
+    if pulled.predicates or not is_self_contained(right) or not is_repeatable_relation(right):
         # The row is dropped if the comparison is true or unknown.
         unknown = Call("op_or", (_is_null(operand), _is_null(value)), BOOLEAN)
         either = Call("op_or", (equality, unknown), BOOLEAN)
         return Join("anti", left, right, conjunction([*pulled.predicates, either]))
-    slot = subqueries.add("scalar", _emptiness(right, value, subqueries.new_id))
+    slot = subqueries.add("scalar", _summarize_for_not_in(right, value, subqueries.new_id))
     state = SubqueryValue(slot, INTEGER)
     is_empty = Call("op_=", (state, Literal(0, INTEGER)), BOOLEAN)
     has_no_null = Call("op_=", (state, Literal(1, INTEGER)), BOOLEAN)
-    can_tell = Call("op_and", (has_no_null, Call("op_not", (_is_null(operand),), BOOLEAN)), BOOLEAN)
-    return Filter(Join("anti", left, right, equality), Call("op_or", (is_empty, can_tell), BOOLEAN))
+    is_decidable = Call("op_and", (has_no_null, Call("op_not", (_is_null(operand),), BOOLEAN)), BOOLEAN)
+    return Filter(Join("anti", left, right, equality), Call("op_or", (is_empty, is_decidable), BOOLEAN))
 
 
 def _equality(apply: Apply) -> Call:
@@ -258,7 +265,7 @@ def _is_null(expression: Expression) -> Call:
     return Call("op_isnull", (expression,), BOOLEAN)
 
 
-def _emptiness(right: Relation, value: Expression, new_id: Callable[[], int]) -> Relation:
+def _summarize_for_not_in(right: Relation, value: Expression, new_id: Callable[[], int]) -> Relation:
     """Return a one-row query that summarizes a subquery: 0 if it is empty, 1 if ``value`` is never NULL, and 2
     otherwise.
     """
@@ -285,15 +292,15 @@ def _rewrite_value(apply: Relation, subqueries: Subqueries) -> Relation:
     """Replace an Apply with a precomputed value if it is uncorrelated, or with a left join if it is an aggregate."""
     assert isinstance(apply, Apply)
     if is_self_contained(apply.right):
-        value = _value_first(apply, subqueries)
+        value = _precompute_value(apply, subqueries)
         if value is not None:
-            return _with_value(apply, _with_term(apply.left, apply.id, value), value)
+            return _with_value(apply, _substitute_match_term(apply.left, apply.id, value), value)
     elif apply.kind == "scalar":
-        return _aggregate_join(apply, subqueries.new_id) or apply
+        return _decorrelate_aggregate(apply, subqueries.new_id) or apply
     return apply
 
 
-def _with_term(left: Relation, apply_id: int, value: Expression) -> Relation:
+def _substitute_match_term(left: Relation, apply_id: int, value: Expression) -> Relation:
     """Substitute a subquery's precomputed value into each MATCH below the Apply that uses it as the search term."""
 
     def change(operator: Relation) -> Relation:
@@ -307,10 +314,10 @@ def _with_term(left: Relation, apply_id: int, value: Expression) -> Relation:
 
 def _with_value(apply: Apply, left: Relation, value: Expression) -> Relation:
     """Return a projection of ``left`` with the Apply's output columns, using ``value`` for the subquery's column."""
-    return Project(left, (*(passed_on(c) for c in output_columns(apply.left)), Item(apply.id, apply.name, value)))
+    return Project(left, (*(pass_through(c) for c in output_columns(apply.left)), Item(apply.id, apply.name, value)))
 
 
-def _value_first(apply: Apply, subqueries: Subqueries) -> Expression | None:
+def _precompute_value(apply: Apply, subqueries: Subqueries) -> Expression | None:
     """Register an uncorrelated subquery to run first, and return the expression for its value, or None."""
     if apply.kind == "exists":
         row = Project(Limit(apply.right, Literal(1, BIGINT)), (Item(subqueries.new_id(), "exists", TRUE),))
@@ -327,7 +334,7 @@ def _value_first(apply: Apply, subqueries: Subqueries) -> Expression | None:
     return Call(apply.operator.replace("op_", f"op_{apply.kind}_"), (apply.operand, values), BOOLEAN)
 
 
-def _aggregate_join(apply: Apply, new_id: Callable[[], int]) -> Relation | None:
+def _decorrelate_aggregate(apply: Apply, new_id: Callable[[], int]) -> Relation | None:
     """Rewrite a correlated aggregate subquery as a left join with a grouped aggregation, or return None.
 
     ``(SELECT max(y) FROM r WHERE r.k = l.k)`` is joined as ``SELECT k, max(y) FROM r GROUP BY k``.
@@ -341,14 +348,14 @@ def _aggregate_join(apply: Apply, new_id: Callable[[], int]) -> Relation | None:
     if items is None and len(right.aggregates) != 1:
         return None
     outer = output_ids(apply.left)
-    pulled = pull(right.child, outer)
+    pulled = pull_up_predicates(right.child, outer)
     if (
         pulled is None
         or any(columns_of(i.expression) & outer for i in right.aggregates)
         or outer_references(right) - outer
     ):
         return None
-    pairs = [equality_with(predicate, outer) for predicate in pulled.predicates]
+    pairs = [split_correlated_equality(predicate, outer) for predicate in pulled.predicates]
     empty: dict[int, Expression] = {}
     for item in right.aggregates:
         assert isinstance(item.expression, Aggregate)
@@ -369,4 +376,4 @@ def _aggregate_join(apply: Apply, new_id: Callable[[], int]) -> Relation | None:
     grouped = Aggregation(pulled.relation, tuple(keys), right.aggregates)
     value = items[0].expression if items is not None else reference(output_columns(right)[0])
     joined = Join("left", apply.left, grouped, conjunction(conditions))
-    return _with_value(apply, joined, substitute(as_plain(value, outer), empty))
+    return _with_value(apply, joined, substitute(localize_outer_columns(value, outer), empty))

@@ -17,7 +17,6 @@ from cratepy.model.expressions import (
     Cast,
     Column,
     Expression,
-    Frame,
     FrameBound,
     InList,
     Literal,
@@ -26,6 +25,7 @@ from cratepy.model.expressions import (
     SortKey,
     SubqueryValue,
     Window,
+    WindowFrame,
 )
 from cratepy.model.names import quote_identifier
 from cratepy.model.relations import Item
@@ -165,7 +165,7 @@ def _window_text(window: Window) -> str:
     return f"{window.function}({inner}){condition}{nulls} OVER ({' '.join(parts)})"
 
 
-def _frame_text(frame: Frame) -> str:
+def _frame_text(frame: WindowFrame) -> str:
     return f"{frame.unit.upper()} BETWEEN {_bound_text(frame.start)} AND {_bound_text(frame.end)}"
 
 

@@ -31,13 +31,13 @@ def with_unique_columns(relation: Relation) -> Relation:
 
     def change(operator: Relation) -> Relation:
         if isinstance(operator, SetOperation | RecursiveQuery):
-            return with_children(operator, [_renamed(child, ids) for child in children(operator)])
+            return with_children(operator, [_renumber_duplicates(child, ids) for child in children(operator)])
         return operator
 
-    return _renamed(map_relations(relation, change), ids)
+    return _renumber_duplicates(map_relations(relation, change), ids)
 
 
-def _renamed(relation: Relation, ids: count[int]) -> Relation:
+def _renumber_duplicates(relation: Relation, ids: count[int]) -> Relation:
     """If the relation's output repeats a column id, add a projection that gives each repetition a new id."""
     columns = output_columns(relation)
     if len({column.id for column in columns}) == len(columns):

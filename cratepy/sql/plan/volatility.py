@@ -65,7 +65,7 @@ def _is_order_sensitive(node: Expression) -> bool:
     return node.function not in _ORDER_INSENSITIVE_AGGREGATES
 
 
-def gives_same_rows_again(relation: Relation) -> bool:
+def is_repeatable_relation(relation: Relation) -> bool:
     """Return True if evaluating the tree twice in one statement is certain to give the same rows.
 
     Any limit makes this False: it picks rows in order of arrival unless its input is totally ordered, which is not

@@ -74,19 +74,19 @@ def _are_same(old: Iterable[object], new: Iterable[object]) -> bool:
     return all(map(is_, old, new))
 
 
-def parts(expression: Expression) -> tuple[Expression, ...]:
+def child_expressions(expression: Expression) -> tuple[Expression, ...]:
     """Return the direct children of an expression in written order, and charge them to the compile budget.
 
     The items of an IN list of literals are omitted: no rule changes them, and there may be thousands.
     """
     if type(expression) in _LEAVES:
         return ()
-    found = expression.arguments if type(expression) is Call else _parts(expression)
+    found = expression.arguments if type(expression) is Call else _list_children(expression)
     spend(len(found))
     return found
 
 
-def _parts(expression: Expression) -> tuple[Expression, ...]:
+def _list_children(expression: Expression) -> tuple[Expression, ...]:
     """Return the direct children of any kind of expression, without charging the compile budget."""
     match expression:
         case Literal() | Column() | OuterColumn() | Parameter() | SubqueryValue():
@@ -108,21 +108,21 @@ def _parts(expression: Expression) -> tuple[Expression, ...]:
         case Window():
             condition = () if expression.filter is None else (expression.filter,)
             order = tuple(key.expression for key in expression.order_by)
-            return (*expression.arguments, *condition, *expression.partition_by, *order, *_frame_parts(expression))
+            return (*expression.arguments, *condition, *expression.partition_by, *order, *_frame_offsets(expression))
         case _:
             assert_never(expression)
 
 
-def _frame_parts(window: Window) -> tuple[Expression, ...]:
+def _frame_offsets(window: Window) -> tuple[Expression, ...]:
     """Return the offset expressions of a window's frame bounds."""
     if window.frame is None:
         return ()
     return tuple(b.offset for b in (window.frame.start, window.frame.end) if b.offset is not None)
 
 
-def map_parts(expression: Expression, change: ExpressionMap) -> Expression:
+def map_child_expressions(expression: Expression, change: ExpressionMap) -> Expression:
     """Apply ``change`` to each direct child of an expression. Return the same object if no child changes."""
-    before = parts(expression)
+    before = child_expressions(expression)
     if not before:
         return expression
     after = tuple([change(part) for part in before])
@@ -176,24 +176,24 @@ def _rebuild_window(window: Window, after: list[Expression]) -> Window:
 
 def transform(expression: Expression, change: ExpressionMap) -> Expression:
     """Rewrite an expression bottom-up by applying ``change`` to every node."""
-    return change(map_parts(expression, lambda part: transform(part, change)))
+    return change(map_child_expressions(expression, lambda part: transform(part, change)))
 
 
 def nodes(expression: Expression) -> Iterator[Expression]:
     """Yield the expression and all expressions nested in it, in pre-order."""
-    waiting = [expression]
-    while waiting:
-        node = waiting.pop()
+    stack = [expression]
+    while stack:
+        node = stack.pop()
         yield node
         if type(node) not in _LEAVES:
-            waiting.extend(reversed(parts(node)))
+            stack.extend(reversed(child_expressions(node)))
 
 
 def count_nodes(expression: Expression, *, up_to: int) -> int:
     """Count the nodes of the expression, the literals of IN lists included, but stop once there are ``up_to``."""
     count = 0
     for node in nodes(expression):
-        count += 1 + (len(node.items) if isinstance(node, InList) and len(parts(node)) == 1 else 0)
+        count += 1 + (len(node.items) if isinstance(node, InList) and len(child_expressions(node)) == 1 else 0)
         if count >= up_to:
             break
     return count
@@ -203,7 +203,7 @@ def depth_of(expression: Expression) -> int:
     """Return the number of levels of the expression. A column has one."""
     level, depth = [expression], 0
     while level:
-        level, depth = [part for node in level for part in parts(node)], depth + 1
+        level, depth = [part for node in level for part in child_expressions(node)], depth + 1
     return depth
 
 
@@ -242,7 +242,7 @@ def conjunction(predicates: Sequence[Expression]) -> Expression | None:
         # Literals may hold lists, so expressions are unhashable and each is compared with all the others.
         if len(predicates) > _COMPARED_MAX or predicate not in different:
             different.append(predicate)
-    return _chain("op_and", different) if different else None
+    return _build_chain("op_and", different) if different else None
 
 
 #: Longer chains of AND and OR are kept as balanced trees, so that walking them needs few frames of Python's stack.
@@ -250,24 +250,24 @@ _CHAIN_MAX: Final = 16
 _COMPARED_MAX: Final = 200
 
 
-def _chain(function: str, terms: Sequence[Expression]) -> Expression:
+def _build_chain(function: str, terms: Sequence[Expression]) -> Expression:
     """Join terms with a binary boolean operator: left-deep if they are few, and as a balanced tree otherwise."""
     if len(terms) > _CHAIN_MAX:
         middle = len(terms) // 2
-        return Call(function, (_chain(function, terms[:middle]), _chain(function, terms[middle:])), BOOLEAN)
+        return Call(function, (_build_chain(function, terms[:middle]), _build_chain(function, terms[middle:])), BOOLEAN)
     result = terms[0]
     for term in terms[1:]:
         result = Call(function, (result, term), BOOLEAN)
     return result
 
 
-def with_short_chains(expression: Expression) -> Expression:
+def balance_chains(expression: Expression) -> Expression:
     """Rebalance the long AND and OR chains in an expression. Return the same object if there are none."""
     if isinstance(expression, Call) and expression.function in ("op_and", "op_or"):
         terms = operands(expression, expression.function)
         if len(terms) > _CHAIN_MAX:
-            return _chain(expression.function, [with_short_chains(term) for term in terms])
-    return map_parts(expression, with_short_chains)
+            return _build_chain(expression.function, [balance_chains(term) for term in terms])
+    return map_child_expressions(expression, balance_chains)
 
 
 def is_false(predicate: Expression) -> bool:
@@ -286,12 +286,12 @@ def map_relations(relation: Relation, change: Callable[[Relation], Relation]) ->
 
 def operators(relation: Relation) -> Iterator[Relation]:
     """Yield the operator and all operators below it, depth first and from left to right."""
-    waiting = [relation]
-    while waiting:
+    stack = [relation]
+    while stack:
         spend(1)
-        operator = waiting.pop()
+        operator = stack.pop()
         yield operator
-        waiting.extend(reversed(children(operator)))
+        stack.extend(reversed(children(operator)))
 
 
 def map_expressions(relation: Relation, change: ExpressionMap) -> Relation:
@@ -302,39 +302,49 @@ def map_expressions(relation: Relation, change: ExpressionMap) -> Relation:
         case Scan():
             return _map_scan(relation, change)
         case KeyRead():
-            keys = tuple(_each(key, change) for key in relation.keys)
-            return _changed(
+            keys = tuple(_map_each(key, change) for key in relation.keys)
+            return _replace_if_changed(
                 relation,
                 keys=relation.keys if _are_same(keys, relation.keys) else keys,
                 key_list=None if relation.key_list is None else change(relation.key_list),
                 filter=None if relation.filter is None else change(relation.filter),
             )
         case SystemScan():
-            return relation if relation.filter is None else _changed(relation, filter=change(relation.filter))
+            return (
+                relation if relation.filter is None else _replace_if_changed(relation, filter=change(relation.filter))
+            )
         case TableFunction():
-            return _changed(relation, arguments=_each(relation.arguments, change))
+            return _replace_if_changed(relation, arguments=_map_each(relation.arguments, change))
         case Values():
-            rows = tuple(_each(row, change) for row in relation.rows)
+            rows = tuple(_map_each(row, change) for row in relation.rows)
             same = _are_same(rows, relation.rows)
             return relation if same else msgspec.structs.replace(relation, rows=rows)
         case Filter():
-            return _changed(relation, predicate=change(relation.predicate))
+            return _replace_if_changed(relation, predicate=change(relation.predicate))
         case Project() | ProjectSet() | WindowCalculation():
-            return _changed(relation, items=map_items(relation.items, change))
+            return _replace_if_changed(relation, items=map_items(relation.items, change))
         case Aggregation():
-            return _changed(
+            return _replace_if_changed(
                 relation, keys=map_items(relation.keys, change), aggregates=map_items(relation.aggregates, change)
             )
         case Join():
-            return relation if relation.condition is None else _changed(relation, condition=change(relation.condition))
+            return (
+                relation
+                if relation.condition is None
+                else _replace_if_changed(relation, condition=change(relation.condition))
+            )
         case Apply():
-            return relation if relation.operand is None else _changed(relation, operand=change(relation.operand))
+            return (
+                relation
+                if relation.operand is None
+                else _replace_if_changed(relation, operand=change(relation.operand))
+            )
         case Sort():
-            return _changed(relation, keys=map_keys(relation.keys, change))
+            return _replace_if_changed(relation, keys=map_keys(relation.keys, change))
         case Limit():
             count = None if relation.count is None else change(relation.count)
             offset = None if relation.offset is None else change(relation.offset)
-            return _changed(relation, count=count, offset=offset)
+            return _replace_if_changed(relation, count=count, offset=offset)
         case _:
             assert_never(relation)
 
@@ -355,7 +365,7 @@ def _map_scan(scan: Scan, change: ExpressionMap) -> Relation:
     if best is not None:
         count = change(best.count)
         best = best if count is best.count else msgspec.structs.replace(best, count=count)
-    return _changed(
+    return _replace_if_changed(
         scan,
         filter=None if scan.filter is None else change(scan.filter),
         matches=scan.matches if same else tuple(matches),
@@ -363,14 +373,14 @@ def _map_scan(scan: Scan, change: ExpressionMap) -> Relation:
     )
 
 
-def _changed(relation: Relation, **values: object) -> Relation:
+def _replace_if_changed(relation: Relation, **values: object) -> Relation:
     """Return the operator with these fields replaced, or the same object if they already have these values."""
     if all(getattr(relation, name) is value for name, value in values.items()):
         return relation
     return msgspec.structs.replace(relation, **values)
 
 
-def _each(expressions: tuple[Expression, ...], change: ExpressionMap) -> tuple[Expression, ...]:
+def _map_each(expressions: tuple[Expression, ...], change: ExpressionMap) -> tuple[Expression, ...]:
     """Apply ``change`` to each expression. Return the same tuple if none changes."""
     spend(len(expressions))
     new = tuple(change(expression) for expression in expressions)
@@ -380,11 +390,11 @@ def _each(expressions: tuple[Expression, ...], change: ExpressionMap) -> tuple[E
 def map_items(items: tuple[Item, ...], change: ExpressionMap) -> tuple[Item, ...]:
     """Apply ``change`` to the expression of each item. Return the same tuple if none changes."""
     spend(len(items))
-    new = tuple(_item(item, change) for item in items)
+    new = tuple(_map_item(item, change) for item in items)
     return items if _are_same(items, new) else new
 
 
-def _item(item: Item, change: ExpressionMap) -> Item:
+def _map_item(item: Item, change: ExpressionMap) -> Item:
     expression = change(item.expression)
     return item if expression is item.expression else Item(item.id, item.name, expression)
 
@@ -421,12 +431,12 @@ def reference(column: OutputColumn) -> Column:
     return Column(column.id, column.name, column.type)
 
 
-def passed_on(column: OutputColumn) -> Item:
+def pass_through(column: OutputColumn) -> Item:
     """Return the projection item that passes an output column through unchanged."""
     return Item(column.id, column.name, reference(column))
 
 
-def is_passed_on(item: Item) -> bool:
+def is_pass_through(item: Item) -> bool:
     """Return True if the item passes an input column through under the same id."""
     return isinstance(item.expression, Column) and item.expression.id == item.id
 
@@ -438,7 +448,7 @@ def with_output(relation: Relation, columns: Sequence[OutputColumn]) -> Relation
     """
     if output_columns(relation) == tuple(columns):
         return relation
-    return Project(relation, tuple(passed_on(column) for column in columns))
+    return Project(relation, tuple(pass_through(column) for column in columns))
 
 
 def outer_references(relation: Relation) -> frozenset[int]:

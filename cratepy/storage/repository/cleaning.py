@@ -68,7 +68,7 @@ class Claim:
                 f"this node was too slow to say that it uses the repository (every {limits.REPOSITORY_CLAIM_RENEWED_S:g} s)"
             )
 
-    def others(self, kind: ClaimKind) -> list[str]:
+    def other_claims(self, kind: ClaimKind) -> list[str]:
         """Return the names of the other unexpired claims of this kind.
 
         Renews this claim first, as its timestamp is the reference.
@@ -91,37 +91,37 @@ class Claim:
 
 
 @dataclass(frozen=True, slots=True)
-class Cleaned:
+class CleanupResult:
     """The result of a cleanup: the number and size of the removed objects, or the reason why it was skipped."""
 
     objects: int
     bytes: int
-    hindrance: str = ""
+    skip_reason: str = ""
 
 
-def clean(library: SnapshotLibrary, *, id: str, clock: Clock) -> Cleaned:
+def clean(library: SnapshotLibrary, *, id: str, clock: Clock) -> CleanupResult:
     """Remove every object that no snapshot needs.
 
     Does nothing if a snapshot is in progress. Raises RepositoryFailed.
     """
     claim = Claim(library.store, "cleaning", id=id, clock=clock)
     try:
-        if at_work := claim.others("snapshot"):
-            return Cleaned(0, 0, f"a snapshot is being made ({at_work[0]})")
+        if at_work := claim.other_claims("snapshot"):
+            return CleanupResult(0, 0, f"a snapshot is being made ({at_work[0]})")
         try:
             return _remove_unneeded(library, claim)
         except ObjectDamaged as error:
-            return Cleaned(0, 0, f"{error.message}, so the files that it needs are unknown. Drop that snapshot")
+            return CleanupResult(0, 0, f"{error.message}, so the files that it needs are unknown. Drop that snapshot")
     finally:
         claim.release()
 
 
-def _remove_unneeded(library: SnapshotLibrary, claim: Claim) -> Cleaned:
-    needed = _needed(library, claim)
+def _remove_unneeded(library: SnapshotLibrary, claim: Claim) -> CleanupResult:
+    needed = _referenced_objects(library, claim)
     store = library.store
     # Dropping a snapshot removes its head. Here, remove only the unfinished heads that a crash left.
     unfinished = (found for found in store.names(HEADS) if ".tmp-" in found.name)
-    others = itertools.chain(store.names(DATA), store.names(CONTENTS), _claims_that_are_over(store))
+    others = itertools.chain(store.names(DATA), store.names(CONTENTS), _expired_claims(store))
     unneeded = itertools.chain(unfinished, (found for found in others if found.name not in needed))
     objects = size = 0
     while batch := list(itertools.islice(unneeded, limits.REPOSITORY_DELETED_AT_ONCE)):
@@ -131,10 +131,10 @@ def _remove_unneeded(library: SnapshotLibrary, claim: Claim) -> Cleaned:
         store.delete([found.name for found in batch])
         objects += len(batch)
         size += sum(found.size for found in batch)
-    return Cleaned(objects, size)
+    return CleanupResult(objects, size)
 
 
-def _needed(library: SnapshotLibrary, claim: Claim) -> set[str]:
+def _referenced_objects(library: SnapshotLibrary, claim: Claim) -> set[str]:
     """Return the names of all objects that existing snapshots refer to. Raises ObjectDamaged."""
     needed = set[str]()
     for key in library.head_keys():
@@ -150,7 +150,7 @@ def _needed(library: SnapshotLibrary, claim: Claim) -> set[str]:
     return needed
 
 
-def _claims_that_are_over(store: ObjectStore) -> Iterator[StoredObject]:
+def _expired_claims(store: ObjectStore) -> Iterator[StoredObject]:
     """Return the claims that are older than the newest claim by more than twice the claim lifetime."""
     found = list(store.names(CLAIMS))
     newest = max((one.modified_s for one in found), default=0.0)

@@ -52,7 +52,7 @@ class DirectoryStore:
             self._files.rename(unfinished, target)
             self._files.sync_directory(target.parent)
         except OSError as error:
-            raise _failed(target, error) from error
+            raise _repository_error(target, error) from error
 
     def get(self, name: str, *, bytes_max: int) -> bytes:
         path = self._path / name
@@ -63,7 +63,7 @@ class DirectoryStore:
         except FileNotFoundError:
             raise ObjectMissing(str(path)) from None
         except OSError as error:
-            raise _failed(path, error) from error
+            raise _repository_error(path, error) from error
 
     def pieces(self, name: str, size: int) -> Iterator[bytes]:
         path = self._path / name
@@ -72,12 +72,12 @@ class DirectoryStore:
         except FileNotFoundError:
             raise ObjectMissing(str(path)) from None
         except OSError as error:
-            raise _failed(path, error) from error
+            raise _repository_error(path, error) from error
 
     def names(self, folder: str) -> Iterator[StoredObject]:
         def fail(error: OSError) -> None:
             if not isinstance(error, FileNotFoundError):
-                raise _failed(self._path / folder, error) from error
+                raise _repository_error(self._path / folder, error) from error
 
         for directory, _, names in os.walk(self._path / folder, onerror=fail):
             for name in names:
@@ -87,7 +87,7 @@ class DirectoryStore:
                 except FileNotFoundError:
                     continue  # The file was removed concurrently.
                 except OSError as error:
-                    raise _failed(path, error) from error
+                    raise _repository_error(path, error) from error
                 yield StoredObject(path.relative_to(self._path).as_posix(), found.st_size, found.st_mtime)
 
     def delete(self, names: Sequence[str]) -> None:
@@ -98,7 +98,7 @@ class DirectoryStore:
             except FileNotFoundError:
                 continue
             except OSError as error:
-                raise _failed(self._path / name, error) from error
+                raise _repository_error(self._path / name, error) from error
         for folder in folders:
             self._remove_empty(folder)
 
@@ -115,5 +115,5 @@ class DirectoryStore:
             folder = folder.parent
 
 
-def _failed(path: Path, error: OSError) -> RepositoryFailed:
+def _repository_error(path: Path, error: OSError) -> RepositoryFailed:
     return RepositoryFailed(f"{path}: {error.strerror or error}")

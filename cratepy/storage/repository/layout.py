@@ -28,7 +28,7 @@ from cratepy.model.schema import SettingValue, TableDefinition, ViewDefinition
 from cratepy.model.search import AnalyzerDefinition
 from cratepy.storage.manifest import FileEntry, Manifest
 from cratepy.storage.repository.objects import ObjectDamaged, ObjectMissing, ObjectStore
-from cratepy.storage.repository.sealed import seal, unseal
+from cratepy.storage.repository.sealed import decode_envelope, encode_envelope
 from cratepy.storage.segment import segment_name
 
 HEADS: Final = "snapshots"
@@ -107,7 +107,7 @@ def head_key(name: str, snapshot_id: str) -> str:
     return f"{HEADS}/{object_name(name)}.{snapshot_id}"
 
 
-def name_of(key: str) -> str:
+def snapshot_name_of(key: str) -> str:
     """Return the snapshot name encoded in the key of its head."""
     written = key.removeprefix(f"{HEADS}/").rpartition(".")[0]
     pieces = _ESCAPED.split(written)
@@ -118,13 +118,13 @@ def name_of(key: str) -> str:
 class SnapshotLibrary:
     """Reads and writes the snapshots of a repository. Use it on worker threads. Methods raise RepositoryFailed."""
 
-    def __init__(self, store: ObjectStore, *, is_indexed: bool = False, is_packed: bool = True) -> None:
+    def __init__(self, store: ObjectStore, *, is_indexed: bool = False, is_compressed: bool = True) -> None:
         """Wrap an object store. ``is_indexed`` means that it cannot list objects, so its ``index`` object is used
         instead.
         """
         self.store = store
         self._is_indexed = is_indexed
-        self._is_packed = is_packed
+        self._is_compressed = is_compressed
 
     def head_keys(self) -> list[str]:
         """Return the keys of all snapshot heads, sorted."""
@@ -134,7 +134,7 @@ class SnapshotLibrary:
             data = self.store.get(INDEX, bytes_max=limits.SNAPSHOT_HEAD_BYTES_MAX)
         except ObjectMissing:
             return []
-        return list(unseal(_INDEX, data, _names, name=INDEX, bytes_max=limits.SNAPSHOT_HEAD_BYTES_MAX))
+        return list(decode_envelope(_INDEX, data, _names, name=INDEX, bytes_max=limits.SNAPSHOT_HEAD_BYTES_MAX))
 
     def head_keys_named(self, name: str) -> list[str]:
         """Return the head keys of the snapshots with this name.
@@ -147,7 +147,7 @@ class SnapshotLibrary:
     def head(self, key: str) -> SnapshotHead:
         """Read the snapshot head with this key. Raises ObjectMissing and ObjectDamaged."""
         data = self.store.get(key, bytes_max=limits.SNAPSHOT_HEAD_BYTES_MAX)
-        return unseal(_HEAD, data, _heads, name=key, bytes_max=limits.SNAPSHOT_HEAD_BYTES_MAX)
+        return decode_envelope(_HEAD, data, _heads, name=key, bytes_max=limits.SNAPSHOT_HEAD_BYTES_MAX)
 
     def heads(self) -> Iterator[tuple[str, SnapshotHead | CrateError]]:
         """Yield (key, head) for every snapshot, with the error in place of the head if it is corrupt."""
@@ -166,7 +166,7 @@ class SnapshotLibrary:
             data = self.store.get(name, bytes_max=head.contents_bytes)
         except ObjectMissing:
             raise ObjectDamaged(f"{name}, which belongs to snapshot [{head.name}], is missing") from None
-        return unseal(_CONTENTS, data, _contents, name=name, bytes_max=limits.SNAPSHOT_CONTENTS_BYTES_MAX)
+        return decode_envelope(_CONTENTS, data, _contents, name=name, bytes_max=limits.SNAPSHOT_CONTENTS_BYTES_MAX)
 
     def write(
         self,
@@ -183,13 +183,13 @@ class SnapshotLibrary:
         ``describe`` builds the head from the name and size of the contents object. ``check`` raises if a cleanup may
         have removed the files, in which case no snapshot is created.
         """
-        data = seal(_CONTENTS, contents, is_packed=self._is_packed)
+        data = encode_envelope(_CONTENTS, contents, is_compressed=self._is_compressed)
         name = f"{CONTENTS}/{snapshot_id}-{attempt}"
         self.store.put(name, [data], len(data))
         head = describe(name, len(data))
         check()
         key = head_key(head.name, head.id)
-        data = seal(_HEAD, head, is_packed=False)
+        data = encode_envelope(_HEAD, head, is_compressed=False)
         self.store.put(key, [data], len(data))
         try:
             check()
@@ -202,7 +202,7 @@ class SnapshotLibrary:
 
         Call it after every change, for readers that access the repository through a web server.
         """
-        data = seal(_INDEX, self.head_keys(), is_packed=False)
+        data = encode_envelope(_INDEX, self.head_keys(), is_compressed=False)
         self.store.put(INDEX, [data], len(data))
 
 

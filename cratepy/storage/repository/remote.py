@@ -44,9 +44,9 @@ class RemoteStore:
         storage_class = settings.get("storage_class")
         self._attributes: dict[Any, str] = {} if storage_class is None else {_STORAGE_CLASS: str(storage_class).upper()}
         try:
-            self._library = _library(repository, proxy_url)
+            self._library = _create_store(repository, proxy_url)
         except Exception as error:  # the library's errors for bad settings have no common base class
-            raise self._failed(error) from None
+            raise self._repository_error(error) from None
 
     def put(self, name: str, pieces: Iterable[bytes], size: int) -> None:
         import obstore
@@ -75,7 +75,7 @@ class RemoteStore:
         except Exception as error:
             if raised:
                 raise raised[0] from None
-            raise self._failed(error) from None
+            raise self._repository_error(error) from None
 
     def get(self, name: str, *, bytes_max: int) -> bytes:
         import obstore
@@ -88,7 +88,7 @@ class RemoteStore:
         except FileNotFoundError:
             raise ObjectMissing(name) from None
         except Exception as error:
-            raise self._failed(error) from None
+            raise self._repository_error(error) from None
         raise RepositoryFailed(f"[{self._name}] {name} is longer than {bytes_max} bytes")
 
     def pieces(self, name: str, size: int) -> Iterator[bytes]:
@@ -101,7 +101,7 @@ class RemoteStore:
             except FileNotFoundError:
                 raise ObjectMissing(name) from None
             except Exception as error:
-                raise self._failed(error) from None
+                raise self._repository_error(error) from None
             yield piece
 
     def names(self, folder: str) -> Iterator[StoredObject]:
@@ -112,7 +112,7 @@ class RemoteStore:
         except FileNotFoundError:
             return  # some servers report an empty bucket this way
         except Exception as error:
-            raise self._failed(error) from None
+            raise self._repository_error(error) from None
 
     def delete(self, names: Sequence[str]) -> None:
         import obstore
@@ -123,9 +123,9 @@ class RemoteStore:
             for name in names if len(names) > 1 else ():
                 self.delete([name])
         except Exception as error:
-            raise self._failed(error) from None
+            raise self._repository_error(error) from None
 
-    def _failed(self, error: Exception) -> RepositoryFailed:
+    def _repository_error(self, error: Exception) -> RepositoryFailed:
         """Convert a library error to RepositoryFailed, masking the repository's secrets."""
         text = self._proxy_failure() or str(error).partition("\n\nDebug source:")[0]
         for secret in self._secrets:
@@ -134,7 +134,7 @@ class RemoteStore:
         return RepositoryFailed(f"[{self._name}] {text[: limits.REPOSITORY_ERROR_CHARACTERS]}")
 
 
-def _library(repository: Repository, proxy_url: str) -> Library:
+def _create_store(repository: Repository, proxy_url: str) -> Library:
     """Create the obstore store for a repository, with all requests going through the proxy."""
     hide_cloud_variables()
     settings = repository.settings
@@ -150,11 +150,11 @@ def _library(repository: Repository, proxy_url: str) -> Library:
     }
     match repository.type:
         case "s3":
-            return _s3(repository, prefix, options)
+            return _create_s3_store(repository, prefix, options)
         case "azure":
-            return _azure(repository, prefix, options)
+            return _create_azure_store(repository, prefix, options)
         case "gcs":
-            return _gcs(repository, prefix, options)
+            return _create_gcs_store(repository, prefix, options)
         case _:
             from obstore.store import HTTPStore
 
@@ -176,7 +176,7 @@ def _client_options(repository: Repository, proxy_url: str) -> dict[str, Any]:
     return options
 
 
-def _s3(repository: Repository, prefix: str | None, options: dict[str, Any]) -> Library:
+def _create_s3_store(repository: Repository, prefix: str | None, options: dict[str, Any]) -> Library:
     from obstore.store import S3Store
 
     settings = repository.settings
@@ -195,7 +195,7 @@ def _s3(repository: Repository, prefix: str | None, options: dict[str, Any]) -> 
     return S3Store(str(settings["bucket"]), prefix=prefix, config=config, **options)  # type: ignore[arg-type]
 
 
-def _azure(repository: Repository, prefix: str | None, options: dict[str, Any]) -> Library:
+def _create_azure_store(repository: Repository, prefix: str | None, options: dict[str, Any]) -> Library:
     from obstore.store import AzureStore
 
     settings = repository.settings
@@ -212,7 +212,7 @@ def _azure(repository: Repository, prefix: str | None, options: dict[str, Any]) 
     return AzureStore(container, prefix=prefix, config=config, **options)  # type: ignore[arg-type]
 
 
-def _gcs(repository: Repository, prefix: str | None, options: dict[str, Any]) -> Library:
+def _create_gcs_store(repository: Repository, prefix: str | None, options: dict[str, Any]) -> Library:
     from obstore.store import GCSStore
 
     settings = repository.settings

@@ -25,15 +25,15 @@ _HEADER: Final = struct.Struct("<8sIIQ")
 _CHECKSUM: Final = struct.Struct("<I")
 
 
-def seal(magic: bytes, content: Any, *, is_packed: bool) -> bytes:
+def encode_envelope(magic: bytes, content: Any, *, is_compressed: bool) -> bytes:
     """Serialize ``content`` with msgpack, optionally compress it, and prepend the header and checksum."""
     data = msgspec.msgpack.encode(content)
-    header = _HEADER.pack(magic, FORMAT, is_packed, len(data))
-    body = pa.compress(data, codec="zstd", asbytes=True) if is_packed else data
+    header = _HEADER.pack(magic, FORMAT, is_compressed, len(data))
+    body = pa.compress(data, codec="zstd", asbytes=True) if is_compressed else data
     return header + _CHECKSUM.pack(google_crc32c.extend(google_crc32c.value(header), body)) + body
 
 
-def unseal(magic: bytes, data: bytes, decoder: msgspec.msgpack.Decoder[T], *, name: str, bytes_max: int) -> T:
+def decode_envelope(magic: bytes, data: bytes, decoder: msgspec.msgpack.Decoder[T], *, name: str, bytes_max: int) -> T:
     """Verify and decode the bytes made by :func:`encode_envelope`.
 
     Raises ObjectDamaged, or RepositoryFailed for a newer format.
@@ -41,7 +41,7 @@ def unseal(magic: bytes, data: bytes, decoder: msgspec.msgpack.Decoder[T], *, na
     start = _HEADER.size + _CHECKSUM.size
     if len(data) < start or data[: len(magic)] != magic:
         raise ObjectDamaged(f"{name} is damaged: it does not begin as it should")
-    _, format_number, is_packed, length = _HEADER.unpack_from(data)
+    _, format_number, is_compressed, length = _HEADER.unpack_from(data)
     body = data[start:]
     (checksum,) = _CHECKSUM.unpack_from(data, _HEADER.size)
     if google_crc32c.extend(google_crc32c.value(data[: _HEADER.size]), body) != checksum:
@@ -51,7 +51,7 @@ def unseal(magic: bytes, data: bytes, decoder: msgspec.msgpack.Decoder[T], *, na
     if length > bytes_max:
         raise RepositoryFailed(f"{name} has {length} bytes, which is more than {bytes_max}")
     try:
-        content = pa.decompress(body, decompressed_size=length, codec="zstd", asbytes=True) if is_packed else body
+        content = pa.decompress(body, decompressed_size=length, codec="zstd", asbytes=True) if is_compressed else body
         return decoder.decode(content)
     except (msgspec.MsgspecError, pa.ArrowException, OSError) as error:
         raise ObjectDamaged(f"{name} is damaged: {error}") from error

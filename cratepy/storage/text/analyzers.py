@@ -29,18 +29,18 @@ import tantivy
 
 from cratepy import limits
 from cratepy.functions.analysis.bounds import AnalysisTooCostly, bounded_analysis
-from cratepy.functions.analysis.catalog import may_be_costly, tokenizer, tokenizer_kind
+from cratepy.functions.analysis.catalog import build_tokenizer, may_be_costly, tokenizer_kind
 from cratepy.functions.analysis.filters import (
     CharFilter,
-    EachWord,
     NativeFilter,
+    PerTokenFilter,
     TokenFilter,
-    char_filter,
-    token_filter,
+    build_char_filter,
+    build_token_filter,
 )
 from cratepy.functions.analysis.tokenizers import Token
 from cratepy.model.search import AnalyzerDefinition
-from cratepy.storage.text.words import separated_column
+from cratepy.storage.text.words import separate_column_words
 
 #: Elasticsearch's ``position_increment_gap``.
 _POSITION_GAP: Final = 100
@@ -78,13 +78,13 @@ class Analyzer:
     """Analyzes texts for indexing and for queries according to one analyzer definition. Thread-safe."""
 
     def __init__(self, definition: AnalyzerDefinition) -> None:
-        self._split = tokenizer(definition)
-        self._char_filters: list[CharFilter] = [char_filter(n, dict(s)) for n, s in definition.char_filters]
-        filters = [token_filter(name, dict(settings)) for name, settings in definition.token_filters]
+        self._split = build_tokenizer(definition)
+        self._char_filters: list[CharFilter] = [build_char_filter(n, dict(s)) for n, s in definition.char_filters]
+        filters = [build_token_filter(name, dict(settings)) for name, settings in definition.token_filters]
         kind = tokenizer_kind(definition)
         #: Per-word changes (elision) that run before tantivy's filters.
         self._changes: list[Callable[[str], str]] = []
-        if kind in _WORD_TOKENIZERS and filters and isinstance(filters[0], EachWord) and filters[0].keeps_words:
+        if kind in _WORD_TOKENIZERS and filters and isinstance(filters[0], PerTokenFilter) and filters[0].keeps_words:
             self._changes.append(filters[0].change)
             del filters[0]
         native = [one for one in filters if isinstance(one, NativeFilter)]
@@ -102,13 +102,13 @@ class Analyzer:
         )
         base = tantivy.Tokenizer.whitespace() if self.mode == "words" else tantivy.Tokenizer.raw()
         #: The tantivy analyzer to register for fields that use this analyzer.
-        self.native: tantivy.TextAnalyzer = _chain(base, native if self.mode != "tokens" else [])
-        self._steps = [_step(one) for one in filters] if self.mode == "tokens" else []
+        self.native: tantivy.TextAnalyzer = _build_native_analyzer(base, native if self.mode != "tokens" else [])
+        self._steps = [_as_token_filter(one) for one in filters] if self.mode == "tokens" else []
 
     def column_values(self, array: pa.Array) -> Sequence[Value | None]:
         """Return the value to pass to tantivy for each row of a string column, or None if there is nothing to index."""
         if self._is_plain_standard:
-            return separated_column(array)
+            return separate_column_words(array)
         make = self._bounded_value if self.may_be_costly else self._value
         return [None if text is None else make(text) for text in array.to_pylist()]
 
@@ -123,7 +123,7 @@ class Analyzer:
                 found = self._tokens(text)
                 tokens.extend(Token(token.text, token.position + first) for token in found)
                 first += (found[-1].position + 1 if found else 0) + _POSITION_GAP
-        return _pre_tokenized(tokens)
+        return _to_pre_tokenized(tokens)
 
     def check(self, texts: Sequence[str]) -> None:
         """Raise AnalysisTooCostly if analyzing a row's texts exceeds the limits, so that they could not be indexed."""
@@ -134,7 +134,7 @@ class Analyzer:
                 elif self.mode == "words":
                     self._words(text)
                 else:
-                    self._filtered(text)
+                    self._apply_char_filters(text)
 
     def _bounded_value(self, text: str) -> Value | None:
         """Return the value to pass to tantivy for a text, or None if its analysis exceeds the limits."""
@@ -150,9 +150,9 @@ class Analyzer:
             case "words":
                 return " ".join(self._words(text))
             case "whole":
-                return _as_term(self._filtered(text))
+                return _as_term(self._apply_char_filters(text))
             case "tokens":
-                return _pre_tokenized(self._tokens(text))
+                return _to_pre_tokenized(self._tokens(text))
 
     def tokens(self, text: str) -> list[Token]:
         """Return the tokens of a text as they appear in the index. Raises AnalysisTooCostly."""
@@ -172,19 +172,19 @@ class Analyzer:
         return tokens
 
     def _words(self, text: str) -> list[str]:
-        words = self._split(self._filtered(text))
+        words = self._split(self._apply_char_filters(text))
         for change in self._changes:
             words = [change(word) for word in words]
         return words
 
-    def _filtered(self, text: str) -> str:
+    def _apply_char_filters(self, text: str) -> str:
         for change in self._char_filters:
             text = change(text)
         return text
 
 
 @functools.lru_cache(maxsize=256)
-def analyzer(definition: AnalyzerDefinition) -> Analyzer:
+def get_analyzer(definition: AnalyzerDefinition) -> Analyzer:
     """Return the cached analyzer for a definition.
 
     Creating one with stop words or a stemmer costs more than using it.
@@ -192,16 +192,16 @@ def analyzer(definition: AnalyzerDefinition) -> Analyzer:
     return Analyzer(definition)
 
 
-def _chain(base: tantivy.Tokenizer, filters: Sequence[NativeFilter]) -> tantivy.TextAnalyzer:
+def _build_native_analyzer(base: tantivy.Tokenizer, filters: Sequence[NativeFilter]) -> tantivy.TextAnalyzer:
     builder = tantivy.TextAnalyzerBuilder(base)
     for one in filters:
-        builder = builder.filter(_native(one))
+        builder = builder.filter(_native_filter(one))
         if one.kind == "stop" and one.language and one.words:
             builder = builder.filter(tantivy.Filter.custom_stopword(list(one.words)))
     return builder.build()
 
 
-def _native(one: NativeFilter) -> tantivy.Filter:
+def _native_filter(one: NativeFilter) -> tantivy.Filter:
     match one.kind:
         case "lowercase":
             return tantivy.Filter.lowercase()
@@ -215,11 +215,11 @@ def _native(one: NativeFilter) -> tantivy.Filter:
             return tantivy.Filter.custom_stopword(list(one.words))
 
 
-def _step(one: NativeFilter | TokenFilter) -> TokenFilter:
+def _as_token_filter(one: NativeFilter | TokenFilter) -> TokenFilter:
     """Return a token filter as a Python function, wrapping it if it is one of tantivy's filters."""
     if not isinstance(one, NativeFilter):
         return one
-    change = _word_by_word(_chain(tantivy.Tokenizer.raw(), [one]))
+    change = _word_by_word(_build_native_analyzer(tantivy.Tokenizer.raw(), [one]))
 
     def apply(tokens: list[Token]) -> list[Token]:
         return [Token(text, token.position) for token in tokens if (text := change(token.text)) is not None]
@@ -238,6 +238,6 @@ def _word_by_word(native: tantivy.TextAnalyzer) -> Callable[[str], str | None]:
     return change
 
 
-def _pre_tokenized(tokens: Sequence[Token]) -> tantivy.PreTokenizedString:
+def _to_pre_tokenized(tokens: Sequence[Token]) -> tantivy.PreTokenizedString:
     # Offsets are only needed for highlighting, which is not supported.
     return tantivy.PreTokenizedString("", [tantivy.Token(token.text, token.position, 0, 0) for token in tokens])

@@ -24,8 +24,8 @@ from cratepy.model.schema import TableDefinition
 from cratepy.storage.filesystem import FileSystem
 from cratepy.storage.manifest import FileEntry
 from cratepy.storage.segment import Segment, segment_name
-from cratepy.storage.text.analyzers import Value, analyzer
-from cratepy.storage.text.failures import TextIndexFailed, contained
+from cratepy.storage.text.analyzers import Value, get_analyzer
+from cratepy.storage.text.failures import TextIndexFailed, translating_errors
 from cratepy.storage.text.fields import TextField, field_values, text_fields
 from cratepy.storage.text.formats import (
     EXTENSIONS,
@@ -35,7 +35,7 @@ from cratepy.storage.text.formats import (
     FieldMeta,
     TextMeta,
     encode_meta,
-    has_right_footer,
+    has_valid_footer,
 )
 from cratepy.storage.text.memory import build_memory
 from cratepy.storage.text.scratch import build_directory
@@ -68,7 +68,7 @@ def build_text_index(
     ordered.extend(field for field in fields if field.source not in seen)
     size = _text_bytes(segment, ordered)
     with build_memory(size, check), build_directory(files, directory, bytes_expected=size) as scratch:
-        with contained(f"the text index of {directory / segment_name(segment.number)} cannot be built"):
+        with translating_errors(f"the text index of {directory / segment_name(segment.number)} cannot be built"):
             meta = _build(scratch, segment, ordered, check)
         target = directory / segment_name(segment.number)
         entry = _write(files, target / META, [encode_meta(meta)])
@@ -86,7 +86,7 @@ def _text_bytes(segment: Segment, fields: Sequence[TextField]) -> int:
 def _build(scratch: Path, segment: Segment, fields: Sequence[TextField], check: Callable[[], None]) -> TextMeta:
     builder = tantivy.SchemaBuilder()
     builder.add_tie_breaker_field(TIE_FIELD)
-    analyzers = [analyzer(field.analyzer) for field in fields]
+    analyzers = [get_analyzer(field.analyzer) for field in fields]
     for field in fields:
         builder.add_text_field(field.source, stored=False, tokenizer_name=field.source, index_option="position")
     index = tantivy.Index(builder.build(), str(scratch))
@@ -161,6 +161,6 @@ def _copy(files: FileSystem, source: Path, target: Path) -> FileEntry:
         raise TextIndexFailed(f"{source.name} was written wrongly")
     with open(source, "rb") as opened, mmap.mmap(opened.fileno(), 0, access=mmap.ACCESS_READ) as data:
         with memoryview(data) as view:
-            if not has_right_footer(view):
+            if not has_valid_footer(view):
                 raise TextIndexFailed(f"{source.name} was written wrongly")
         return _write(files, target, (data[at : at + step] for at in range(0, len(data), step)))

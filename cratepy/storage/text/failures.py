@@ -16,7 +16,7 @@ class TextIndexFailed(InternalError):
     """An operation of the text index library failed. No rows are lost."""
 
 
-def translated(what: str, error: BaseException) -> BaseException:
+def translate_error(what: str, error: BaseException) -> BaseException:
     """Convert an error from tantivy to TextIndexFailed, or to OSError if the disk is full. Return other errors
     unchanged.
 
@@ -37,12 +37,12 @@ def translated(what: str, error: BaseException) -> BaseException:
 
 
 @contextmanager
-def contained(what: str) -> Iterator[None]:
+def translating_errors(what: str) -> Iterator[None]:
     """Convert errors raised in the ``with`` block using :func:`translate_error`. ``what`` prefixes the message."""
     try:
         yield
     except BaseException as error:
-        known = translated(what, error)
+        known = translate_error(what, error)
         if known is error:
             raise
         raise known  # noqa: B904 - it has its cause

@@ -19,7 +19,7 @@ from cratepy.functions.analysis.catalog import find_analyzer, may_be_costly
 from cratepy.model.schema import TableDefinition
 from cratepy.model.search import AnalyzerDefinition
 from cratepy.records import dataclass
-from cratepy.storage.text.analyzers import Analyzer, Value, analyzer
+from cratepy.storage.text.analyzers import Analyzer, Value, get_analyzer
 
 _PATH_PART: Final = re.compile(r"\['((?:[^']|'')*)'\]")
 #: The maximum nesting depth of arrays that are searched for strings; deeper than any realistic document.
@@ -85,16 +85,16 @@ def _indexed_column(definition: TableDefinition, path: str) -> IndexedColumn | N
     return IndexedColumn(f"c{column.oid}", parts)
 
 
-def field_values(field: TextField, made: Analyzer, block: HasColumns) -> Sequence[Value | None]:
+def field_values(field: TextField, field_analyzer: Analyzer, block: HasColumns) -> Sequence[Value | None]:
     """Return the value to index in a field for each row of a block, or None for a row without text."""
     arrays = [(column, block.column(column.source)) for column in field.columns]
     present = [(column, array) for column, array in arrays if array is not None]
     if not present:
         return [None] * block.row_count
     if len(present) == 1 and not present[0][0].path and present[0][1].type == pa.string():
-        return made.column_values(present[0][1])
+        return field_analyzer.column_values(present[0][1])
     rows = _texts_of_rows(present, block.row_count)
-    return [made.joined_value(texts) if texts else None for texts in rows]
+    return [field_analyzer.joined_value(texts) if texts else None for texts in rows]
 
 
 def refused_rows(
@@ -107,7 +107,7 @@ def refused_rows(
     for field in costly_fields(definition):
         sources = {f"c{oid}": array for oid, array in columns.items()}
         present = [(column, sources[column.source]) for column in field.columns if column.source in sources]
-        made = analyzer(field.analyzer)
+        made = get_analyzer(field.analyzer)
         for row, texts in enumerate(_texts_of_rows(present, count)):
             try:
                 made.check(texts)

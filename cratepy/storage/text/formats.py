@@ -77,7 +77,7 @@ def decode_meta(data: bytes, path: str) -> TextMeta:
         raise ShardFailed(f"{path} is damaged: {error}") from error
 
 
-def has_right_footer(data: memoryview) -> bool:
+def has_valid_footer(data: memoryview) -> bool:
     """Return True if a tantivy file matches the checksum in its own footer."""
     if len(data) < _FOOTER_END.size:
         return False
@@ -92,7 +92,7 @@ def has_right_footer(data: memoryview) -> bool:
     return isinstance(footer, dict) and footer.get("crc") == zlib.crc32(data[:body])
 
 
-def deletes_file(rows: int, deletes: BitMap) -> bytes:
+def encode_deletes_file(rows: int, deletes: BitMap) -> bytes:
     """Encode a segment's deleted rows as the contents of a tantivy ``.del`` file."""
     alive: np.ndarray = np.zeros(-rows % 64 + rows, dtype=bool)
     alive[:rows] = True
@@ -120,7 +120,7 @@ class ViewSegment(msgspec.Struct, frozen=True):
         return f"{self.stem}.{self.opstamp}.del"
 
 
-def view_meta(segments: list[ViewSegment], meta: TextMeta, *, opstamp: int) -> bytes:
+def encode_view_meta(segments: list[ViewSegment], meta: TextMeta, *, opstamp: int) -> bytes:
     """Return the contents of a view's ``meta.json``. ``meta`` must come from the segment with the most fields."""
     listed: list[dict[str, Any]] = []
     for segment in segments:

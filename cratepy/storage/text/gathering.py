@@ -12,14 +12,14 @@ import numpy as np
 import pyarrow as pa
 
 from cratepy.model.arrow import arrow_type, to_arrow
-from cratepy.storage.blocks import ID, Layout, raw_text
+from cratepy.storage.blocks import ID, Layout, to_raw_json
 from cratepy.storage.merging import LiveSegment
 
 #: Up to this many rows of a block are read cell by cell. Selecting from a block's column costs 20 to 200 µs.
 _CELLWISE_ROWS_MAX: Final = 64
 
 
-class Gatherer:
+class ColumnFetcher:
     """Reads columns for selected rows of a shard's segments, in the same form as a scan."""
 
     def __init__(self, segments: Sequence[LiveSegment], layout: Layout) -> None:
@@ -37,8 +37,8 @@ class Gatherer:
         data_type = self._layout.type_of(source)
         if not block.has(source):
             return pa.nulls(len(rows), arrow_type(data_type))
-        places: np.ndarray = rows - segment.starts[index]
-        array, _ = block.flight(source, data_type, None if len(places) == block.row_count else places)
+        positions: np.ndarray = rows - segment.starts[index]
+        array, _ = block.execution_column(source, data_type, None if len(positions) == block.row_count else positions)
         return array
 
     def cells(self, ordinals: Sequence[int], rows: Sequence[int]) -> Cells:
@@ -69,7 +69,7 @@ class Cells:
 
     def __init__(
         self,
-        gatherer: Gatherer,
+        gatherer: ColumnFetcher,
         ordinals: Sequence[int],
         rows: Sequence[int],
         segments: Sequence[LiveSegment],
@@ -79,7 +79,7 @@ class Cells:
         self._layout = layout
         self._rows = list(zip(ordinals, rows, strict=True))
         #: The block of each row and the row's position in it.
-        self._places = [segments[ordinal].segment.locate(row) for ordinal, row in self._rows]
+        self._positions = [segments[ordinal].segment.locate(row) for ordinal, row in self._rows]
 
     def values(self, source: str) -> list[Any]:
         """Return a column's SQL value for each row. ``_doc`` and ``_raw`` are returned as JSON strings."""
@@ -87,6 +87,6 @@ class Cells:
         if source == "_docid":
             return [self._gatherer.docid(ordinal, row) for ordinal, row in self._rows]
         if source in ("_doc", "_raw"):
-            return [raw_text(block.document(place, self._layout)) for block, place in self._places]
+            return [to_raw_json(block.document(position, self._layout)) for block, position in self._positions]
         data_type = self._layout.type_of(source)
-        return [block.reader(source, data_type)(place) for block, place in self._places]
+        return [block.reader(source, data_type)(position) for block, position in self._positions]

@@ -53,13 +53,13 @@ def matching_rows(
         return {}
     documents = group.documents
     if count * 2 <= documents or not group.honours_deletes:
-        return _only_live(group, segments, _rows(group, query, count))
+        return _drop_deleted(group, segments, _hit_rows(group, query, count))
     others: dict[int, np.ndarray] = {}
     if count < documents:
         rest = tantivy.Query.boolean_query(
             [(tantivy.Occur.Must, tantivy.Query.all_query()), (tantivy.Occur.MustNot, query)]
         )
-        others = _rows(group, rest, documents - count)
+        others = _hit_rows(group, rest, documents - count)
     found = {}
     for ordinal in group.ordinals:
         live = segments[ordinal]
@@ -82,16 +82,16 @@ def rows_within(
     The group must have tie bases. ``is_common`` means that most rows match, so the non-matching ones are fetched
     instead.
     """
-    place = group.ordinals.index(ordinal)
-    first = group.tie_bases[place] + start
+    segment_index = group.ordinals.index(ordinal)
+    first = group.tie_bases[segment_index] + start
     run = tantivy.Query.range_query(group.schema, TIE_FIELD, tantivy.FieldType.Integer, first, first + end - start - 1)
     wanted = tantivy.Query.boolean_query(
         [(tantivy.Occur.Must, run), (tantivy.Occur.MustNot if is_common else tantivy.Occur.Must, query)]
     )
     if group.has_distinct_ties:
-        found: np.ndarray = _ties(group, wanted, end - start) - first
+        found: np.ndarray = _tie_values(group, wanted, end - start) - first
     else:
-        found = _rows(group, wanted, max(1, hit_count(group, wanted))).get(ordinal, np.empty(0, np.int64)) - start
+        found = _hit_rows(group, wanted, max(1, hit_count(group, wanted))).get(ordinal, np.empty(0, np.int64)) - start
     return np.delete(np.arange(end - start), found) if is_common else found
 
 
@@ -102,10 +102,10 @@ def scored_rows(group: SearchableGroup, segments: Sequence[LiveSegment], query: 
         return {}
     hits = group.searcher.search(query, limit=count, count=False).hits
     scores = np.fromiter((hit[0] for hit in hits), dtype=np.float32, count=len(hits))
-    places, rows = _places(group, hits)
+    segment_indexes, rows = _hit_addresses(group, hits)
     found = {}
-    for place, ordinal in enumerate(group.ordinals):
-        here = np.flatnonzero(places == place) if len(group.ordinals) > 1 else np.arange(len(rows))
+    for segment_index, ordinal in enumerate(group.ordinals):
+        here = np.flatnonzero(segment_indexes == segment_index) if len(group.ordinals) > 1 else np.arange(len(rows))
         here = here[np.argsort(rows[here], kind="stable")]
         live = segments[ordinal]
         if not group.honours_deletes and live.deletes is not None:
@@ -115,7 +115,7 @@ def scored_rows(group: SearchableGroup, segments: Sequence[LiveSegment], query: 
     return found
 
 
-def best_rows(group: SearchableGroup, segments: Sequence[LiveSegment], query: Any, limit: int) -> list[BestHit]:
+def top_k_rows(group: SearchableGroup, segments: Sequence[LiveSegment], query: Any, limit: int) -> list[BestHit]:
     """Return the ``limit`` best-scoring live rows, best first."""
     documents = group.documents
     dead = 0 if group.honours_deletes else sum(segments[ordinal].deleted for ordinal in group.ordinals)
@@ -131,10 +131,10 @@ def best_rows(group: SearchableGroup, segments: Sequence[LiveSegment], query: An
     return best
 
 
-def _rows(group: SearchableGroup, query: Any, count: int) -> dict[int, np.ndarray]:
+def _hit_rows(group: SearchableGroup, query: Any, count: int) -> dict[int, np.ndarray]:
     """Return the rows of all hits by segment ordinal. Deleted rows are included unless the group honours deletes."""
     if group.has_distinct_ties:
-        values = _ties(group, query, count)
+        values = _tie_values(group, query, count)
         found: dict[int, np.ndarray] = {}
         for base, rows, ordinal in zip(group.tie_bases, group.rows, group.ordinals, strict=True):
             first, end = int(values.searchsorted(base)), int(values.searchsorted(base + rows))
@@ -142,22 +142,22 @@ def _rows(group: SearchableGroup, query: Any, count: int) -> dict[int, np.ndarra
                 found[ordinal] = values[first:end] - base
         return found
     hits = group.searcher.search(query, limit=count, count=False).hits
-    places, documents = _places(group, hits)
+    segment_indexes, documents = _hit_addresses(group, hits)
     found = {}
-    for place, ordinal in enumerate(group.ordinals):
-        here = documents[places == place]
+    for segment_index, ordinal in enumerate(group.ordinals):
+        here = documents[segment_indexes == segment_index]
         if len(here):
             found[ordinal] = np.sort(here)
     return found
 
 
-def _ties(group: SearchableGroup, query: Any, limit: int) -> np.ndarray:
+def _tie_values(group: SearchableGroup, query: Any, limit: int) -> np.ndarray:
     """Return the ``TIE_FIELD`` values of up to ``limit`` hits, in ascending order."""
     hits = group.searcher.search(query, limit=limit, count=False, order_by_field=TIE_FIELD, order=_ASCENDING).hits
     return np.array([hit[0] for hit in hits], dtype=np.int64)
 
 
-def _places(group: SearchableGroup, hits: Sequence[tuple[Any, Any]]) -> tuple[np.ndarray, np.ndarray]:
+def _hit_addresses(group: SearchableGroup, hits: Sequence[tuple[Any, Any]]) -> tuple[np.ndarray, np.ndarray]:
     """Return each hit's segment index within the group and its row number, as two arrays."""
     rows: np.ndarray = np.fromiter((hit[1].doc for hit in hits), dtype=np.int64, count=len(hits))
     if len(group.ordinals) == 1:
@@ -165,7 +165,7 @@ def _places(group: SearchableGroup, hits: Sequence[tuple[Any, Any]]) -> tuple[np
     return np.fromiter((hit[1].segment_ord for hit in hits), dtype=np.int64, count=len(hits)), rows
 
 
-def _only_live(
+def _drop_deleted(
     group: SearchableGroup, segments: Sequence[LiveSegment], found: dict[int, np.ndarray]
 ) -> dict[int, np.ndarray]:
     if group.honours_deletes:

@@ -12,9 +12,9 @@ from typing import TYPE_CHECKING, Final
 import numpy as np
 
 from cratepy.storage.merging import LiveSegment
-from cratepy.storage.text.failures import contained
+from cratepy.storage.text.failures import translating_errors
 from cratepy.storage.text.hits import hit_count, matching_rows, rows_within
-from cratepy.storage.text.queries import EVERYTHING, NOTHING, Built
+from cratepy.storage.text.queries import EVERYTHING, NOTHING, BuiltQuery
 from cratepy.storage.text.view import SearchableGroup
 
 if TYPE_CHECKING:
@@ -35,10 +35,10 @@ class Matches:
         self._ordinals = {id(live): ordinal for ordinal, live in enumerate(segments)}
         self._listed: dict[int, np.ndarray] = {}
         #: The segments whose hits are listed lazily, by ordinal: their group, its query, and whether most rows match.
-        self._unlisted: dict[int, tuple[SearchableGroup, Built, bool]] = {}
+        self._unlisted: dict[int, tuple[SearchableGroup, BuiltQuery, bool]] = {}
         self._whole: set[int] = set()
 
-    def add(self, group: SearchableGroup | None, ordinals: Sequence[int], query: Built) -> None:
+    def add(self, group: SearchableGroup | None, ordinals: Sequence[int], query: BuiltQuery) -> None:
         """Run the query on the segments ``ordinals`` and add their matches.
 
         ``group`` is None for segments without an index.
@@ -59,7 +59,7 @@ class Matches:
             count = sum(map(len, listed.values()))
         self.count += count
 
-    def places(self, block: LiveBlock) -> np.ndarray | None:
+    def positions(self, block: LiveBlock) -> np.ndarray | None:
         """Return the ascending positions of a block's matching live rows, or None if all match.
 
         Raises TextIndexFailed.
@@ -70,7 +70,7 @@ class Matches:
         start, end = block.live.segment.starts[block.index : block.index + 2]
         if ordinal in self._unlisted:
             group, query, is_common = self._unlisted[ordinal]
-            with contained("the search failed"):
-                return block.live_places(rows_within(group, query, ordinal, start, end, is_common=is_common))
+            with translating_errors("the search failed"):
+                return block.live_positions(rows_within(group, query, ordinal, start, end, is_common=is_common))
         rows = self._listed.get(ordinal, _NO_ROWS)
-        return block.live_places(rows[rows.searchsorted(start) : rows.searchsorted(end)] - start)
+        return block.live_positions(rows[rows.searchsorted(start) : rows.searchsorted(end)] - start)

@@ -16,7 +16,7 @@ from cratepy import limits, machine
 
 _PER_BYTE: Final = 4
 #: The interval at which a waiting build checks whether it should abort.
-_LOOK_S: Final = 1.0
+_CHECK_INTERVAL_S: Final = 1.0
 
 
 class Budget:
@@ -36,7 +36,7 @@ class Budget:
         size = min(size, self._limit // 2)
         with self._changed:
             while self.taken + size > self._limit:
-                self._changed.wait(_LOOK_S)
+                self._changed.wait(_CHECK_INTERVAL_S)
                 check()
             self.taken += size
         try:

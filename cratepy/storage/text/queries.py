@@ -30,7 +30,7 @@ from cratepy.functions.analysis.match_options import BOOST_MAX, MatchOptions, ma
 from cratepy.functions.analysis.tokenizers import TOKEN_CHARS_MAX, Token
 from cratepy.model.search import AnalyzerDefinition, IndexedSource, MatchQuery, PrefixQuery, TermsQuery, TextQuery
 from cratepy.records import dataclass
-from cratepy.storage.text.analyzers import TERM_BYTES_MAX, Analyzer, analyzer
+from cratepy.storage.text.analyzers import TERM_BYTES_MAX, Analyzer, get_analyzer
 
 _MUST: Final = tantivy.Occur.Must
 _SHOULD: Final = tantivy.Occur.Should
@@ -45,7 +45,7 @@ _SHORT_TEXT_CHARS: Final = 256
 #: The cost of reading a posting with positions, relative to one without.
 _POSITIONS_COST: Final = 16
 #: The cost of a posting that must be looked up in the other posting lists.
-_LEAPS_COST: Final = 4
+_SEEK_COST: Final = 4
 #: The maximum number of index terms compared with a fuzzy word that has a fixed prefix.
 _FUZZY_CANDIDATES_MAX: Final = 10_000
 
@@ -60,11 +60,11 @@ class Always(enum.Enum):
 EVERYTHING: Final = Always.EVERYTHING
 NOTHING: Final = Always.NOTHING
 #: A tantivy query or an :class:`Always` value.
-Built = Any
+BuiltQuery = Any
 
 
 @dataclass(frozen=True, slots=True)
-class QueryMaker:
+class QueryBuilder:
     """Builds the tantivy queries for one group of segments. ``searcher`` is None if those segments have no index."""
 
     searcher: Any
@@ -76,23 +76,23 @@ class QueryMaker:
     #: The table's custom analyzers.
     custom: Sequence[AnalyzerDefinition]
     #: The queries built so far. If few rows match, building a query takes longer than running it.
-    _made: dict[TextQuery, Built] = field(default_factory=dict)
+    _cache: dict[TextQuery, BuiltQuery] = field(default_factory=dict)
     _costs: dict[TextQuery, int] = field(default_factory=dict)
 
-    def make(self, query: TextQuery) -> Built:
+    def make(self, query: TextQuery) -> BuiltQuery:
         """Return the cached or newly built tantivy query.
 
         Raises StaleRouting for an unknown source and BadRequest for an invalid query.
         """
-        built = self._made.get(query)
+        built = self._cache.get(query)
         if built is None:
             built = self._make(query)
-            if len(self._made) >= _REMEMBERED_QUERIES:
-                self._made.clear()
-            self._made[query] = built
+            if len(self._cache) >= _REMEMBERED_QUERIES:
+                self._cache.clear()
+            self._cache[query] = built
         return built
 
-    def _make(self, query: TextQuery) -> Built:
+    def _make(self, query: TextQuery) -> BuiltQuery:
         match query:
             case MatchQuery():
                 return self._match(query)
@@ -145,13 +145,13 @@ class QueryMaker:
         """
         known = self._costs.get(query)
         if known is None:
-            known = self._costs_of(query) if isinstance(query, MatchQuery) else UNKNOWN_COST
+            known = self._match_cost(query) if isinstance(query, MatchQuery) else UNKNOWN_COST
             if len(self._costs) >= _REMEMBERED_QUERIES:
                 self._costs.clear()
             self._costs[query] = known
         return known
 
-    def _costs_of(self, query: MatchQuery) -> int:
+    def _match_cost(self, query: MatchQuery) -> int:
         options = match_options(query.kind, query.options)
         if (
             options.fuzziness is not None
@@ -166,7 +166,7 @@ class QueryMaker:
             counts = [self._frequency(one.source, t.text) for t in self._tokens(one.source, query.text, options)]
             is_leapt = options.kind == "phrase" or (options.is_and and options.kind != "cross_fields")
             # If all words are required, the rarest one drives the intersection.
-            here = min(sum(counts), _LEAPS_COST * min(counts)) if counts and is_leapt else sum(counts)
+            here = min(sum(counts), _SEEK_COST * min(counts)) if counts and is_leapt else sum(counts)
             read += here * _POSITIONS_COST if options.kind == "phrase" else here
         return read
 
@@ -183,7 +183,7 @@ class QueryMaker:
 
     # --- MATCH -------------------------------------------------------------------------------------------------------
 
-    def _match(self, query: MatchQuery) -> Built:
+    def _match(self, query: MatchQuery) -> BuiltQuery:
         options = match_options(query.kind, query.options)
         for one in query.sources:
             if not 0 <= one.boost <= BOOST_MAX:
@@ -191,17 +191,17 @@ class QueryMaker:
         if options.kind == "cross_fields":
             built = self._cross_fields(query, options)
         else:
-            parts = [_boosted(self._one_field(s.source, query.text, options), s.boost) for s in query.sources]
-            built = _best(parts, options.tie_breaker)
-        return _boosted(built, options.boost)
+            parts = [_apply_boost(self._one_field(s.source, query.text, options), s.boost) for s in query.sources]
+            built = _disjunction_max(parts, options.tie_breaker)
+        return _apply_boost(built, options.boost)
 
     def _analyzer(self, source: str, options: MatchOptions) -> Analyzer:
         if options.analyzer is not None:
             found = find_analyzer(options.analyzer, self.custom)
             if found is None:
                 raise BadRequest(f"No analyzer found for [{options.analyzer}]")
-            return analyzer(found)
-        return analyzer(self.indexed[source] if self._is_indexed(source) else self.known[source])
+            return get_analyzer(found)
+        return get_analyzer(self.indexed[source] if self._is_indexed(source) else self.known[source])
 
     def _tokens(self, source: str, text: str, options: MatchOptions) -> list[Token]:
         tokens = [token for token in self._analyzer(source, options).tokens(text) if _is_term(token.text)]
@@ -209,7 +209,7 @@ class QueryMaker:
             raise BadRequest(f"{len(tokens)} words in a MATCH are more than {limits.MATCH_TOKENS_MAX}")
         return tokens
 
-    def _one_field(self, source: str, text: str, options: MatchOptions) -> Built:
+    def _one_field(self, source: str, text: str, options: MatchOptions) -> BuiltQuery:
         """Build the query that matches a MATCH text against a single field."""
         tokens = self._tokens(source, text, options)
         if not tokens:
@@ -223,11 +223,12 @@ class QueryMaker:
                 return self._phrase_prefix(source, tokens, options)
             case _:
                 clauses = [
-                    _any([self._word(source, token.text, options) for token in same]) for same in _by_position(tokens)
+                    _any([self._word(source, token.text, options) for token in same])
+                    for same in _group_by_position(tokens)
                 ]
                 return _all_or_some(clauses, options)
 
-    def _cross_fields(self, query: MatchQuery, options: MatchOptions) -> Built:
+    def _cross_fields(self, query: MatchQuery, options: MatchOptions) -> BuiltQuery:
         """Build a ``cross_fields`` query, in which each word may occur in any of the fields that analyze the text
         alike.
         """
@@ -235,24 +236,24 @@ class QueryMaker:
         for source in query.sources:
             tokens = tuple(self._tokens(source.source, query.text, options))
             groups.setdefault(tokens, []).append(source)
-        parts: list[Built] = []
+        parts: list[BuiltQuery] = []
         for tokens, sources in groups.items():
             if not tokens:
                 parts.append(EVERYTHING if options.matches_all_without_terms else NOTHING)
                 continue
             present = [source for source in sources if source.source in self.indexed]
             clauses = [
-                _best(
+                _disjunction_max(
                     [
-                        _boosted(_any([self._term(source.source, token.text) for token in same]), source.boost)
+                        _apply_boost(_any([self._term(source.source, token.text) for token in same]), source.boost)
                         for source in present
                     ],
                     options.tie_breaker,
                 )
-                for same in _by_position(tokens)
+                for same in _group_by_position(tokens)
             ]
             parts.append(_all_or_some(clauses, options) if present else NOTHING)
-        return _best(parts, 0.0)
+        return _disjunction_max(parts, 0.0)
 
     # --- words and phrases -------------------------------------------------------------------------------------------
 
@@ -271,7 +272,8 @@ class QueryMaker:
             near = [
                 (term, count)
                 for term, count in candidates
-                if term != text and is_within(text, term, edits, has_transpositions=options.has_transpositions)
+                if term != text
+                and is_within_edit_distance(text, term, edits, has_transpositions=options.has_transpositions)
             ]
             near.sort(key=lambda found: -found[1])
             words = [term for term, _ in near[: options.max_expansions - 1]]
@@ -283,7 +285,7 @@ class QueryMaker:
         return tantivy.Query.boolean_query([(_MUST, fuzzy), (_SHOULD, self._term(source, text))])
 
     def _phrase(self, source: str, tokens: Sequence[Token], slop: int) -> Any:
-        choices = [[token.text for token in same] for same in _by_position(tokens)]
+        choices = [[token.text for token in same] for same in _group_by_position(tokens)]
         positions = sorted({token.position for token in tokens})
         first = positions[0]
         if len(choices) == 1:
@@ -301,15 +303,17 @@ class QueryMaker:
             ]
         )
 
-    def _phrase_prefix(self, source: str, tokens: Sequence[Token], options: MatchOptions) -> Built:
+    def _phrase_prefix(self, source: str, tokens: Sequence[Token], options: MatchOptions) -> BuiltQuery:
         *before, last = tokens
         found = self.searcher.terms_with_prefix(source, last.text, None, options.max_expansions)
         if not found:
             return NOTHING
         ends = [term for term, _ in found]
         if not before or all(token.position == last.position for token in before):
-            return _best([self._term(source, term) for term in ends], 0.0)
-        return _best([self._phrase(source, [*before, Token(term, last.position)], options.slop) for term in ends], 0.0)
+            return _disjunction_max([self._term(source, term) for term in ends], 0.0)
+        return _disjunction_max(
+            [self._phrase(source, [*before, Token(term, last.position)], options.slop) for term in ends], 0.0
+        )
 
 
 def _is_term(text: str) -> bool:
@@ -317,7 +321,7 @@ def _is_term(text: str) -> bool:
     return len(text) <= TERM_BYTES_MAX // 4 or len(text.encode()) <= TERM_BYTES_MAX
 
 
-def _by_position(tokens: Sequence[Token]) -> list[list[Token]]:
+def _group_by_position(tokens: Sequence[Token]) -> list[list[Token]]:
     """Group tokens by position. Tokens at the same position are alternatives."""
     return [list(same) for _, same in itertools.groupby(tokens, key=lambda token: token.position)]
 
@@ -343,7 +347,7 @@ def _all_or_some(clauses: Sequence[Any], options: MatchOptions) -> Any:
     return tantivy.Query.boolean_query(wanted, minimum_number_should_match=minimum if minimum > 1 else None)
 
 
-def _best(parts: Sequence[Built], tie_breaker: float) -> Built:
+def _disjunction_max(parts: Sequence[BuiltQuery], tie_breaker: float) -> BuiltQuery:
     """Return a query that matches any of the parts, scoring the best one plus ``tie_breaker`` times the others."""
     if any(part is EVERYTHING for part in parts):
         return EVERYTHING
@@ -355,13 +359,13 @@ def _best(parts: Sequence[Built], tie_breaker: float) -> Built:
     return tantivy.Query.disjunction_max_query(present, tie_breaker)
 
 
-def _boosted(built: Built, boost: float) -> Built:
+def _apply_boost(built: BuiltQuery, boost: float) -> BuiltQuery:
     if isinstance(built, Always) or boost == 1.0:
         return built
     return tantivy.Query.boost_query(built, boost)
 
 
-def is_within(one: str, other: str, edits: int, *, has_transpositions: bool) -> bool:
+def is_within_edit_distance(one: str, other: str, edits: int, *, has_transpositions: bool) -> bool:
     """Return True if the edit distance between two strings is at most ``edits``, optionally counting a swap of
     neighbours as one edit.
     """

@@ -58,7 +58,7 @@ def view_directory(files: FileSystem, directory: Path) -> Path:
     return path
 
 
-def expose(files: FileSystem, source: Path, target: Path) -> None:
+def link_or_copy(files: FileSystem, source: Path, target: Path) -> None:
     """Make the FileSystem file ``source`` available at the operating system path ``target``, as a hard link or else a
     copy.
     """

@@ -17,10 +17,10 @@ from cratepy.records import dataclass
 from cratepy.storage.blocks import Layout
 from cratepy.storage.operations import SearchRequest
 from cratepy.storage.text.fields import text_fields
-from cratepy.storage.text.gathering import Gatherer
-from cratepy.storage.text.hits import BestHit, Hits, best_rows, matching_rows, scored_rows
+from cratepy.storage.text.gathering import ColumnFetcher
+from cratepy.storage.text.hits import BestHit, Hits, matching_rows, scored_rows, top_k_rows
 from cratepy.storage.text.matches import Matches
-from cratepy.storage.text.queries import EVERYTHING, NOTHING, Always, Built, QueryMaker
+from cratepy.storage.text.queries import EVERYTHING, NOTHING, Always, BuiltQuery, QueryBuilder
 from cratepy.storage.text.usual import SCORE
 from cratepy.storage.text.view import SearchableGroup, TextView
 
@@ -29,42 +29,46 @@ _MUST: Final = tantivy.Occur.Must
 _SHOULD: Final = tantivy.Occur.Should
 
 
-Makers = Sequence[tuple[SearchableGroup | None, QueryMaker]]
+QueryBuilders = Sequence[tuple[SearchableGroup | None, QueryBuilder]]
 
 
-def search_segments(view: TextView, makers: Makers, request: SearchRequest, layout: Layout) -> list[pa.RecordBatch]:
+def search_segments(
+    view: TextView, builders: QueryBuilders, request: SearchRequest, layout: Layout
+) -> list[pa.RecordBatch]:
     """Run a search on a view and return record batches, as described in
     :class:`~cratepy.storage.operations.SearchRequest`.
     """
-    search = _Search(view, makers, request, layout)
+    search = _Search(view, builders, request, layout)
     if request.limit is not None:
-        batch = search.best(request.limit)
+        batch = search.top_k_batch(request.limit)
         return [] if batch is None else [batch]
     return search.all()
 
 
-def find_matches(view: TextView, makers: Makers, request: SearchRequest, layout: Layout) -> Matches:
+def find_matches(view: TextView, builders: QueryBuilders, request: SearchRequest, layout: Layout) -> Matches:
     """Return the rows that match all required queries of the request, without scores or columns."""
-    return _Search(view, makers, request, layout).matches()
+    return _Search(view, builders, request, layout).matches()
 
 
-def best_values(view: TextView, makers: Makers, request: SearchRequest, layout: Layout) -> list[tuple[Any, ...]]:
+def top_k_values(
+    view: TextView, builders: QueryBuilders, request: SearchRequest, layout: Layout
+) -> list[tuple[Any, ...]]:
     """Return the top ``request.limit`` rows as tuples of SQL values.
 
     For a few rows, Arrow would cost more than the search.
     """
     assert request.limit is not None
-    return _Search(view, makers, request, layout).best_rows(request.limit)
+    return _Search(view, builders, request, layout).top_k_tuples(request.limit)
 
 
-def query_makers(view: TextView, layout: Layout) -> Makers:
+def query_builders(view: TextView, layout: Layout) -> QueryBuilders:
     """Return a query builder for each group of segments, and one for the segments without an index."""
     definition = layout.definition
     known = {field.source: field.analyzer for field in text_fields(definition)}
-    makers: list[tuple[SearchableGroup | None, QueryMaker]] = [
+    builders: list[tuple[SearchableGroup | None, QueryBuilder]] = [
         (
             group,
-            QueryMaker(
+            QueryBuilder(
                 searcher=group.searcher,
                 schema=group.schema,
                 indexed={source: field.analyzer for source, field in group.fields.items()},
@@ -74,9 +78,9 @@ def query_makers(view: TextView, layout: Layout) -> Makers:
         )
         for group in view.groups
     ]
-    if view.without_index or not makers:
-        makers.append((None, QueryMaker(None, None, {}, known, definition.analyzers)))
-    return makers
+    if view.without_index or not builders:
+        builders.append((None, QueryBuilder(None, None, {}, known, definition.analyzers)))
+    return builders
 
 
 @dataclass(frozen=True, slots=True)
@@ -85,13 +89,13 @@ class _Group:
 
     group: SearchableGroup | None
     ordinals: tuple[int, ...]
-    built: tuple[Built, ...]
+    built: tuple[BuiltQuery, ...]
 
 
 class _Search:
     """The execution of one search request on one view."""
 
-    def __init__(self, view: TextView, makers: Makers, request: SearchRequest, layout: Layout) -> None:
+    def __init__(self, view: TextView, builders: QueryBuilders, request: SearchRequest, layout: Layout) -> None:
         self._segments = view.segments
         self._request = request
         self._layout = layout
@@ -102,17 +106,17 @@ class _Search:
             _Group(
                 group,
                 view.without_index if group is None else group.ordinals,
-                tuple(maker.make(query) for query in queries),
+                tuple(builder.make(query) for query in queries),
             )
-            for group, maker in makers
+            for group, builder in builders
         ]
-        self._gather = Gatherer(view.segments, layout)
+        self._fetcher = ColumnFetcher(view.segments, layout)
 
     # --- top-k rows ---
 
-    def best(self, limit: int) -> pa.RecordBatch | None:
+    def top_k_batch(self, limit: int) -> pa.RecordBatch | None:
         """Return the ``limit`` best-scoring rows as one batch, or None if nothing matches."""
-        hits = self._best_hits(limit)
+        hits = self._top_k_hits(limit)
         if not hits:
             return None
         sources = self._request.sources
@@ -123,23 +127,23 @@ class _Search:
             elif source.startswith(MATCH_PREFIX):
                 columns.append(pa.array(values, pa.bool_()))
             else:
-                columns.append(self._gather.as_column(source, values))
+                columns.append(self._fetcher.as_column(source, values))
         return _batch(columns, sources, len(hits))
 
-    def best_rows(self, limit: int) -> list[tuple[Any, ...]]:
-        hits = self._best_hits(limit)
+    def top_k_tuples(self, limit: int) -> list[tuple[Any, ...]]:
+        hits = self._top_k_hits(limit)
         return list(zip(*self._values(hits), strict=True)) if self._request.sources else [()] * len(hits)
 
-    def _best_hits(self, limit: int) -> list[BestHit]:
+    def _top_k_hits(self, limit: int) -> list[BestHit]:
         hits: list[BestHit] = []
         for part in self._groups:
             query, constant = self._score_query(part)
             if query is NOTHING:
                 continue
             if part.group is None or isinstance(query, Always) or not self._request.required:
-                hits.extend(self._best_of_all(part, limit))
+                hits.extend(self._top_k_of_all_rows(part, limit))
             else:
-                found = best_rows(part.group, self._segments, query, limit)
+                found = top_k_rows(part.group, self._segments, query, limit)
                 hits.extend(
                     [(_sum(score, -constant), ordinal, row) for score, ordinal, row in found] if constant else found
                 )
@@ -149,7 +153,7 @@ class _Search:
 
     def _values(self, hits: Sequence[BestHit]) -> list[list[Any]]:
         """Return a list of SQL values for each requested source, with one value per hit."""
-        cells = self._gather.cells([hit[1] for hit in hits], [hit[2] for hit in hits])
+        cells = self._fetcher.cells([hit[1] for hit in hits], [hit[2] for hit in hits])
         columns: list[list[Any]] = []
         flags: dict[str, list[bool]] = {}
         for source in self._request.sources:
@@ -163,13 +167,13 @@ class _Search:
                 columns.append(cells.values(source))
         return columns
 
-    def _best_of_all(self, part: _Group, limit: int) -> list[BestHit]:
+    def _top_k_of_all_rows(self, part: _Group, limit: int) -> list[BestHit]:
         """Return a group's top hits by scoring every result row.
 
         Used when rows that match no query can be in the result.
         """
         hits: list[BestHit] = []
-        for ordinal, found in self._found(part, with_scores=True).items():
+        for ordinal, found in self._result_rows(part, with_scores=True).items():
             assert found.scores is not None
             order = np.argsort(-found.scores, kind="stable")[:limit]
             scores, rows = (-found.scores[order]).tolist(), found.rows[order].tolist()
@@ -192,7 +196,7 @@ class _Search:
     def matches(self) -> Matches:
         found = Matches(self._segments)
         for part in self._groups:
-            found.add(part.group, part.ordinals, self._required(part)[0])
+            found.add(part.group, part.ordinals, self._required_query(part)[0])
         return found
 
     def all(self) -> list[pa.RecordBatch]:
@@ -202,7 +206,7 @@ class _Search:
         found: dict[int, Hits] = {}
         flags: dict[str, dict[int, np.ndarray | None]] = {}
         for part in self._groups:
-            found.update(self._found(part, with_scores=with_scores))
+            found.update(self._result_rows(part, with_scores=with_scores))
         for source in request.sources:
             if source.startswith(MATCH_PREFIX) and source not in flags:
                 flags[source] = {}
@@ -229,13 +233,13 @@ class _Search:
                     elif source in flags:
                         columns.append(_flags(flags[source], ordinal, rows))
                     else:
-                        columns.append(self._gather.column(source, ordinal, index, rows))
+                        columns.append(self._fetcher.column(source, ordinal, index, rows))
                 batches.append(_batch(columns, request.sources, len(rows)))
         return batches
 
-    def _found(self, part: _Group, *, with_scores: bool) -> dict[int, Hits]:
+    def _result_rows(self, part: _Group, *, with_scores: bool) -> dict[int, Hits]:
         """Return the result rows of a group by segment ordinal, with scores if requested."""
-        required, constant = self._required(part)
+        required, constant = self._required_query(part)
         if required is NOTHING:
             return {}
         group = part.group
@@ -253,7 +257,7 @@ class _Search:
         query, constant = self._score_query(part)
         scored = {} if isinstance(query, Always) else scored_rows(group, self._segments, query)
         if required is not EVERYTHING:
-            return {ordinal: _raised(hits, constant) for ordinal, hits in scored.items()}
+            return {ordinal: _add_to_scores(hits, constant) for ordinal, hits in scored.items()}
         result = {}
         for ordinal, alive in self._live_rows(part.ordinals).items():
             scores: np.ndarray = np.full(len(alive), constant if self._scored else 1.0, dtype=np.float32)
@@ -263,7 +267,7 @@ class _Search:
             result[ordinal] = Hits(alive, scores)
         return result
 
-    def _required(self, part: _Group) -> tuple[Built, float]:
+    def _required_query(self, part: _Group) -> tuple[BuiltQuery, float]:
         """Return the conjunction of the required queries, and the constant score contributed by queries that match
         every row.
         """
@@ -277,14 +281,14 @@ class _Search:
             return must[0], constant
         return tantivy.Query.boolean_query([(_MUST, built) for built in must]), constant
 
-    def _score_query(self, part: _Group) -> tuple[Built, float]:
+    def _score_query(self, part: _Group) -> tuple[BuiltQuery, float]:
         """Return one query that enforces the required queries and sums the scored ones, and the constant to add to its
         scores.
         """
         count = self._request.required
         if count == 1 and len(part.built) == 1 and self._scored and not isinstance(part.built[0], Always):
             return part.built[0], 0.0
-        required, constant = self._required(part)
+        required, constant = self._required_query(part)
         if required is NOTHING:
             return NOTHING, constant
         clauses = []
@@ -337,7 +341,7 @@ def _sum(score: float, constant: float) -> float:
     return float(np.float32(score + constant))
 
 
-def _raised(hits: Hits, constant: float) -> Hits:
+def _add_to_scores(hits: Hits, constant: float) -> Hits:
     """Return the hits with ``constant`` added to their scores."""
     if not constant:
         return hits

@@ -27,14 +27,14 @@ from cratepy.storage.operations import SearchRequest
 from cratepy.storage.segment import Segment, segment_name
 from cratepy.storage.stored import SegmentDamaged
 from cratepy.storage.text.building import build_text_index
-from cratepy.storage.text.failures import TextIndexFailed, contained, translated
+from cratepy.storage.text.failures import TextIndexFailed, translate_error, translating_errors
 from cratepy.storage.text.fields import text_fields
 from cratepy.storage.text.formats import META, FieldMeta, decode_meta
 from cratepy.storage.text.matches import Matches
 from cratepy.storage.text.queries import UNKNOWN_COST
 from cratepy.storage.text.scratch import remove_left_overs
-from cratepy.storage.text.searching import Makers, best_values, find_matches, query_makers, search_segments
-from cratepy.storage.text.usual import Damaged, ShortSearch, usual_hits, usual_query, usual_values
+from cratepy.storage.text.searching import QueryBuilders, find_matches, query_builders, search_segments, top_k_values
+from cratepy.storage.text.usual import CorruptionHandler, ShortSearch, read_hit_values, top_k_hits, top_k_query
 from cratepy.storage.text.view import TextView, ViewMaker, has_text_index
 
 _searches: Final = itertools.count(1)
@@ -42,7 +42,7 @@ _open_lock: Final = threading.Lock()
 _open_views: Final[weakref.WeakSet[ShardText]] = weakref.WeakSet()
 
 
-def _make_room(newcomer: ShardText) -> None:
+def _register_view(newcomer: ShardText) -> None:
     """Register a shard as having a view, and close the least recently searched views beyond ``TEXT_VIEWS_MAX``."""
     with _open_lock:
         _open_views.add(newcomer)
@@ -66,11 +66,11 @@ class ShardText:
         self.searched = 0
         self._view: TextView | None = None
         #: The cached query builders, with the view and the layout that they were made for.
-        self._made: tuple[TextView, Layout, Makers] | None = None
+        self._cached_builders: tuple[TextView, Layout, QueryBuilders] | None = None
         remove_left_overs(files, directory)
 
     def add_index(
-        self, segment: Segment, layout: Layout, beside: Sequence[LiveSegment], *, check: Callable[[], None]
+        self, segment: Segment, layout: Layout, other_segments: Sequence[LiveSegment], *, check: Callable[[], None]
     ) -> None:
         """Build the text index of an unpublished segment. ``other_segments`` are the shard's current segments.
 
@@ -79,11 +79,16 @@ class ShardText:
         if not text_fields(layout.definition):
             return
         entries = build_text_index(
-            self._files, self._directory, segment, layout.definition, known=self._known(beside), check=check
+            self._files,
+            self._directory,
+            segment,
+            layout.definition,
+            known=self._widest_fields(other_segments),
+            check=check,
         )
         segment.entry = msgspec.structs.replace(segment.entry, files=(*segment.entry.files, *entries))
 
-    def _known(self, segments: Sequence[LiveSegment]) -> tuple[FieldMeta, ...]:
+    def _widest_fields(self, segments: Sequence[LiveSegment]) -> tuple[FieldMeta, ...]:
         """Return the index fields of the segment that has the most."""
         widest: tuple[FieldMeta, ...] = ()
         for live in segments:
@@ -119,51 +124,53 @@ class ShardText:
         merged away.
         """
         view = self._view_of(segments)
-        with contained("the search failed"):
-            return search_segments(view, self._makers(view, layout), request, layout)
+        with translating_errors("the search failed"):
+            return search_segments(view, self._query_builders(view, layout), request, layout)
 
     def matches(self, segments: tuple[LiveSegment, ...], request: SearchRequest, layout: Layout) -> Matches:
         """Return which rows of the given segments match, without reading them. Raises the same errors as ``search``."""
         view = self._view_of(segments)
-        with contained("the search failed"):
-            return find_matches(view, self._makers(view, layout), request, layout)
+        with translating_errors("the search failed"):
+            return find_matches(view, self._query_builders(view, layout), request, layout)
 
-    def best(self, segments: tuple[LiveSegment, ...], request: SearchRequest, layout: Layout) -> list[tuple[Any, ...]]:
+    def search_top_k(
+        self, segments: tuple[LiveSegment, ...], request: SearchRequest, layout: Layout
+    ) -> list[tuple[Any, ...]]:
         """Return the top rows of a search with a limit, as tuples of SQL values.
 
         Raises the same errors as ``search``.
         """
         view = self._view_of(segments)
-        makers = self._makers(view, layout)
+        makers = self._query_builders(view, layout)
         # Avoid ``translating_errors``, which costs three function calls to enter and leave.
         try:
-            usual = usual_query(makers, request)
+            usual = top_k_query(makers, request)
             if usual is not None:
                 group, query = usual
-                hits = usual_hits(group, query, request.limit or 0)
-                return usual_values(group, segments, hits, request.sources, layout)
-            return best_values(view, makers, request, layout)
+                hits = top_k_hits(group, query, request.limit or 0)
+                return read_hit_values(group, segments, hits, request.sources, layout)
+            return top_k_values(view, makers, request, layout)
         except BaseException as error:
-            known = translated("the search failed", error)
+            known = translate_error("the search failed", error)
             if known is error:
                 raise
             raise known  # noqa: B904 - it has its cause
 
     def short_search(
-        self, segments: tuple[LiveSegment, ...], request: SearchRequest, layout: Layout, damaged: Damaged
+        self, segments: tuple[LiveSegment, ...], request: SearchRequest, layout: Layout, damaged: CorruptionHandler
     ) -> ShortSearch | None:
         """Prepare a top-k search if the view is current and the query's cost is known, otherwise return None.
 
         See :meth:`Shard.short_search`.
         """
-        made = self._made
+        made = self._cached_builders
         if made is None or made[0].segments is not segments or made[1] is not layout:
             return None
         if any(live.segment.codec != DEFAULT_CODEC for live in segments):
             return None  # reading one row would decompress a whole block
-        with contained("the index cannot be asked"):
+        with translating_errors("the index cannot be asked"):
             cost = made[2][0][1].cost(request.queries[0])
-            usual = None if cost >= UNKNOWN_COST else usual_query(made[2], request)
+            usual = None if cost >= UNKNOWN_COST else top_k_query(made[2], request)
         if usual is None:
             return None
         self.searched = next(_searches)
@@ -172,13 +179,13 @@ class ShardText:
     def estimate_hits(self, segments: tuple[LiveSegment, ...], query: TextQuery, layout: Layout) -> int:
         view = self._view_of(segments)
         rows = sum(live.live_count for live in segments)
-        with contained("the index cannot be asked"):
-            return min(rows, sum(maker.estimate(query) for _, maker in self._makers(view, layout)))
+        with translating_errors("the index cannot be asked"):
+            return min(rows, sum(maker.estimate(query) for _, maker in self._query_builders(view, layout)))
 
-    def _makers(self, view: TextView, layout: Layout) -> Makers:
-        made = self._made
+    def _query_builders(self, view: TextView, layout: Layout) -> QueryBuilders:
+        made = self._cached_builders
         if made is None or made[0] is not view or made[1] is not layout:
-            made = self._made = (view, layout, query_makers(view, layout))
+            made = self._cached_builders = (view, layout, query_builders(view, layout))
         return made[2]
 
     def _view_of(self, segments: tuple[LiveSegment, ...]) -> TextView:
@@ -187,7 +194,7 @@ class ShardText:
         view = self._view
         if view is not None and view.segments is segments:
             return view
-        _make_room(self)
+        _register_view(self)
         with self._lock:
             view = self._view
             if view is None or view.segments is not segments:
@@ -208,7 +215,7 @@ class ShardText:
             for number in numbers:
                 self._fields.pop(number, None)
             if self._view is not None and any(live.segment.number in numbers for live in self._view.segments):
-                self._view = self._made = None
+                self._view = self._cached_builders = None
                 self._maker.close()
 
     @property
@@ -221,5 +228,5 @@ class ShardText:
         with _open_lock:
             _open_views.discard(self)
         with self._lock:
-            self._view = self._made = None
+            self._view = self._cached_builders = None
             self._maker.close()

@@ -16,22 +16,22 @@ from cratepy.storage.blocks import Layout
 from cratepy.storage.merging import LiveSegment
 from cratepy.storage.operations import SearchRequest
 from cratepy.storage.stored import SegmentDamaged
-from cratepy.storage.text.failures import contained
-from cratepy.storage.text.queries import Always, Built, QueryMaker
+from cratepy.storage.text.failures import translating_errors
+from cratepy.storage.text.queries import Always, BuiltQuery, QueryBuilder
 from cratepy.storage.text.view import SearchableGroup
 
 SCORE: Final = "_score"
 #: A score and the row's tantivy document address.
 Hit = tuple[float, Any]
 #: Fails the shard copy on corruption and returns the error to raise.
-Damaged = Callable[[SegmentDamaged], Exception]
+CorruptionHandler = Callable[[SegmentDamaged], Exception]
 #: The sources that are not read from a single column.
 _NO_COLUMNS: Final = frozenset({"_docid", "_doc", "_raw", "_match_0"})
 
 
-def usual_query(
-    makers: Sequence[tuple[SearchableGroup | None, QueryMaker]], request: SearchRequest
-) -> tuple[SearchableGroup, Built] | None:
+def top_k_query(
+    makers: Sequence[tuple[SearchableGroup | None, QueryBuilder]], request: SearchRequest
+) -> tuple[SearchableGroup, BuiltQuery] | None:
     """Return the segment group and the tantivy query if the request qualifies for the top-k fast path,
     otherwise None.
     """
@@ -44,7 +44,7 @@ def usual_query(
     return None if isinstance(query, Always) else (group, query)
 
 
-def usual_hits(group: SearchableGroup, query: Built, limit: int) -> list[Hit]:
+def top_k_hits(group: SearchableGroup, query: BuiltQuery, limit: int) -> list[Hit]:
     """Return the ``limit`` best hits, best first."""
     # tantivy allocates for the full limit even if there are fewer documents, and a huge limit aborts the process.
     limit = min(limit, group.documents)
@@ -54,7 +54,7 @@ def usual_hits(group: SearchableGroup, query: Built, limit: int) -> list[Hit]:
     return hits
 
 
-def usual_values(
+def read_hit_values(
     group: SearchableGroup,
     segments: Sequence[LiveSegment],
     hits: Sequence[Hit],
@@ -90,12 +90,12 @@ class ShortSearch:
     def __init__(
         self,
         group: SearchableGroup,
-        query: Built,
+        query: BuiltQuery,
         segments: Sequence[LiveSegment],
         request: SearchRequest,
         layout: Layout,
         cost: int,
-        damaged: Damaged,
+        damaged: CorruptionHandler,
     ) -> None:
         self._group = group
         self._query = query
@@ -109,12 +109,12 @@ class ShortSearch:
     def hits(self) -> list[Hit]:
         """Run the search and return the top (score, address) hits, to pass to :meth:`rows`. Raises TextIndexFailed."""
         assert self._request.limit is not None
-        with contained("the search failed"):
-            return usual_hits(self._group, self._query, self._request.limit)
+        with translating_errors("the search failed"):
+            return top_k_hits(self._group, self._query, self._request.limit)
 
     def rows(self, hits: Sequence[Hit]) -> list[tuple[Any, ...]]:
         """Return the requested columns of the given hits as tuples. Raises ShardFailed."""
         try:
-            return usual_values(self._group, self._segments, hits, self._request.sources, self._layout)
+            return read_hit_values(self._group, self._segments, hits, self._request.sources, self._layout)
         except SegmentDamaged as error:
             raise self._damaged(error) from error

@@ -31,8 +31,8 @@ from cratepy.storage.filesystem import FileSystem
 from cratepy.storage.merging import LiveSegment
 from cratepy.storage.segment import segment_name
 from cratepy.storage.stored import SegmentDamaged
-from cratepy.storage.text.analyzers import analyzer
-from cratepy.storage.text.failures import TextIndexFailed, contained
+from cratepy.storage.text.analyzers import get_analyzer
+from cratepy.storage.text.failures import TextIndexFailed, translating_errors
 from cratepy.storage.text.formats import (
     EXTENSIONS,
     META,
@@ -42,10 +42,10 @@ from cratepy.storage.text.formats import (
     TextMeta,
     ViewSegment,
     decode_meta,
-    deletes_file,
-    view_meta,
+    encode_deletes_file,
+    encode_view_meta,
 )
-from cratepy.storage.text.scratch import expose, view_directory
+from cratepy.storage.text.scratch import link_or_copy, view_directory
 
 _META_JSON: Final = "meta.json"
 
@@ -88,7 +88,7 @@ class ViewMaker:
         self._directory = directory
         #: The index metadata of each segment whose files have been verified, by segment number.
         self._checked: dict[int, TextMeta] = {}
-        self._room: _Room | None = None
+        self._view_directory: _ViewDirectory | None = None
         #: The reason why the last call fell back to per-segment searchers, or None.
         self.view_failure: str | None = None
 
@@ -107,14 +107,14 @@ class ViewMaker:
             return TextView(segments, (), without)
         if _are_compatible(list(metas.values())):
             try:
-                group = self._one_group(segments, metas)
+                group = self._open_combined(segments, metas)
                 self.view_failure = None
                 return TextView(segments, (group,), without)
             except TextIndexFailed as error:
                 self.view_failure = str(error)
         else:
             self.view_failure = "its segments number their fields differently"
-        groups = tuple(self._group_of_one(segments[ordinal], ordinal, meta) for ordinal, meta in metas.items())
+        groups = tuple(self._open_single_segment(segments[ordinal], ordinal, meta) for ordinal, meta in metas.items())
         return TextView(segments, groups, without)
 
     def forget(self, numbers: set[int]) -> None:
@@ -122,9 +122,9 @@ class ViewMaker:
             self._checked.pop(number, None)
 
     def close(self) -> None:
-        if self._room is not None:
-            self._room.close()
-            self._room = None
+        if self._view_directory is not None:
+            self._view_directory.close()
+            self._view_directory = None
 
     def _meta(self, live: LiveSegment) -> TextMeta:
         """Return a segment's index metadata, verifying the checksums of its text files on first use."""
@@ -144,30 +144,30 @@ class ViewMaker:
             self._checked[segment.number] = meta
         return meta
 
-    def _one_group(self, segments: Sequence[LiveSegment], metas: dict[int, TextMeta]) -> SearchableGroup:
+    def _open_combined(self, segments: Sequence[LiveSegment], metas: dict[int, TextMeta]) -> SearchableGroup:
         """Open all indexed segments with a single searcher that skips deleted rows."""
         widest = max(metas.values(), key=lambda meta: len(meta.fields))
-        if self._room is not None and self._room.fields != widest.fields:
+        if self._view_directory is not None and self._view_directory.fields != widest.fields:
             self.close()
-        if self._room is None:
-            self._room = _Room(self._files, self._directory, widest)
+        if self._view_directory is None:
+            self._view_directory = _ViewDirectory(self._files, self._directory, widest)
         try:
-            searcher = self._room.show([segments[ordinal] for ordinal in metas])
+            searcher = self._view_directory.update([segments[ordinal] for ordinal in metas])
         except BaseException:
             # The directory may be half updated, so the next view starts from scratch.
             self.close()
             raise
-        return _group(searcher, self._room.schema, widest, segments, metas, honours_deletes=True)
+        return _group(searcher, self._view_directory.schema, widest, segments, metas, honours_deletes=True)
 
-    def _group_of_one(self, live: LiveSegment, ordinal: int, meta: TextMeta) -> SearchableGroup:
+    def _open_single_segment(self, live: LiveSegment, ordinal: int, meta: TextMeta) -> SearchableGroup:
         """Open one segment with its own searcher, which does not skip deleted rows."""
-        room = _Room(self._files, self._directory, meta)
+        view_files = _ViewDirectory(self._files, self._directory, meta)
         try:
-            searcher = room.show([LiveSegment(live.segment, None, 0)])
+            searcher = view_files.update([LiveSegment(live.segment, None, 0)])
         finally:
             # The searcher keeps its memory maps; the index and its thread are released.
-            room.close()
-        return _group(searcher, room.schema, meta, {ordinal: live}, {ordinal: meta}, honours_deletes=False)
+            view_files.close()
+        return _group(searcher, view_files.schema, meta, {ordinal: live}, {ordinal: meta}, honours_deletes=False)
 
 
 def has_text_index(live: LiveSegment) -> bool:
@@ -209,7 +209,7 @@ def _tie_bases(searcher: Any, rows: Sequence[int]) -> tuple[int, ...]:
     consecutive.
     """
     ends = [tantivy.DocAddress(place, row) for place, count in enumerate(rows) for row in (0, count - 1)]
-    with contained("the index cannot be read"):
+    with translating_errors("the index cannot be read"):
         values = searcher.fast_field_values(TIE_FIELD, ends)
     bases, lasts = tuple(values[::2]), values[1::2]
     return bases if all(base + count - 1 == last for base, count, last in zip(bases, rows, lasts, strict=True)) else ()
@@ -221,7 +221,7 @@ def _are_distinct(bases: Sequence[int], rows: Sequence[int]) -> bool:
     return bool(bases) and all(base + count <= after for (base, count), (after, _) in itertools.pairwise(ordered))
 
 
-class _Room:
+class _ViewDirectory:
     """The directory of a view and the tantivy index opened on it."""
 
     def __init__(self, files: FileSystem, directory: Path, widest: TextMeta) -> None:
@@ -234,25 +234,25 @@ class _Room:
         self._index: Any = None
         self.schema: Any = None
         #: The (deletes generation, opstamp of the ``.del`` file) of each linked segment, by segment number.
-        self._shown: dict[int, tuple[int, int]] = {}
+        self._linked: dict[int, tuple[int, int]] = {}
 
-    def show(self, segments: Sequence[LiveSegment]) -> Any:
+    def update(self, segments: Sequence[LiveSegment]) -> Any:
         """Update the directory to contain exactly these segments, and return a searcher.
 
         After an error the caller must close it.
         """
-        before = self._shown
+        before = self._linked
         listed = self._put_files(segments)
         temporary = self._path / f"{_META_JSON}.tmp"
-        temporary.write_bytes(view_meta(listed, self._widest, opstamp=self._opstamp))
+        temporary.write_bytes(encode_view_meta(listed, self._widest, opstamp=self._opstamp))
         os.replace(temporary, self._path / _META_JSON)
-        with contained(f"the view of {self._directory} cannot be opened"):
+        with translating_errors(f"the view of {self._directory} cannot be opened"):
             searcher = self._searcher()
             found = (searcher.num_segments, searcher.num_docs)
         wanted = (len(listed), sum(one.rows - one.deleted for one in listed))
         if found != wanted:
             raise TextIndexFailed(f"the view of {self._directory} shows {found} segments and rows, not {wanted}")
-        self._remove_gone(before)
+        self._remove_obsolete_files(before)
         return searcher
 
     def _put_files(self, segments: Sequence[LiveSegment]) -> list[ViewSegment]:
@@ -264,20 +264,20 @@ class _Room:
         for live in segments:
             segment = live.segment
             one = ViewSegment(segment.number, segment.rows, live.deleted, 0)
-            if segment.number not in self._shown:
+            if segment.number not in self._linked:
                 source = self._directory / segment_name(segment.number)
                 for extension in EXTENSIONS:
-                    expose(self._files, source / f"{PREFIX}{extension}", self._path / f"{one.stem}.{extension}")
-            generation, opstamp = self._shown.get(segment.number, (-1, 0))
+                    link_or_copy(self._files, source / f"{PREFIX}{extension}", self._path / f"{one.stem}.{extension}")
+            generation, opstamp = self._linked.get(segment.number, (-1, 0))
             if live.deletes is not None and live.deleted and generation != live.generation:
                 # Never reuse a file name, because tantivy caches memory maps by path.
                 self._opstamp += 1
                 opstamp = self._opstamp
                 named = ViewSegment(segment.number, segment.rows, live.deleted, opstamp)
-                (self._path / named.deletes_name).write_bytes(deletes_file(segment.rows, live.deletes))
+                (self._path / named.deletes_name).write_bytes(encode_deletes_file(segment.rows, live.deletes))
             shown[segment.number] = (live.generation, opstamp)
             listed.append(ViewSegment(segment.number, segment.rows, live.deleted, opstamp))
-        self._shown = shown
+        self._linked = shown
         return listed
 
     def _searcher(self) -> Any:
@@ -286,18 +286,18 @@ class _Room:
             # Reload only here, so that the searcher covers exactly the segments just listed.
             self._index.config_reader("manual")
             for field in self.fields:
-                self._index.register_tokenizer(field.source, analyzer(field.analyzer).native)
+                self._index.register_tokenizer(field.source, get_analyzer(field.analyzer).native)
             self.schema = self._index.schema
         self._index.reload()
         return self._index.searcher()
 
-    def _remove_gone(self, before: dict[int, tuple[int, int]]) -> None:
+    def _remove_obsolete_files(self, before: dict[int, tuple[int, int]]) -> None:
         for number, (_, opstamp) in before.items():
             stem = f"{number:032x}"
-            if number not in self._shown:
+            if number not in self._linked:
                 for extension in EXTENSIONS:
                     (self._path / f"{stem}.{extension}").unlink()
-            if opstamp and (number not in self._shown or self._shown[number][1] != opstamp):
+            if opstamp and (number not in self._linked or self._linked[number][1] != opstamp):
                 (self._path / f"{stem}.{opstamp}.del").unlink()
 
     def close(self) -> None:

@@ -43,15 +43,15 @@ _BLANKED: Final = np.where(_classes() == _SEPARATOR, _BLANK, np.arange(256)).ast
 
 
 #: The number of bytes of text that are processed at a time.
-_PIECE_BYTES: Final = 1 << 18
+_SLICE_BYTES: Final = 1 << 18
 
 
-def separated(text: str) -> str:
+def separate_words(text: str) -> str:
     """Return the words of one text joined by spaces."""
     return " ".join(split_standard(text))
 
 
-def separated_column(array: pa.Array) -> list[str | None]:
+def separate_column_words(array: pa.Array) -> list[str | None]:
     """Return each text of a ``string`` array with its words separated by spaces. NULL stays None."""
     assert array.type == pa.string()
     rows = len(array)
@@ -62,14 +62,14 @@ def separated_column(array: pa.Array) -> list[str | None]:
     if size == 0:
         return [None if text is None else "" for text in array.to_pylist()]
     # Work in slices that fit in the CPU cache, because each is traversed ten times.
-    step = max(1, rows * _PIECE_BYTES // size)
+    step = max(1, rows * _SLICE_BYTES // size)
     texts: list[str | None] = []
     for first in range(0, rows, step):
-        texts.extend(_separated_piece(array.slice(first, step), offsets[first : first + step + 1]))
+        texts.extend(_separate_slice(array.slice(first, step), offsets[first : first + step + 1]))
     return texts
 
 
-def _separated_piece(array: pa.Array, offsets: np.ndarray) -> list[str | None]:
+def _separate_slice(array: pa.Array, offsets: np.ndarray) -> list[str | None]:
     rows = len(array)
     validity, _, data_buffer = array.buffers()
     content = memoryview(data_buffer)[int(offsets[0]) : int(offsets[-1])].tobytes()
@@ -86,12 +86,12 @@ def _separated_piece(array: pa.Array, offsets: np.ndarray) -> list[str | None]:
         found = kinds[special]
         _blank_outer_marks(special[found <= _MID_BOTH], kinds, words, begins_row)
         hard.append(special[found == _HARD])
-        hard.append(_lonely_joiners(special[found == _JOINER], kinds, begins_row))
+        hard.append(_isolated_underscores(special[found == _JOINER], kinds, begins_row))
     if not content.isascii():
         data: np.ndarray = np.frombuffer(content, dtype=np.uint8)
         hard.append(np.flatnonzero((data[:-1] == 0xC3) & ((data[1:] == 0x97) | (data[1:] == 0xB7))))
     if int(np.diff(offsets).max()) > TOKEN_CHARS_MAX:
-        hard.append(_within_long_words(words, begins_row))
+        hard.append(_offsets_in_long_words(words, begins_row))
     hard_rows = np.unique(offsets.searchsorted(np.concatenate(hard), side="right") - 1).tolist() if hard else []
     if array.null_count:
         bits = np.unpackbits(np.frombuffer(validity, dtype=np.uint8), bitorder="little")
@@ -107,7 +107,7 @@ def _separated_piece(array: pa.Array, offsets: np.ndarray) -> list[str | None]:
     raw = pa.BinaryArray.from_buffers(pa.binary(), rows, buffers).to_pylist()
     for row in hard_rows:
         text = array[row].as_py()
-        raw[row] = None if text is None else separated(text).encode()
+        raw[row] = None if text is None else separate_words(text).encode()
     return [None if text is None else text.decode() for text in raw]
 
 
@@ -124,7 +124,7 @@ def _blank_outer_marks(at: np.ndarray, kinds: np.ndarray, words: np.ndarray, beg
     words[at[~(is_inner & (in_letters | in_digits))]] = _BLANK
 
 
-def _lonely_joiners(at: np.ndarray, kinds: np.ndarray, begins_row: np.ndarray) -> np.ndarray:
+def _isolated_underscores(at: np.ndarray, kinds: np.ndarray, begins_row: np.ndarray) -> np.ndarray:
     """Return the offsets of the underscores that have no adjacent letter or digit, and so may not
     belong to any word.
     """
@@ -135,7 +135,7 @@ def _lonely_joiners(at: np.ndarray, kinds: np.ndarray, begins_row: np.ndarray) -
     return at[~(has_before | has_after)]
 
 
-def _within_long_words(words: np.ndarray, begins_row: np.ndarray) -> np.ndarray:
+def _offsets_in_long_words(words: np.ndarray, begins_row: np.ndarray) -> np.ndarray:
     """Return at least one byte offset inside every overlong word.
 
     Wherever it starts, such a word fully covers an aligned window of half the length limit.

@@ -2,7 +2,7 @@
 
 from __future__ import annotations
 
-from cratepy.cluster.coordination.kernel import reconfigured
+from cratepy.cluster.coordination.kernel import choose_voting_config
 from cratepy.cluster.coordination.messages import (
     Connected,
     Disconnected,
@@ -81,7 +81,7 @@ def test_a_node_that_is_about_to_be_removed_fails_its_leader_check() -> None:
     core = cluster.processes[leader].core
 
     def is_member() -> bool:
-        effects = core.step(Received(follower, LeaderCheck(core.kernel.term)), cluster.now)
+        effects = core.step(Received(follower, LeaderCheck(core.coordination_state.term)), cluster.now)
         (answer,) = (e.message for e in effects if isinstance(e, Send) and isinstance(e.message, LeaderCheckAnswer))
         return answer.is_ok
 
@@ -91,7 +91,7 @@ def test_a_node_that_is_about_to_be_removed_fails_its_leader_check() -> None:
     cluster.run_for(0.1)
     cluster.post(leader, Disconnected(follower))
     cluster.post(leader, Connected(follower))
-    assert follower in core.kernel.accepted.nodes
+    assert follower in core.coordination_state.accepted.nodes
     assert not is_member()
 
 
@@ -289,14 +289,14 @@ def test_a_configuration_without_the_master_is_committed_before_it_hands_over() 
 
 
 def test_without_shrinking_the_configuration_keeps_its_size() -> None:
-    assert reconfigured(live="abc", master_id="a", current=tuple("abcde"), may_shrink=False) == tuple("abcde")
-    assert reconfigured(live="abf", master_id="a", current=tuple("abc"), may_shrink=False) == tuple("abf")
-    assert reconfigured(live="abcde", master_id="a", current=tuple("abc"), may_shrink=False) == tuple("abcde")
+    assert choose_voting_config(live="abc", master_id="a", current=tuple("abcde"), may_shrink=False) == tuple("abcde")
+    assert choose_voting_config(live="abf", master_id="a", current=tuple("abc"), may_shrink=False) == tuple("abf")
+    assert choose_voting_config(live="abcde", master_id="a", current=tuple("abc"), may_shrink=False) == tuple("abcde")
 
 
 def test_retired_nodes_leave_the_voting_configuration_and_a_quorum_remains() -> None:
-    assert reconfigured(live="abc", master_id="a", current=tuple("abc"), retired="c") == tuple("ab")
-    assert reconfigured(live="abcd", master_id="a", current=tuple("abc"), retired="c") == tuple("abd")
+    assert choose_voting_config(live="abc", master_id="a", current=tuple("abc"), retired="c") == tuple("ab")
+    assert choose_voting_config(live="abcd", master_id="a", current=tuple("abc"), retired="c") == tuple("abd")
 
 
 def _ask(cluster: SimulatedCluster, command: Command) -> None:

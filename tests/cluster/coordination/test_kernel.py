@@ -7,7 +7,14 @@ import random
 
 import pytest
 
-from cratepy.cluster.coordination.kernel import CoordinationState, Rejected, Vote, is_quorum, reconfigured, replace
+from cratepy.cluster.coordination.kernel import (
+    CoordinationState,
+    Rejected,
+    Vote,
+    choose_voting_config,
+    is_quorum,
+    replace,
+)
 from cratepy.model.state import ClusterState, Coordination
 
 ABC = ("a", "b", "c")
@@ -83,20 +90,20 @@ def test_an_election_needs_both_configurations() -> None:
 
 def test_only_the_winner_publishes_and_only_from_its_accepted_state() -> None:
     with pytest.raises(Rejected):
-        _kernel().client_value(_state(0, 2))
+        _kernel().begin_publication(_state(0, 2))
     kernel = _winner()
     with pytest.raises(Rejected):
-        kernel.client_value(_state(2, 2))
+        kernel.begin_publication(_state(2, 2))
     with pytest.raises(Rejected):
-        kernel.client_value(_state(1, 1))
-    kernel.client_value(_state(1, 2))
+        kernel.begin_publication(_state(1, 1))
+    kernel.begin_publication(_state(1, 2))
     with pytest.raises(Rejected):
-        kernel.client_value(_state(1, 3))
+        kernel.begin_publication(_state(1, 3))
 
 
 def test_a_configuration_without_a_quorum_of_votes_is_not_published() -> None:
     with pytest.raises(Rejected):
-        _winner().client_value(_state(1, 2, accepted=("c", "d", "e")))
+        _winner().begin_publication(_state(1, 2, accepted=("c", "d", "e")))
 
 
 def test_a_second_change_of_the_configuration_waits_for_the_first() -> None:
@@ -104,7 +111,7 @@ def test_a_second_change_of_the_configuration_waits_for_the_first() -> None:
     kernel.join("a", kernel.start_join(1))
     kernel.join("b", Vote(1, 0, 1))
     with pytest.raises(Rejected):
-        kernel.client_value(_state(1, 2, accepted=("a",), committed=ABC))
+        kernel.begin_publication(_state(1, 2, accepted=("a",), committed=ABC))
 
 
 def test_a_state_of_another_term_or_an_older_version_is_not_accepted() -> None:
@@ -124,7 +131,7 @@ def test_a_state_of_another_cluster_is_not_accepted() -> None:
 
 def test_a_commit_needs_a_majority_of_both_configurations() -> None:
     kernel = _winner()
-    kernel.client_value(_state(1, 2, accepted=("a",)))
+    kernel.begin_publication(_state(1, 2, accepted=("a",)))
     assert not kernel.publish_response("a", term=1, version=2)
     with pytest.raises(Rejected):
         kernel.publish_response("b", term=1, version=3)
@@ -143,9 +150,9 @@ def test_only_the_accepted_state_is_committed() -> None:
 
 def test_bootstrap_happens_once() -> None:
     kernel = _kernel(accepted=ClusterState())
-    kernel.set_initial(ABC)
+    kernel.set_initial_config(ABC)
     with pytest.raises(Rejected):
-        kernel.set_initial(ABC)
+        kernel.set_initial_config(ABC)
 
 
 @pytest.mark.parametrize(
@@ -163,7 +170,7 @@ def test_bootstrap_happens_once() -> None:
     ],
 )
 def test_the_voting_configuration_is_odd_and_never_shrinks_below_three(live: str, current: str, wanted: str) -> None:
-    found = reconfigured(live=set(live), master_id=live[0], current=tuple(current))
+    found = choose_voting_config(live=set(live), master_id=live[0], current=tuple(current))
     assert found == tuple(wanted) or (live == "de" and set(live) <= set(found))
 
 
@@ -224,7 +231,7 @@ def _publish(chance, n, kernels, ids, parents, publishers, messages) -> None:  #
     coordination = replace(now, term=kernel.term, accepted_config=config, cluster_uuid="u")
     state = replace(kernel.accepted, version=kernel.accepted.version + 1, master_id=n, coordination=coordination)
     base = kernel.accepted_at
-    kernel.client_value(state)
+    kernel.begin_publication(state)
     assert publishers.setdefault(kernel.term, n) == n
     assert parents.setdefault((kernel.term, state.version), base) == base
     messages += [("publish", n, target, state) for target in ids]

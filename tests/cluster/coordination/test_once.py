@@ -8,7 +8,7 @@ import pytest
 from cratepy import limits
 from cratepy.cluster.commands import apply
 from cratepy.cluster.coordination.messages import Change
-from cratepy.cluster.coordination.once import DoneChanges
+from cratepy.cluster.coordination.once import ChangeDeduplicator
 from cratepy.errors import PublicationTimeout, RelationUnknown
 from cratepy.model.commands import Command, CreateTable, DropTable, RenameTable
 from cratepy.model.names import RelationName
@@ -18,14 +18,14 @@ from tests.cluster.states import THREE, created, definition
 T = RelationName("doc", "t")
 
 
-def published(state: ClusterState, *changes: Change, master: DoneChanges | None = None) -> ClusterState:
+def published(state: ClusterState, *changes: Change, master: ChangeDeduplicator | None = None) -> ClusterState:
     """Return the next version of the state, with these changes applied."""
-    master = DoneChanges() if master is None else master
+    master = ChangeDeduplicator() if master is None else master
     master.begin(state)
     new = state
     for change in changes:
-        new = master.make(new, change, apply)
-    return msgspec.structs.replace(master.remembered_in(new), version=state.version + 1)
+        new = master.apply_once(new, change, apply)
+    return msgspec.structs.replace(master.record_applied(new), version=state.version + 1)
 
 
 def repeated(change: Change) -> Change:
@@ -53,7 +53,7 @@ def test_a_resubmitted_change_that_was_never_applied_gets_a_final_outcome() -> N
     """The original request may still be in flight, and must get the same outcome."""
     before = created(THREE)
     change = Change(RenameTable(name=RelationName("doc", "v"), new_name="w"), "id-1", since=before.version)
-    master = DoneChanges()
+    master = ChangeDeduplicator()
     with pytest.raises(RelationUnknown):
         published(before, repeated(change), master=master)
     with_v = created(before, "v")

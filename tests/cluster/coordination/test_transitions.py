@@ -18,7 +18,7 @@ def test_the_document_shows_the_table() -> None:
 
 def test_exactly_the_transitions_in_the_table_occur() -> None:
     seen: set[tuple[Mode, Mode]] = set()
-    original = Coordinator._enter
+    original = Coordinator._set_mode
 
     def enter(self: Coordinator, mode: Mode) -> None:
         if mode is not self.mode:

@@ -12,12 +12,12 @@ import pytest
 
 from cratepy import limits
 from cratepy.errors import BadRequest
-from cratepy.execution.access.index_scans import scan_reader
-from cratepy.execution.access.sources import as_scanned
+from cratepy.execution.access.index_scans import build_scan_reader
+from cratepy.execution.access.sources import to_scan_schema
 from cratepy.model.expressions import Call, Column, Expression, InList, Literal, Parameter
 from cratepy.model.names import RelationName
 from cratepy.model.plan import StatementContext
-from cratepy.model.relations import BestRows, Scan, ScanColumn, TextMatch
+from cratepy.model.relations import Scan, ScanColumn, TextMatch, TopKLimit
 from cratepy.model.search import IndexedSource, MatchQuery, PrefixQuery, TermsQuery, TextQuery
 from cratepy.model.types import BIGINT, BOOLEAN, REAL, TEXT
 from cratepy.storage.operations import ColumnRange, SearchRequest
@@ -108,10 +108,10 @@ def scan(*columns: ScanColumn, **fields: object) -> Scan:
 
 def rows(query: Scan, shard: BruteShard, *parameters: object) -> list[tuple[object, ...]]:
     context = StatementContext(job_id="j", handler_id="n", user="crate", text="", now_ms=0, parameters=parameters)
-    reader = scan_reader(query, context)
+    reader = build_scan_reader(query, context)
     found: list[tuple[object, ...]] = []
     for batch in reader.read(shard):  # type: ignore[arg-type]
-        given = as_scanned(batch, query.columns, reader.sources)
+        given = to_scan_schema(batch, query.columns, reader.sources)
         columns = [given.column(i).to_pylist() for i in range(given.num_columns)]
         found.extend(zip(*columns, strict=True) if columns else [()] * given.num_rows)
     return found
@@ -146,7 +146,7 @@ def test_the_query_string_may_be_a_parameter_but_not_null() -> None:
 
 
 def test_a_top_k_scan_requests_only_k_rows() -> None:
-    query = scan(ID, SCORE, matches=(word(0, "a", is_required=True),), best=BestRows(count=Parameter(0, BIGINT)))
+    query = scan(ID, SCORE, matches=(word(0, "a", is_required=True),), best=TopKLimit(count=Parameter(0, BIGINT)))
     shard = BruteShard(*SHARD)
     assert rows(query, shard, 2) == [(4, 2.0), (0, 1.0)]
     assert [request.limit for request in shard.requests if request] == [2]
@@ -157,7 +157,7 @@ def test_a_top_k_scan_requests_only_k_rows() -> None:
 def test_with_ties_returns_all_rows_that_score_like_the_last() -> None:
     texts = ["a a a"] * 3 + ["a a"] * 500 + ["a"] * 2_000
     query = scan(
-        ID, SCORE, matches=(word(0, "a", is_required=True),), best=BestRows(count=Literal(5, BIGINT), with_ties=True)
+        ID, SCORE, matches=(word(0, "a", is_required=True),), best=TopKLimit(count=Literal(5, BIGINT), with_ties=True)
     )
     found = rows(query, BruteShard(*texts))
     assert {number for number, _ in found} >= set(range(503))
@@ -171,8 +171,8 @@ def kept(query: Scan, shard: BruteShard) -> list[object]:
     return [row[0] for row in rows(query, shard) if any(row[1:])]
 
 
-@pytest.mark.parametrize("best", [None, BestRows(count=Literal(10, BIGINT))])
-def test_an_or_of_matches_returns_each_row_once(best: BestRows | None) -> None:
+@pytest.mark.parametrize("best", [None, TopKLimit(count=Literal(10, BIGINT))])
+def test_an_or_of_matches_returns_each_row_once(best: TopKLimit | None) -> None:
     sources = ("_match_0", "_match_1", "_match_2")
     query = scan(
         ID,
@@ -193,7 +193,7 @@ def test_the_top_k_of_an_or_of_matches_is_among_the_top_k_of_each_match() -> Non
         flag(1),
         matches=(word(0, "a"), word(1, "b")),
         any_of=("_match_0", "_match_1"),
-        best=BestRows(count=Literal(2, BIGINT)),
+        best=TopKLimit(count=Literal(2, BIGINT)),
     )
     assert {4, 6} <= set(kept(query, BruteShard(*SHARD, "a b b")))
 
@@ -222,7 +222,7 @@ def test_a_filtered_top_k_search_tries_the_top_rows_before_reading_all_matches(
         SCORE,
         matches=(word(0, "a", is_required=True),),
         filter=condition,
-        best=BestRows(count=Literal(10, BIGINT), tests_filter=True),
+        best=TopKLimit(count=Literal(10, BIGINT), tests_filter=True),
     )
     shard = BruteShard(*MANY)
     found = rows(query, shard)

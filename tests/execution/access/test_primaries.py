@@ -9,7 +9,7 @@ import trio
 import trio.testing
 
 from cratepy.errors import RequestTimeout
-from cratepy.execution.access.primaries import started_primary
+from cratepy.execution.access.primaries import wait_for_primary
 from cratepy.model.state import ClusterState, ShardCopy, ShardRouting, TableState
 from tests.cluster.states import definition
 
@@ -51,7 +51,7 @@ def _ask(cluster: _Cluster, next_state: ClusterState | None = None) -> tuple[Any
                 cluster.state = next_state
 
     async def ask() -> None:
-        found.append(await started_primary(cluster, store, UUID, 0, "a"))  # type: ignore[arg-type]
+        found.append(await wait_for_primary(cluster, store, UUID, 0, "a"))  # type: ignore[arg-type]
         found.append(trio.current_time())
 
     trio.run(main, clock=trio.testing.MockClock(autojump_threshold=0))

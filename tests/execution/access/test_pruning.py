@@ -78,7 +78,7 @@ def shards(tmp_path_factory: pytest.TempPathFactory) -> Iterator[list[Shard]]:
         shard = open_shard(tmp_path_factory.mktemp(f"shard{number}"), definition=definition)
         for segment in range(4):
             columns = [_stretch(VALUES[data_type], number * 4 + segment, chance) for data_type in TYPES]
-            arrays = [to_arrow(values, t, at_rest=True) for t, values in zip(TYPES, columns, strict=True)]
+            arrays = [to_arrow(values, t, for_storage=True) for t, values in zip(TYPES, columns, strict=True)]
             ids = [f"{segment}-{i}" for i in range(len(columns[0]))]
             batch = pa.RecordBatch.from_arrays(arrays, names=list(SOURCES))
             shard.write(WriteBatch(kind="index", ids=ids, rows=batch, primary_term=1))

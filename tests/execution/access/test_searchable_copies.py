@@ -14,9 +14,9 @@ from cratepy.clock import FakeClock
 from cratepy.errors import CopiesBehind, StaleRouting
 from cratepy.execution.access.searchable_copies import SearchableCopies
 from cratepy.model.state import ClusterState, ShardCopy, ShardRouting, TableState
-from cratepy.storage.confirmation import Confirmation
-from cratepy.storage.follower import Following
-from cratepy.storage.lineage import Lineage
+from cratepy.storage.confirmation import GlobalCheckpoint
+from cratepy.storage.follower import PrimaryHistory
+from cratepy.storage.lineage import TermHistory
 from cratepy.storage.store import ShardStore
 from tests.execution.fakes import FakeCluster
 from tests.storage.shards import insert, table
@@ -35,26 +35,26 @@ def _copies(path: Path, **options: Any) -> tuple[FakeCluster, ShardStore, Search
 
 
 def test_a_replica_is_searchable_once_it_is_in_sync(tmp_path: Path) -> None:
-    cluster, store, copies = _copies(tmp_path, following=Following(Lineage((), -1), -1))
-    assert copies.copy("table-1", 0) is None
+    cluster, store, copies = _copies(tmp_path, following=PrimaryHistory(TermHistory((), -1), -1))
+    assert copies.get("table-1", 0) is None
     cluster.state = _state("initializing", is_primary=False)
-    assert copies.copy("table-1", 0) is None
+    assert copies.get("table-1", 0) is None
     cluster.state = _state("started", is_primary=False)
-    assert copies.copy("table-1", 0) is store.copy("table-1", 0)
-    assert copies.copy("table-1", 1) is None
+    assert copies.get("table-1", 0) is store.copy("table-1", 0)
+    assert copies.get("table-1", 1) is None
 
 
 def test_a_reopened_primary_with_unconfirmed_operations_is_searchable_once_it_is_started(tmp_path: Path) -> None:
     cluster, store, copies = _copies(tmp_path)
-    assert copies.copy("table-1", 0) is not None, "a new one has nothing that others could lack"
+    assert copies.get("table-1", 0) is not None, "a new one has nothing that others could lack"
     copy = store.copy("table-1", 0)
     assert copy is not None
     copy.write(insert({"a": (1, "x")}))
     store.open_shard(table(), 0, "a", primary_term=2, create=False)
     cluster.state = _state("initializing", is_primary=True)
-    assert copies.copy("table-1", 0) is None
+    assert copies.get("table-1", 0) is None
     cluster.state = _state("started", is_primary=True)
-    assert copies.copy("table-1", 0) is not None
+    assert copies.get("table-1", 0) is not None
 
 
 async def _later(do: Callable[[], None]) -> None:
@@ -72,22 +72,22 @@ def test_a_query_waits_until_operations_recovered_from_the_translog_are_replicat
         assert copy is not None
         copy.write(insert({"a": (1, "x")}))
         copy = store.open_shard(table(), 0, "a", primary_term=2, create=False)
-        confirmation = Confirmation(on_wanted=lambda: None)
-        confirmation.begin(copy.replication.certain_seq_no)
-        copy.replication.confirm_with(confirmation)
+        confirmation = GlobalCheckpoint(on_wanted=lambda: None)
+        confirmation.start_tracking(copy.replication.checkpoint_at_open)
+        copy.replication.set_global_checkpoint(confirmation)
         with trio.move_on_after(1) as waiting:
-            await copies.settle([copy])
+            await copies.wait_until_replicated([copy])
         assert waiting.cancelled_caught
         if outcome == "confirmed":
             confirmation.advance(0)
-            await copies.settle([copy])
+            await copies.wait_until_replicated([copy])
             return
         failure = RuntimeError(outcome)
         async with trio.open_nursery() as nursery:
             nursery.start_soon(
-                _later, lambda: (confirmation.give_up if outcome == "not known" else confirmation.end)(failure)
+                _later, lambda: (confirmation.fail_waiters if outcome == "not known" else confirmation.end)(failure)
             )
             with pytest.raises(CopiesBehind if outcome == "not known" else StaleRouting):
-                await copies.settle([copy])
+                await copies.wait_until_replicated([copy])
 
     trio.run(main, clock=trio.testing.MockClock(autojump_threshold=0))

@@ -13,12 +13,12 @@ import pytest
 from cratepy import limits
 from cratepy.clock import FakeClock
 from cratepy.errors import ShardFailed
-from cratepy.execution.access.short_searches import ShortSearches
+from cratepy.execution.access.short_searches import InlineSearches
 from cratepy.execution.access.sources import LocalSources
-from cratepy.execution.access.top_k import begin_best, best_of
+from cratepy.execution.access.top_k import as_top_k_plan, create_top_k_search
 from cratepy.model.expressions import Column, Expression, Literal, Parameter, SortKey
 from cratepy.model.plan import Phase, QueryPlan, ShardSource, StatementContext
-from cratepy.model.relations import BestRows, Limit, Relation, Scan, ScanColumn, Sort, TextMatch, output_columns
+from cratepy.model.relations import Limit, Relation, Scan, ScanColumn, Sort, TextMatch, TopKLimit, output_columns
 from cratepy.model.search import AnalyzerDefinition, IndexedSource
 from cratepy.model.types import BIGINT, REAL, TEXT
 from cratepy.storage.operations import SearchRequest
@@ -36,7 +36,7 @@ class Store:
     def __init__(self, *shards: Shard) -> None:
         self.shards = shards
 
-    def copy(self, table_uuid: str, number: int) -> Shard | None:
+    def get(self, table_uuid: str, number: int) -> Shard | None:
         return self.shards[number] if number < len(self.shards) else None
 
 
@@ -60,7 +60,7 @@ def relation(text: Expression, *, count: Expression = TEN, offset: Expression | 
                 **match,
             ),
         ),
-        best=BestRows(count=TEN if offset is not None else count),
+        best=TopKLimit(count=TEN if offset is not None else count),
     )
     return Limit(Sort(scan, (SortKey(SCORE, is_descending=True),)), count, offset)
 
@@ -75,21 +75,21 @@ def context(*parameters: object) -> StatementContext:
     return StatementContext(job_id="j", handler_id="n", user="crate", text="", now_ms=0, parameters=parameters)
 
 
-def at_once(plan: QueryPlan, shards: list[Shard], *parameters: object) -> list[tuple[Any, ...]] | None:
+def search_inline(plan: QueryPlan, shards: list[Shard], *parameters: object) -> list[tuple[Any, ...]] | None:
     store: Any = Store(*shards)
-    return ShortSearches(store, node_id="n").answer(plan, context(*parameters))
+    return InlineSearches(store, node_id="n").try_search(plan, context(*parameters))
 
 
 def on_threads(plan: QueryPlan, shards: list[Shard], *parameters: object) -> list[tuple[Any, ...]]:
-    best = best_of(plan.phases[0].relation)
+    best = as_top_k_plan(plan.phases[0].relation)
     assert best is not None
     opened: Any = {("u", number): shard for number, shard in enumerate(shards)}
     nothing: Any = None
     sources = LocalSources(node_id="n", shards=opened, engine=None, system_tables=nothing, view=nothing)
-    search = begin_best(best, plan.phases[0], context(*parameters), sources, FakeClock())
+    search = create_top_k_search(best, plan.phases[0], context(*parameters), sources, FakeClock())
     assert search is not None
-    search.read_quick()
-    return search.rows()
+    search.read_sequentially()
+    return search.merge_rows()
 
 
 @pytest.fixture
@@ -123,30 +123,30 @@ def test_inline_searches_return_the_same_rows_as_worker_threads(shards: list[Sha
                 )
                 plan = plan_of(wanted, len(shards))
                 expected = on_threads(plan, shards)
-                assert at_once(plan, shards) == expected, (text, kind, options, count, offset)
+                assert search_inline(plan, shards) == expected, (text, kind, options, count, offset)
 
 
 def test_query_strings_and_limits_may_be_parameters(shards: list[Shard]) -> None:
     plan = plan_of(relation(Parameter(0, TEXT), count=Parameter(1, BIGINT)), len(shards))
     for text, count in (("a", 5), ("b c", 2), ("zz", 10)):
         expected = on_threads(plan, shards, text, count)
-        assert at_once(plan, shards, text, count) == expected
+        assert search_inline(plan, shards, text, count) == expected
     for text, count in ((None, 5), ("a", None), ("a", 0), ("a", -1), ("a", 10**6)):
-        assert at_once(plan, shards, text, count) is None
+        assert search_inline(plan, shards, text, count) is None
 
 
 def test_a_text_view_is_never_built_on_the_event_loop(shards: list[Shard]) -> None:
     plan = plan_of(relation(Literal("a", TEXT)), len(shards))
-    assert at_once(plan, shards) is None, "the view is made by the first search"
+    assert search_inline(plan, shards) is None, "the view is made by the first search"
     on_threads(plan, shards)
-    assert at_once(plan, shards) is not None
+    assert search_inline(plan, shards) is not None
     shards[1].write(insert({"new": (1, "a a a a")}))
-    assert at_once(plan, shards) is not None
+    assert search_inline(plan, shards) is not None
     shards[1].refresh()
-    assert at_once(plan, shards) is None, "the view is that of the state before"
+    assert search_inline(plan, shards) is None, "the view is that of the state before"
     expected = on_threads(plan, shards)
     assert expected[0][0] == "new"
-    assert at_once(plan, shards) == expected
+    assert search_inline(plan, shards) == expected
 
 
 def test_a_search_idle_shard_is_refreshed_on_a_worker_thread(tmp_path: Path) -> None:
@@ -157,12 +157,12 @@ def test_a_search_idle_shard_is_refreshed_on_a_worker_thread(tmp_path: Path) -> 
     plan = plan_of(relation(Literal("a", TEXT)), 1)
     on_threads(plan, [shard])
     clock.advance(limits.SEARCH_IDLE_S + 1)
-    found = at_once(plan, [shard])
+    found = search_inline(plan, [shard])
     assert found is not None, "nothing waits to become visible"
     assert [row[0] for row in found] == ["one"]
     clock.advance(limits.SEARCH_IDLE_S + 1)
     shard.write(insert({"two": (2, "a")}))
-    assert at_once(plan, [shard]) is None
+    assert search_inline(plan, [shard]) is None
     assert len(on_threads(plan, [shard])) == 2
 
 
@@ -175,15 +175,15 @@ def test_expensive_or_unpredictable_searches_run_on_threads(
     long = plan_of(relation(Literal("a " * 200, TEXT)), len(shards))
     for plan in (usual, fuzzy, prefix, long):
         assert on_threads(plan, shards)
-    assert at_once(usual, shards) is not None
-    assert [at_once(plan, shards) for plan in (fuzzy, prefix, long)] == [None, None, None]
+    assert search_inline(usual, shards) is not None
+    assert [search_inline(plan, shards) for plan in (fuzzy, prefix, long)] == [None, None, None]
     monkeypatch.setattr(limits, "SEARCH_INLINE_VALUES", 29)
-    assert at_once(usual, shards) is None
+    assert search_inline(usual, shards) is None
     monkeypatch.undo()
     monkeypatch.setattr(limits, "SEARCH_INLINE_ENTRIES", 20)
-    assert at_once(usual, shards) is None
+    assert search_inline(usual, shards) is None
     rare = plan_of(relation(Literal("zz", TEXT)), len(shards))
-    assert at_once(rare, shards) == []
+    assert search_inline(rare, shards) == []
 
 
 def test_compressed_columns_and_costly_analyzers_run_on_threads(tmp_path: Path) -> None:
@@ -195,7 +195,7 @@ def test_compressed_columns_and_costly_analyzers_run_on_threads(tmp_path: Path) 
         shard.refresh()
         plan = plan_of(relation(Literal("a", TEXT)), 1)
         assert len(on_threads(plan, [shard])) == 1
-        assert at_once(plan, [shard]) is None
+        assert search_inline(plan, [shard]) is None
         shard.close()
 
 
@@ -209,9 +209,9 @@ def test_a_corrupt_segment_fails_the_shard_copy(tmp_path: Path) -> None:
     data[20:] = bytes(byte ^ 1 for byte in data[20:])
     columns.write_bytes(data)
     shard = open_shard(tmp_path / "s", definition=fulltext(), create=False)
-    shard.best(SearchRequest(queries=(match("a"),), required=1, sources=("_score",), limit=1))
+    shard.search_top_k(SearchRequest(queries=(match("a"),), required=1, sources=("_score",), limit=1))
     with pytest.raises(ShardFailed, match="damaged"):
-        at_once(plan_of(relation(Literal("a", TEXT)), 1), [shard])
+        search_inline(plan_of(relation(Literal("a", TEXT)), 1), [shard])
     with pytest.raises(ShardFailed, match="damaged"):
         shard.row_count()
 
@@ -219,8 +219,8 @@ def test_a_corrupt_segment_fails_the_shard_copy(tmp_path: Path) -> None:
 def test_closed_or_remote_shards_are_not_searched_inline(shards: list[Shard]) -> None:
     plan = plan_of(relation(Literal("a", TEXT)), len(shards))
     on_threads(plan, shards)
-    assert at_once(plan_of(relation(Literal("a", TEXT)), len(shards) + 1), shards) is None
+    assert search_inline(plan_of(relation(Literal("a", TEXT)), len(shards) + 1), shards) is None
     away = msgspec.structs.replace(plan.phases[0], shards=(ShardSource("other", "u", (0,)),))
-    assert at_once(msgspec.structs.replace(plan, phases=(away,)), shards) is None
+    assert search_inline(msgspec.structs.replace(plan, phases=(away,)), shards) is None
     shards[2].close()
-    assert at_once(plan, shards) is None
+    assert search_inline(plan, shards) is None

@@ -11,13 +11,13 @@ import trio
 from cratepy.clock import Clock, FakeClock
 from cratepy.errors import ShardFailed
 from cratepy.execution.access.sources import LocalSources
-from cratepy.execution.access.top_k import BestSearch, begin_best, best_of
+from cratepy.execution.access.top_k import TopKSearch, as_top_k_plan, create_top_k_search
 from cratepy.execution.cpu import Workers
 from cratepy.model.arrow import arrow_type
 from cratepy.model.expressions import Call, Column, Expression, Literal, Parameter, SortKey
 from cratepy.model.names import RelationName
 from cratepy.model.plan import Phase, ShardSource, StatementContext
-from cratepy.model.relations import BestRows, Item, Limit, Project, Relation, Scan, ScanColumn, Sort, TextMatch
+from cratepy.model.relations import Item, Limit, Project, Relation, Scan, ScanColumn, Sort, TextMatch, TopKLimit
 from cratepy.model.search import IndexedSource
 from cratepy.model.types import BIGINT, BOOLEAN, REAL, TEXT
 from cratepy.storage.operations import SearchRequest
@@ -43,7 +43,7 @@ class Shard:
         }
         return [pa.record_batch({source: arrays[source] for source in request.sources})]
 
-    def best(self, request: SearchRequest) -> list[tuple[Any, ...]]:
+    def search_top_k(self, request: SearchRequest) -> list[tuple[Any, ...]]:
         values = [
             dict(zip(batch.schema.names, row, strict=True)) for batch in self.search(request) for row in _rows(batch)
         ]
@@ -68,7 +68,7 @@ def scan(*, with_ties: bool = False) -> Scan:
         table=RelationName("doc", "t"),
         columns=(ScanColumn(1, "title", TEXT, "c1"), ScanColumn(2, "_score", REAL, "_score")),
         matches=(match,),
-        best=BestRows(count=TEN, with_ties=with_ties),
+        best=TopKLimit(count=TEN, with_ties=with_ties),
     )
 
 
@@ -84,10 +84,10 @@ class LateClock(FakeClock):
         return super().monotonic()
 
 
-def begun(
+def create_search(
     relation: Relation, *shards: Shard, parameters: tuple[object, ...] = (), clock: Clock | None = None
-) -> BestSearch | None:
-    plan = best_of(relation)
+) -> TopKSearch | None:
+    plan = as_top_k_plan(relation)
     assert plan is not None
     source = ShardSource("n", "u", tuple(range(len(shards))))
     phase = Phase(id=0, nodes=("n",), relation=relation, output=None, shards=(source,))
@@ -95,16 +95,16 @@ def begun(
     opened: Any = {("u", number): shard for number, shard in enumerate(shards)}
     nothing: Any = None
     sources = LocalSources(node_id="n", shards=opened, engine=None, system_tables=nothing, view=nothing)
-    return begin_best(plan, phase, context, sources, FakeClock() if clock is None else clock)
+    return create_top_k_search(plan, phase, context, sources, FakeClock() if clock is None else clock)
 
 
 def rows(relation: Relation, *shards: Shard, parameters: tuple[object, ...] = ()) -> list[tuple[object, ...]] | None:
-    search = begun(relation, *shards, parameters=parameters)
+    search = create_search(relation, *shards, parameters=parameters)
     if search is None:
         return None
-    search.read_quick()
-    assert not search.rest
-    return search.rows()
+    search.read_sequentially()
+    assert not search.unread_shards
+    return search.merge_rows()
 
 
 def titles(relation: Relation, *shards: Shard, parameters: tuple[object, ...] = ()) -> list[object]:
@@ -151,7 +151,7 @@ def test_a_projection_picks_columns() -> None:
     ],
 )
 def test_queries_with_expressions_or_other_sort_keys_are_left_to_the_engine(relation: Relation) -> None:
-    assert best_of(relation) is None
+    assert as_top_k_plan(relation) is None
 
 
 def test_a_row_found_by_several_matches_is_returned_once() -> None:
@@ -183,10 +183,10 @@ def test_a_slow_search_reads_its_shards_in_parallel_with_the_same_result() -> No
     expected = rows(query(), *SHARDS, *SHARDS)
 
     async def run() -> list[tuple[object, ...]]:
-        search = begun(query(), *SHARDS, *SHARDS, clock=LateClock())
+        search = create_search(query(), *SHARDS, *SHARDS, clock=LateClock())
         assert search is not None
-        search.read_quick()
-        assert len(search.rest) == 5
+        search.read_sequentially()
+        assert len(search.unread_shards) == 5
         return await search.finish(Workers(compute_threads=2))
 
     assert trio.run(run) == expected
@@ -194,13 +194,13 @@ def test_a_slow_search_reads_its_shards_in_parallel_with_the_same_result() -> No
 
 def test_a_failing_shard_fails_the_parallel_search() -> None:
     class Broken(Shard):
-        def best(self, request: SearchRequest) -> list[tuple[Any, ...]]:
+        def search_top_k(self, request: SearchRequest) -> list[tuple[Any, ...]]:
             raise ShardFailed("it is broken")
 
     async def run() -> None:
-        search = begun(query(), SHARDS[0], Broken(), SHARDS[1], clock=LateClock())
+        search = create_search(query(), SHARDS[0], Broken(), SHARDS[1], clock=LateClock())
         assert search is not None
-        search.read_quick()
+        search.read_sequentially()
         await search.finish(Workers(compute_threads=2))
 
     with pytest.raises(ShardFailed, match="it is broken"):

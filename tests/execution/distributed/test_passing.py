@@ -7,7 +7,7 @@ import pytest
 import trio
 
 from cratepy.errors import BadRequest
-from cratepy.execution.distributed.passing import Passer, limit_values, passing
+from cratepy.execution.distributed.passing import PassThroughRunner, as_pass_through, limit_values
 from cratepy.model.expressions import Call, Column, Literal, Parameter, SortKey
 from cratepy.model.relations import ExchangeInput, Filter, Item, Limit, OutputColumn, Project, Relation, Sort
 from cratepy.model.types import BIGINT, BOOLEAN, TEXT
@@ -28,7 +28,7 @@ def limited(child: Relation, count: int | None, offset: int | None = None) -> Li
 
 def passed(relation: Relation, sizes: list[int]) -> tuple[list[dict[str, object]], int]:
     """Return the delivered rows, and how many batches were consumed before no more were wanted."""
-    plan = passing(relation)
+    plan = as_pass_through(relation)
     assert plan is not None
     out: list[dict[str, object]] = []
     taken = 0
@@ -39,7 +39,7 @@ def passed(relation: Relation, sizes: list[int]) -> tuple[list[dict[str, object]
 
     async def main() -> None:
         nonlocal taken
-        passer = Passer(plan, statement("n1"), deliver)
+        passer = PassThroughRunner(plan, statement("n1"), deliver)
         first = 0
         for size in sizes:
             if not passer.wants_rows:
@@ -48,7 +48,7 @@ def passed(relation: Relation, sizes: list[int]) -> tuple[list[dict[str, object]
             batch = pa.record_batch([pa.array(values), pa.array([str(v) for v in values])], names=["c1", "c2"])
             first += size
             taken += 1
-            if not await passer.give(batch):
+            if not await passer.forward(batch):
                 return
 
     trio.run(main)
@@ -65,7 +65,7 @@ def passed(relation: Relation, sizes: list[int]) -> tuple[list[dict[str, object]
     ],
 )
 def test_a_phase_that_computes_anything_is_not_a_pass_through(relation: Relation) -> None:
-    assert passing(relation) is None
+    assert as_pass_through(relation) is None
 
 
 def test_columns_are_renamed_reordered_repeated_and_dropped() -> None:

@@ -23,7 +23,7 @@ from cratepy.errors import (
 )
 from cratepy.execution import running
 from cratepy.execution.distributed.messages import RunPlan
-from cratepy.execution.distributed.runs import Run
+from cratepy.execution.distributed.runs import QueryContext
 from cratepy.execution.distributed.unroutable import Unroutable
 from cratepy.model.expressions import Column, Literal, SortKey
 from cratepy.model.plan import Broadcast, Gather, HashPartition, Phase, QueryPlan, SubPlan
@@ -426,7 +426,7 @@ def test_losing_a_node_that_has_sent_all_its_rows_does_not_fail_the_query(tmp_pa
             nursery.start_soon(ask)
             await wait_until(lambda: any(isinstance(relation, Sort) for relation in made[0].engine.opened))
             made[2].scope.cancel()
-            await wait_until(lambda: not made[0].transport.connected("n3"))
+            await wait_until(lambda: not made[0].transport.is_connected("n3"))
             may_go_on.set()
         assert sorted(rows) == list(range(30))
 
@@ -435,8 +435,8 @@ def test_losing_a_node_that_has_sent_all_its_rows_does_not_fail_the_query(tmp_pa
 
 def test_a_complete_result_ignores_later_failures() -> None:
     plan = RunPlan(phases=(), context=fakes.statement("n1"))
-    done = Run(id="1", handler_id="n1", plan=plan, shards={})
-    done.answer()
+    done = QueryContext(id="1", handler_id="n1", plan=plan, shards={})
+    done.mark_complete()
     done.fail(NodeUnavailable("gone"))
     assert done.error is None
     assert done.scope.cancel_called
@@ -460,7 +460,7 @@ def test_a_cancellation_that_overtakes_the_start_leaves_nothing_running(tmp_path
         job, _ = made[0].start_job()
         run_id = f"{job.entry.id}/0"
         made[1].runs.stop(run_id)
-        assert made[1].runs.is_dead(run_id)
+        assert made[1].runs.has_ended(run_id)
 
         async def never() -> None:
             await trio.sleep_forever()
@@ -494,7 +494,7 @@ def test_a_missing_shard_raises_stale_routing_before_any_row(tmp_path: Path) -> 
 def test_a_disconnected_node_raises_stale_routing(tmp_path: Path) -> None:
     async def test(made: list[Node]) -> None:
         made[2].scope.cancel()
-        await wait_until(lambda: not made[0].transport.connected("n3"))
+        await wait_until(lambda: not made[0].transport.is_connected("n3"))
         with pytest.raises(StaleRouting, match="name-n3"):
             await made[0].query(gathered(IDS, "n1"))
 
@@ -529,13 +529,13 @@ def test_a_subquery_runs_first_and_its_value_travels_with_the_statement(
 ) -> None:
     async def test(made: list[Node]) -> None:
         seen: list[Any] = []
-        inner = made[0].queries._run_short
+        inner = made[0].queries._try_run_small_query
 
         async def spy(run: Any) -> Any:
             seen.append(run.plan.context.subquery_values)
             return await inner(run)
 
-        made[0].queries._run_short = spy  # type: ignore[method-assign]
+        made[0].queries._try_run_small_query = spy  # type: ignore[method-assign]
         await drain(await made[0].query(local("n1", subplans=(subplan(kind, one_row(rows)),))))
         assert seen[-1] == (value,)
         await all_idle(made)

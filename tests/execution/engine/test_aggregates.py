@@ -19,10 +19,20 @@ from hypothesis import strategies as st
 
 from cratepy import errors
 from cratepy.execution.engine.engine import Engine
-from cratepy.functions.collectors import collector
+from cratepy.functions.collectors import make_collector
 from cratepy.functions.values import numeric_text, order_key
 from cratepy.model.arrow import json_text
-from cratepy.model.expressions import Aggregate, Call, Column, Expression, Frame, FrameBound, Literal, SortKey, Window
+from cratepy.model.expressions import (
+    Aggregate,
+    Call,
+    Column,
+    Expression,
+    FrameBound,
+    Literal,
+    SortKey,
+    Window,
+    WindowFrame,
+)
 from cratepy.model.relations import Aggregation, Item, Relation, WindowCalculation
 from cratepy.model.types import (
     BIGINT,
@@ -137,7 +147,7 @@ def is_good(found: Any, function: str, types: Sequence[DataType], result: DataTy
         return any(is_same(found, value) for value, key in pairs if key == best) if pairs else found is None
     if function == "topk" and not given:
         return bool(found == {})
-    wanted = collector(function, tuple(types), result)(*columns)
+    wanted = make_collector(function, tuple(types), result)(*columns)
     if function == "topk":
         wanted = msgspec.json.decode(json_text(wanted))
     if function == "geometric_mean" and wanted is not None and not math.isnan(wanted):
@@ -225,7 +235,7 @@ def test_aggregates_over_windows_agree_with_python(engine: Engine, kind: DataTyp
         wanted = aggregates(kind, table[1], table[3])
         condition = table[2] if has_filter else None
         order = (SortKey(table[4]),)
-        frame = Frame("rows", FrameBound("preceding", Literal(1, INTEGER)), FrameBound("current_row"))
+        frame = WindowFrame("rows", FrameBound("preceding", Literal(1, INTEGER)), FrameBound("current_row"))
         common = {"partition_by": (table[0],), "order_by": order, "filter": condition}
         items = tuple(
             Item(50 + n, "x", Window(f, arguments, result, frame=frame if is_sliding else None, **common))  # type: ignore[arg-type]
@@ -366,7 +376,7 @@ def test_lists_whose_copies_exceed_the_memory_limit_are_refused(
 
 def test_a_zero_that_left_the_frame_is_not_in_its_geometric_mean(engine: Engine) -> None:
     table = table_of(DOUBLE, [(0, value, True, None, n) for n, value in enumerate([2.0, 0.0, 8.0, 2.0])])
-    frame = Frame("rows", FrameBound("preceding", Literal(1, INTEGER)), FrameBound("current_row"))
+    frame = WindowFrame("rows", FrameBound("preceding", Literal(1, INTEGER)), FrameBound("current_row"))
     mean = Window("geometric_mean", (table[1],), DOUBLE, order_by=(SortKey(table[4]),), frame=frame)
     found = sorted(rows(engine, WindowCalculation(table.leaf, (Item(50, "x", mean),))), key=lambda row: row[4])
     assert [row[5] for row in found] == pytest.approx([2.0, 0.0, 0.0, 4.0])

@@ -14,9 +14,9 @@ import trio
 
 from cratepy.errors import CardinalityViolation, UnsupportedFeature
 from cratepy.execution.engine.engine import Engine
-from cratepy.execution.engine.substitution import outer_bound
-from cratepy.execution.engine.trees import changed_expressions
-from cratepy.functions.operators import all_of, any_of, compared
+from cratepy.execution.engine.substitution import bind_outer_columns
+from cratepy.execution.engine.trees import map_expressions
+from cratepy.functions.operators import all_of, any_of, make_comparator
 from cratepy.model.expressions import Column, Expression, Literal, OuterColumn, SortKey, Window
 from cratepy.model.relations import (
     Aggregation,
@@ -120,9 +120,9 @@ async def subquery_rows(engine: Engine, right: Relation, left_row: tuple[Any, ..
     }
 
     def bound(expression: Expression) -> Expression:
-        return outer_bound(expression, values)
+        return bind_outer_columns(expression, values)
 
-    return await rows_async(engine, changed_expressions(right, bound))
+    return await rows_async(engine, map_expressions(right, bound))
 
 
 def answer(kind: str, operator: str | None, operand: Any, found: list[tuple[Any, ...]], data_type: DataType) -> Any:
@@ -135,7 +135,7 @@ def answer(kind: str, operator: str | None, operand: Any, found: list[tuple[Any,
         case "array":
             return sorted(values, key=repr)
     assert operator is not None
-    compare = compared(operator.removeprefix("op_"), data_type)
+    compare = make_comparator(operator.removeprefix("op_"), data_type)
     return (any_of if kind == "any" else all_of)(compare, operand, values)
 
 

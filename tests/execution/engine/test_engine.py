@@ -13,7 +13,7 @@ import trio
 from cratepy import errors
 from cratepy.execution.engine.engine import Engine
 from cratepy.execution.engine.inputs import FragmentInput, rows_input
-from cratepy.execution.engine.partitioning import Partitioning, partitioned
+from cratepy.execution.engine.partitioning import Partitioning, partition_batch
 from cratepy.model.arrow import arrow_schema, from_arrow
 from cratepy.model.expressions import (
     Branch,
@@ -21,13 +21,13 @@ from cratepy.model.expressions import (
     Cast,
     Column,
     Expression,
-    Frame,
     FrameBound,
     InList,
     Parameter,
     SortKey,
     SubqueryValue,
     Window,
+    WindowFrame,
 )
 from cratepy.model.names import RelationName
 from cratepy.model.relations import (
@@ -337,7 +337,7 @@ def by_value(name: str, *arguments: Expression, result: DataType = INTEGER, **mo
                 "sum",
                 PEOPLE[0],
                 result=BIGINT,
-                frame=Frame("rows", FrameBound("preceding", lit(1)), FrameBound("current_row")),
+                frame=WindowFrame("rows", FrameBound("preceding", lit(1)), FrameBound("current_row")),
             ),
             [1, 3, 2, 4, 5],
         ),
@@ -351,7 +351,9 @@ def test_window_functions_return_the_expected_values(engine: Engine, function: W
 
 
 def test_a_range_offset_of_another_type_than_its_key_is_refused(engine: Engine) -> None:
-    frame = Frame("range", FrameBound("preceding", lit([0, 1, 0], DataType("interval"))), FrameBound("current_row"))
+    frame = WindowFrame(
+        "range", FrameBound("preceding", lit([0, 1, 0], DataType("interval"))), FrameBound("current_row")
+    )
     function = Window("sum", (PEOPLE[0],), BIGINT, order_by=(SortKey(PEOPLE[2]),), frame=frame)
     with pytest.raises(errors.SQLParseError, match="RANGE with an offset of type `interval`"):
         rows(engine, WindowCalculation(PEOPLE.leaf, (item(20, function),)))
@@ -561,7 +563,7 @@ def test_a_hash_does_not_change_between_processes() -> None:
     targets = [
         [
             target
-            for target, part in partitioned(batch.slice(row, 1), (0, 1, 2), 1_000_003)
+            for target, part in partition_batch(batch.slice(row, 1), (0, 1, 2), 1_000_003)
             for _ in range(part.num_rows)
         ]
         for row in range(3)

@@ -20,7 +20,7 @@ from cratepy.execution.engine.engine import Engine
 from cratepy.execution.engine.inputs import FragmentInput, rows_input
 from cratepy.functions.conversions import can_cast
 from cratepy.functions.engine_casts import native_cast
-from cratepy.functions.evaluate import value_of
+from cratepy.functions.evaluate import evaluate_expression
 from cratepy.functions.registry import SCALARS, resolve
 from cratepy.functions.signatures import CONSTRUCTED, Declaration
 from cratepy.model.arrow import from_arrow
@@ -73,7 +73,7 @@ def same(left: Any, right: Any, data_type: DataType) -> bool:
 
 def expected(expression: Expression, row: dict[int, Any]) -> Any:
     try:
-        return value_of(expression, row, CONTEXT)
+        return evaluate_expression(expression, row, CONTEXT)
     except CrateError as error:
         return type(error)
 
@@ -133,7 +133,7 @@ CALLS = [
 ]
 
 
-def has_own_way(name: str, types: tuple[DataType, ...], result: DataType) -> bool:
+def has_engine_implementation(name: str, types: tuple[DataType, ...], result: DataType) -> bool:
     declaration = next(d for d in SCALARS if d.name == name)
     template = declaration.sql if isinstance(declaration.sql, str | None) else declaration.sql(types, result)
     return template is not None or (declaration.arrow is not None and declaration.arrow(types, result) is not None)
@@ -143,7 +143,7 @@ def has_own_way(name: str, types: tuple[DataType, ...], result: DataType) -> boo
 def test_a_function_is_the_same_in_the_engine_and_in_python(
     engine: Engine, name: str, types: tuple[DataType, ...], result: DataType
 ) -> None:
-    if not has_own_way(name, types, result):
+    if not has_engine_implementation(name, types, result):
         pytest.skip("computed by the row function in both")
     arguments = tuple(Column(number, f"x{number}", kind) for number, kind in enumerate(types, 1))
     compare(engine, Call(name, arguments, result), types)
@@ -187,7 +187,7 @@ def test_numerics_of_known_size_are_computed_exactly(
 
     async def main() -> None:
         found = await computed(engine, call, rows_input(columns, rows))
-        assert found == [value_of(call, {1: a, 2: b}, CONTEXT) for a, b in rows]
+        assert found == [evaluate_expression(call, {1: a, 2: b}, CONTEXT) for a, b in rows]
 
     trio.run(main)
 

@@ -12,8 +12,8 @@ import trio
 
 from cratepy import limits
 from cratepy.errors import CircuitBreaking
-from cratepy.execution.engine.constants import constant_values, fold
-from cratepy.execution.engine.engine import Engine, _typed_stream
+from cratepy.execution.engine.constants import compute_constants, fold
+from cratepy.execution.engine.engine import Engine, _TypedStream
 from cratepy.execution.engine.inputs import FragmentInput, rows_input
 from cratepy.model.expressions import Column, Expression
 from cratepy.model.relations import Aggregation, ExchangeInput, OutputColumn, Project, Relation
@@ -54,7 +54,7 @@ def streamed(engine: Engine, relation: Relation, counts: list[int]) -> list[Any]
     return trio.run(main)
 
 
-def at_once(engine: Engine, relation: Relation, counts: list[int]) -> list[Any]:
+def run_small(engine: Engine, relation: Relation, counts: list[int]) -> list[Any]:
     batches = trio.run(engine.run_small, relation, [given(counts)], CONTEXT)
     return [tuple(row.values()) for batch in batches for row in batch.to_pylist()]
 
@@ -63,12 +63,12 @@ def at_once(engine: Engine, relation: Relation, counts: list[int]) -> list[Any]:
 def test_rows_with_long_strings_are_processed_in_shorter_batches(engine: Engine, length: int) -> None:
     """8,192 rows of 1 kB exceed the limit and 128 do not. Only four rows of 100 kB fit."""
     counts = [length - number % 7 for number in range(2_000 if length == 1_000 else 150)]
-    for run in (streamed, at_once):
+    for run in (streamed, run_small):
         assert run(engine, longest(), counts) == [(length, len(counts))]
 
 
 def test_a_single_string_above_the_limit_fails_with_an_error_that_names_the_limit(engine: Engine) -> None:
-    for run in (streamed, at_once):
+    for run in (streamed, run_small):
         with pytest.raises(CircuitBreaking, match=r"^Allocating memory for job job failed: .* limit of 1048576 bytes"):
             run(engine, longest(), [5, 2_000_000, 5])
 
@@ -91,7 +91,7 @@ def test_a_failed_fragment_releases_its_memory(engine: Engine) -> None:
     try:
         with pytest.raises(CircuitBreaking):
             streamed(engine, relation, [1_000] * 100_000)
-        assert not [one for one in gc.get_objects() if isinstance(one, _typed_stream)]
+        assert not [one for one in gc.get_objects() if isinstance(one, _TypedStream)]
     finally:
         gc.enable()
 
@@ -106,10 +106,10 @@ def test_large_constants_are_not_kept_in_plans() -> None:
 def test_the_constants_of_a_statement_have_a_size_limit(engine: Engine, monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.setattr(limits, "RESULT_ROW_BYTES_MAX", 500_000)
     texts = [call("repeat", lit("x", TEXT), lit(100_000 + number), result=TEXT) for number in range(6)]
-    assert [len(value) for value in constant_values(texts[:4], CONTEXT)] == [100_000, 100_001, 100_002, 100_003]
+    assert [len(value) for value in compute_constants(texts[:4], CONTEXT)] == [100_000, 100_001, 100_002, 100_003]
     with pytest.raises(CircuitBreaking, match="limit of 500000 bytes"):
-        constant_values(texts, CONTEXT)
+        compute_constants(texts, CONTEXT)
     project = Project(ExchangeInput(0, COLUMNS), tuple(item(10 + i, text) for i, text in enumerate(texts)))
-    for run in (streamed, at_once):
+    for run in (streamed, run_small):
         with pytest.raises(CircuitBreaking, match="limit of 500000 bytes"):
             run(engine, project, [1, 2])

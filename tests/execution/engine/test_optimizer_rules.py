@@ -8,7 +8,7 @@ from datafusion import SessionContext
 
 from cratepy import limits
 from cratepy.execution.engine import optimizer_rules as rules
-from cratepy.execution.engine.sessions import SessionKind, Sessions, Way
+from cratepy.execution.engine.sessions import ExecutionMode, SessionOptions, SessionPool
 
 
 def rules_that_run(session: SessionContext) -> tuple[set[str], set[str]]:
@@ -33,16 +33,18 @@ def test_every_rule_of_the_installed_version_is_listed_once() -> None:
 
 
 def test_our_sessions_run_only_the_logical_rules_that_are_used(tmp_path: Path) -> None:
-    sessions = Sessions(memory_bytes=64 * limits.MIB, spill_path=tmp_path)
-    for way in Way:
-        logical, _ = rules_that_run(sessions.take(SessionKind(2, 8_192, way, False)))
+    sessions = SessionPool(memory_bytes=64 * limits.MIB, spill_path=tmp_path)
+    for way in ExecutionMode:
+        logical, _ = rules_that_run(sessions.take(SessionOptions(2, 8_192, way, False)))
         assert logical == set(rules.LOGICAL_RULES_USED)
 
 
 def test_our_sessions_have_the_options_of_disabled_physical_rules_off(tmp_path: Path) -> None:
-    sessions = Sessions(memory_bytes=64 * limits.MIB, spill_path=tmp_path)
+    sessions = SessionPool(memory_bytes=64 * limits.MIB, spill_path=tmp_path)
     session = SessionContext(
-        sessions.take(SessionKind(2, 8_192, Way.PARALLEL, False)).copied_config().with_information_schema(True)
+        sessions.take(SessionOptions(2, 8_192, ExecutionMode.PARALLEL, False))
+        .copied_config()
+        .with_information_schema(True)
     )
     settings = {row["name"]: row["value"] for row in session.sql("SHOW ALL").to_pylist()}
     assert {settings[f"datafusion.{option}"] for option in rules.PHYSICAL_RULES_DISABLED.values()} == {"false"}

@@ -11,7 +11,7 @@ import pytest
 import trio
 
 from cratepy.execution.engine.inputs import rows_input
-from cratepy.execution.engine.measures import FRAMES
+from cratepy.execution.engine.measures import PROFILED_DATA_FRAMES
 from cratepy.functions.registry import resolve
 from cratepy.model.expressions import Call, Cast, Column, Literal
 from cratepy.model.relations import OutputColumn
@@ -163,7 +163,7 @@ def check(engine, expression, arguments, seed=0):
             assert (
                 await computed(engine, expression, rows_input(columns, [row, *(one for one, _ in good[:5])])) is error
             ), (expression, row)
-        FRAMES.set(frames)
+        PROFILED_DATA_FRAMES.set(frames)
         found = await computed(engine, expression, rows_input(columns, [row for row, _ in good]))
         assert not isinstance(found, type), expression
         for (row, value), answer in zip(good, found, strict=True):

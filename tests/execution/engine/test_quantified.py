@@ -11,7 +11,7 @@ import pyarrow as pa
 import pytest
 
 from cratepy.execution.engine.engine import Engine
-from cratepy.functions.evaluate import value_of
+from cratepy.functions.evaluate import evaluate_expression
 from cratepy.model.arrow import arrow_schema, to_arrow
 from cratepy.model.expressions import Call, Column, Expression, InList, Literal
 from cratepy.model.relations import Item, OutputColumn
@@ -51,7 +51,7 @@ def test_any_and_all_in_the_engine_agree_with_the_row_function(
     for array in ARRAYS[data_type]:
         literal = Literal(array, DataType("array", element=data_type))
         call = Call(f"op_{word}_{symbol}", (Column(1, "x", data_type), literal), BOOLEAN)
-        expected = [value_of(call, {1: value}, CONTEXT) for value in VALUES[data_type]] * 50
+        expected = [evaluate_expression(call, {1: value}, CONTEXT) for value in VALUES[data_type]] * 50
         assert evaluated(engine, call, values, data_type) == expected, array
     engine.close()
 

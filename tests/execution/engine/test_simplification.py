@@ -13,7 +13,7 @@ import pyarrow as pa
 import pytest
 
 from cratepy.execution.engine.engine import Engine
-from cratepy.functions.evaluate import value_of
+from cratepy.functions.evaluate import evaluate_expression
 from cratepy.model.arrow import from_arrow, to_arrow
 from cratepy.model.expressions import Branch, Call, Case, Column, Expression, InList, Literal
 from cratepy.model.plan import StatementContext
@@ -72,4 +72,7 @@ def test_a_condition_is_the_same_in_the_engine_and_in_python(engine: Engine, see
     for item in items:
         answers = from_arrow(found.column(f"c{item.id}"), BOOLEAN)
         for row, answer in zip(ROWS, answers, strict=True):
-            assert answer == value_of(item.expression, dict(enumerate(row, 1)), CONTEXT), (row, item.expression)
+            assert answer == evaluate_expression(item.expression, dict(enumerate(row, 1)), CONTEXT), (
+                row,
+                item.expression,
+            )

@@ -21,7 +21,7 @@ from cratepy.execution.engine import window_evaluators
 from cratepy.execution.engine.engine import Engine
 from cratepy.functions import frame_aggregates
 from cratepy.model.arrow import from_arrow
-from cratepy.model.expressions import Frame, FrameBound, SortKey, Window
+from cratepy.model.expressions import FrameBound, SortKey, Window, WindowFrame
 from cratepy.model.relations import Sort, WindowCalculation, output_columns
 from cratepy.model.types import BIGINT, DOUBLE, INTEGER
 from tests.execution.engine.tables import CONTEXT, Table, call, item, lit
@@ -77,7 +77,7 @@ def over(function: str, *arguments: Any, frame: Any = None, table: Table = TABLE
         return FrameBound(side, lit(abs(distance))) if distance else FrameBound("current_row")
 
     order = SortKey(table[TIME if frame and frame[0] == "range" else ID])
-    written = frame and Frame(frame[0], bound(frame[1]), bound(frame[2]))
+    written = frame and WindowFrame(frame[0], bound(frame[1]), bound(frame[2]))
     return Window(function, arguments, more.pop("result", DOUBLE), (table[PARTITION],), (order,), written, **more)
 
 

@@ -14,7 +14,7 @@ import trio.testing
 from cratepy.clock import FakeClock
 from cratepy.cluster.copies import NODE_LEFT
 from cratepy.cluster.gateway import Gateway, GatewayOptions
-from cratepy.execution.replication.delayed import DelayedCopies
+from cratepy.execution.replication.delayed import DelayedAllocator
 from cratepy.model.commands import AllocateDelayed
 from cratepy.model.state import ClusterState, NodeInfo, ShardCopy, ShardRouting, TableState
 from tests.execution.fakes import FakeCluster, table_definition
@@ -46,7 +46,7 @@ def test_the_delay_starts_when_the_expected_nodes_have_joined(expected: int) -> 
         cluster.is_master, cluster.gateway = True, Gateway(GatewayOptions(expected_data_nodes=expected))
         cluster.apply(_state(1))
         async with trio.open_nursery() as nursery:
-            nursery.start_soon(DelayedCopies(cluster=cluster, clock=_Clock()).run)
+            nursery.start_soon(DelayedAllocator(cluster=cluster, clock=_Clock()).run)
             await trio.sleep(15)
             assert bool(cluster.submitted) is (expected == 1)
             cluster.apply(_state(2))

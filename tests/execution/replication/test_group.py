@@ -8,38 +8,38 @@ from pathlib import Path
 
 import pytest
 
-from cratepy.execution.replication.group import CopyGroup
-from cratepy.storage.confirmation import EVERYTHING
+from cratepy.execution.replication.group import ReplicationGroup
+from cratepy.storage.confirmation import NO_REPLICAS
 from tests.storage.shards import insert, open_shard
 
 
-def _group(path: Path) -> CopyGroup:
-    return CopyGroup(open_shard(path), 1, confirmed=-1, on_wanted=lambda: None)
+def _group(path: Path) -> ReplicationGroup:
+    return ReplicationGroup(open_shard(path), 1, confirmed=-1, on_wanted=lambda: None)
 
 
-def _write(group: CopyGroup, count: int) -> None:
+def _write(group: ReplicationGroup, count: int) -> None:
     for _ in range(count):
         group.shard.write(insert({f"r{group.shard.last_seq_no + 1}": (1, "x")}))
     group.shard.sync()
 
 
-def _told(group: CopyGroup, seq_no: int) -> list[BaseException | None]:
-    told: list[BaseException | None] = []
-    group.confirmation.when_reached(seq_no, told.append)
-    return told
+def _add_waiter(group: ReplicationGroup, seq_no: int) -> list[BaseException | None]:
+    results: list[BaseException | None] = []
+    group.confirmation.when_reached(seq_no, results.append)
+    return results
 
 
 def test_an_unassigned_copy_is_tracked_until_the_master_removes_it_from_the_in_sync_set(tmp_path: Path) -> None:
     group = _group(tmp_path)
     group.update(["b", "c"], ["b"])
     _write(group, 3)
-    told = _told(group, 2)
-    group.reach("b", 2)
-    assert told == []
-    assert group.behind() == ["c"]
+    results = _add_waiter(group, 2)
+    group.update_local_checkpoint("b", 2)
+    assert results == []
+    assert group.find_lagging_replicas() == ["c"]
     group.update(["b"], ["b"])
-    assert told == [None]
-    assert group.confirmed == 2
+    assert results == [None]
+    assert group.global_checkpoint == 2
 
 
 def test_a_refresh_by_itself_gets_lost_copies_marked_stale(tmp_path: Path) -> None:
@@ -47,10 +47,10 @@ def test_a_refresh_by_itself_gets_lost_copies_marked_stale(tmp_path: Path) -> No
     behind: list[list[str]] = []
 
     def strike_off() -> None:
-        behind.append(group.behind())
+        behind.append(group.find_lagging_replicas())
         group.update([], [])
 
-    group = CopyGroup(open_shard(tmp_path), 1, confirmed=-1, on_wanted=strike_off)
+    group = ReplicationGroup(open_shard(tmp_path), 1, confirmed=-1, on_wanted=strike_off)
     group.update(["b"], [])
     _write(group, 1)
     refresh = threading.Thread(target=group.shard.refresh)
@@ -64,27 +64,27 @@ def test_a_joining_copy_is_tracked_before_it_is_marked_in_sync(tmp_path: Path) -
     group = _group(tmp_path)
     group.update([], ["b"])
     _write(group, 2)
-    assert _told(group, 1) == [None]  # no replica is tracked yet
-    group.reach("b", 0)
-    assert group.count("b") == 1
+    assert _add_waiter(group, 1) == [None]  # no replica is tracked yet
+    group.update_local_checkpoint("b", 0)
+    assert group.start_tracking("b") == 1
     _write(group, 1)
-    told = _told(group, 2)
-    assert told == []
-    group.reach("b", 2)
-    assert told == [None]
+    results = _add_waiter(group, 2)
+    assert results == []
+    group.update_local_checkpoint("b", 2)
+    assert results == [None]
     group.update([], [])  # it left before the master learned of it
-    assert group.confirmation.seq_no == EVERYTHING
+    assert group.confirmation.seq_no == NO_REPLICAS
 
 
 def test_waiters_fail_when_the_primary_is_demoted(tmp_path: Path) -> None:
     group = _group(tmp_path)
     group.update(["b"], ["b"])
     _write(group, 1)
-    told = _told(group, 0)
+    results = _add_waiter(group, 0)
     gone = ValueError("gone")
     group.end(gone)
-    assert told == [gone]
-    assert _told(group, 0) == [gone]
+    assert results == [gone]
+    assert _add_waiter(group, 0) == [gone]
 
 
 @pytest.mark.parametrize("seed", range(20))
@@ -100,24 +100,24 @@ def test_the_global_checkpoint_never_passes_an_in_sync_copy(tmp_path: Path, seed
             case 0:
                 _write(group, 1)
                 last = group.shard.last_seq_no
-                waiting[last] = _told(group, last)
+                waiting[last] = _add_waiter(group, last)
             case 1 | 2:
                 reached[name] = chance.randint(reached[name], group.shard.last_seq_no)
-                group.reach(name, reached[name])
+                group.update_local_checkpoint(name, reached[name])
             case 3 if name not in in_sync:
-                if reached[name] >= group.count(name):
+                if reached[name] >= group.start_tracking(name):
                     in_sync.add(name)
                     group.update(in_sync, "bcd")
             case 4 if name in in_sync:
                 in_sync.discard(name)
                 group.update(in_sync, set("bcd") - {name})
                 reached[name] = -1
-        for seq_no, told in waiting.items():
-            if told and not in_sync.isdisjoint(reached):
+        for seq_no, results in waiting.items():
+            if results and not in_sync.isdisjoint(reached):
                 # When the waiter was notified, all copies that were in sync had the operation.
-                assert told == [None], seq_no
+                assert results == [None], seq_no
         if in_sync:
-            assert group.confirmed <= min(reached[name] for name in in_sync)
+            assert group.global_checkpoint <= min(reached[name] for name in in_sync)
 
 
 def test_writes_in_flight_when_a_primary_closed_become_readable_once_replicated(tmp_path: Path) -> None:
@@ -127,9 +127,9 @@ def test_writes_in_flight_when_a_primary_closed_become_readable_once_replicated(
     shard.write(insert({"new": (2, "x")}))
     shard.close()
     shard = open_shard(tmp_path, create=False)
-    assert shard.replication.certain_seq_no == 0
-    group = CopyGroup(shard, 1, confirmed=shard.replication.certain_seq_no, on_wanted=lambda: None)
+    assert shard.replication.checkpoint_at_open == 0
+    group = ReplicationGroup(shard, 1, confirmed=shard.replication.checkpoint_at_open, on_wanted=lambda: None)
     group.update(["b"], ["b"])
-    assert shard.position_before(["new"]) is not None
-    group.reach("b", 1)
-    assert shard.position_before(["new"]) is None
+    assert shard.position_to_await(["new"]) is not None
+    group.update_local_checkpoint("b", 1)
+    assert shard.position_to_await(["new"]) is None

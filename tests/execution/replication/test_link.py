@@ -10,9 +10,9 @@ import trio
 
 from cratepy.errors import PeerUnavailable
 from cratepy.execution.cpu import Workers
-from cratepy.execution.replication.group import CopyGroup
+from cratepy.execution.replication.group import ReplicationGroup
 from cratepy.execution.replication.link import ReplicaLink
-from cratepy.execution.replication.replica_messages import FILES, FOLLOW, Reply
+from cratepy.execution.replication.replica_messages import START_FILE_TRANSFER, START_RECOVERY, Reply
 from cratepy.storage.incoming import files_of
 from tests.storage.shards import insert, open_shard
 
@@ -21,32 +21,32 @@ class _DiesWhileItGetsFiles:
     """A replica's node that asks for all files and becomes unreachable when they are sent."""
 
     async def request(self, node_id: str, action: str, request: Any, **_: Any) -> Reply:
-        if action == FOLLOW:
+        if action == START_RECOVERY:
             return Reply("files")
-        if action == FILES:
+        if action == START_FILE_TRANSFER:
             return Reply("done", wanted=[name for name, _ in files_of(request.manifest)])
         raise PeerUnavailable(node_id, sent=True)
 
 
-class _Unhurried:
+class _NoThrottle:
     """A recovery throttle without limits."""
 
     @asynccontextmanager
-    async def turn(self) -> Any:
+    async def acquire_slot(self) -> Any:
         yield
 
     async def pace(self, size: int) -> None:
         assert size >= 0
 
 
-def _link(group: CopyGroup) -> ReplicaLink:
+def _link(group: ReplicationGroup) -> ReplicaLink:
     return ReplicaLink(
         group,
         "b",
         "n2",
         transport=_DiesWhileItGetsFiles(),
         workers=Workers(),
-        recoveries=_Unhurried(),
+        recoveries=_NoThrottle(),
         on_complete=lambda link: None,
         on_failed=lambda link: None,
     )
@@ -57,7 +57,7 @@ def test_recovery_is_retried_when_a_node_dies_during_the_file_transfer(tmp_path:
         shard = open_shard(tmp_path)
         shard.write(insert({f"r{n}": (n, "x" * 50) for n in range(300)}))
         shard.flush()
-        link = _link(CopyGroup(shard, 1, confirmed=-1, on_wanted=lambda: None))
+        link = _link(ReplicationGroup(shard, 1, confirmed=-1, on_wanted=lambda: None))
         with trio.move_on_after(0.3):
             await link.run()
         assert link.problem == str(PeerUnavailable("n2", sent=True))
@@ -70,11 +70,11 @@ def test_closing_a_demoted_primary_ends_only_the_current_attempt(tmp_path: Path)
 
     async def main() -> None:
         shard = open_shard(tmp_path)
-        link = _link(CopyGroup(shard, 1, confirmed=-1, on_wanted=lambda: None))
-        shard.replication.resign()
+        link = _link(ReplicationGroup(shard, 1, confirmed=-1, on_wanted=lambda: None))
+        shard.replication.demote()
         shard.close()
         with trio.move_on_after(0.3):
             await link.run()
-        assert "does not lead any more" in link.problem
+        assert "is no longer the primary" in link.problem
 
     trio.run(main)

@@ -4,7 +4,7 @@ from types import SimpleNamespace
 
 import pytest
 
-from cratepy.execution.replication.replica_messages import Replica
+from cratepy.execution.replication.replica_messages import ReplicaId
 from cratepy.execution.replication.replicas import ReplicaHost
 from tests.cluster.states import THREE, created, started
 
@@ -18,5 +18,5 @@ def test_a_copy_assigned_to_the_node_before_its_restart_is_rejected(incarnation,
         node_id=copy.node_id, transport=SimpleNamespace(ephemeral_id=f"{copy.node_id}#{incarnation}")
     )
     host = ReplicaHost(cluster=cluster, store=None, workers=None, runs=None, durability=None, clock=None)
-    asked = Replica("uuid-t", 0, copy.allocation_id, routing.primary_term, 1)
-    assert (host._routing_in(state, asked) is not None) is is_taken
+    asked = ReplicaId("uuid-t", 0, copy.allocation_id, routing.primary_term, 1)
+    assert (host._find_routing(state, asked) is not None) is is_taken

@@ -16,6 +16,6 @@ def test_a_primary_whose_shards_were_replaced_is_demoted(tmp_path):
     store = SimpleNamespace(copy=lambda uuid, number: shard)
     replicator = Replicator(cluster=cluster, store=store, workers=None, runs=None, durability=None, clock=None)
     replicator.on_state(THREE, state)
-    assert shard.is_leading
+    assert shard.is_primary
     replicator.on_state(state, THREE)
-    assert not shard.is_leading
+    assert not shard.is_primary

@@ -11,7 +11,7 @@ from cratepy.errors import RowDivisionByZero
 from cratepy.execution.batches import batch_of_rows
 from cratepy.execution.engine.engine import Engine
 from cratepy.execution.engine.inputs import FragmentInput
-from cratepy.execution.rows.executor import few_rows
+from cratepy.execution.rows.executor import try_run_in_python
 from cratepy.limits import MIB
 from cratepy.model.arrow import arrow_schema, from_arrow, to_arrow
 from cratepy.model.expressions import TRUE, Aggregate, Call, Column, Expression, InList, Literal, Parameter, SortKey
@@ -153,7 +153,7 @@ def test_results_equal_those_of_the_engine(relation: Relation, tmp_path: Path) -
     for batch in batches:
         values = [from_arrow(batch.column(i), column.type) for i, column in enumerate(output_columns(relation))]
         expected.extend(zip(*values, strict=True))
-    rows = few_rows(relation, [given()], CONTEXT)
+    rows = try_run_in_python(relation, [given()], CONTEXT)
     assert rows is not None
     assert shown(rows) == shown(expected)
 
@@ -173,35 +173,43 @@ def test_results_equal_those_of_the_engine(relation: Relation, tmp_path: Path) -
     ],
 )
 def test_unsupported_operators_are_left_to_the_engine(relation: Relation) -> None:
-    assert few_rows(relation, [given()], CONTEXT) is None
+    assert try_run_in_python(relation, [given()], CONTEXT) is None
 
 
 def test_an_operator_above_one_that_needs_the_engine_is_left_to_the_engine_too() -> None:
     largest = Aggregation(scan(), (), (Item(40, "max", Aggregate("max", (N,), BIGINT)),))
     doubled = Item(41, "doubled", Call("op_*", (Column(40, "max", BIGINT), big(2)), BIGINT))
     for rows in (None, 0):
-        assert few_rows(Project(largest, (doubled,)), [given(rows)], CONTEXT) is None
-        assert few_rows(Filter(largest, call(">", Column(40, "max", BIGINT), big(1))), [given(rows)], CONTEXT) is None
+        assert try_run_in_python(Project(largest, (doubled,)), [given(rows)], CONTEXT) is None
+        assert (
+            try_run_in_python(Filter(largest, call(">", Column(40, "max", BIGINT), big(1))), [given(rows)], CONTEXT)
+            is None
+        )
         chance = call(">", Call("random", (), DOUBLE), Literal(0.5, DOUBLE))
-        assert few_rows(scan(chance), [given(rows)], CONTEXT) is None
+        assert try_run_in_python(scan(chance), [given(rows)], CONTEXT) is None
 
 
 def test_many_rows_are_left_to_the_engine() -> None:
-    assert few_rows(scan(call("=", N, big(1))), [given(1_000)], CONTEXT) is None
-    assert few_rows(Aggregation(scan(), (), (Item(40, "count", COUNT),)), [given(1_000)], CONTEXT) == [(1_000,)]
+    assert try_run_in_python(scan(call("=", N, big(1))), [given(1_000)], CONTEXT) is None
+    assert try_run_in_python(Aggregation(scan(), (), (Item(40, "count", COUNT),)), [given(1_000)], CONTEXT) == [
+        (1_000,)
+    ]
     counted = Aggregation(scan(call("=", N, big(1))), (), (Item(40, "count", COUNT),))
-    assert few_rows(counted, [given(1_000)], CONTEXT) is None
+    assert try_run_in_python(counted, [given(1_000)], CONTEXT) is None
 
 
 def test_an_empty_sum_is_null_and_an_overflowing_sum_is_left_to_the_engine() -> None:
     total = Aggregation(RECEIVED, (), (Item(40, "sum", Aggregate("sum", (N,), BIGINT)),))
-    assert few_rows(total, [given(0)], CONTEXT) == [(None,)]
+    assert try_run_in_python(total, [given(0)], CONTEXT) == [(None,)]
     largest = [(2**63 - 1, *ROWS[1][1:])] * 2
-    assert few_rows(total, [FragmentInput(RECEIVED.columns, [[batch_of_rows(largest, COLUMNS)]])], CONTEXT) is None
+    assert (
+        try_run_in_python(total, [FragmentInput(RECEIVED.columns, [[batch_of_rows(largest, COLUMNS)]])], CONTEXT)
+        is None
+    )
 
 
 def test_only_the_rows_within_the_limit_are_evaluated() -> None:
     item = Item(30, "quotient", Call("op_/", (big(1), Call("op_-", (N, big(1)), BIGINT)), BIGINT))
-    assert few_rows(Project(Limit(scan(), big(1), big(1)), (item,)), [given()], CONTEXT) == [(1,)]
+    assert try_run_in_python(Project(Limit(scan(), big(1), big(1)), (item,)), [given()], CONTEXT) == [(1,)]
     with pytest.raises(RowDivisionByZero):
-        few_rows(Project(scan(), (item,)), [given()], CONTEXT)
+        try_run_in_python(Project(scan(), (item,)), [given()], CONTEXT)

@@ -9,7 +9,7 @@ from typing import Any
 
 import pytest
 
-from cratepy.execution.rows.unnested_arrays import unnested_arrays
+from cratepy.execution.rows.unnested_arrays import as_unnested_arrays
 from cratepy.model.expressions import Call, Cast, Column, Expression, Literal, Parameter
 from cratepy.model.relations import Item, OutputColumn, Project, ProjectSet, Relation, TableFunction, Values
 from cratepy.model.types import BIGINT, INTEGER, SMALLINT, TEXT, array_of
@@ -26,7 +26,7 @@ EMPTY_ROW = Values(rows=((),), columns=())
 
 def _rows(relation: Relation, *parameters: Any) -> list[list[dict[str, Any]]] | None:
     context = statement("n1", parameters=parameters)
-    found = unnested_arrays(relation, context)
+    found = as_unnested_arrays(relation, context)
     batches = None if found is None else found.batches(context)
     return None if batches is None else [batch.to_pylist() for batch in batches]
 
@@ -49,7 +49,7 @@ def test_array_elements_become_rows_and_shorter_arrays_are_padded(relation: Rela
 def test_integers_are_widened_to_the_column_type() -> None:
     wider = Project(UNNEST, (Item(3, "a", Cast(COLUMN, BIGINT)), OTHER))
     context = statement("n1", parameters=([1], []))
-    found = unnested_arrays(wider, context)
+    found = as_unnested_arrays(wider, context)
     assert found is not None
     (batch,) = found.batches(context) or ()
     assert str(batch.schema.field("c3").type) == "int64"

@@ -21,7 +21,7 @@ from cratepy.model.commands import (
 from cratepy.model.names import RelationName
 from cratepy.model.state import ClusterState
 from tests.cluster.states import created, next_version, node, with_nodes
-from tests.cluster.test_balance import _replicas, _settled, next_moves
+from tests.cluster.test_balance import _finish_recoveries, _replicas, next_moves
 from tests.execution.system.test_tables import LOCAL
 
 TWO = with_nodes(ClusterState(), node("a"), node("b"))
@@ -32,7 +32,7 @@ def _rows(state: ClusterState) -> list[dict[str, Any]]:
 
 
 def _table(replicas: int) -> ClusterState:
-    return _replicas(_settled(created(TWO, shards=1)), "t", replicas)
+    return _replicas(_finish_recoveries(created(TWO, shards=1)), "t", replicas)
 
 
 def _set(state: ClusterState, name: str, value: str) -> ClusterState:
@@ -92,4 +92,4 @@ def test_a_table_setting_overrides_the_cluster_setting() -> None:
     table = AlterTableSettings(
         name=RelationName("doc", "t"), settings={"routing.allocation.enable": "all", "number_of_replicas": "1"}
     )
-    assert {row["current_state"] for row in _rows(_settled(next_version(apply(state, table))))} == {"STARTED"}
+    assert {row["current_state"] for row in _rows(_finish_recoveries(next_version(apply(state, table))))} == {"STARTED"}

@@ -94,7 +94,7 @@ def rows_of(schema: str, name: str) -> list[dict[str, object]]:
     """Return all rows of a system table as dicts."""
     table = RelationName(schema, name)
     columns = [ScanColumn(i, c, t, c) for i, (c, t) in enumerate(system_tables()[table])]
-    batch = TABLES.batch(table, columns, CONTEXT, LOCAL)
+    batch = TABLES.read_table(table, columns, CONTEXT, LOCAL)
     assert batch.num_columns == len(columns)
     values = [from_arrow(batch.column(i), column.type) for i, column in enumerate(columns)]
     return [dict(zip((c.name for c in columns), row, strict=True)) for row in zip(*values, strict=True)]
@@ -165,7 +165,7 @@ def test_routines_lists_analyzers_and_their_components() -> None:
     state = msgspec.structs.replace(STATE, analyzers={"mine": AnalyzerDefinition(name="mine")})
     local = dataclasses.replace(LOCAL, state=state)
     columns = [ScanColumn(i, c, TEXT, c) for i, c in enumerate(("routine_name", "routine_type", "routine_schema"))]
-    batch = TABLES.batch(RelationName("information_schema", "routines"), columns, CONTEXT, local)
+    batch = TABLES.read_table(RelationName("information_schema", "routines"), columns, CONTEXT, local)
     rows = set(zip(*(from_arrow(batch.column(i), TEXT) for i in range(3)), strict=True))
     for expected in (
         ("mine", "ANALYZER", None),

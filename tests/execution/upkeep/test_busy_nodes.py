@@ -9,30 +9,30 @@ import trio
 import trio.testing
 
 from cratepy import machine
-from cratepy.execution.upkeep.busy_nodes import BusyNodes, LoadMeter, much_busier
+from cratepy.execution.upkeep.busy_nodes import BusyNodes, LoadMeter, find_busy_nodes
 
 
 def test_a_node_is_busy_if_its_load_is_far_above_the_median() -> None:
-    assert much_busier({"a": 90, "b": 20, "c": 10}, frozenset()) == {"a"}
-    assert much_busier({"a": 90, "b": 10}, frozenset()) == {"a"}
-    assert much_busier({"a": 90, "b": 80, "c": 10}, frozenset()) == frozenset()
-    assert much_busier({"a": 90}, frozenset()) == frozenset()
+    assert find_busy_nodes({"a": 90, "b": 20, "c": 10}, frozenset()) == {"a"}
+    assert find_busy_nodes({"a": 90, "b": 10}, frozenset()) == {"a"}
+    assert find_busy_nodes({"a": 90, "b": 80, "c": 10}, frozenset()) == frozenset()
+    assert find_busy_nodes({"a": 90}, frozenset()) == frozenset()
 
 
 def test_a_node_stays_busy_until_its_load_is_close_to_the_others() -> None:
     loads = {"a": 50, "b": 20, "c": 20}
-    assert much_busier(loads, frozenset()) == frozenset()
-    assert much_busier(loads, frozenset("a")) == {"a"}
-    assert much_busier(loads | {"a": 35}, frozenset("a")) == frozenset()
+    assert find_busy_nodes(loads, frozenset()) == frozenset()
+    assert find_busy_nodes(loads, frozenset("a")) == {"a"}
+    assert find_busy_nodes(loads | {"a": 35}, frozenset("a")) == frozenset()
 
 
 def _rounds(node: BusyNodes, shares: list[float]) -> tuple[int, int]:
     """Run one round per load, and return how often the node published its load and how often the busy set changed."""
-    told = changed = 0
+    published = changed = 0
     for share in shares:
-        told += node.note_own(share)
-        changed += node.decide()
-    return told, changed
+        published += node.record_own_load(share)
+        changed += node.recompute()
+    return published, changed
 
 
 def test_a_short_burst_is_not_published() -> None:
@@ -41,24 +41,24 @@ def test_a_short_burst_is_not_published() -> None:
 
 def test_a_steady_load_is_detected_within_half_a_minute() -> None:
     node = BusyNodes("a")
-    node.hear("b", 0)
-    told, changed = _rounds(node, [1.0] * 30)
+    node.record_load("b", 0)
+    published, changed = _rounds(node, [1.0] * 30)
     assert node.nodes == {"a"}
-    assert (told, changed) == (2, 1)
+    assert (published, changed) == (2, 1)
 
 
 def test_a_fluctuating_load_changes_the_busy_set_at_most_once_in_thirty_rounds() -> None:
     node = BusyNodes("a")
-    node.hear("b", 0)
-    told, changed = _rounds(node, ([1.0] * 20 + [0.0] * 20) * 30)
+    node.record_load("b", 0)
+    published, changed = _rounds(node, ([1.0] * 20 + [0.0] * 20) * 30)
     assert 0 < changed <= 1_200 // 30
-    assert 0 < told <= 1_200 // 10
+    assert 0 < published <= 1_200 // 10
 
 
 def test_a_node_that_left_is_no_longer_busy() -> None:
     node = BusyNodes("a")
-    node.hear("b", 100)
-    assert node.decide()
+    node.record_load("b", 100)
+    assert node.recompute()
     assert node.nodes == {"b"}
     node.forget("b")
     assert _rounds(node, [0.0] * 30) == (0, 1)
@@ -83,6 +83,6 @@ def test_load_is_the_maximum_of_event_loop_time_processor_time_and_timer_delay(
         clock.jump(1.0 + late_s)
         later = (7.0 + loop_s, 9.0 + process_s)
         with mock.patch.object(machine, "processor_seconds", return_value=later):
-            return meter.share(1.0)
+            return meter.measure(1.0)
 
     assert trio.run(measure, clock=clock) == pytest.approx(share)

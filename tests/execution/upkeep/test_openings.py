@@ -10,7 +10,7 @@ import trio.lowlevel
 
 from cratepy import limits
 from cratepy.execution.cpu import Workers
-from cratepy.execution.upkeep.openings import Openings
+from cratepy.execution.upkeep.openings import OpenQueue
 
 
 def run(test: Callable[[trio.Nursery], Awaitable[None]]) -> None:
@@ -23,21 +23,21 @@ def run(test: Callable[[trio.Nursery], Awaitable[None]]) -> None:
     trio.run(main)
 
 
-def made(open_one: Callable[[int], str]) -> tuple[Openings[int, str], list[tuple[int, str]]]:
+def make_queue(open_one: Callable[[int], str]) -> tuple[OpenQueue[int, str], list[tuple[int, str]]]:
     """Return a queue, and the list to which its results are moved as they arrive."""
     taken: list[tuple[int, str]] = []
-    openings = Openings(workers=Workers(), open_one=open_one, on_outcome=lambda: taken.extend(openings.take()))
+    openings = OpenQueue(workers=Workers(), open_one=open_one, on_outcome=lambda: taken.extend(openings.take_results()))
     return openings, taken
 
 
-async def wait_done(openings: Openings[int, str]) -> None:
+async def wait_done(openings: OpenQueue[int, str]) -> None:
     while openings.pending:
         await trio.lowlevel.checkpoint()
 
 
 def test_every_copy_is_opened_once_regardless_of_how_it_is_queued() -> None:
     async def test(nursery: trio.Nursery) -> None:
-        openings, taken = made(str)
+        openings, taken = make_queue(str)
         for start in range(0, 300, 3):
             openings.add(range(start, start + 3), nursery)
             if start % 2:
@@ -63,7 +63,7 @@ def test_a_slow_copy_blocks_only_its_own_thread() -> None:
         return "opened"
 
     async def test(nursery: trio.Nursery) -> None:
-        openings, taken = made(open_one)
+        openings, taken = make_queue(open_one)
         openings.add(range(50), nursery)
         while openings.pending > limits.SHARD_OPENERS_MAX - 1:
             await trio.lowlevel.checkpoint()
@@ -84,9 +84,11 @@ def test_opening_copies_does_not_use_the_file_threads() -> None:
 
     async def test(nursery: trio.Nursery) -> None:
         workers, taken = Workers(file_threads=1), list[tuple[int, str]]()
-        openings = Openings(workers=workers, open_one=open_one, on_outcome=lambda: taken.extend(openings.take()))
+        openings = OpenQueue(
+            workers=workers, open_one=open_one, on_outcome=lambda: taken.extend(openings.take_results())
+        )
         openings.add(range(50), nursery)
-        assert await workers.files(str, 1) == "1"
+        assert await workers.run_file_io(str, 1) == "1"
         assert not taken
         gate.set()
         await wait_done(openings)

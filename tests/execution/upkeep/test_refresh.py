@@ -15,7 +15,7 @@ import trio
 from cratepy import limits
 from cratepy.clock import FakeClock, SystemClock
 from cratepy.execution.cpu import Workers
-from cratepy.execution.upkeep.refresh import Due, Refresher, Schedule, refresh_interval_ms, wake
+from cratepy.execution.upkeep.refresh import DueWork, Refresher, Schedule, prepare_for_search, refresh_interval_ms
 from cratepy.model.schema import SettingValue, TableDefinition
 from cratepy.storage.operations import WriteBatch
 from cratepy.storage.store import ShardStore
@@ -30,11 +30,11 @@ class Shard:
     flush_bytes: int = 100
     failure: str | None = None
     is_closed: bool = False
-    is_put_off: bool = False
+    is_maintenance_deferred: bool = False
     is_search_idle: bool = False
-    is_behind: bool = False
-    is_searched: bool = True
-    is_following: bool = False
+    needs_refresh: bool = False
+    was_searched_recently: bool = True
+    is_replica: bool = False
     is_unflushed: bool = True
     wants_merge: bool = False
     wants_space: bool = False
@@ -58,7 +58,7 @@ def rounds(what: str, shard: Shard, times: list[float]) -> list[float]:
     """Return those of the given times at which the shard was due for this kind of work."""
     schedule = Schedule()
     shards: list[Any] = [shard]
-    return [now for now in times if getattr(schedule.look(shards, now)[0], what)]
+    return [now for now in times if getattr(schedule.find_due_work(shards, now)[0], what)]
 
 
 def test_a_written_shard_is_refreshed_every_interval() -> None:
@@ -68,7 +68,7 @@ def test_a_written_shard_is_refreshed_every_interval() -> None:
 
 def test_a_shard_without_writes_is_never_due() -> None:
     shard = Shard(buffered_bytes=0, is_unflushed=False)
-    for field_ in dataclasses.fields(Due):
+    for field_ in dataclasses.fields(DueWork):
         assert rounds(field_.name, shard, [0.0, 1.0, 2.0, 1_000.0]) == []
 
 
@@ -88,14 +88,14 @@ def test_an_inactive_shard_is_flushed() -> None:
     schedule = Schedule()
     shards: list[Any] = [shard]
     quiet = limits.SHARD_INACTIVE_S
-    assert not schedule.look(shards, 0.0)[0].flush
-    assert not schedule.look(shards, quiet - 1)[0].flush
+    assert not schedule.find_due_work(shards, 0.0)[0].flush
+    assert not schedule.find_due_work(shards, quiet - 1)[0].flush
     shard.position += 1
-    assert not schedule.look(shards, quiet)[0].flush
-    assert not schedule.look(shards, 2 * quiet - 1)[0].flush
-    assert schedule.look(shards, 2 * quiet)[0].flush
+    assert not schedule.find_due_work(shards, quiet)[0].flush
+    assert not schedule.find_due_work(shards, 2 * quiet - 1)[0].flush
+    assert schedule.find_due_work(shards, 2 * quiet)[0].flush
     shard.is_unflushed = False
-    assert not schedule.look(shards, 2 * quiet + 1)[0].flush
+    assert not schedule.find_due_work(shards, 2 * quiet + 1)[0].flush
 
 
 def test_asynchronous_writes_are_synced_every_sync_interval() -> None:
@@ -107,7 +107,7 @@ def test_asynchronous_writes_are_synced_every_sync_interval() -> None:
 
 
 def test_nothing_but_syncing_is_done_while_the_disk_is_full() -> None:
-    full = Shard(is_put_off=True, translog_bytes=101, wants_merge=True, synced_position=0)
+    full = Shard(is_maintenance_deferred=True, translog_bytes=101, wants_merge=True, synced_position=0)
     times = [0.0, 5.0]
     assert [rounds(what, full, times) for what in ("refresh", "flush", "merge", "sync")] == [[], [], [], [5.0]]
 
@@ -116,18 +116,18 @@ def test_an_idle_shard_is_skipped_until_the_next_write() -> None:
     shard = Shard(buffered_bytes=0, is_unflushed=False)
     schedule = Schedule()
     shards: list[Any] = [shard]
-    schedule.look(shards, 0.0)
+    schedule.find_due_work(shards, 0.0)
     shard.buffered_bytes, shard.is_unflushed = 1, True
-    assert not schedule.look(shards, 5.0)[0].refresh, "nobody looks"
+    assert not schedule.find_due_work(shards, 5.0)[0].refresh, "nobody looks"
     shard.position = shard.synced_position = 11
-    assert schedule.look(shards, 6.0)[0].refresh
+    assert schedule.find_due_work(shards, 6.0)[0].refresh
     shard.position = 12
-    assert schedule.look(shards, 12.0)[0].sync
+    assert schedule.find_due_work(shards, 12.0)[0].sync
 
 
 def test_a_write_that_hit_a_full_disk_triggers_a_flush() -> None:
     assert rounds("flush", Shard(wants_space=True), [0.0]) == [0.0]
-    assert rounds("flush", Shard(wants_space=True, is_put_off=True), [0.0]) == []
+    assert rounds("flush", Shard(wants_space=True, is_maintenance_deferred=True), [0.0]) == []
 
 
 def test_failed_and_closed_shards_are_left_alone() -> None:
@@ -139,9 +139,9 @@ def test_the_loop_sleeps_until_the_next_shard_but_at_most_a_second() -> None:
     schedule = Schedule()
     fast: Any = Shard({"refresh_interval": 200})
     slow: Any = Shard({"refresh_interval": "1h"})
-    assert schedule.look([slow], 0.0)[1] == 1.0
-    assert schedule.look([fast, slow], 0.1)[1] == pytest.approx(0.2)
-    assert schedule.look([], 0.2)[1] == 1.0
+    assert schedule.find_due_work([slow], 0.0)[1] == 1.0
+    assert schedule.find_due_work([fast, slow], 0.1)[1] == pytest.approx(0.2)
+    assert schedule.find_due_work([], 0.2)[1] == 1.0
 
 
 def rows(first: int, count: int) -> WriteBatch:
@@ -185,7 +185,7 @@ def test_a_search_refreshes_a_search_idle_shard(tmp_path: Path) -> None:
     assert shard.scan(["c1"]) == []
     clock.advance(limits.SEARCH_IDLE_S + 1)
     assert shard.is_search_idle
-    trio.run(wake, shard)
+    trio.run(prepare_for_search, shard)
     assert shard.row_count() == 3
     assert not shard.is_search_idle
     shard.write(rows(3, 1))

@@ -9,7 +9,7 @@ from typing import Any
 
 import msgspec
 
-from cratepy.execution.upkeep.row_counts import RowCounts, TellCounts
+from cratepy.execution.upkeep.row_counts import RowCountReport, RowCounts
 
 
 @dataclass
@@ -21,7 +21,7 @@ class FakeTransport:
     handlers: dict[str, Callable[[str, Any], Any]] = field(default_factory=dict)
     connected: list[Callable[[str], None]] = field(default_factory=list)
     disconnected: list[Callable[[str], None]] = field(default_factory=list)
-    sent: list[TellCounts] = field(default_factory=list)
+    sent: list[RowCountReport] = field(default_factory=list)
 
     def register(self, action: str, request_type: type, handler: Callable[[str, Any], Any]) -> None:
         self.handlers[action] = handler
@@ -32,7 +32,7 @@ class FakeTransport:
     def on_disconnect(self, callback: Callable[[str], None]) -> None:
         self.disconnected.append(callback)
 
-    def notify(self, node_id: str, action: str, request: TellCounts) -> bool:
+    def notify(self, node_id: str, action: str, request: RowCountReport) -> bool:
         self.sent.append(request)
         self.peers[node_id].handlers[action](self.node_id, request)
         return True
@@ -61,7 +61,7 @@ def _started(*nodes: FakeNode) -> None:
     for node in nodes:
         node.counts.start()
     for node in nodes:
-        node.counts.count()
+        node.counts.run_round()
 
 
 def _pair() -> tuple[FakeNode, FakeNode]:
@@ -71,7 +71,7 @@ def _pair() -> tuple[FakeNode, FakeNode]:
     _started(one, two)
     for node, other in ((one, two), (two, one)):
         node.transport.connected[0](other.cluster.node_id)
-        node.counts.count()
+        node.counts.run_round()
     return one, two
 
 
@@ -90,17 +90,17 @@ def test_only_significant_changes_are_sent() -> None:
     one, two = _pair()
     one.transport.sent.clear()
     one.holds(102, 203)
-    one.counts.count()
+    one.counts.run_round()
     assert one.transport.sent == []
     one.holds(900, 200)
-    one.counts.count()
+    one.counts.run_round()
     assert two.counts.rows["t"] == 1_800
 
 
 def test_counts_of_a_lost_node_or_of_a_table_that_left_a_node_are_dropped() -> None:
     one, two = _pair()
     two.holds()
-    two.counts.count()
+    two.counts.run_round()
     assert one.counts.rows["t"] == 600
     one.transport.disconnected[0]("n2")
     assert one.counts.rows["t"] == 600
@@ -111,10 +111,10 @@ def test_plans_are_invalidated_when_a_count_changes_by_an_order_of_magnitude() -
     assert one.counts.rows["t"] == 1_000
     before = one.counts.version
     one.holds(700, 700)
-    one.counts.count()
+    one.counts.run_round()
     assert one.counts.version == before
     one.holds(90_000, 90_000)
-    one.counts.count()
+    one.counts.run_round()
     assert one.counts.version == before + 1
 
 
@@ -123,7 +123,7 @@ def test_plans_made_without_a_count_are_out_of_date_when_it_is_known() -> None:
     _started(one)
     assert one.counts.rows.get("t") is None
     one.holds(5)
-    one.counts.count()
+    one.counts.run_round()
     assert one.counts.version == 1
 
 
@@ -131,8 +131,8 @@ def test_plans_are_out_of_date_when_other_nodes_are_busy() -> None:
     one, two = _pair()
     before = one.counts.version
     for _ in range(30):
-        two.counts.count(busy_share=1.0)
-        one.counts.count()
+        two.counts.run_round(busy_share=1.0)
+        one.counts.run_round()
     assert one.counts.busy_nodes == two.counts.busy_nodes == {"n2"}
     assert one.counts.version == before + 1
 
@@ -140,17 +140,17 @@ def test_plans_are_out_of_date_when_other_nodes_are_busy() -> None:
 def test_a_newly_connected_node_receives_the_current_load() -> None:
     one, two = _pair()
     for _ in range(30):
-        two.counts.count(busy_share=1.0)
+        two.counts.run_round(busy_share=1.0)
     late = FakeNode("n3", shards=[], shards_of_table=4)
     late.counts.start()
     two.transport.peers["n3"] = late.transport
     two.transport.connected[0]("n3")
-    two.counts.count(busy_share=1.0)
-    late.counts.count()
+    two.counts.run_round(busy_share=1.0)
+    late.counts.run_round()
     assert late.counts.busy_nodes == {"n2"}
     assert one.counts.busy_nodes == frozenset()  # It has not run a round since.
 
 
 def test_a_report_from_an_earlier_version_has_no_load() -> None:
-    told = msgspec.msgpack.decode(msgspec.msgpack.encode({"counts": {}, "is_whole": True}), type=TellCounts)
+    told = msgspec.msgpack.decode(msgspec.msgpack.encode({"counts": {}, "is_whole": True}), type=RowCountReport)
     assert told.load is None

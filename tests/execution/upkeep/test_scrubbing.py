@@ -68,7 +68,7 @@ def test_a_closed_demoted_copy_does_not_stop_the_scrub_loop(tmp_path: Path) -> N
     async def main() -> None:
         store = ShardStore(tmp_path, clock=SystemClock())
         shard = store.open_shard(table_definition(), 0, "a", primary_term=1, create=True)
-        shard.replication.resign()
+        shard.replication.demote()
         shard.close()
         await Scrubber(store=store, clock=SystemClock())._scrub(shard)
 

@@ -17,9 +17,9 @@ from cratepy.errors import NoMaster, ShardFailed
 from cratepy.execution.cpu import Workers
 from cratepy.execution.distributed import messages
 from cratepy.execution.distributed.messages import RunPlan
-from cratepy.execution.distributed.runs import Run, RunTable
+from cratepy.execution.distributed.runs import QueryContext, QueryRegistry
 from cratepy.execution.upkeep.early_copies import Assignment
-from cratepy.execution.upkeep.shards import ShardKeeper, assignments
+from cratepy.execution.upkeep.shards import ShardLifecycle, find_assigned_primaries
 from cratepy.model import commands
 from cratepy.model.schema import TableDefinition
 from cratepy.model.state import ClusterState, ShardCopy, ShardRouting, TableState
@@ -80,8 +80,8 @@ class RecordingStore:
 class Bench:
     cluster: FakeCluster
     store: RecordingStore
-    runs: RunTable
-    keeper: ShardKeeper
+    runs: QueryRegistry
+    keeper: ShardLifecycle
 
 
 async def fetch(_definition: TableDefinition, assignment: Assignment) -> None:
@@ -90,8 +90,8 @@ async def fetch(_definition: TableDefinition, assignment: Assignment) -> None:
 
 def run(test: Callable[[Bench], Awaitable[None]]) -> None:
     async def main() -> None:
-        cluster, store, runs = FakeCluster("n1"), RecordingStore(), RunTable()
-        keeper = ShardKeeper(cluster=cluster, store=store, workers=Workers(), runs=runs, fetch=fetch)
+        cluster, store, runs = FakeCluster("n1"), RecordingStore(), QueryRegistry()
+        keeper = ShardLifecycle(cluster=cluster, store=store, workers=Workers(), runs=runs, fetch=fetch)
         with trio.fail_after(5):
             async with trio.open_nursery() as nursery:
                 nursery.start_soon(keeper.run)
@@ -118,7 +118,7 @@ def started(bench: Bench) -> list[int]:
 
 def test_only_initializing_copies_of_this_node_are_opened() -> None:
     state = state_of(routing(0), routing(1, node="n2"), routing(2, state="started"))
-    assert [a.shard for a in assignments(state.tables[TABLE_UUID], "n1")] == [0]
+    assert [a.shard for a in find_assigned_primaries(state.tables[TABLE_UUID], "n1")] == [0]
 
 
 def test_a_new_copy_is_created_and_one_in_sync_must_be_on_disk() -> None:
@@ -218,7 +218,9 @@ def test_a_dropped_table_is_removed_after_its_last_reader_ends() -> None:
     async def test(bench: Bench) -> None:
         bench.cluster.apply(state_of(routing(0, state="started")))
         plan = RunPlan(phases=(), context=statement("n1"))
-        reader = Run(id="r", handler_id="n1", plan=plan, shards={(TABLE_UUID, 0): FakeShard(TABLE_UUID, 0, [])})
+        reader = QueryContext(
+            id="r", handler_id="n1", plan=plan, shards={(TABLE_UUID, 0): FakeShard(TABLE_UUID, 0, [])}
+        )
         bench.runs.add(reader)
         bench.cluster.apply(ClusterState(version=2, dropped=(TABLE_UUID,)))
         await trio.testing.wait_all_tasks_blocked()

@@ -167,10 +167,10 @@ class FakeTransport:
     def register(self, action: str, request_type: type, handler: Handler) -> None:
         self.handlers[action] = (request_type, handler)
 
-    def messages(self, node_id: str) -> int:
+    def message_version(self, node_id: str) -> int:
         return MESSAGES
 
-    def begin(self, node_id: str, action: str, request: Any, *, reply_type: Any) -> PendingReply:
+    def request_nowait(self, node_id: str, action: str, request: Any, *, reply_type: Any) -> PendingReply:
         """Send a request from a background task, and return its pending reply."""
         reply = PendingReply()
 
@@ -431,4 +431,4 @@ async def error_of(awaitable: Awaitable[Any]) -> CrateError:
 
 async def _is_alone(copy: Shard) -> bool:
     """Stand in for refreshing the replicas, of which there are none. Return True if the copy is the primary."""
-    return copy.is_leading
+    return copy.is_primary

@@ -11,7 +11,7 @@ import pytest
 
 from cratepy.errors import CrateError
 from cratepy.execution.files.blocks import ParsedBlock
-from cratepy.execution.files.cells import read_texts
+from cratepy.execution.files.cells import convert_strings
 from cratepy.execution.files.options import CopyOptions
 from cratepy.execution.writes.layout import make_layout
 from cratepy.model.types import BIGINT, BOOLEAN, DATE, DOUBLE, INTEGER, TIMESTAMPTZ, DataType
@@ -20,7 +20,7 @@ from tests.execution.writes.fakes import ID, column, table
 
 def block(values: list[Any], data_type: DataType, **options: Any) -> ParsedBlock:
     parsed = ParsedBlock(len(values), ("v",), [list(values)], lambda row: row)
-    read_texts(parsed, make_layout(table((ID, column(2, "v", data_type)))), CopyOptions(**options))
+    convert_strings(parsed, make_layout(table((ID, column(2, "v", data_type)))), CopyOptions(**options))
     return parsed
 
 
@@ -133,12 +133,12 @@ def test_booleans_accept_the_spellings_of_postgresql() -> None:
 def test_numbers_that_look_like_days_seconds_or_years_cause_a_warning(values: list[Any]) -> None:
     """Casts read numbers as milliseconds, but few files have only timestamps in January 1970."""
     parsed = block(values, TIMESTAMPTZ)
-    assert parsed.doubts == {
+    assert parsed.warnings == {
         "v": f"the times of column v are numbers like {values[0]}, read as milliseconds since 1970: all in January 1970"
     }
-    assert block([*values, 1_706_695_200_000], TIMESTAMPTZ).doubts == {}
-    assert block(["1970-01-02"], TIMESTAMPTZ).doubts == {}
-    assert block(values, BIGINT).doubts == {}
+    assert block([*values, 1_706_695_200_000], TIMESTAMPTZ).warnings == {}
+    assert block(["1970-01-02"], TIMESTAMPTZ).warnings == {}
+    assert block(values, BIGINT).warnings == {}
 
 
 def test_vectors_are_read_from_json_arrays() -> None:

@@ -20,14 +20,14 @@ from cratepy import limits
 from cratepy.errors import CrateError
 from cratepy.execution.files import chunks as copy_chunks
 from cratepy.execution.files import header as copy_header
-from cratepy.execution.files.cells import read_texts
+from cratepy.execution.files.cells import convert_strings
 from cratepy.execution.files.chunks import read_chunks
-from cratepy.execution.files.csv_rows import CsvMemory, parse_csv
-from cratepy.execution.files.header import table_names
-from cratepy.execution.files.json_rows import json_memory, parse_json
-from cratepy.execution.files.options import copy_options
+from cratepy.execution.files.csv_rows import CsvParseState, parse_csv
+from cratepy.execution.files.header import match_table_columns
+from cratepy.execution.files.json_rows import make_json_parse_state, parse_json
+from cratepy.execution.files.options import parse_copy_options
 from cratepy.execution.files.sources import find_files
-from cratepy.execution.outside import Outside
+from cratepy.execution.outside import ExternalAccessPolicy
 from cratepy.execution.writes.layout import make_layout
 from cratepy.model.types import BIGINT, BOOLEAN, INTEGER, TEXT
 from tests.execution.writes.fakes import column, table
@@ -60,27 +60,27 @@ def changed(data: bytes, changes: list[tuple[int, bytes | int]]) -> bytes:
 
 def rows_of(path: str, options: dict[str, Any], chunk_bytes: int) -> list[tuple[Any, ...]]:
     """Read a file and return the line, error and values of each row, followed by the file's own error if any."""
-    checked = copy_options(options, None)
-    (file,) = find_files([path], checked, Outside())
+    checked = parse_copy_options(options, None)
+    (file,) = find_files([path], checked, ExternalAccessPolicy())
     found: list[tuple[Any, ...]] = []
-    csv, json = CsvMemory(), json_memory(NAMES, LAYOUT, needs_absent=False)
+    csv, json = CsvParseState(), make_json_parse_state(NAMES, LAYOUT, needs_absent=False)
     with patch.object(limits, "COPY_CHUNK_BYTES", chunk_bytes):
         try:
             for chunk in read_chunks(file, checked):
                 if chunk.header is None:
                     parsed = parse_json(chunk, NAMES, LAYOUT, json, unknown="refused")
                 else:
-                    names = table_names(chunk.header.names, NAMES) or NAMES
+                    names = match_table_columns(chunk.header.names, NAMES) or NAMES
                     parsed = parse_csv(chunk, names, NAMES, LAYOUT, checked, csv, unknown="refused")
-                read_texts(parsed, LAYOUT, checked)
+                convert_strings(parsed, LAYOUT, checked)
                 columns = [each.to_pylist() if isinstance(each, pa.Array) else each for each in parsed.columns]
                 for row in range(parsed.count):
                     error = parsed.errors.get(row)
-                    told = None if error is None else plain(error.message)
+                    message = None if error is None else plain(error.message)
                     cells = zip(parsed.targets, columns, strict=True)
                     # A string that a cast accepts may be left for the writer to convert.
                     values = {name: str(each[row]) for name, each in cells if error is None and each[row] is not None}
-                    found.append((parsed.line_of(row), told, values))
+                    found.append((parsed.line_of(row), message, values))
         except CrateError as error:
             found.append(("file", plain(error.message), None))
     return found

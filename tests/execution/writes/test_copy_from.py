@@ -16,7 +16,7 @@ import trio
 
 from cratepy import limits
 from cratepy.errors import BadRequest, CrateError, DuplicateKey, JobKilled, SQLParseError, UnsupportedFeature
-from cratepy.execution.files.records import csv_cut, last_line_end
+from cratepy.execution.files.records import find_chunk_end, last_line_end
 from cratepy.model.expressions import Column
 from cratepy.model.plan import CopyFromPlan, InsertPlan
 from cratepy.model.relations import Item
@@ -225,8 +225,8 @@ def test_csv_with_quoted_line_breaks_is_cut_between_records(tmp_path: Path, monk
 def test_chunks_end_at_line_boundaries() -> None:
     assert last_line_end(b"a\nb\nc") == 4
     assert last_line_end(b"abc") == 0
-    assert csv_cut(b'a,"x\ny"\nb,"z\n', ",") == (8, True)
-    assert csv_cut(b'"a\nb', ",") == (0, True)
+    assert find_chunk_end(b'a,"x\ny"\nb,"z\n', ",") == (8, True)
+    assert find_chunk_end(b'"a\nb', ",") == (0, True)
 
 
 def test_parquet_is_imported_by_column_name(tmp_path: Path) -> None:

@@ -24,19 +24,19 @@ ROWS = [(1, "Zoë", 5), (2, "Łukasz", 6)]
 
 def load(tmp_path: Path, name: str, data: str | bytes, **options: Any) -> tuple[list[tuple[Any, ...]], str]:
     """Import a file with COPY FROM, and return the table's rows and the warning or error message."""
-    told = ""
+    message = ""
 
     async def main() -> list[tuple[Any, ...]]:
-        nonlocal told
+        nonlocal message
         async with open_cluster(tmp_path, table(COLUMNS)) as cluster:
             path = write(tmp_path, name, data)
             try:
-                told = "".join((await copy(cluster, path, **options)).warnings)
+                message = "".join((await copy(cluster, path, **options)).warnings)
             except Exception:
-                told = (await error_of(copy(cluster, path, **options))).message
+                message = (await error_of(copy(cluster, path, **options))).message
             return cluster.rows()
 
-    return trio.run(main), told
+    return trio.run(main), message
 
 
 @pytest.mark.parametrize(
@@ -100,10 +100,10 @@ def test_every_encoding_and_dialect_gives_the_same_rows(
 def test_unreadable_content_is_reported_and_the_rest_is_loaded(
     tmp_path: Path, name: str, data: str | bytes, ids: list[int], words: str
 ) -> None:
-    rows, told = load(tmp_path, name, data)
+    rows, message = load(tmp_path, name, data)
     assert [row[0] for row in rows] == ids
     for part in words.split("|"):
-        assert part in told
+        assert part in message
 
 
 def test_an_unclosed_quote_in_a_long_file_fails_only_its_own_line(
@@ -113,9 +113,9 @@ def test_an_unclosed_quote_in_a_long_file_fails_only_its_own_line(
     monkeypatch.setattr(limits, "COPY_LINE_BYTES_MAX", 512)
     lines = [f"{i},name {i},{i}" for i in range(300)]
     lines[10] = '10,"open,10'
-    rows, told = load(tmp_path, "open.csv", "id,name,n\n" + "\n".join(lines))
+    rows, message = load(tmp_path, "open.csv", "id,name,n\n" + "\n".join(lines))
     assert sorted(row[0] for row in rows) == [i for i in range(300) if i != 10]
-    assert "A quote opens in line 12 and never closes" in told
+    assert "A quote opens in line 12 and never closes" in message
 
 
 def test_the_null_string_option_defines_words_that_mean_null(tmp_path: Path) -> None:

@@ -38,22 +38,22 @@ async def run_singly(cluster: Cluster, plan: Any, rows: list[list[Any]]) -> list
     """Run the statements one at a time, and return their results up to the first failure."""
     service = cluster.first.writes
     kind = type(plan).__name__.removesuffix("Plan").lower()
-    told: list[Any] = []
+    results: list[Any] = []
     for row in rows:
         try:
-            told.append((await getattr(service, kind)(plan, context(*row))).rowcount)
+            results.append((await getattr(service, kind)(plan, context(*row))).rowcount)
         except CrateError as error:
-            return [*told, error.message]
-    return told
+            return [*results, error.message]
+    return results
 
 
-async def run_gathered(cluster: Cluster, plan: Any, rows: list[list[Any]]) -> list[Any]:
-    told: list[Any] = []
+async def run_batched(cluster: Cluster, plan: Any, rows: list[list[Any]]) -> list[Any]:
+    results: list[Any] = []
     for item in await cluster.first.writes.bulk(plan, context(), rows, stops_at_error=True):
         if item.error is not None and not isinstance(item.error, DocumentMissing):
-            return [*told, item.error.message]
-        told.append(item.rowcount)
-    return told
+            return [*results, item.error.message]
+        results.append(item.rowcount)
+    return results
 
 
 def random_rows(rng: random.Random, kind: str, count: int) -> list[list[Any]]:
@@ -98,7 +98,7 @@ def test_batched_statements_have_the_same_effect_as_single_ones(
         for round_number in range(12):
             rows = random_rows(rng, kind, rng.choice((3, 40, 300)))
             outcomes = []
-            for run in (run_singly, run_gathered):
+            for run in (run_singly, run_batched):
                 path = tmp_path / f"{round_number}-{run.__name__}"
                 async with open_cluster(path, definition(), nodes=len(owners), owners=owners) as cluster:
                     insert = parameters_plan(cluster.definition, ["id", "a", "n"], **checks)
@@ -109,8 +109,8 @@ def test_batched_statements_have_the_same_effect_as_single_ones(
                         "update": update(key, ("a", Parameter(1, TEXT)), ("n", n), **checks),
                         "delete": delete(key),
                     }[kind]
-                    told = await run(cluster, plan, rows)
-                    outcomes.append((told, cluster.rows()))
+                    results = await run(cluster, plan, rows)
+                    outcomes.append((results, cluster.rows()))
             assert outcomes[0] == outcomes[1]
             failed += isinstance(outcomes[0][0][-1], str)
         assert kind == "delete" or 2 <= failed < 12

@@ -7,7 +7,7 @@ import pytest
 
 from cratepy import limits
 from cratepy.errors import BadRequest, CrateError
-from cratepy.execution.writes.lengths import limited
+from cratepy.execution.writes.lengths import enforce_length
 from cratepy.model.schema import ColumnDefinition
 from cratepy.model.types import TEXT
 
@@ -23,6 +23,6 @@ from cratepy.model.types import TEXT
 )
 def test_a_text_that_is_too_long_for_an_index_is_refused(texts: list[str | None], refused: list[int]) -> None:
     errors: dict[int, CrateError] = {}
-    limited(pa.array(texts), ColumnDefinition(oid=1, name="t", type=TEXT), errors)
+    enforce_length(pa.array(texts), ColumnDefinition(oid=1, name="t", type=TEXT), errors)
     assert list(errors) == refused
     assert all(isinstance(error, BadRequest) for error in errors.values())

@@ -155,7 +155,7 @@ def test_an_asynchronous_write_does_not_wait_for_the_disk(tmp_path: Path) -> Non
     trio.run(main)
 
 
-class Told:
+class OutcomeCollector:
     """Collects the outcomes of several pending writes."""
 
     def __init__(self, expected: int) -> None:
@@ -163,7 +163,7 @@ class Told:
         self.are_all = trio.Event()
         self._expected = expected
 
-    def arrive(self, outcome: Outcome) -> None:
+    def record(self, outcome: Outcome) -> None:
         self.outcomes.append(outcome)
         if len(self.outcomes) == self._expected:
             self.are_all.set()
@@ -177,18 +177,18 @@ def test_a_pending_write_and_its_rejection_are_reported_only_once_durable(tmp_pa
         async with open_cluster(tmp_path, table(shards=1), files=disk) as cluster:
             service, definition = cluster.first.writes, cluster.definition
             disk.may_sync.clear()
-            told = Told(2)
-            begun = [service.begin(values_plan([(1, text, 1)], definition), context()) for text in "ab"]
-            for one in begun:
+            collector = OutcomeCollector(2)
+            pending = [service.write_nowait(values_plan([(1, text, 1)], definition), context()) for text in "ab"]
+            for one in pending:
                 assert one is not None
-                one.when_done(told.arrive)
+                one.when_done(collector.record)
             await trio.testing.wait_all_tasks_blocked(0.05)
-            assert told.outcomes == []
+            assert collector.outcomes == []
             disk.may_sync.set()
             with trio.fail_after(10):
-                await told.are_all.wait()
-            assert told.outcomes[0] == 1
-            assert isinstance(told.outcomes[1], DuplicateKey)
+                await collector.are_all.wait()
+            assert collector.outcomes[0] == 1
+            assert isinstance(collector.outcomes[1], DuplicateKey)
             assert await trio.to_thread.run_sync(cluster.rows, ("c1", "c2")) == [(1, "a")]
 
     trio.run(main)
@@ -199,10 +199,10 @@ def test_a_row_that_must_wait_for_buffer_capacity_does_not_take_the_fast_path(tm
         async with open_cluster(tmp_path, table(shards=1)) as cluster:
             service, definition = cluster.first.writes, cluster.definition
             (shard,) = cluster.first.store.shards()
-            assert service.begin(values_plan([(1, "a", 1)], definition), context()) is not None
+            assert service.write_nowait(values_plan([(1, "a", 1)], definition), context()) is not None
             shard.buffer_bytes_max = shard.buffered_bytes - 1
             before = shard.position
-            assert service.begin(values_plan([(2, "b", 1)], definition), context()) is None
+            assert service.write_nowait(values_plan([(2, "b", 1)], definition), context()) is None
             assert shard.position == before
 
     trio.run(main)
@@ -212,8 +212,8 @@ def test_a_write_that_needs_the_columnar_path_does_not_take_the_fast_path(tmp_pa
     async def main() -> None:
         async with open_cluster(tmp_path, table(shards=1)) as cluster:
             service, definition = cluster.first.writes, cluster.definition
-            assert service.begin(values_plan([(1, "a", 1), (2, "b", 2)], definition), context()) is None
-            assert service.begin(values_plan([(None, "a", 1)], definition), context()) is None
+            assert service.write_nowait(values_plan([(1, "a", 1), (2, "b", 2)], definition), context()) is None
+            assert service.write_nowait(values_plan([(None, "a", 1)], definition), context()) is None
             with pytest.raises(NotNullViolation, match="primary key value must not be NULL"):
                 await service.insert(values_plan([(None, "a", 1)], definition), context())
             assert cluster.rows() == []

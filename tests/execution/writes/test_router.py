@@ -20,8 +20,8 @@ from cratepy.model.plan import ConflictAction, DeletePlan, QueryPlan, RefreshPla
 from cratepy.model.relations import Item, OutputColumn, RowCount
 from cratepy.model.state import ClusterState
 from cratepy.model.types import BIGINT, INTEGER, TEXT
-from cratepy.storage.confirmation import Confirmation
-from cratepy.storage.frames import FrameDecoder
+from cratepy.storage.confirmation import GlobalCheckpoint
+from cratepy.storage.frames import LogBatchDecoder
 from cratepy.storage.operations import WriteBatch
 from tests.execution.writes.fakes import (
     NAME,
@@ -137,7 +137,7 @@ def test_a_write_is_retried_with_the_same_request_id_after_its_node_restarts(tmp
     trio.run(main, clock=trio.testing.MockClock(autojump_threshold=0.5))
 
 
-def _led_by(node_id: str, cluster: Cluster) -> ClusterState:
+def _with_primary_on(node_id: str, cluster: Cluster) -> ClusterState:
     """Return a cluster state in which another copy, on the given node, is the primary."""
     state = cluster.shared.state
     table = state.tables[cluster.uuid]
@@ -165,22 +165,22 @@ def test_a_write_to_a_local_primary_is_applied_once_if_a_replica_is_promoted(
         async with open_cluster(tmp_path, table(shards=1), nodes=2) as cluster:
             (copy,) = cluster.first.store.shards()
             second = cluster.nodes[1].store.open_shard(cluster.definition, 0, "second", primary_term=2, create=True)
-            confirmation = Confirmation(on_wanted=lambda: None)
-            confirmation.begin(-1)
-            copy.replication.confirm_with(confirmation)
+            confirmation = GlobalCheckpoint(on_wanted=lambda: None)
+            confirmation.start_tracking(-1)
+            copy.replication.set_global_checkpoint(confirmation)
 
             async def take_over() -> None:
                 await trio.testing.wait_all_tasks_blocked(0.01)
                 if was_replicated:
                     frame = await trio.to_thread.run_sync(copy.replication.log_reader(after=-1).read, 1 << 20)
-                    for operation in FrameDecoder().operations(frame):
-                        ids, rows = operation.decoded()
+                    for operation in LogBatchDecoder().parse(frame):
+                        ids, rows = operation.decode()
                         name = operation.header.operation
                         assert name
                         batch = WriteBatch(kind="insert", ids=ids, rows=rows, primary_term=2, operation=name)
                         second.write(batch)
-                cluster.shared.publish(_led_by("n2", cluster))
-                copy.replication.resign()
+                cluster.shared.publish(_with_primary_on("n2", cluster))
+                copy.replication.demote()
                 confirmation.end(OutcomeUnknown("another copy leads"))
 
             async with trio.open_nursery() as nursery:
@@ -202,17 +202,17 @@ def test_a_refresh_continues_on_the_new_primary_when_the_shard_moves(tmp_path: P
             await fill(cluster, 3)
             first, second = sorted(cluster.nodes, key=lambda node: node.node_id != owner)
             (copy,) = first.store.shards()
-            confirmation = Confirmation(on_wanted=lambda: None)
-            confirmation.begin(-1)
-            copy.replication.confirm_with(confirmation)
+            confirmation = GlobalCheckpoint(on_wanted=lambda: None)
+            confirmation.start_tracking(-1)
+            copy.replication.set_global_checkpoint(confirmation)
             moved = second.store.open_shard(cluster.definition, 0, "second", primary_term=2, create=True)
             row = pa.record_batch({"c1": pa.array([1], pa.int32()), "c2": ["x"], "c3": [1]})
             moved.write(WriteBatch(kind="insert", ids=("1",), rows=row, primary_term=2))
 
             async def move() -> None:
                 await trio.sleep(0.05)
-                cluster.shared.publish(_led_by(second.node_id, cluster))
-                copy.replication.resign()
+                cluster.shared.publish(_with_primary_on(second.node_id, cluster))
+                copy.replication.demote()
                 confirmation.end(OutcomeUnknown("another copy leads"))
 
             async with trio.open_nursery() as nursery:

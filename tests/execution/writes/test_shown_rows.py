@@ -16,7 +16,7 @@ from tests.execution.writes.test_changes import by_key, delete, fill, update
 from tests.execution.writes.test_primary import NoSync
 
 
-async def begun(nursery: trio.Nursery, work: Callable[[], Awaitable[Any]], ended: list[Any]) -> None:
+async def start_and_settle(nursery: trio.Nursery, work: Callable[[], Awaitable[Any]], ended: list[Any]) -> None:
     """Start the work, and wait until it can make no more progress without the disk."""
 
     async def run() -> None:
@@ -27,7 +27,7 @@ async def begun(nursery: trio.Nursery, work: Callable[[], Awaitable[Any]], ended
 
 
 @asynccontextmanager
-async def held(disk: NoSync) -> AsyncIterator[None]:
+async def syncs_blocked(disk: NoSync) -> AsyncIterator[None]:
     """Block all syncs for the duration of the block."""
     disk.may_sync.clear()
     try:
@@ -57,9 +57,9 @@ def test_a_read_by_key_waits_until_the_change_that_it_sees_is_durable(tmp_path: 
             }
             written: list[Any] = []
             shown: list[Any] = []
-            async with trio.open_nursery() as nursery, held(disk):
-                await begun(nursery, plans[change], written)
-                await begun(nursery, lambda: key_reads.read(by_key(key), context()), shown)
+            async with trio.open_nursery() as nursery, syncs_blocked(disk):
+                await start_and_settle(nursery, plans[change], written)
+                await start_and_settle(nursery, lambda: key_reads.read(by_key(key), context()), shown)
                 assert key_reads.read_nowait(by_key(key), context()) is None
                 assert written == shown == []
                 other = await key_reads.read(by_key(2), context())
@@ -77,12 +77,14 @@ def test_a_missing_row_is_reported_only_once_its_deletion_is_durable(tmp_path: P
         async with open_cluster(tmp_path, table(shards=1), files=disk) as cluster:
             await fill(cluster, 3)
             writes, ended = cluster.first.writes, []
-            async with trio.open_nursery() as nursery, held(disk):
-                await begun(nursery, lambda: writes.delete(delete(by_key(1)), context()), [])
-                await begun(
+            async with trio.open_nursery() as nursery, syncs_blocked(disk):
+                await start_and_settle(nursery, lambda: writes.delete(delete(by_key(1)), context()), [])
+                await start_and_settle(
                     nursery, lambda: writes.update(update(by_key(1), ("t", literal("x", TEXT))), context()), ended
                 )
-                await begun(nursery, lambda: writes.delete(delete(by_key(1)), context(job_id="job-2")), ended)
+                await start_and_settle(
+                    nursery, lambda: writes.delete(delete(by_key(1)), context(job_id="job-2")), ended
+                )
                 assert ended == []
             assert [result.rowcount for result in ended] == [0, 0]
 
@@ -98,10 +100,10 @@ def test_a_change_becomes_visible_to_queries_only_once_it_is_durable(tmp_path: P
             await fill(cluster, 3)
             (shard,) = cluster.first.store.shards()
             await trio.to_thread.run_sync(shard.refresh)
-            async with trio.open_nursery() as nursery, held(disk):
-                await begun(nursery, lambda: cluster.first.writes.delete(delete(by_key(1)), context()), [])
+            async with trio.open_nursery() as nursery, syncs_blocked(disk):
+                await start_and_settle(nursery, lambda: cluster.first.writes.delete(delete(by_key(1)), context()), [])
                 refreshed: list[Any] = []
-                await begun(nursery, lambda: trio.to_thread.run_sync(shard.refresh), refreshed)
+                await start_and_settle(nursery, lambda: trio.to_thread.run_sync(shard.refresh), refreshed)
                 assert (refreshed, shard.row_count()) == ([], 3)
             assert shard.row_count() == 2
 

@@ -9,7 +9,7 @@ import pytest
 import trio
 
 from cratepy.errors import CrateError
-from cratepy.execution.writes.single_changes import SingleChanges
+from cratepy.execution.writes.single_changes import SingleRowChanges
 from cratepy.model.expressions import Column, Parameter
 from cratepy.model.plan import ConflictAction, StatementContext
 from cratepy.model.relations import Item
@@ -40,7 +40,7 @@ from tests.execution.writes.fakes import (
     values_plan,
 )
 from tests.execution.writes.test_changes import by_key, delete, fill, update
-from tests.execution.writes.test_primary import Told
+from tests.execution.writes.test_primary import OutcomeCollector
 
 SHORT_TEXT = DataType("text", length=5)
 TYPES: dict[str, DataType] = {
@@ -54,27 +54,27 @@ ROW = ("old", "old", True, 1, 2, 3, 0.5, 0.25, 1_000, 86_400_000, [1, None], "q"
 SOURCES = tuple(f"c{i + 1}" for i in range(len(TYPES) + 1))
 
 
-class Ways:
+class FastPathSwitch:
     """Counts the writes that took the single-row path, and can disable that path."""
 
     def __init__(self, monkeypatch: pytest.MonkeyPatch) -> None:
         self.is_open = True
         self.taken = 0
         for name in ("begin_update", "begin_delete", "begin_upsert"):
-            monkeypatch.setattr(SingleChanges, name, self._wrapped(getattr(SingleChanges, name)))
+            monkeypatch.setattr(SingleRowChanges, name, self._wrapped(getattr(SingleRowChanges, name)))
 
     def _wrapped(self, method: Any) -> Any:
-        def tried(singles: SingleChanges, *arguments: Any) -> Any:
-            begun = method(singles, *arguments) if self.is_open else None
-            self.taken += begun is not None
-            return begun
+        def tried(singles: SingleRowChanges, *arguments: Any) -> Any:
+            pending = method(singles, *arguments) if self.is_open else None
+            self.taken += pending is not None
+            return pending
 
         return tried
 
 
 @pytest.fixture
-def ways(monkeypatch: pytest.MonkeyPatch) -> Ways:
-    return Ways(monkeypatch)
+def ways(monkeypatch: pytest.MonkeyPatch) -> FastPathSwitch:
+    return FastPathSwitch(monkeypatch)
 
 
 async def outcome(cluster: Cluster, plan: Any, given: StatementContext) -> Any:
@@ -90,7 +90,7 @@ VALUES = [None, "x", "", "é" * 5, "123456", "x" * 40_000, True, 0, -1, 2**15, 2
 @pytest.mark.parametrize("name", TYPES)
 @pytest.mark.parametrize("is_parameter", [True, False])
 def test_a_value_has_the_same_outcome_on_both_paths(
-    tmp_path: Path, ways: Ways, name: str, *, is_parameter: bool
+    tmp_path: Path, ways: FastPathSwitch, name: str, *, is_parameter: bool
 ) -> None:
     kind = TYPES[name]
 
@@ -124,19 +124,19 @@ def test_a_pending_change_is_written_and_reports_its_row_count(tmp_path: Path) -
             writes = cluster.first.writes
             await writes.insert(values_plan([(1, "a"), (2, "b")], definition), context())
             assignment = ("t", Parameter(0, TEXT))
-            begun = [
-                writes.begin(update(by_key(1), assignment), context("new")),
-                writes.begin(update(by_key(3), assignment), context("new")),
-                writes.begin(delete(by_key(2)), context()),
-                writes.begin(delete(by_key(3)), context()),
+            pending = [
+                writes.write_nowait(update(by_key(1), assignment), context("new")),
+                writes.write_nowait(update(by_key(3), assignment), context("new")),
+                writes.write_nowait(delete(by_key(2)), context()),
+                writes.write_nowait(delete(by_key(3)), context()),
             ]
-            told = Told(len(begun))
-            for one in begun:
+            collector = OutcomeCollector(len(pending))
+            for one in pending:
                 assert one is not None
-                one.when_done(told.arrive)
+                one.when_done(collector.record)
             with trio.fail_after(10):
-                await told.are_all.wait()
-            assert sorted(told.outcomes) == [0, 0, 1, 1]
+                await collector.are_all.wait()
+            assert sorted(collector.outcomes) == [0, 0, 1, 1]
             assert await trio.to_thread.run_sync(cluster.rows, ("c1", "c2")) == [(1, "new")]
 
     trio.run(main)
@@ -158,7 +158,7 @@ def _is_of(value: Any, kind: DataType) -> bool:
     return type(value) is int and -(2**bits) <= value < 2**bits and (kind.kind != "date" or value % 86_400_000 == 0)
 
 
-def test_the_fast_path_handles_existing_and_missing_rows(tmp_path: Path, ways: Ways) -> None:
+def test_the_fast_path_handles_existing_and_missing_rows(tmp_path: Path, ways: FastPathSwitch) -> None:
     async def main() -> None:
         async with open_cluster(tmp_path) as cluster:
             await fill(cluster)
@@ -179,7 +179,9 @@ def test_the_fast_path_handles_existing_and_missing_rows(tmp_path: Path, ways: W
     trio.run(main)
 
 
-def test_a_remote_row_is_updated_on_the_general_path_and_deleted_with_one_request(tmp_path: Path, ways: Ways) -> None:
+def test_a_remote_row_is_updated_on_the_general_path_and_deleted_with_one_request(
+    tmp_path: Path, ways: FastPathSwitch
+) -> None:
     async def main() -> None:
         async with open_cluster(tmp_path, nodes=2, owners=("n2",)) as cluster:
             await fill(cluster)
@@ -192,7 +194,7 @@ def test_a_remote_row_is_updated_on_the_general_path_and_deleted_with_one_reques
 
 
 def test_an_update_that_loses_a_race_reads_the_row_again(
-    tmp_path: Path, ways: Ways, monkeypatch: pytest.MonkeyPatch
+    tmp_path: Path, ways: FastPathSwitch, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     """Another writer changes the row between the read and the write, and its change must not be undone."""
     read = Shard.get
@@ -229,7 +231,9 @@ UPSERTS: dict[str, list[tuple[str, Any]]] = {
 
 @pytest.mark.parametrize("name", UPSERTS)
 @pytest.mark.parametrize("needs_a", [False, True])
-def test_an_upsert_has_the_same_outcome_on_both_paths(tmp_path: Path, ways: Ways, name: str, *, needs_a: bool) -> None:
+def test_an_upsert_has_the_same_outcome_on_both_paths(
+    tmp_path: Path, ways: FastPathSwitch, name: str, *, needs_a: bool
+) -> None:
     columns = (ID, column(2, "a", TEXT, is_nullable=not needs_a), column(3, "n", BIGINT))
     action = ConflictAction(assignments=tuple(Item(500 + i, *one) for i, one in enumerate(UPSERTS[name])))
 
@@ -261,7 +265,7 @@ def test_an_upsert_has_the_same_outcome_on_both_paths(tmp_path: Path, ways: Ways
 
 
 def test_an_upsert_that_loses_a_race_takes_the_general_path(
-    tmp_path: Path, ways: Ways, monkeypatch: pytest.MonkeyPatch
+    tmp_path: Path, ways: FastPathSwitch, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     read = Shard.get
     action = ConflictAction(assignments=(Item(500, "a", Column(-2, "a", TEXT)),))

@@ -10,12 +10,12 @@ import pyarrow as pa
 import pytest
 
 from cratepy.errors import CrateError
-from cratepy.execution.writes.identity import id_by_row, set_ids
+from cratepy.execution.writes.identity import make_row_id_function, set_ids
 from cratepy.execution.writes.layout import make_layout
-from cratepy.execution.writes.lengths import is_limited, limited
+from cratepy.execution.writes.lengths import enforce_length, has_length_limit
 from cratepy.execution.writes.objects import fit_objects
 from cratepy.execution.writes.row_block import RowBlock
-from cratepy.execution.writes.values import by_row, column_of_raw_values, convert_raw, exact_types
+from cratepy.execution.writes.values import column_of_raw_values, convert_raw, exact_types, value_converter
 from cratepy.limits import WRITE_ARRAY_IDS_ROWS
 from cratepy.model.arrow import from_arrow, to_arrow
 from cratepy.model.types import (
@@ -79,7 +79,7 @@ EDGES: Final[list[Any]] = [
 ]  # fmt: skip
 
 
-def _drawn(chance: random.Random) -> Any:
+def _random_value(chance: random.Random) -> Any:
     """Return a random value of any kind, often one that resembles another kind."""
     match chance.randrange(5):
         case 0:
@@ -91,12 +91,12 @@ def _drawn(chance: random.Random) -> Any:
         case 3:
             return "".join(chance.choices(string.printable + "éß漢😀", k=chance.randint(0, 5)))
         case _:
-            return [chance.choice((None, _drawn(chance))) for _ in range(chance.randint(0, 3))]
+            return [chance.choice((None, _random_value(chance))) for _ in range(chance.randint(0, 3))]
 
 
 def _by_row(value: Any, data_type: DataType) -> Any:
     """Return the single-row path's result for a value, or None if it needs the columnar path."""
-    fit = by_row(data_type)
+    fit = value_converter(data_type)
     assert fit is not None
     try:
         return fit(value if type(value) in exact_types(data_type.kind) else convert_raw(value, data_type))
@@ -108,7 +108,7 @@ def _in_column(value: Any, data_type: DataType) -> Any:
     errors: dict[int, CrateError] = {}
     array = column_of_raw_values([value], data_type, errors)
     of = column(2, "v", data_type)
-    array = limited(array, of, errors) if is_limited(of) else array
+    array = enforce_length(array, of, errors) if has_length_limit(of) else array
     return errors[0] if errors else from_arrow(array, data_type)[0]
 
 
@@ -118,7 +118,7 @@ def test_a_value_is_converted_identically_on_the_single_row_and_columnar_paths(
 ) -> None:
     chance = random.Random(7)
     taken = 0
-    for value in [*EDGES, *(_drawn(chance) for _ in range(2_000))]:
+    for value in [*EDGES, *(_random_value(chance) for _ in range(2_000))]:
         found = _by_row(value, data_type)
         if found is not None:
             taken += value in EDGES
@@ -137,11 +137,11 @@ def test_a_row_has_the_same_id_and_shard_on_the_single_row_and_columnar_paths(
     definition = table((column(1, "n", BIGINT), column(2, "k", data_type)), key=key, clustered_by="k", shards=6)
     layout = make_layout(definition)
     values = [value for edge in EDGES if (value := _by_row(edge, data_type)) is not None]
-    ids = [id_by_row(layout)(row, _new_ids) for row in enumerate(values)]
+    ids = [make_row_id_function(layout)(row, _new_ids) for row in enumerate(values)]
     for times in (1, 1 + WRITE_ARRAY_IDS_ROWS // len(values)):
         columns = {
             1: pa.array(list(range(len(values))) * times, pa.int64()),
-            2: to_arrow(values * times, data_type, at_rest=True),
+            2: to_arrow(values * times, data_type, for_storage=True),
         }
         block = RowBlock(layout, len(values) * times, columns)
         set_ids(block, _new_ids)
@@ -158,7 +158,7 @@ def _new_ids(count: int) -> list[str]:
     "data_type", [DataType("object"), array_of(DataType("geo_point")), array_of(DATE), array_of(array_of(TEXT))]
 )
 def test_some_types_need_the_columnar_path(data_type: DataType) -> None:
-    assert by_row(data_type) is None
+    assert value_converter(data_type) is None
 
 
 def test_points_and_vectors_need_the_right_number_of_non_null_elements() -> None:
@@ -166,7 +166,7 @@ def test_points_and_vectors_need_the_right_number_of_non_null_elements() -> None
     rows = pa.array([[1.0, 2.0], [None], None, [1.0, None], [1.0, 2.0, 3.0], []], pa.list_(pa.float64()))
     for data_type in (DataType("geo_point"), DataType("float_vector", length=2)):
         errors: dict[int, CrateError] = {}
-        limited(rows, column(2, "v", data_type), errors)
+        enforce_length(rows, column(2, "v", data_type), errors)
         assert sorted(errors) == [1, 3, 4, 5]
 
 

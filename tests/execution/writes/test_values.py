@@ -7,7 +7,7 @@ import pytest
 from hypothesis import example, given, settings
 from hypothesis import strategies as st
 
-from cratepy.execution.writes.values import text_column
+from cratepy.execution.writes.values import cast_string_array
 from cratepy.functions.parsing import Unparsable, parse_timestamp
 from cratepy.model.types import TIMESTAMP, TIMESTAMPTZ, DataType
 from tests.functions.test_parsing import LOOK_ALIKES, WRITTEN
@@ -21,7 +21,7 @@ from tests.functions.test_parsing import LOOK_ALIKES, WRITTEN
 @example(text="2026-01-01T10:00:00+18:01")
 @example(text="2026-01-19")
 def test_a_timestamp_that_arrow_parses_equals_the_result_of_the_cast(text: str, data_type: DataType) -> None:
-    read = text_column(pa.array([text, None, "2026-01-01T00:00:00"]), data_type)
+    read = cast_string_array(pa.array([text, None, "2026-01-01T00:00:00"]), data_type)
     if read is None:
         return
     try:

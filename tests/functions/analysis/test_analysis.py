@@ -12,7 +12,7 @@ from cratepy.functions.analysis.catalog import (
     extend_builtin,
     find_analyzer,
 )
-from cratepy.functions.analysis.filters import NativeFilter, char_filter, token_filter
+from cratepy.functions.analysis.filters import NativeFilter, build_char_filter, build_token_filter
 from cratepy.functions.analysis.tokenizers import TOKENIZERS, Token, split_standard
 from cratepy.model.search import AnalyzerDefinition
 
@@ -83,15 +83,15 @@ def test_tokenizers_match_lucene(name: str, settings: dict[str, str], text: str,
 def test_token_filters_match_lucene(
     name: str, settings: dict[str, str], words: list[str], expected: list[tuple[str, int]]
 ) -> None:
-    made = token_filter(name, settings)
+    made = build_token_filter(name, settings)
     assert not isinstance(made, NativeFilter)
     assert made([Token(word, position) for position, word in enumerate(words)]) == expected
 
 
 def test_char_filters_transform_the_text() -> None:
-    assert char_filter("html_strip", {})("<p>a<b>b</b> &amp; <script>x</script>c</p>").split() == ["ab", "&", "c"]
-    assert char_filter("mapping", {"mappings": "[ph=>f, p=>b]"})("phop") == "fob"
-    assert char_filter("pattern_replace", {"pattern": "[0-9]+", "replacement": "#"})("a12") == "a#"
+    assert build_char_filter("html_strip", {})("<p>a<b>b</b> &amp; <script>x</script>c</p>").split() == ["ab", "&", "c"]
+    assert build_char_filter("mapping", {"mappings": "[ph=>f, p=>b]"})("phop") == "fob"
+    assert build_char_filter("pattern_replace", {"pattern": "[0-9]+", "replacement": "#"})("a12") == "a#"
 
 
 def test_every_builtin_analyzer_can_be_built() -> None:

@@ -6,9 +6,9 @@ import pytest
 
 from cratepy import limits
 from cratepy.errors import BadRequest
-from cratepy.functions.analysis.bounds import AnalysisTooCostly, Expression, bounded_analysis
+from cratepy.functions.analysis.bounds import AnalysisTooCostly, BoundedRegex, bounded_analysis
 from cratepy.functions.analysis.catalog import BUILTIN_ANALYZERS, check_analyzer, may_be_costly
-from cratepy.functions.analysis.filters import char_filter, token_filter
+from cratepy.functions.analysis.filters import build_char_filter, build_token_filter
 from cratepy.functions.analysis.tokenizers import TOKENIZERS, Token
 from cratepy.model.search import AnalyzerDefinition
 
@@ -27,7 +27,7 @@ def test_a_tokenizer_pattern_that_exceeds_the_time_limit_raises(name: str) -> No
 
 def test_a_filter_pattern_that_exceeds_the_time_limit_raises() -> None:
     settings = {"pattern": PATTERN, "replacement": "x"}
-    change, apply = char_filter("pattern_replace", settings), token_filter("pattern_replace", settings)
+    change, apply = build_char_filter("pattern_replace", settings), build_token_filter("pattern_replace", settings)
     with pytest.raises(AnalysisTooCostly):
         change(TEXT)
     assert callable(apply)
@@ -37,7 +37,7 @@ def test_a_filter_pattern_that_exceeds_the_time_limit_raises() -> None:
 
 
 def test_all_matches_for_one_text_share_a_time_budget() -> None:
-    expression = Expression(PATTERN)
+    expression = BoundedRegex(PATTERN)
     with bounded_analysis():
         with pytest.raises(AnalysisTooCostly):
             expression.matches(TEXT)
@@ -73,14 +73,14 @@ def test_filter_output_is_limited_in_tokens(
     name: str, settings: dict[str, str], monkeypatch: pytest.MonkeyPatch
 ) -> None:
     monkeypatch.setattr(limits, "ANALYSIS_TOKENS_MAX", 10_000)
-    apply = token_filter(name, settings)
+    apply = build_token_filter(name, settings)
     assert callable(apply)
     with pytest.raises(AnalysisTooCostly, match="a text became more than 10000 words"):
         apply([Token(f"w{n}", n) for n in range(9_000)])
 
 
 def test_repeated_replacements_cannot_grow_a_text_without_limit() -> None:
-    change = char_filter("pattern_replace", {"pattern": ".+", "replacement": "$0$0$0$0"})
+    change = build_char_filter("pattern_replace", {"pattern": ".+", "replacement": "$0$0$0$0"})
     text = "x"
     with pytest.raises(AnalysisTooCostly):
         for _ in range(limits.ANALYZER_FILTERS_MAX):
@@ -88,9 +88,9 @@ def test_repeated_replacements_cannot_grow_a_text_without_limit() -> None:
 
 
 def test_a_replacement_may_refer_only_to_existing_groups() -> None:
-    assert char_filter("pattern_replace", {"pattern": "(a)|(b)", "replacement": r"<$1\$2>"})("ab") == r"<a\><\b>"
+    assert build_char_filter("pattern_replace", {"pattern": "(a)|(b)", "replacement": r"<$1\$2>"})("ab") == r"<a\><\b>"
     with pytest.raises(BadRequest, match="there is no group 2"):
-        char_filter("pattern_replace", {"pattern": "(a)", "replacement": "$2"})
+        build_char_filter("pattern_replace", {"pattern": "(a)", "replacement": "$2"})
 
 
 @pytest.mark.parametrize(
@@ -98,11 +98,11 @@ def test_a_replacement_may_refer_only_to_existing_groups() -> None:
     ["<script>" * 200_000, "<!--" * 200_000, "<script " * 200_000, "<style></script>" * 100_000, "</script " * 200_000],
 )
 def test_html_takes_linear_time(text: str) -> None:
-    assert len(char_filter("html_strip", {})(text)) <= len(text)
+    assert len(build_char_filter("html_strip", {})(text)) <= len(text)
 
 
 def test_html_strip_removes_comments_scripts_and_styles() -> None:
-    strip = char_filter("html_strip", {})
+    strip = build_char_filter("html_strip", {})
     assert strip("a<!-- <p> -->b<SCRIPT type='x'>1 < 2</ScRiPt >c<style>d</style>e").split() == ["a", "b", "c", "e"]
     assert strip("a<p>b</p>c<!-- d <b>e</b>").split() == ["a", "b", "c<!--", "d", "e"]
     assert strip("<script>a<style>b</style>c").split() == ["a", "c"]

@@ -6,7 +6,7 @@ import gzip
 
 import pytest
 
-from cratepy.protocols.http.requests import BodyRefused, ContinueWanted, Request, RequestParser, inflate
+from cratepy.protocols.http.requests import BodyRefused, ContinueExpected, Request, RequestParser, inflate
 
 TWO = b"POST /_sql?types HTTP/1.1\r\nHost: x\r\nX-A: 1\r\nContent-Length: 5\r\n\r\nhelloGET / HTTP/1.0\r\n\r\n"
 
@@ -54,7 +54,7 @@ def test_oversized_and_invalid_requests_get_the_right_status(step: int) -> None:
 def test_expect_100_continue_produces_an_event() -> None:
     parser = RequestParser()
     assert parser.feed(b"POST / HTTP/1.1\r\nHost: x\r\nExpect: 100-continue\r\nContent-Length: 1\r\n\r\n") == [
-        ContinueWanted()
+        ContinueExpected()
     ]
     (request,) = parser.feed(b"x")
     assert isinstance(request, Request)

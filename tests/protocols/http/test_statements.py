@@ -22,8 +22,8 @@ from cratepy.model.types import (
     array_of,
     bounded_numeric,
 )
-from cratepy.protocols.http.statements import column_type, flag, parse_body, value_type
-from cratepy.server.http_arguments import BulkArguments, coerce, fitted
+from cratepy.protocols.http.statements import column_type, has_query_flag, parse_body, value_type
+from cratepy.server.http_arguments import BulkArguments, coerce, convert_arguments
 
 
 def test_args_and_bulk_args_are_parsed_and_validated() -> None:
@@ -81,7 +81,7 @@ def test_numbers_beyond_64_bits_are_numerics() -> None:
 
 
 def test_query_flags_are_read_as_in_cratedb() -> None:
-    assert [flag(q, "types") for q in ("types", "types=", "types=true", "types=1", "types=TRUE", "foo", "types&x")] == [
+    assert [has_query_flag(q, "types") for q in ("types", "types=", "types=true", "types=1", "types=TRUE", "foo", "types&x")] == [
         True, True, True, False, False, False, True,
     ]  # fmt: skip
 
@@ -101,9 +101,9 @@ def test_values_are_coerced_to_the_parameter_type(value: Any, data_type: DataTyp
 
 def test_mismatched_arguments_raise_descriptive_errors() -> None:
     with pytest.raises(SQLParseError, match="Cannot cast value `x` to type `integer`"):
-        BulkArguments([[1], ["x"], [3]]).values((INTEGER,))
+        BulkArguments([[1], ["x"], [3]]).convert((INTEGER,))
     with pytest.raises(SQLParseError, match="mixed number of arguments"):
         BulkArguments([[1], [1, 2]])
     with pytest.raises(SQLParseError, match=r"placeholder \$2, but there are only 1 parameter values"):
-        fitted((1,), (INTEGER,), (INTEGER, INTEGER))
-    assert fitted((1, 2), (INTEGER, INTEGER), (INTEGER,)) == (1,)
+        convert_arguments((1,), (INTEGER,), (INTEGER, INTEGER))
+    assert convert_arguments((1, 2), (INTEGER, INTEGER), (INTEGER,)) == (1,)

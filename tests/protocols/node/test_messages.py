@@ -5,11 +5,18 @@ from __future__ import annotations
 import pytest
 
 from cratepy.protocols.node.frames import PROTOCOL_VERSION, FrameError
-from cratepy.protocols.node.messages import Hello, StreamOpen, decode_body, decode_request, encode_request, refusal
+from cratepy.protocols.node.messages import (
+    Hello,
+    StreamOpen,
+    decode_body,
+    decode_request,
+    encode_request,
+    rejection_reason,
+)
 
 
 def _refusal(hello: Hello) -> str | None:
-    return refusal(hello, cluster_name="c", node_id="me")
+    return rejection_reason(hello, cluster_name="c", node_id="me")
 
 
 def test_a_peer_of_the_same_cluster_is_accepted() -> None:

@@ -59,15 +59,15 @@ class Client:
             else:
                 await self.read(node, row)
         except ConnectionLost:
-            self._tell("lost its node")
+            self._record_event("lost its node")
         except CrateError as error:
-            self._tell(f"{node.name} says {type(error).__name__}: {error.message}")
+            self._record_event(f"{node.name} says {type(error).__name__}: {error.message}")
 
-    def _tell(self, what: str) -> None:
-        self._world.tell(f"client {self._number}", what)
+    def _record_event(self, what: str) -> None:
+        self._world.record_event(f"client {self._number}", what)
 
     async def insert(self, node: Process, row: int) -> None:
-        word = self._ledger.begin(row)
+        word = self._ledger.begin_write(row)
         try:
             count = await node.sql(_INSERT, (row, f"{word} "), (INTEGER, TEXT))
         except DuplicateKey as error:
@@ -75,26 +75,26 @@ class Client:
         if count != 1:
             raise Violation(f"an insert of row {row} counted {count}")
         self._ledger.acknowledge(row, word)
-        self._tell(f"{node.name} inserted {row} {word}")
+        self._record_event(f"{node.name} inserted {row} {word}")
 
     async def append(self, node: Process, row: int) -> None:
-        must_be_there = bool(self._ledger.ask(row).acknowledged)
-        word = self._ledger.begin(row)
+        must_be_there = bool(self._ledger.begin_read(row).acknowledged)
+        word = self._ledger.begin_write(row)
         count = await node.sql(_APPEND, (f"{word} ", row), (TEXT, INTEGER))
-        self._count(node, row, word, count, must_be_there=must_be_there)
+        self._check_row_count(node, row, word, count, must_be_there=must_be_there)
 
     async def _compare_and_set(self, node: Process, row: int) -> None:
-        reading = self._ledger.ask(row)
+        reading = self._ledger.begin_read(row)
         found = await node.sql(_READ_VERSION, (row,), (INTEGER,))
-        self._answer(node, reading, found)
+        self._check_read(node, reading, found)
         if found:
             ((words, seq_no, term),) = found
-            word = self._ledger.begin(row)
+            word = self._ledger.begin_write(row)
             count = await node.sql(_COMPARE_AND_SET, (f"{words}{word} ", row, seq_no, term), (TEXT, INTEGER))
-            self._count(node, row, word, count, must_be_there=False)
+            self._check_row_count(node, row, word, count, must_be_there=False)
 
-    def _count(self, node: Process, row: int, word: str, count: int, *, must_be_there: bool) -> None:
-        self._tell(f"{node.name} changed {count} of {row} {word}")
+    def _check_row_count(self, node: Process, row: int, word: str, count: int, *, must_be_there: bool) -> None:
+        self._record_event(f"{node.name} changed {count} of {row} {word}")
         if count == 1:
             self._ledger.acknowledge(row, word)
         elif count == 0 and not must_be_there:
@@ -103,14 +103,14 @@ class Client:
             raise Violation(f"a change of row {row} counted {count}")
 
     async def read(self, node: Process, row: int) -> None:
-        reading = self._ledger.ask(row)
-        self._answer(node, reading, await node.sql(_READ, (row,), (INTEGER,)))
+        reading = self._ledger.begin_read(row)
+        self._check_read(node, reading, await node.sql(_READ, (row,), (INTEGER,)))
 
-    def _answer(self, node: Process, reading: Any, found: list[tuple[Any, ...]]) -> None:
-        self._tell(f"{node.name} read {reading.row}: {found}")
+    def _check_read(self, node: Process, reading: Any, found: list[tuple[Any, ...]]) -> None:
+        self._record_event(f"{node.name} read {reading.row}: {found}")
         if len(found) > 1:
             raise Violation(f"row {reading.row} is there twice")
-        self._ledger.answer(reading, found[0][0] if found else None)
+        self._ledger.check_read(reading, found[0][0] if found else None)
 
 
 async def create_table(world: World, chance: Random, ledger: Ledger) -> None:
@@ -121,11 +121,11 @@ async def create_table(world: World, chance: Random, ledger: Ledger) -> None:
         try:
             await node.sql(text)
         except CrateError as error:
-            world.tell("operator", f"hears {type(error).__name__}: {error.message}")
+            world.record_event("operator", f"hears {type(error).__name__}: {error.message}")
             await trio.sleep(0.5)
     client = Client(world, ledger, 0)
     for row in range(SHARED_ROWS):
         try:
             await client.insert(node, row)
         except CrateError as error:
-            world.tell("operator", f"hears {type(error).__name__}: {error.message}")
+            world.record_event("operator", f"hears {type(error).__name__}: {error.message}")

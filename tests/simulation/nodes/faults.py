@@ -96,12 +96,12 @@ async def _interrupt(world: World, chance: Random) -> None:
 
 async def _delay(world: World, chance: Random) -> None:
     world.network.straggler_share = chance.choice((0.0, 0.02, 0.2))
-    world.tell("network", f"{world.network.straggler_share:.0%} of all messages are late")
+    world.record_event("network", f"{world.network.straggler_share:.0%} of all messages are late")
 
 
 async def _reset(world: World, chance: Random) -> None:
     one, other = chance.sample(world.names, 2)
-    world.tell("network", f"resets the connections between {one} and {other}")
+    world.record_event("network", f"resets the connections between {one} and {other}")
     world.network.reset(one, other)
 
 
@@ -130,8 +130,8 @@ async def _move_a_copy(world: World, chance: Random) -> None:
         targets = [other for other in state.nodes if other not in homes]
         if homes and targets:
             source, target = (state.nodes[node_id].name for node_id in (chance.choice(homes), chance.choice(targets)))
-            world.tell("operator", f"moves shard {routing.shard} from {source} to {target}")
+            world.record_event("operator", f"moves shard {routing.shard} from {source} to {target}")
             try:
                 await node.sql(f"ALTER TABLE t REROUTE MOVE SHARD {routing.shard} FROM '{source}' TO '{target}'")
             except (CrateError, ConnectionLost) as error:
-                world.tell("operator", f"hears {type(error).__name__}: {error}")
+                world.record_event("operator", f"hears {type(error).__name__}: {error}")

@@ -65,7 +65,7 @@ def explore(world: World, *, seconds: float) -> History:
             operator.start(end, nursery)
             nursery.start_soon(_watch_copies, world, end)
         heal(world)
-        world.tell("world", "is healed")
+        world.record_event("world", "is healed")
         healed = world.now()
         await _wait(world, lambda: _is_complete(world), "copies are not complete again")
         recovered_s.append(world.now() - healed)
@@ -98,13 +98,13 @@ async def _watch_copies(world: World, end: float) -> None:
         newest = max((process.cluster.state for process in world.living), key=lambda state: state.version, default=None)
         copies = {copy.allocation_id: copy for process in world.living for copy in process.statements.store.shards()}
         for process in world.living:
-            for (uuid, number), led in process.statements.execution._replicator._led.items():
+            for (uuid, number), led in process.statements.execution._replicator._primaries.items():
                 assert newest is not None
                 complete = newest.tables[uuid].routing[number].in_sync if uuid in newest.tables else ()
                 for name in led.group.in_sync.intersection(complete, copies):
-                    if copies[name].is_following and copies[name].replication.logged_seq_no < led.group.confirmed:
+                    if copies[name].is_replica and copies[name].replication.logged_seq_no < led.group.global_checkpoint:
                         raise Violation(
-                            f"{process.name} calls operation {led.group.confirmed} of shard {number} confirmed, and complete "
+                            f"{process.name} calls operation {led.group.global_checkpoint} of shard {number} confirmed, and complete "
                             f"copy {name} ends at {copies[name].replication.logged_seq_no}"
                         )
 
@@ -172,7 +172,7 @@ def _compare_copies(world: World, state: ClusterState, ledger: Ledger, operator:
             found.update({int(row): values[0] for row, values in rows[0].items()})
     final = tables.pop("t")
     for row in ledger.rows:
-        ledger.answer(ledger.ask(row), final.get(row))
+        ledger.check_read(ledger.begin_read(row), final.get(row))
     for name, restored in tables.items():
         operator.check_restored(name, restored, final)
 

@@ -50,7 +50,7 @@ class Ledger:
     def acknowledged(self) -> int:
         return sum(len(row.acknowledged) for row in self._rows.values())
 
-    def begin(self, row: int) -> str:
+    def begin_write(self, row: int) -> str:
         """Record that a write to the row is being sent, and return its unique word."""
         self._words += 1
         word = f"w{self._words}"
@@ -68,12 +68,12 @@ class Ledger:
         if word in found.longest:
             raise Violation(f"row {row}: write {word} was refused, and was read before")
 
-    def ask(self, row: int) -> Reading:
+    def begin_read(self, row: int) -> Reading:
         """Return what is known about the row at the start of a read."""
         found = self._rows[row]
         return Reading(row, frozenset(found.acknowledged), len(found.longest))
 
-    def answer(self, reading: Reading, text: str | None) -> None:
+    def check_read(self, reading: Reading, text: str | None) -> None:
         """Check the text that a read returned (None if the row was missing).
 
         Raise Violation if it is not linearizable.

@@ -21,7 +21,7 @@ from cratepy.cluster.options import ClusterOptions
 from cratepy.cluster.service import ClusterService
 from cratepy.errors import CrateError
 from cratepy.execution.pending_jobs import Answer, Unanswered
-from cratepy.execution.snapshots.places import RepositoryPlaces
+from cratepy.execution.snapshots.places import RepositoryLocations
 from cratepy.model.plan import DeletePlan, InsertPlan, UpdatePlan
 from cratepy.model.types import DataType
 from cratepy.server.session import Session
@@ -83,7 +83,7 @@ class Process:
             clock=clock,
             memory_bytes=_MEMORY_BYTES,
             files=self.disk,
-            places=RepositoryPlaces((HOME / "repositories",), files=world.shared_disk),
+            places=RepositoryLocations((HOME / "repositories",), files=world.shared_disk),
         )
         self.cluster.add_applier(world.on_state)
         self.is_alive = True
@@ -121,7 +121,7 @@ class Process:
                     await nursery.start(self.cluster.run)
                     await self.cluster.wait_for(lambda state: state.version > 0, timeout_s=float("inf"))
                     self.is_ready = True
-                    self.world.tell(self.name, "is ready")
+                    self.world.record_event(self.name, "is ready")
         except Exception as error:
             if self.is_alive:
                 self.world.fail(error)

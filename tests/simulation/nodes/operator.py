@@ -40,7 +40,7 @@ class Operator:
         for number in range(3):
             name = f"backup{number}"
             await self._sql("CREATE REPOSITORY r TYPE fs WITH (location = 'r')", end)
-            promised = {row: set(self._ledger.ask(row).acknowledged) for row in self._ledger.rows}
+            promised = {row: set(self._ledger.begin_read(row).acknowledged) for row in self._ledger.rows}
             if (
                 await self._sql(f"CREATE SNAPSHOT r.{name} TABLE t WITH (wait_for_completion = true)", end)
                 is not _FAILED
@@ -53,12 +53,12 @@ class Operator:
         ready = [process for process in self._world.living if process.is_ready]
         if not ready or self._world.now() >= end:
             return _FAILED
-        self._world.tell("operator", text)
+        self._world.record_event("operator", text)
         with trio.move_on_after(end - self._world.now()):
             try:
                 return await self._chance.choice(ready).sql(text)
             except (CrateError, ConnectionLost) as error:
-                self._world.tell("operator", f"hears {type(error).__name__}")
+                self._world.record_event("operator", f"hears {type(error).__name__}")
         return _FAILED
 
     def check_restored(self, name: str, restored: dict[int, str], final: dict[int, str]) -> None:

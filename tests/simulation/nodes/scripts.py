@@ -14,8 +14,8 @@ from cratepy import limits
 from cratepy.clock import SystemClock
 from cratepy.cluster.options import ClusterOptions
 from cratepy.cluster.service import ClusterService
-from cratepy.execution.chains import all_rows
-from cratepy.execution.snapshots.places import RepositoryPlaces
+from cratepy.execution.chains import collect_rows
+from cratepy.execution.snapshots.places import RepositoryLocations
 from cratepy.model.state import ClusterState
 from cratepy.server.session import Session
 from cratepy.server.statement_services import StatementServices
@@ -61,14 +61,14 @@ class LocalNode:
             spill_path=path / "spill",
             clock=clock,
             memory_bytes=1024 * limits.MIB,
-            places=RepositoryPlaces((path / "repositories",)),
+            places=RepositoryLocations((path / "repositories",)),
         )
 
     async def sql(self, text: str) -> Any:
         """Return the rows of a statement, or its row count."""
         session = Session(self.statements.for_sessions, user="crate", aborts_transactions=False)
         result = await session.execute(await session.compile(text))
-        return result.rowcount if result.columns is None else await all_rows(result)
+        return result.rowcount if result.columns is None else await collect_rows(result)
 
 
 def run_local_script(script: Callable[[LocalNode], Awaitable[None]], path: Path) -> None:
@@ -101,4 +101,4 @@ def lagging(node: Process) -> Iterator[None]:
     with mock.patch.object(node.cluster, "_set_visible_state", held.append):
         yield
     if held:
-        node.cluster._show(held[-1])
+        node.cluster._set_visible_state(held[-1])

@@ -24,7 +24,7 @@ from cratepy.model.state import ClusterState, ShardRouting
 from cratepy.storage.repository.directories import DirectoryStore
 from cratepy.storage.repository.objects import StoredObject
 from tests.crash.disk import DIRECTORY, Faults, Image, SimulatedDisk
-from tests.simulation.loop import Chance
+from tests.simulation.loop import RandomStreams
 from tests.simulation.nodes.ledger import Violation
 from tests.simulation.nodes.node import PROCESS, Process
 from tests.simulation.nodes.sockets import Network
@@ -54,7 +54,7 @@ class World:
         self, seed: int, *, nodes: int = 3, disk_faults: Faults | None = None, story_length: int = 400
     ) -> None:
         self.seed = seed
-        self.chance = Chance(seed)
+        self.chance = RandomStreams(seed)
         self.names = [f"n{number}" for number in range(nodes)]
         weather = self.chance.stream("weather")
         self.network = Network(self.chance.stream("network"))
@@ -73,7 +73,7 @@ class World:
         #: demotes.
         self._newest = ClusterState()
         self.on_deposed: Callable[[set[str]], None] | None = None
-        self.story: deque[str] = deque(maxlen=story_length)
+        self.event_log: deque[str] = deque(maxlen=story_length)
         self._digest = hashlib.sha256()
         self.clock = trio.testing.MockClock(autojump_threshold=0)
         self.threads: Threads
@@ -87,7 +87,7 @@ class World:
         """Return the simulated time in seconds. This may be called from any thread."""
         return self.clock.current_time()
 
-    def log_to_story(self) -> None:
+    def capture_logs(self) -> None:
         """Add the nodes' log output to the event log."""
         handler = logging.Handler()
 
@@ -95,16 +95,16 @@ class World:
             text = record.getMessage()
             if record.exc_info:
                 text += "\n" + "".join(traceback.format_exception(record.exc_info[1]))
-            self.story.append(f"{self.now():10.4f} {PROCESS.get()} {record.levelname} {record.name[8:]}: {text}")
+            self.event_log.append(f"{self.now():10.4f} {PROCESS.get()} {record.levelname} {record.name[8:]}: {text}")
 
         handler.emit = emit  # type: ignore[method-assign]
         logger = logging.getLogger("cratepy")
         logger.handlers, logger.propagate = [handler], False
         logger.setLevel(logging.DEBUG)
 
-    def tell(self, who: str, what: str) -> None:
+    def record_event(self, who: str, what: str) -> None:
         line = f"{self.now():10.4f} {who}: {what}"
-        self.story.append(line)
+        self.event_log.append(line)
         self._digest.update(line.encode())
 
     @property
@@ -121,7 +121,7 @@ class World:
 
     def start(self, name: str) -> None:
         if name not in self.processes:
-            self.tell(name, "starts")
+            self.record_event(name, "starts")
             self.network.powered_off.pop(name, None)
             self.processes[name] = Process(self, name, self.images.get(name))
             self.nursery.start_soon(self.processes[name].run)
@@ -131,7 +131,7 @@ class World:
         process = self.processes.pop(name, None)
         if process is not None:
             self.crashes += 1
-            self.tell(name, "loses power" if is_power_cut else "is killed")
+            self.record_event(name, "loses power" if is_power_cut else "is killed")
             if is_power_cut:
                 self.network.powered_off[name] = None
             self.images[name] = process.die(is_power_cut=is_power_cut)
@@ -154,7 +154,7 @@ class World:
 
     def cut(self, cuts: dict[tuple[str, str], None]) -> None:
         """Cut exactly these (from, to) links of the network, and restore all others."""
-        self.tell("network", f"cuts {' '.join(f'{a}>{b}' for a, b in cuts) or 'nothing'}")
+        self.record_event("network", f"cuts {' '.join(f'{a}>{b}' for a, b in cuts) or 'nothing'}")
         self.network.set_cuts(cuts)
 
     def fail(self, failure: BaseException) -> None:
@@ -191,7 +191,7 @@ class World:
             next_deadline = _run.GLOBAL_RUN_CONTEXT.runner.deadlines.next_deadline()
             if next_deadline == math.inf or self.now() > self._latest:
                 names = ", ".join(sorted(task.name for task in self.nursery.child_tasks))
-                self.story.append(self.threads.stacks())
+                self.event_log.append(self.threads.stacks())
                 raise Violation(f"somebody waits for ever: {names}")
             jump()
 
@@ -212,7 +212,7 @@ def _simulated_repositories() -> Iterator[None]:
 
     with (
         mock.patch.object(DirectoryStore, "names", _list_objects),
-        mock.patch.object(Repositories, "pace", return_value=pace),
+        mock.patch.object(Repositories, "make_rate_limiter", return_value=pace),
     ):
         yield
 
@@ -240,7 +240,7 @@ def _small_limits() -> Iterator[None]:
 
 
 @contextmanager
-def _deterministic(chance: Chance) -> Iterator[None]:
+def _deterministic(chance: RandomStreams) -> Iterator[None]:
     """Make trio's task order depend only on the seed."""
     with mock.patch.object(_run, "_ALLOW_DETERMINISTIC_SCHEDULING", True):
         _run._r.seed(chance.stream("trio").getrandbits(64))

@@ -4,7 +4,7 @@ from __future__ import annotations
 
 import pytest
 
-from cratepy.model.schema import PartDefault, TableDefinition
+from cratepy.model.schema import SubcolumnDefault, TableDefinition
 from cratepy.sql.analyze.shows import create_table_text
 from tests.sql.analyze.helpers import error_of, with_tables
 
@@ -22,7 +22,7 @@ def defined(*texts: str) -> TableDefinition:
 def test_constraints_are_stored_by_path() -> None:
     table = defined(TABLE)
     assert table.required_parts == ("o['a']", "o['n']['b''']")
-    assert table.part_defaults == (PartDefault("o['a']", "1 + 1"), PartDefault("o['c']", "'x'"))
+    assert table.part_defaults == (SubcolumnDefault("o['a']", "1 + 1"), SubcolumnDefault("o['c']", "'x'"))
     ((name, sql),) = [(check.name, check.sql) for check in table.checks]
     assert name.startswith("doc_p_o_c_check_")
     assert sql == "\"o\"['c'] <> 'no'"

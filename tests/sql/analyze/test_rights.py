@@ -12,7 +12,7 @@ from cratepy.cluster.commands import apply
 from cratepy.errors import CrateError, MissingPrivilege, RelationUnknown, SchemaUnknown
 from cratepy.model.commands import ChangePrivileges, CreateRole
 from cratepy.model.names import RelationName
-from cratepy.model.publications import Subscription, publisher_address
+from cratepy.model.publications import Subscription, parse_publisher_address
 from cratepy.model.repositories import Repository
 from cratepy.model.roles import PERMISSIONS, Privilege, Role, Securable
 from cratepy.model.schema import ViewDefinition
@@ -27,7 +27,7 @@ VIEW = ViewDefinition(name=RelationName("doc", "v"), oid=9, sql="SELECT id FROM 
 _WITH_ANALYZER = with_tables("CREATE ANALYZER a (TOKENIZER standard)", "CREATE TYPE e AS ENUM ()", state=TABLES)
 REPOSITORY = Repository(name="r", type="fs", settings={"location": "r"})
 SUBSCRIPTION = Subscription(
-    id="1", name="s", owner=USER, address=publisher_address("crate://localhost?user=u"), publications=("p",)
+    id="1", name="s", owner=USER, address=parse_publisher_address("crate://localhost?user=u"), publications=("p",)
 )
 STATE = apply(
     msgspec.structs.replace(
@@ -128,7 +128,7 @@ NEEDS = {
     "GRANT DQL ON TABLE t TO n": "AL, DQL doc.t",
 }
 #: Refused for every user.
-NOT_THERE = {statement_tree.CopyOtherNode}
+NOT_THERE = {statement_tree.UnsupportedCopyNode}
 
 
 def _securable(text: str) -> Securable:

@@ -10,7 +10,7 @@ import pytest
 
 from cratepy import config
 from cratepy.model.cluster_settings import CLUSTER_SETTINGS
-from cratepy.model.setting_readers import CLUSTER_READERS, TABLE_DEFAULTS, TABLE_READERS, without_effect
+from cratepy.model.setting_readers import CLUSTER_READERS, TABLE_DEFAULTS, TABLE_READERS, find_no_effect_warnings
 from cratepy.sql.analyze.settings import TABLE_SETTINGS
 
 
@@ -34,9 +34,9 @@ def test_every_setting_of_a_node_is_read() -> None:
 
 def test_a_setting_without_effect_gives_a_warning() -> None:
     given = {"store.type": "niofs", "codec": "best_compression", "max_ngram_diff": None}
-    assert without_effect(given, of_cluster=False) == ('Setting "store.type" has no effect in this version',)
-    assert without_effect({"store.type": "fs"}, of_cluster=False) == ()
-    assert without_effect({"routing.allocation.exclude._name": "n1"}, of_cluster=False) == ()
-    assert without_effect({"indices.breaker.policy": "x"}, of_cluster=True) == (
+    assert find_no_effect_warnings(given, of_cluster=False) == ('Setting "store.type" has no effect in this version',)
+    assert find_no_effect_warnings({"store.type": "fs"}, of_cluster=False) == ()
+    assert find_no_effect_warnings({"routing.allocation.exclude._name": "n1"}, of_cluster=False) == ()
+    assert find_no_effect_warnings({"indices.breaker.policy": "x"}, of_cluster=True) == (
         'Setting "indices.breaker.policy" has no effect in this version',
     )

@@ -5,7 +5,7 @@ from __future__ import annotations
 import pytest
 
 from cratepy.sql.analyze.statements import AnalyzedQuery
-from cratepy.sql.analyze.typing import data_type
+from cratepy.sql.analyze.typing import resolve_type_name
 from cratepy.sql.parse.tree import TypeName
 from tests.sql.analyze.helpers import analysis, error_of, with_tables
 
@@ -32,7 +32,7 @@ def test_the_element_of_an_object_that_does_not_fit_is_named(value: str, words: 
 )
 def test_a_float_has_the_width_that_its_bits_need(bits: int, kind: str) -> None:
     written = TypeName("float", (bits,))
-    assert data_type(None, written).kind == kind
+    assert resolve_type_name(None, written).kind == kind
 
 
 @pytest.mark.parametrize("written", ["float(0)", "float(54)", "float(1, 2)", "double(5)", "int(4)"])

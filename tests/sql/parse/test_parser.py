@@ -198,7 +198,7 @@ def test_operators_of_one_level_group_to_the_left() -> None:
     node = expression("1 - 2 - 3")
     assert isinstance(node, tree.Binary)
     assert isinstance(node.left, tree.Binary)
-    assert node.right == tree.NumberWord("3")
+    assert node.right == tree.NumberLiteral("3")
 
 
 def test_not_binds_looser_than_comparison_and_tighter_than_and() -> None:

@@ -9,11 +9,11 @@ import pytest
 
 from cratepy.errors import ParsingError, StatementTooComplex
 from cratepy.sql.parse.parser import parse
-from cratepy.sql.parse.tokens import END, PARAMETER, cursors
+from cratepy.sql.parse.tokens import END, PARAMETER, tokenize_statements
 
 
 def keys(text: str) -> list[str]:
-    (cursor,) = cursors(text)
+    (cursor,) = tokenize_statements(text)
     found = []
     while cursor.key != END:
         found.append(cursor.key)
@@ -22,7 +22,7 @@ def keys(text: str) -> list[str]:
 
 
 def texts(text: str) -> list[str]:
-    (cursor,) = cursors(text)
+    (cursor,) = tokenize_statements(text)
     found = []
     while cursor.key != END:
         found.append(cursor.advance())
@@ -60,7 +60,9 @@ def test_escapes_are_decoded_only_in_e_strings(written: str, value: str) -> None
 
 
 def test_statements_are_split_at_semicolons_outside_of_strings() -> None:
-    assert [cursor.source for cursor in cursors("select ';'; ; select 2;")] == ["select ';'; ; select 2;"] * 2
+    assert [cursor.source for cursor in tokenize_statements("select ';'; ; select 2;")] == [
+        "select ';'; ; select 2;"
+    ] * 2
     assert len(parse(";; -- nothing\n /* at all */ ;")) == 0
 
 

@@ -26,10 +26,10 @@ from tests.sql.plan.building import Builder, aggregate, both, call, count_all, e
 
 def random_relation(chance: random.Random) -> Relation:
     """Return a random relation of up to about ten operators, with integer columns."""
-    return Maker(chance).relation(chance.randint(1, 4))
+    return RelationGenerator(chance).relation(chance.randint(1, 4))
 
 
-class Maker:
+class RelationGenerator:
     """Generates random operator trees with fresh column ids."""
 
     def __init__(self, chance: random.Random) -> None:

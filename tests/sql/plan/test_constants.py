@@ -11,8 +11,8 @@ from cratepy.model.expressions import Branch, Call, Case, Column, Expression, Li
 from cratepy.model.relations import ProjectSet, Relation
 from cratepy.model.types import BOOLEAN, INTEGER
 from cratepy.sql.plan.explain import operator_text
-from cratepy.sql.plan.rules.constants import fold_constants, simplified
-from cratepy.sql.plan.walk import map_parts
+from cratepy.sql.plan.rules.constants import fold_constants, simplify_node
+from cratepy.sql.plan.walk import map_child_expressions
 from tests.sql.plan.building import Builder, call, eq, gt, lit, parameter, where
 
 
@@ -27,7 +27,7 @@ class Folder:
         return [self._value(expression) for expression in expressions]
 
     def _value(self, expression: Expression) -> Expression:
-        expression = map_parts(expression, self._value)
+        expression = map_child_expressions(expression, self._value)
         match expression:
             case Call(function="op_+", arguments=(Literal(value=a), Literal(value=b))):
                 return lit(a + b)
@@ -117,4 +117,4 @@ def test_a_set_returning_call_is_kept_and_its_arguments_are_folded() -> None:
     ],
 )
 def test_three_valued_logic(before: Expression, after: Expression) -> None:
-    assert simplified(before) == after
+    assert simplify_node(before) == after

@@ -48,7 +48,7 @@ def _read(relation: Relation) -> KeyRead:
     return read
 
 
-def _is_searched(relation: Relation) -> bool:
+def _is_scanned(relation: Relation) -> bool:
     return direct_leaf(_plan(relation)) is None
 
 
@@ -95,7 +95,7 @@ def test_all_key_columns_are_needed() -> None:
     b = Table("tp")
     both_pinned = where(b.last, eq(b["tp.p"], lit(2)), eq(b["tp.id"], lit(1)))
     assert _keys(_read(b.project(both_pinned, b["tp.v"]))) == [["1", "2"]]
-    assert _is_searched(b.project(where(b.last, eq(b["tp.id"], lit(1))), b["tp.v"]))
+    assert _is_scanned(b.project(where(b.last, eq(b["tp.id"], lit(1))), b["tp.v"]))
 
 
 def test_lists_of_key_columns_are_combined() -> None:
@@ -130,7 +130,7 @@ def test_a_second_restriction_of_the_key_is_evaluated_on_the_row() -> None:
 def test_an_or_branch_without_a_key_forces_a_scan() -> None:
     b = Table()
     filtered = where(b.last, either(eq(b["ta.id"], lit(1)), gt(b["ta.a"], lit(5))))
-    assert _is_searched(b.project(filtered, b["ta.id"]))
+    assert _is_scanned(b.project(filtered, b["ta.id"]))
 
 
 def test_computed_columns_become_a_projection_above_the_read() -> None:
@@ -194,12 +194,12 @@ def test_too_many_keys_force_a_scan(monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.setattr(limits, "PRIMARY_KEY_GETS_MAX", 3)
     b = Table()
     many = InList(b["ta.id"], tuple(lit(i) for i in range(4)))
-    assert _is_searched(b.project(where(b.last, many), b["ta.id"]))
+    assert _is_scanned(b.project(where(b.last, many), b["ta.id"]))
 
 
 def test_a_value_of_another_type_is_not_used_as_a_key() -> None:
     b = Table()
-    assert _is_searched(b.project(where(b.last, eq(b["ta.id"], lit(1, BIGINT))), b["ta.id"]))
+    assert _is_scanned(b.project(where(b.last, eq(b["ta.id"], lit(1, BIGINT))), b["ta.id"]))
 
 
 def test_the_count_of_a_whole_table_is_a_row_count() -> None:
@@ -211,9 +211,9 @@ def test_the_count_of_a_whole_table_is_a_row_count() -> None:
 
 def test_a_count_with_a_filter_or_groups_needs_a_scan() -> None:
     b = Table()
-    assert _is_searched(b.group(where(b.last, gt(b["ta.a"], lit(1))), [], b.item(count_all(), "n")))
+    assert _is_scanned(b.group(where(b.last, gt(b["ta.a"], lit(1))), [], b.item(count_all(), "n")))
     b = Table()
-    assert _is_searched(b.group(b.last, [b["ta.g"]], b.item(count_all(), "n")))
+    assert _is_scanned(b.group(b.last, [b["ta.g"]], b.item(count_all(), "n")))
 
 
 def test_count_of_a_table_with_a_lost_shard_is_an_error() -> None:
@@ -253,7 +253,7 @@ def test_a_key_compared_as_a_wider_integer_is_the_same_key() -> None:
     b = Table()
     narrow = Cast(b["ta.id"], TEXT, is_implicit=True)
     searched = b.project(where(b.last, eq(narrow, lit("5", TEXT))), b["ta.id"])
-    assert _is_searched(searched), "the text of a number is not the number"
+    assert _is_scanned(searched), "the text of a number is not the number"
 
 
 def test_the_rows_of_a_key_array_are_sorted_and_limited() -> None:

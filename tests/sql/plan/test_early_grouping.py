@@ -10,7 +10,7 @@ from cratepy import limits
 from cratepy.model.plan import QueryPlan
 from cratepy.model.relations import Aggregation, Join, Relation
 from cratepy.model.types import BIGINT, DOUBLE
-from cratepy.sql.plan.early_grouping import group_early
+from cratepy.sql.plan.early_grouping import apply_eager_aggregation
 from cratepy.sql.plan.estimates import Estimates
 from cratepy.sql.plan.walk import operators
 from tests.sql.plan.building import Builder, aggregate, both, call, count_all, eq, gt, state
@@ -26,7 +26,7 @@ def _joined(b: Builder, kind: str = "inner") -> Join:
 
 
 def _early(relation: Relation, rows: dict[str, int]) -> Relation:
-    return group_early(relation, Estimates(rows), iter(range(1_000, 2_000)).__next__)
+    return apply_eager_aggregation(relation, Estimates(rows), iter(range(1_000, 2_000)).__next__)
 
 
 def _groups_below_joins(relation: Relation) -> int:

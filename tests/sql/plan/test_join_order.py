@@ -16,7 +16,7 @@ from cratepy.sql.plan.explain import logical_text
 from cratepy.sql.plan.rules.joins import order_joins
 from cratepy.sql.plan.walk import operators
 from tests.sql.plan.building import Builder, both, call, eq, gt, lit, state, where
-from tests.sql.plan.random_relations import Maker
+from tests.sql.plan.random_relations import RelationGenerator
 from tests.sql.plan.simulation import Cluster, multiset
 from tests.sql.plan.test_physical import planned
 
@@ -130,7 +130,7 @@ def test_many_joins_keep_all_conditions_when_few_candidate_pairs_are_considered(
 def _random_joins(seed: int) -> Relation:
     """Up to six tables, some joined by outer joins, with equalities, other conditions and products between them."""
     chance = random.Random(seed)
-    maker = Maker(chance)
+    maker = RelationGenerator(chance)
     result = maker.scan()
     for _ in range(chance.randint(2, 5)):
         right = maker.scan() if chance.random() < 0.8 else maker.joined(0)

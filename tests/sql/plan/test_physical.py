@@ -33,7 +33,7 @@ from cratepy.model.types import BIGINT, DOUBLE, INTEGER, TEXT, array_of
 from cratepy.sql.analyze.statements import AnalyzedQuery
 from cratepy.sql.plan.estimates import Estimates
 from cratepy.sql.plan.explain import logical_text, phases_text
-from cratepy.sql.plan.planner import PlannedQuery, Surroundings, plan_readable
+from cratepy.sql.plan.planner import PlannedQuery, PlannerContext, plan_analyzed_query
 from cratepy.sql.plan.walk import operators
 from tests.sql.plan.building import (
     Builder,
@@ -57,8 +57,8 @@ def unfolded(expressions: Sequence[Expression]) -> list[Expression]:
 
 
 def planned(relation: Relation, cluster: ClusterState, rows: Mapping[str, int] | None = None) -> PlannedQuery:
-    around = Surroundings(state=cluster, handler_id="n1", fold=unfolded, estimates=Estimates(rows or {}))
-    return plan_readable(AnalyzedQuery(relation=relation, columns=output_columns(relation)), around)
+    around = PlannerContext(state=cluster, handler_id="n1", fold=unfolded, estimates=Estimates(rows or {}))
+    return plan_analyzed_query(AnalyzedQuery(relation=relation, columns=output_columns(relation)), around)
 
 
 def shown(relation: Relation, cluster: ClusterState, rows: Mapping[str, int] | None = None) -> str:

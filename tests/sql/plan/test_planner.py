@@ -30,17 +30,17 @@ from cratepy.sql.analyze.statements import (
     AnalyzedUpdate,
 )
 from cratepy.sql.plan.estimates import Estimates
-from cratepy.sql.plan.planner import Planned, Surroundings, plan_statement
+from cratepy.sql.plan.planner import PlannedStatement, PlannerContext, plan_statement
 from tests.sql.plan.building import Builder, both, eq, gt, lit, parameter, state, where
 from tests.sql.plan.test_physical import unfolded
 
 TA = RelationName("doc", "ta")
 
 
-def _planned(statement: AnalyzedStatement, nodes: int = 3) -> Planned:
+def _planned(statement: AnalyzedStatement, nodes: int = 3) -> PlannedStatement:
     estimates = Estimates({"uuid-ta": 1_000})
     return plan_statement(
-        statement, Surroundings(state=state(nodes), handler_id="n1", fold=unfolded, estimates=estimates)
+        statement, PlannerContext(state=state(nodes), handler_id="n1", fold=unfolded, estimates=estimates)
     )
 
 
@@ -118,7 +118,7 @@ def test_a_statement_that_needs_no_planning_is_passed_through() -> None:
     assert planned.columns == columns
 
 
-def _explained(statement: AnalyzedStatement, **flags: bool) -> Planned:
+def _explained(statement: AnalyzedStatement, **flags: bool) -> PlannedStatement:
     return _planned(AnalyzedExplain(statement=statement, **flags))
 
 
@@ -198,7 +198,7 @@ def test_the_same_statement_gives_the_same_plan() -> None:
 def test_a_write_to_an_unavailable_shard_raises_no_master_if_there_is_no_master(
     master: str | None, wanted: type[CrateError]
 ) -> None:
-    around = Surroundings(
+    around = PlannerContext(
         state=msgspec.structs.replace(state(3), nodes={}, master_id=master),
         handler_id="n1",
         fold=unfolded,

@@ -9,13 +9,13 @@ from cratepy.model.expressions import (
     Case,
     Cast,
     Expression,
-    Frame,
     FrameBound,
     InList,
     Literal,
     SortKey,
     SubqueryValue,
     Window,
+    WindowFrame,
 )
 from cratepy.model.types import BIGINT, INTEGER, OBJECT, TEXT, TIMESTAMP, array_of
 from cratepy.sql.plan.text import expression_text, keys_text
@@ -53,7 +53,7 @@ ID, A, TEXT_COLUMN = B["ta.id"], B["ta.a"], B["ta.b"]
         (
             Window(
                 "sum", (A,), BIGINT, (ID,), (SortKey(A, is_descending=True, nulls_first=True),),
-                Frame("rows", FrameBound("preceding", lit(1)), FrameBound("current_row")),
+                WindowFrame("rows", FrameBound("preceding", lit(1)), FrameBound("current_row")),
             ),
             "sum(a) OVER (PARTITION BY id ORDER BY a DESC ROWS BETWEEN 1 PRECEDING AND CURRENT ROW)",
         ),

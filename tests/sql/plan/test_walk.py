@@ -9,12 +9,12 @@ from cratepy.model.plan import key_read
 from cratepy.model.relations import Apply
 from cratepy.model.types import INTEGER
 from cratepy.sql.plan.walk import (
+    balance_chains,
     columns_of,
     conjunction,
     outer_references,
     substitute,
     transform,
-    with_short_chains,
 )
 from tests.sql.plan.building import Builder, both, call, either, eq, gt, lit, where
 from tests.sql.plan.test_physical import planned, state
@@ -61,7 +61,7 @@ def test_very_long_chains_need_no_deep_stack() -> None:
     scan = b.scan("ta")
     count = sys.getrecursionlimit() * 3
     keys: Expression = either(*(eq(b["ta.id"], lit(i)) for i in range(count)))
-    assert len(disjuncts(with_short_chains(keys))) == count
+    assert len(disjuncts(balance_chains(keys))) == count
     plan = planned(b.project(where(scan, keys), b["ta.b"]), state(3)).plan
     read = key_read(plan)
     assert read is not None

@@ -57,7 +57,7 @@ class _History:
         store, clock = TurnStore(self.world), self.world.clock
         shard = manifest("t", segments)
         claim = Claim(store, "snapshot", id=name, clock=clock)
-        while claim.others("cleaning"):
+        while claim.other_claims("cleaning"):
             continue
         for file in missing_files(store, shard):
             if claim.is_due:
@@ -113,7 +113,7 @@ def _sees_nobody(self: Claim, kind: str) -> list[str]:
 
 
 def test_the_histories_detect_lost_files_if_claims_are_ignored(monkeypatch: pytest.MonkeyPatch) -> None:
-    monkeypatch.setattr(Claim, "others", _sees_nobody)
+    monkeypatch.setattr(Claim, "other_claims", _sees_nobody)
     assert _fails() is not None
 
 
@@ -143,7 +143,7 @@ def test_cleanup_defers_to_live_claims_and_removes_the_files_of_expired_ones(tmp
     for file in missing_files(store, shard):
         send_file(store, file, pieces("t", file), pace=lambda size: None)
     waited = clean(SnapshotLibrary(store), id="1", clock=clock)
-    assert (waited.objects, "claims/snapshot-other" in waited.hindrance) == (0, True)
+    assert (waited.objects, "claims/snapshot-other" in waited.skip_reason) == (0, True)
     path = tmp_path / "claims" / "snapshot-other"
     long_ago = path.stat().st_mtime - limits.REPOSITORY_CLAIM_S - 1
     os.utime(path, (long_ago, long_ago))

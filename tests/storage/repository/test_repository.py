@@ -11,7 +11,7 @@ from cratepy.errors import RepositoryFailed, ShardFailed
 from cratepy.storage.filesystem import RealFileSystem
 from cratepy.storage.incoming import IncomingCopy
 from cratepy.storage.repository.directories import DirectoryStore
-from cratepy.storage.repository.layout import SnapshotContents, SnapshotLibrary, head_key, name_of, object_name
+from cratepy.storage.repository.layout import SnapshotContents, SnapshotLibrary, head_key, object_name, snapshot_name_of
 from cratepy.storage.repository.objects import ObjectDamaged
 from cratepy.storage.repository.transfer import (
     fetch_file,
@@ -41,11 +41,11 @@ def _filled(path: Path) -> Shard:
 
 def _sent(shard: Shard, store: DirectoryStore) -> int:
     """Upload the shard's missing files and return their total size."""
-    manifest = shard.replication.hold()
+    manifest = shard.replication.pin_files()
     missing = missing_files(store, manifest)
     for file in missing:
-        send_file(store, file, shard.replication.pieces(file.name, 1000), pace=_free)
-    shard.replication.release()
+        send_file(store, file, shard.replication.file_chunks(file.name, 1000), pace=_free)
+    shard.replication.unpin_files()
     return sum(file.entry.size for file in missing)
 
 
@@ -61,10 +61,10 @@ def test_a_second_snapshot_sends_only_what_has_changed(tmp_path: Path) -> None:
 def test_a_copy_restored_from_a_repository_has_all_rows(tmp_path: Path) -> None:
     shard, store = _filled(tmp_path / "shard"), DirectoryStore(tmp_path / "repository", writer="w")
     _sent(shard, store)
-    manifest = shard.replication.hold()
+    manifest = shard.replication.pin_files()
     restored = restored_manifest(manifest, table_uuid=manifest.table_uuid)
     incoming = IncomingCopy(RealFileSystem(), tmp_path / "copy" / "c", restored, allocation_id="copy-1")
-    wanted = set(incoming.wanted())
+    wanted = set(incoming.missing_files())
     for file in shard_files(manifest):
         assert file.name in wanted
         fetch_file(store, file, incoming, pace=_free)
@@ -75,24 +75,24 @@ def test_a_copy_restored_from_a_repository_has_all_rows(tmp_path: Path) -> None:
 
 def test_a_file_that_is_corrupt_on_disk_is_not_uploaded(tmp_path: Path) -> None:
     shard, store = _filled(tmp_path / "shard"), DirectoryStore(tmp_path / "repository", writer="w")
-    file = missing_files(store, shard.replication.hold())[0]
+    file = missing_files(store, shard.replication.pin_files())[0]
 
     def damaged() -> Iterator[bytes]:
-        for piece in shard.replication.pieces(file.name, 1000):
+        for piece in shard.replication.file_chunks(file.name, 1000):
             yield bytes([piece[0] ^ 1]) + piece[1:]
 
     with pytest.raises(ShardFailed, match="checksum"):
         send_file(store, file, damaged(), pace=_free)
     with pytest.raises(ShardFailed, match="checksum"):
         send_file(store, file, [b"short"], pace=_free)
-    assert file in missing_files(store, shard.replication.hold())
+    assert file in missing_files(store, shard.replication.pin_files())
     assert list(store.names("data")) == []
 
 
 def test_a_corrupt_or_missing_repository_file_is_refused_and_a_missing_one_is_uploaded_again(tmp_path: Path) -> None:
     shard, store = _filled(tmp_path / "shard"), DirectoryStore(tmp_path / "repository", writer="w")
     _sent(shard, store)
-    manifest = shard.replication.hold()
+    manifest = shard.replication.pin_files()
     file = shard_files(manifest)[0]
     path = tmp_path / "repository" / file.object
     whole = path.read_bytes()
@@ -105,7 +105,7 @@ def test_a_corrupt_or_missing_repository_file_is_refused_and_a_missing_one_is_up
         if damage is not None:
             path.write_bytes(damage)
         incoming = IncomingCopy(RealFileSystem(), tmp_path / "copy" / "c", manifest, allocation_id="copy-1")
-        incoming.wanted()
+        incoming.missing_files()
         with pytest.raises(RepositoryFailed, match=problem):
             fetch_file(store, file, incoming, pace=_free)
         incoming.close()
@@ -146,7 +146,7 @@ def test_corrupt_heads_and_contents_and_missing_contents_are_detected(tmp_path: 
 def test_snapshot_names_round_trip_through_object_names() -> None:
     for name in ("plain-1_x", "täglich", "a.b", "a=b", "%41", "2026.12.22"):
         assert set(object_name(name)) <= set("abcdefghijklmnopqrstuvwxyz0123456789-_=")
-        assert name_of(head_key(name, "some-id")) == name
+        assert snapshot_name_of(head_key(name, "some-id")) == name
 
 
 def test_an_unfinished_put_leaves_the_old_object(tmp_path: Path) -> None:

@@ -14,7 +14,7 @@ from cratepy.errors import DiskFull, ShardFailed
 from cratepy.storage.segment import segment_name
 from cratepy.storage.shard import Shard
 from cratepy.storage.text import building, formats, scratch, view
-from cratepy.storage.text.failures import TextIndexFailed, contained
+from cratepy.storage.text.failures import TextIndexFailed, translating_errors
 from cratepy.storage.text.formats import EXTENSIONS
 from cratepy.storage.text.shard_text import ShardText
 from tests.storage.shards import delete, insert, open_shard, scanned
@@ -32,14 +32,14 @@ def panic() -> None:
 
 
 def test_panics_become_errors_and_a_full_disk_becomes_an_os_error() -> None:
-    with pytest.raises(TextIndexFailed, match="x: the index library panicked"), contained("x"):
+    with pytest.raises(TextIndexFailed, match="x: the index library panicked"), translating_errors("x"):
         panic()
-    with pytest.raises(TextIndexFailed, match="x: bad"), contained("x"):
+    with pytest.raises(TextIndexFailed, match="x: bad"), translating_errors("x"):
         raise ValueError("bad")
-    with pytest.raises(OSError, match="x: ") as caught, contained("x"):
+    with pytest.raises(OSError, match="x: ") as caught, translating_errors("x"):
         raise ValueError("An IO error occurred: 'No space left on device (os error 28)'")
     assert caught.value.errno == errno.ENOSPC
-    with pytest.raises(KeyboardInterrupt), contained("x"):
+    with pytest.raises(KeyboardInterrupt), translating_errors("x"):
         raise KeyboardInterrupt
 
 
@@ -159,7 +159,7 @@ def test_a_view_that_cannot_be_opened_falls_back_to_one_index_per_segment(
     tmp_path: Path, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     shard = several_segments(tmp_path)
-    real = formats.view_meta
+    real = formats.encode_view_meta
     calls: list[int] = []
 
     def broken_once(*arguments: Any, **more: Any) -> bytes:
@@ -167,7 +167,7 @@ def test_a_view_that_cannot_be_opened_falls_back_to_one_index_per_segment(
         calls.append(1)
         return b"{not json" if len(calls) == 1 else real(*arguments, **more)
 
-    monkeypatch.setattr(view, "view_meta", broken_once)
+    monkeypatch.setattr(view, "encode_view_meta", broken_once)
     alive = [f"i{n}" for n in range(30) if n not in (5, 15, 25)]
     assert found(shard, match("x")) == alive
     assert shard.text_view_failure is not None
@@ -201,7 +201,7 @@ def test_a_search_is_retried_if_a_merge_removes_a_segment_while_the_view_is_buil
     """The view is then half updated, and later searches must not use it."""
     shard = several_segments(tmp_path)
     assert len(found(shard, match("x"))) == 27
-    real = scratch.expose
+    real = scratch.link_or_copy
     merged: list[bool] = []
 
     def expose(files: Any, source: Path, target: Path) -> None:
@@ -212,7 +212,7 @@ def test_a_search_is_retried_if_a_merge_removes_a_segment_while_the_view_is_buil
 
     shard.write(insert({"new": (1, "fresh")}))
     shard.refresh()
-    monkeypatch.setattr(view, "expose", expose)
+    monkeypatch.setattr(view, "link_or_copy", expose)
     # A merge would drop the view and wait for the view lock, which this thread holds, so skip that step.
     monkeypatch.setattr(ShardText, "forget", lambda text, numbers: None)
     assert found(shard, match("fresh")) == ["new"]

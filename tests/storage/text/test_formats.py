@@ -17,10 +17,10 @@ from cratepy.storage.text.formats import (
     TextMeta,
     ViewSegment,
     decode_meta,
-    deletes_file,
+    encode_deletes_file,
     encode_meta,
-    has_right_footer,
-    view_meta,
+    encode_view_meta,
+    has_valid_footer,
 )
 
 _META = TextMeta(
@@ -52,17 +52,17 @@ def test_a_newer_format_is_refused() -> None:
 
 
 def test_a_deletes_file_has_the_expected_bytes() -> None:
-    data = deletes_file(70, BitMap([0, 65]))
+    data = encode_deletes_file(70, BitMap([0, 65]))
     assert data[:4] == (70).to_bytes(4, "little")
     assert data[4:20] == bytes([0xFE, *[0xFF] * 7, 0b00111101, *[0] * 7])
     footer = data[20:-8]
     assert json.loads(footer)["version"] == {"major": 0, "minor": 27, "patch": 0, "index_format_version": 7}
     assert data[-8:] == len(footer).to_bytes(4, "little") + (1337).to_bytes(4, "little")
-    assert has_right_footer(memoryview(data))
+    assert has_valid_footer(memoryview(data))
 
 
 def test_a_view_lists_its_segments_as_tantivy_does() -> None:
-    content = json.loads(view_meta([ViewSegment(1, 3, 0, 0), ViewSegment(0xABC, 70, 2, 5)], _META, opstamp=6))
+    content = json.loads(encode_view_meta([ViewSegment(1, 3, 0, 0), ViewSegment(0xABC, 70, 2, 5)], _META, opstamp=6))
     assert content == {
         "index_settings": {"docstore_compression": "lz4"},
         "segments": [
@@ -91,8 +91,8 @@ def test_the_footer_of_every_tantivy_file_detects_a_flipped_bit(tmp_path: Path) 
     for extension in EXTENSIONS:
         (path,) = tmp_path.glob(f"*.{extension}")
         data = bytearray(path.read_bytes())
-        assert has_right_footer(memoryview(data))
+        assert has_valid_footer(memoryview(data))
         assert b'"index_format_version":7' in data
         data[0] ^= 1
-        assert not has_right_footer(memoryview(data))
-        assert not has_right_footer(memoryview(data[:5]))
+        assert not has_valid_footer(memoryview(data))
+        assert not has_valid_footer(memoryview(data[:5]))

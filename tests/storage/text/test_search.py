@@ -22,8 +22,8 @@ from cratepy.model.search import (
 from cratepy.model.types import OBJECT, TEXT, DataType
 from cratepy.storage.operations import ColumnRange, SearchRequest, WriteBatch
 from cratepy.storage.shard import Shard
-from cratepy.storage.text.searching import best_values
-from cratepy.storage.text.usual import usual_query
+from cratepy.storage.text.searching import top_k_values
+from cratepy.storage.text.usual import top_k_query
 from tests.storage.shards import delete, insert, open_shard, scanned
 from tests.storage.text.texts import bm25, found, fulltext, match, words
 
@@ -74,9 +74,9 @@ def test_the_top_k_fast_path_gives_the_same_results_as_the_general_path(tmp_path
                 wanted = SearchRequest(queries=(query,), required=1, sources=sources, limit=limit)
                 text, layout = shard._core.text, shard._core.layout
                 view = text._view_of(shard._core.state.segments)
-                makers = text._makers(view, layout)
-                assert usual_query(makers, wanted) is not None
-                assert shard.best(wanted) == best_values(view, makers, wanted, layout)
+                makers = text._query_builders(view, layout)
+                assert top_k_query(makers, wanted) is not None
+                assert shard.search_top_k(wanted) == top_k_values(view, makers, wanted, layout)
 
 
 def test_scores_are_those_of_one_index_over_all_segments(tmp_path: Path) -> None:
@@ -438,5 +438,5 @@ def test_matches_are_the_rows_of_a_search(tmp_path, monkeypatch, hits_min, are_d
         shard.write(insert({f"later {word}": (0, "a b")}))
         shard.refresh()
         blocks = shard.blocks_of(matches, ())
-        assert [one for block in blocks for one in block.column("_id", matches.places(block)).to_pylist()] == wanted
+        assert [one for block in blocks for one in block.column("_id", matches.positions(block)).to_pylist()] == wanted
         assert matches.count == len(wanted)

@@ -7,7 +7,7 @@ from hypothesis import given, settings
 from hypothesis import strategies as st
 
 from cratepy.functions.analysis.tokenizers import split_standard
-from cratepy.storage.text.words import separated_column
+from cratepy.storage.text.words import separate_column_words
 
 _PIECES = st.sampled_from(
     ["a", "B", "1", "23", ".", "'", ":", ",", ";", " ", "_", "-", "é", "×", "÷", "Ж", "ß", "漢", "か", "👍", "\x00", "\n", "\u00a0",
@@ -20,11 +20,11 @@ _TEXTS = st.lists(st.none() | st.lists(_PIECES, max_size=12).map("".join) | st.t
 @given(_TEXTS, st.integers(0, 3))
 def test_the_words_of_a_column_are_those_of_its_texts(texts: list[str | None], skipped: int) -> None:
     array = pa.array(texts, pa.string()).slice(skipped)
-    separated = separated_column(array)
+    separated = separate_column_words(array)
     assert [None if text is None else text.split() for text in separated] == [
         None if text is None else split_standard(text) for text in texts[skipped:]
     ]
 
 
 def test_punctuation_does_not_join_the_words_of_adjacent_rows() -> None:
-    assert separated_column(pa.array(["a.", "b", ".c", None, "1,", "2"])) == ["a ", "b", " c", None, "1 ", "2"]
+    assert separate_column_words(pa.array(["a.", "b", ".c", None, "1,", "2"])) == ["a ", "b", " c", None, "1 ", "2"]

@@ -49,7 +49,7 @@ def found(shard: Shard, *queries: TextQuery, sources: Sequence[str] = ("_id",), 
     wanted = SearchRequest(queries=queries, sources=tuple(sources), **request)
     rows = [tuple(row.values()) for batch in shard.search(wanted) for row in batch.to_pylist()]
     if wanted.limit is not None:
-        assert shard.best(wanted) == rows
+        assert shard.search_top_k(wanted) == rows
     return [row[0] for row in rows] if len(sources) == 1 else rows
 
 

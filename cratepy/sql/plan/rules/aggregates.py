@@ -19,7 +19,7 @@ from typing import Final
 
 import msgspec
 
-from cratepy.functions.distinct import exact_count
+from cratepy.functions.distinct import rewrite_as_count_distinct
 from cratepy.model.expressions import Aggregate, Call, Cast, Column, Expression, Literal, SortKey
 from cratepy.model.relations import (
     Aggregation,
@@ -33,10 +33,10 @@ from cratepy.model.relations import (
     output_columns,
 )
 from cratepy.model.types import BIGINT
-from cratepy.sql.plan.walk import all_ids, map_relations, passed_on
+from cratepy.sql.plan.walk import all_ids, map_relations, pass_through
 
 #: Aggregates whose result is not affected by duplicate values.
-REPETITION_PROOF: Final = frozenset({"min", "max", "bool_and", "bool_or", "bit_and", "bit_or", "any_value"})
+DUPLICATE_INSENSITIVE: Final = frozenset({"min", "max", "bool_and", "bool_or", "bit_and", "bit_or", "any_value"})
 
 #: Aggregates whose value depends on the order of the rows.
 ORDERED: Final = frozenset({"array_agg", "string_agg"})
@@ -51,7 +51,7 @@ def split_distinct_aggregates(relation: Relation) -> Relation:
             return operator
         operator = _with_exact_counts(operator)
         argument = _common_argument(operator)
-        return operator if argument is None else _split(operator, argument, lambda: next(ids))
+        return operator if argument is None else _split_aggregation(operator, argument, lambda: next(ids))
 
     return map_relations(relation, change)
 
@@ -65,7 +65,7 @@ def share_sums(relation: Relation) -> Relation:
     def change(operator: Relation) -> Relation:
         if not isinstance(operator, Aggregation):
             return operator
-        shifted = {item.id: found for item in operator.aggregates if (found := _shifted_sum(item.expression))}
+        shifted = {item.id: found for item in operator.aggregates if (found := _match_shifted_sum(item.expression))}
         if len(shifted) < 2:
             return operator
         shared: dict[tuple[str, int], Item] = {}
@@ -80,7 +80,7 @@ def share_sums(relation: Relation) -> Relation:
             )
 
         items = tuple(
-            Item(c.id, c.name, total(*shifted[c.id])) if c.id in shifted else passed_on(c)
+            Item(c.id, c.name, total(*shifted[c.id])) if c.id in shifted else pass_through(c)
             for c in output_columns(operator)
         )
         kept = (item for item in operator.aggregates if item.id not in shifted)
@@ -89,7 +89,7 @@ def share_sums(relation: Relation) -> Relation:
     return map_relations(relation, change)
 
 
-def _shifted_sum(aggregate: Expression) -> tuple[Column, int] | None:
+def _match_shifted_sum(aggregate: Expression) -> tuple[Column, int] | None:
     """Return (column, constant) if the aggregate is ``sum(column + constant)`` of a small integer type, else None."""
     match aggregate:
         case Aggregate(
@@ -171,17 +171,17 @@ def group_distinct_unions(relation: Relation) -> Relation:
         if not isinstance(operator, SetOperation) or operator.kind != "union" or not operator.columns:
             return operator
         rows = SetOperation(kind="union_all", children=operator.children, columns=operator.columns)
-        return Aggregation(rows, tuple(passed_on(column) for column in operator.columns), ())
+        return Aggregation(rows, tuple(pass_through(column) for column in operator.columns), ())
 
     return map_relations(relation, change)
 
 
 def _with_exact_counts(aggregation: Aggregation) -> Aggregation:
-    """Apply ``exact_count`` to each aggregate, which turns an approximate distinct count into an exact one."""
+    """Apply ``rewrite_as_count_distinct`` to each aggregate, which turns an approximate distinct count into an exact one."""
     items = []
     for item in aggregation.aggregates:
         assert isinstance(item.expression, Aggregate)
-        items.append(Item(item.id, item.name, exact_count(item.expression)))
+        items.append(Item(item.id, item.name, rewrite_as_count_distinct(item.expression)))
     return Aggregation(aggregation.child, aggregation.keys, tuple(items))
 
 
@@ -194,7 +194,7 @@ def _common_argument(aggregation: Aggregation) -> Expression | None:
         assert isinstance(aggregate, Aggregate)
         if len(aggregate.arguments) != 1 or aggregate.filter is not None or aggregate.order_by:
             return None
-        if not aggregate.is_distinct and aggregate.function not in REPETITION_PROOF:
+        if not aggregate.is_distinct and aggregate.function not in DUPLICATE_INSENSITIVE:
             return None
         has_distinct = has_distinct or aggregate.is_distinct
         if found is not None and found != aggregate.arguments[0]:
@@ -203,7 +203,7 @@ def _common_argument(aggregation: Aggregation) -> Expression | None:
     return found if has_distinct else None
 
 
-def _split(aggregation: Aggregation, argument: Expression, new_id: Callable[[], int]) -> Relation:
+def _split_aggregation(aggregation: Aggregation, argument: Expression, new_id: Callable[[], int]) -> Relation:
     """Rewrite an aggregation to group by its keys and ``argument`` first, and then aggregate without DISTINCT."""
     value = Item(new_id(), "value", argument)
     distinct = Aggregation(aggregation.child, (*aggregation.keys, value), ())

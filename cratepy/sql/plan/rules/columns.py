@@ -76,9 +76,9 @@ def prune(relation: Relation, needed: Ids) -> Relation:
             return _prune_scan(relation, used)
         case KeyRead() | SystemScan():
             used = needed if relation.filter is None else needed | columns_of(relation.filter)
-            return _with_columns(relation, _kept(relation.columns, used))
+            return _with_columns(relation, _select_needed(relation.columns, used))
         case ExchangeInput():
-            return _with_columns(relation, _kept(relation.columns, needed))
+            return _with_columns(relation, _select_needed(relation.columns, needed))
         case RowCount() | TableFunction() | RecursiveReference():
             return relation
         case Values():
@@ -124,7 +124,7 @@ def _prune_scan(scan: Scan, needed: Ids) -> Relation:
         # Every row satisfies a required match, so its column is free to produce; other matches and scores are not.
         free = [column for column in scan.columns if column.source in required]
         plain = [column for column in scan.columns if not column.source.startswith((MATCH_SOURCE_PREFIX, "_score"))]
-        kept = _kept(tuple(free[:1] or plain or scan.columns), needed)
+        kept = _select_needed(tuple(free[:1] or plain or scan.columns), needed)
     sources = required.union(column.source for column in kept)
     matches = tuple(match for match in scan.matches if match.source in sources)
     if len(matches) < len(scan.matches):
@@ -132,13 +132,13 @@ def _prune_scan(scan: Scan, needed: Ids) -> Relation:
     return _with_columns(scan, kept)
 
 
-def _kept(columns: tuple[AnyColumn, ...], needed: Ids) -> tuple[AnyColumn, ...]:
+def _select_needed(columns: tuple[AnyColumn, ...], needed: Ids) -> tuple[AnyColumn, ...]:
     """Return the needed columns, or only the cheapest column if none is needed."""
     kept = tuple(column for column in columns if column.id in needed)
-    return kept or tuple(sorted(columns, key=lambda column: _width(column.type))[:1])
+    return kept or tuple(sorted(columns, key=lambda column: _read_cost(column.type))[:1])
 
 
-def _width(data_type: DataType) -> int:
+def _read_cost(data_type: DataType) -> int:
     """Return the approximate cost of reading a value of this type, in bytes."""
     if data_type.kind in ("boolean", "byte"):
         return 1
@@ -231,11 +231,14 @@ def merge_projects(relation: Relation) -> Relation:
     def change(operator: Relation) -> Relation:
         match operator:
             case Project(child=Project() as inner) if _may_inline(inner.items, operator.items):
-                return Project(inner.child, _inlined(operator.items, inner.items))
+                return Project(inner.child, _inline_items(operator.items, inner.items))
             case Aggregation(child=Project() as inner) if _may_inline(
                 inner.items, (*operator.keys, *operator.aggregates)
             ):
-                keys, aggregates = _inlined(operator.keys, inner.items), _inlined(operator.aggregates, inner.items)
+                keys, aggregates = (
+                    _inline_items(operator.keys, inner.items),
+                    _inline_items(operator.aggregates, inner.items),
+                )
                 return msgspec.structs.replace(operator, child=inner.child, keys=keys, aggregates=aggregates)
             case _:
                 return operator
@@ -243,7 +246,7 @@ def merge_projects(relation: Relation) -> Relation:
     return map_relations(relation, change)
 
 
-def _inlined(items: tuple[Item, ...], inner: tuple[Item, ...]) -> tuple[Item, ...]:
+def _inline_items(items: tuple[Item, ...], inner: tuple[Item, ...]) -> tuple[Item, ...]:
     """Return ``items`` with each reference to a column of ``inner`` replaced by that column's expression."""
     values = {item.id: item.expression for item in inner}
     return map_items(items, lambda expression: substitute(expression, values))

@@ -35,7 +35,7 @@ from cratepy.model.expressions import (
 from cratepy.model.relations import Aggregation, ProjectSet, Relation, TableFunction
 from cratepy.model.types import BOOLEAN
 from cratepy.sql.plan.volatility import is_foldable_function, is_volatile
-from cratepy.sql.plan.walk import map_expressions, map_parts, map_relations, nodes, transform
+from cratepy.sql.plan.walk import map_child_expressions, map_expressions, map_relations, nodes, transform
 
 #: A function that evaluates deterministic calls and casts of constants. It returns a literal or the unchanged
 #: expression.
@@ -58,9 +58,12 @@ def fold_constants(relation: Relation, fold: Fold) -> Relation:
     wanted: list[Expression] = []
 
     def collect(expression: Expression) -> Expression:
-        return _collect(expression, wanted)
+        return _collect_foldable(expression, wanted)
 
-    map_relations(relation, lambda operator: map_expressions(operator, lambda e: _at_root(operator, e, collect)))
+    map_relations(
+        relation,
+        lambda operator: map_expressions(operator, lambda e: _change_operator_expression(operator, e, collect)),
+    )
     # Keyed by identity: literals may hold lists, so expressions are unhashable.
     values = {id(e): value for e, value in zip(wanted, fold(wanted), strict=True)} if wanted else {}
 
@@ -69,34 +72,39 @@ def fold_constants(relation: Relation, fold: Fold) -> Relation:
             return values[id(expression)]
         if _is_lazy(expression):
             return _fold_lazy(expression, values, fold)
-        return map_parts(expression, replaced)
+        return map_child_expressions(expression, replaced)
 
     return simplify_booleans(
-        map_relations(relation, lambda operator: map_expressions(operator, lambda e: _at_root(operator, e, replaced)))
+        map_relations(
+            relation,
+            lambda operator: map_expressions(operator, lambda e: _change_operator_expression(operator, e, replaced)),
+        )
     )
 
 
-def _at_root(operator: Relation, expression: Expression, change: Callable[[Expression], Expression]) -> Expression:
+def _change_operator_expression(
+    operator: Relation, expression: Expression, change: Callable[[Expression], Expression]
+) -> Expression:
     """Apply ``change`` to an operator's expression.
 
     For a set-returning function, which has no single value, only to its arguments.
     """
-    return map_parts(expression, change) if isinstance(operator, ProjectSet) else change(expression)
+    return map_child_expressions(expression, change) if isinstance(operator, ProjectSet) else change(expression)
 
 
-def _collect(expression: Expression, wanted: list[Expression]) -> Expression:
+def _collect_foldable(expression: Expression, wanted: list[Expression]) -> Expression:
     """Append to ``wanted`` the foldable subexpressions that are certain to be evaluated, and return the expression."""
     if _is_lazy(expression):
         # The part that is always evaluated may fail the statement. The other parts are tried one by one later.
         if isinstance(expression, Case):
-            _collect(expression.branches[0].condition, wanted)
+            _collect_foldable(expression.branches[0].condition, wanted)
         elif isinstance(expression, Call):
-            _collect(expression.arguments[0], wanted)
+            _collect_foldable(expression.arguments[0], wanted)
         return expression
     if _is_foldable(expression):
         wanted.append(expression)
         return expression
-    return map_parts(expression, lambda part: _collect(part, wanted))
+    return map_child_expressions(expression, lambda part: _collect_foldable(part, wanted))
 
 
 def _is_lazy(expression: Expression) -> bool:
@@ -127,18 +135,18 @@ def _fold_lazy(expression: Expression, values: dict[int, Expression], fold: Fold
         if _is_lazy(part):
             return _fold_lazy(part, values, fold)
         if not _is_foldable(part):
-            return map_parts(part, tried)
+            return map_child_expressions(part, tried)
         try:
             return fold([part])[0]
         except CrateError:
             return part  # It may never be evaluated. If it is, the engine raises the same error.
 
-    folded = simplified(map_parts(expression, tried))
+    folded = simplify_node(map_child_expressions(expression, tried))
     arguments_are_literal = isinstance(folded, Call) and all(isinstance(a, Literal) for a in folded.arguments)
-    return tried_call(folded, fold) if arguments_are_literal else folded
+    return try_fold_call(folded, fold) if arguments_are_literal else folded
 
 
-def tried_call(call: Expression, fold: Fold) -> Expression:
+def try_fold_call(call: Expression, fold: Fold) -> Expression:
     """Evaluate a call of literals and return its value, or return the call unchanged if evaluation fails."""
     try:
         return fold([call])[0]
@@ -155,18 +163,18 @@ def simplify_booleans(relation: Relation) -> Relation:
     def change(operator: Relation) -> Relation:
         if isinstance(operator, ProjectSet | TableFunction):
             return operator
-        return map_expressions(operator, lambda expression: transform(expression, simplified))
+        return map_expressions(operator, lambda expression: transform(expression, simplify_node))
 
     return map_relations(relation, change)
 
 
-def simplified(expression: Expression) -> Expression:
+def simplify_node(expression: Expression) -> Expression:
     """Simplify one expression node using its constant operands. Its children must already be simplified."""
     match expression:
         case Call(function="op_and", arguments=(left, right)):
-            return _simplified_pair(expression, left, right, neutral=TRUE, absorbing=FALSE)
+            return _simplify_and_or(expression, left, right, neutral=TRUE, absorbing=FALSE)
         case Call(function="op_or", arguments=(left, right)):
-            return _simplified_pair(expression, left, right, neutral=FALSE, absorbing=TRUE)
+            return _simplify_and_or(expression, left, right, neutral=FALSE, absorbing=TRUE)
         case Call(function="op_not", arguments=(Literal(value=value),)):
             return Literal(None if value is None else not value, BOOLEAN)
         case Call(function="op_not", arguments=(Call(function="op_not", arguments=(inner,)),)):
@@ -179,9 +187,9 @@ def simplified(expression: Expression) -> Expression:
         case Call() if any(map(_is_null, expression.arguments)) and _is_strict(expression):
             return Literal(None, expression.type)
         case Call(function="coalesce"):
-            return _simplified_coalesce(expression)
+            return _simplify_coalesce(expression)
         case Case():
-            return _simplified_case(expression)
+            return _simplify_case(expression)
         case InList(items=(only,)):
             return Call("op_=", (expression.operand, only), BOOLEAN)
         case InList(items=()):
@@ -212,7 +220,7 @@ def _is_null(expression: Expression) -> bool:
     return isinstance(expression, Literal) and expression.value is None
 
 
-def _simplified_pair(
+def _simplify_and_or(
     whole: Expression, left: Expression, right: Expression, *, neutral: Literal, absorbing: Literal
 ) -> Expression:
     """Simplify an AND or OR of two operands, given the operator's neutral and absorbing constants."""
@@ -225,7 +233,7 @@ def _simplified_pair(
     return UNKNOWN if _is_null(left) and _is_null(right) else whole
 
 
-def _simplified_coalesce(call: Call) -> Expression:
+def _simplify_coalesce(call: Call) -> Expression:
     """Flatten nested COALESCE calls, and drop NULL literals and everything after the first other literal."""
     kept: list[Expression] = []
     # Each FULL JOIN … USING nests one more COALESCE, and the engine plans a flat one much faster.
@@ -244,7 +252,7 @@ def _simplified_coalesce(call: Call) -> Expression:
     return call if is_same else msgspec.structs.replace(call, arguments=tuple(kept))
 
 
-def _simplified_case(case: Case) -> Expression:
+def _simplify_case(case: Case) -> Expression:
     """Drop the CASE branches that can never be taken, and make an always-true branch the default."""
     kept: list[Branch] = []
     default = case.default

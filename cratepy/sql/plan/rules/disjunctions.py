@@ -29,7 +29,7 @@ def split_disjunctions(relation: Relation) -> Relation:
 
     def split(predicate: Expression) -> Expression:
         written = conjuncts(predicate)
-        parts = [part for condition in written for part in _parts(condition, tables)]
+        parts = [part for condition in written for part in _factor_disjunction(condition, tables)]
         return predicate if parts == written else conjunction(parts) or TRUE
 
     if len(tables) < 2:
@@ -37,7 +37,7 @@ def split_disjunctions(relation: Relation) -> Relation:
     return map_relations(relation, lambda one: map_expressions(one, split) if isinstance(one, Filter | Join) else one)
 
 
-def _parts(condition: Expression, tables: Sequence[frozenset[int]]) -> list[Expression]:
+def _factor_disjunction(condition: Expression, tables: Sequence[frozenset[int]]) -> list[Expression]:
     """Return conjuncts equivalent to an OR: its common terms, an implied filter for each table, and
     the remaining OR.
     """
@@ -49,10 +49,10 @@ def _parts(condition: Expression, tables: Sequence[frozenset[int]]) -> list[Expr
     common = [part for part in branches[0] if all(part in branch for branch in branches)]
     branches = [[part for part in branch if part not in common] for branch in branches]
     own = [[[part for part in branch if set() < columns_of(part) <= table] for branch in branches] for table in tables]
-    return [*common, *(_either(of_table) for of_table in (*own, branches) if all(of_table))]
+    return [*common, *(_build_disjunction(of_table) for of_table in (*own, branches) if all(of_table))]
 
 
-def _either(branches: Sequence[Sequence[Expression]]) -> Expression:
+def _build_disjunction(branches: Sequence[Sequence[Expression]]) -> Expression:
     """Build the OR of the branches, each of which is the AND of its terms."""
     whole = [conjunction(branch) or TRUE for branch in branches]
     return functools.reduce(lambda one, other: Call("op_or", (one, other), BOOLEAN), whole)

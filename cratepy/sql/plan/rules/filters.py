@@ -64,10 +64,10 @@ Predicates = Sequence[Expression]
 
 def push_filters_down(relation: Relation) -> Relation:
     """Push every predicate as far down the tree as is valid, into the scan's filter where possible."""
-    return _push(relation, [])
+    return _push_predicates(relation, [])
 
 
-def _push(relation: Relation, predicates: Predicates) -> Relation:
+def _push_predicates(relation: Relation, predicates: Predicates) -> Relation:
     """Return the relation filtered by the predicates, with each pushed down as far as possible.
 
     The predicates must all be movable, and refer only to the relation's output columns.
@@ -77,7 +77,9 @@ def _push(relation: Relation, predicates: Predicates) -> Relation:
             own = conjuncts(relation.predicate)
             stuck = [p for p in own if not _is_movable(p)]
             # The lower filter's predicates come first, because they were written to be evaluated first.
-            return _filtered(_push(relation.child, [*(p for p in own if _is_movable(p)), *predicates]), stuck)
+            return _add_filter(
+                _push_predicates(relation.child, [*(p for p in own if _is_movable(p)), *predicates]), stuck
+            )
         case Scan() | SystemScan():
             if not predicates:
                 return relation
@@ -87,19 +89,21 @@ def _push(relation: Relation, predicates: Predicates) -> Relation:
         case ProjectSet() | Apply():
             # These only repeat or extend rows, so a predicate on the child's columns has the same result below them.
             below_ids = output_ids(children(relation)[0])
-            return _push_some(relation, predicates, [p for p in predicates if columns_of(p) <= below_ids])
+            return _push_into_first_child(relation, predicates, [p for p in predicates if columns_of(p) <= below_ids])
         case Aggregation():
             return _push_aggregation(relation, predicates)
         case WindowCalculation():
             return _push_window(relation, predicates)
         case Sort():
-            return msgspec.structs.replace(relation, child=_push(relation.child, predicates))
+            return msgspec.structs.replace(relation, child=_push_predicates(relation.child, predicates))
         case Join():
             return _push_join(relation, predicates)
         case SetOperation():
             return _push_set_operation(relation, predicates)
         case _:
-            return _filtered(with_children(relation, [_push(child, []) for child in children(relation)]), predicates)
+            return _add_filter(
+                with_children(relation, [_push_predicates(child, []) for child in children(relation)]), predicates
+            )
 
 
 def _is_movable(predicate: Expression) -> bool:
@@ -107,17 +111,17 @@ def _is_movable(predicate: Expression) -> bool:
     return not outer_columns_of(predicate) and not is_volatile(predicate)
 
 
-def _filtered(relation: Relation, predicates: Predicates) -> Relation:
+def _add_filter(relation: Relation, predicates: Predicates) -> Relation:
     """Put a Filter with the predicates on top of the relation, unless there are none."""
     predicate = conjunction(predicates)
     return relation if predicate is None else Filter(relation, predicate)
 
 
-def _push_some(relation: Relation, predicates: Predicates, movable: Predicates) -> Relation:
+def _push_into_first_child(relation: Relation, predicates: Predicates, movable: Predicates) -> Relation:
     """Push the ``movable`` predicates into the operator's first child, and keep the others in a filter above it."""
     first, *others = children(relation)
-    below = [_push(first, movable), *(_push(other, []) for other in others)]
-    return _filtered(with_children(relation, below), _without(predicates, movable))
+    below = [_push_predicates(first, movable), *(_push_predicates(other, []) for other in others)]
+    return _add_filter(with_children(relation, below), _without(predicates, movable))
 
 
 def _without(predicates: Predicates, removed: Predicates) -> list[Expression]:
@@ -136,9 +140,9 @@ def _push_project(project: Project, predicates: Predicates) -> Relation:
             above.append(predicate)
         else:
             below.append(moved)
-    child = _push(project.child, below)
+    child = _push_predicates(project.child, below)
     new = project if child is project.child else msgspec.structs.replace(project, child=child)
-    return _filtered(new, above)
+    return _add_filter(new, above)
 
 
 def _rewrite_over(predicate: Expression, values: Mapping[int, Expression]) -> Expression | None:
@@ -148,10 +152,10 @@ def _rewrite_over(predicate: Expression, values: Mapping[int, Expression]) -> Ex
     """
     used = [values[node.id] for node in nodes(predicate) if isinstance(node, Column) and node.id in values]
     computed = [value for value in used if not isinstance(value, Column | Literal)]
-    room = limits.COPIED_NODES_MAX // max(1, len(computed) // 2)
+    nodes_left = limits.COPIED_NODES_MAX // max(1, len(computed) // 2)
     for value in computed:
-        room -= count_nodes(value, up_to=room + 2) - 1
-        if room < 0:
+        nodes_left -= count_nodes(value, up_to=nodes_left + 2) - 1
+        if nodes_left < 0:
             return None
     moved = substitute(predicate, values)
     if computed and depth_of(moved) > limits.MERGED_EXPRESSION_DEPTH_MAX:
@@ -170,9 +174,9 @@ def _push_aggregation(aggregation: Aggregation, predicates: Predicates) -> Relat
             movable.append(moved)
         else:
             above.append(predicate)
-    child = _push(aggregation.child, movable)
+    child = _push_predicates(aggregation.child, movable)
     new = aggregation if child is aggregation.child else msgspec.structs.replace(aggregation, child=child)
-    return _filtered(new, above)
+    return _add_filter(new, above)
 
 
 def _push_window(window: WindowCalculation, predicates: Predicates) -> Relation:
@@ -183,7 +187,9 @@ def _push_window(window: WindowCalculation, predicates: Predicates) -> Relation:
         keys = frozenset(key.id for key in item.expression.partition_by if isinstance(key, Column))
         shared = keys if shared is None else shared & keys
     shared = shared or frozenset()
-    return _push_some(window, predicates, [p for p in predicates if columns_of(p) and columns_of(p) <= shared])
+    return _push_into_first_child(
+        window, predicates, [p for p in predicates if columns_of(p) and columns_of(p) <= shared]
+    )
 
 
 def _push_set_operation(operation: SetOperation, predicates: Predicates) -> Relation:
@@ -192,7 +198,7 @@ def _push_set_operation(operation: SetOperation, predicates: Predicates) -> Rela
     for child in operation.children:
         pairs = zip(operation.columns, output_columns(child), strict=True)
         values = {column.id: reference(source) for column, source in pairs}
-        new.append(_push(child, [substitute(predicate, values) for predicate in predicates]))
+        new.append(_push_predicates(child, [substitute(predicate, values) for predicate in predicates]))
     return with_children(operation, new)
 
 
@@ -223,16 +229,26 @@ def _push_join(join: Join, predicates: Predicates) -> Relation:
     for predicate in on:
         is_movable = _is_movable(predicate) and not (has_match and may_fail(predicate))
         # The condition may filter a side only if that side's unmatched rows are not in the result.
-        if is_movable and join.kind in _LEFT_SHRINKS and columns_of(predicate) <= left_ids:
+        if is_movable and join.kind in _LEFT_FILTERABLE and columns_of(predicate) <= left_ids:
             to_left.append(predicate)
-        elif is_movable and join.kind in _RIGHT_SHRINKS and columns_of(predicate) <= right_ids:
+        elif is_movable and join.kind in _RIGHT_FILTERABLE and columns_of(predicate) <= right_ids:
             to_right.append(predicate)
         else:
             keep.append(predicate)
     # A restriction on one side of an equality also applies to the other, if only that side's matching rows count.
     to_left, to_right = (
-        [*to_left, *(_translated(to_right, keep, left_ids) if join.kind in ("inner", "cross", "right") else [])],
-        [*to_right, *(_translated(to_left, keep, right_ids) if join.kind in _RIGHT_SHRINKS else [])],
+        [
+            *to_left,
+            *(
+                _derive_transitive_predicates(to_right, keep, left_ids)
+                if join.kind in ("inner", "cross", "right")
+                else []
+            ),
+        ],
+        [
+            *to_right,
+            *(_derive_transitive_predicates(to_left, keep, right_ids) if join.kind in _RIGHT_FILTERABLE else []),
+        ],
     )
     condition = conjunction(keep)
     kind = join.kind
@@ -240,13 +256,13 @@ def _push_join(join: Join, predicates: Predicates) -> Relation:
         kind = "cross" if condition is None else "inner"
     elif condition is None:
         condition = TRUE
-    left, right = _push(join.left, to_left), _push(join.right, to_right)
+    left, right = _push_predicates(join.left, to_left), _push_predicates(join.right, to_right)
     if (kind, left, right, condition) == (join.kind, join.left, join.right, join.condition):
-        return _filtered(join, above)
-    return _filtered(Join(kind, left, right, condition), above)
+        return _add_filter(join, above)
+    return _add_filter(Join(kind, left, right, condition), above)
 
 
-def _translated(predicates: Predicates, on: Predicates, ids: frozenset[int]) -> list[Expression]:
+def _derive_transitive_predicates(predicates: Predicates, on: Predicates, ids: frozenset[int]) -> list[Expression]:
     """Derive predicates for the other side of a join, by copying comparisons with constants across the equalities in
     ``on``.
 
@@ -273,30 +289,30 @@ def _translated(predicates: Predicates, on: Predicates, ids: frozenset[int]) -> 
 
 _ORDERINGS: Final = frozenset({"op_=", "op_<", "op_<=", "op_>", "op_>="})
 #: The join kinds whose condition may be pushed into that side.
-_LEFT_SHRINKS: Final = frozenset({"inner", "cross", "right", "semi"})
-_RIGHT_SHRINKS: Final = frozenset({"inner", "cross", "left", "semi", "anti"})
+_LEFT_FILTERABLE: Final = frozenset({"inner", "cross", "right", "semi"})
+_RIGHT_FILTERABLE: Final = frozenset({"inner", "cross", "left", "semi", "anti"})
 
 
 def narrow_outer_joins(relation: Relation) -> Relation:
     """Turn an outer join into an inner or one-sided join where a predicate above it rejects the NULL-extended rows."""
-    return _narrow(relation, [])
+    return _simplify_outer_joins(relation, [])
 
 
-def _narrow(relation: Relation, predicates: Predicates) -> Relation:
+def _simplify_outer_joins(relation: Relation, predicates: Predicates) -> Relation:
     """Simplify the outer joins in a tree, given the predicates that its rows must satisfy further up."""
     match relation:
         case Filter():
-            child = _narrow(relation.child, [*predicates, *conjuncts(relation.predicate)])
+            child = _simplify_outer_joins(relation.child, [*predicates, *conjuncts(relation.predicate)])
             return with_children(relation, [child])
         case Sort():
-            return with_children(relation, [_narrow(relation.child, predicates)])
+            return with_children(relation, [_simplify_outer_joins(relation.child, predicates)])
         case Join():
-            return _narrow_join(relation, predicates)
+            return _simplify_outer_join(relation, predicates)
         case _:
-            return with_children(relation, [_narrow(child, []) for child in children(relation)])
+            return with_children(relation, [_simplify_outer_joins(child, []) for child in children(relation)])
 
 
-def _narrow_join(join: Join, predicates: Predicates) -> Relation:
+def _simplify_outer_join(join: Join, predicates: Predicates) -> Relation:
     """Simplify one join's kind using the null-rejecting predicates above it, and recurse into its inputs."""
     left_ids, right_ids = output_ids(join.left), output_ids(join.right)
     kind = join.kind
@@ -307,9 +323,12 @@ def _narrow_join(join: Join, predicates: Predicates) -> Relation:
     if kind != join.kind:
         join = msgspec.structs.replace(join, kind=kind)
     on = conjuncts(join.condition)
-    to_left = [*(on if kind in _LEFT_SHRINKS else []), *(predicates if kind not in ("right", "full") else [])]
-    to_right = [*(on if kind in _RIGHT_SHRINKS else []), *(predicates if kind in ("inner", "cross", "right") else [])]
-    return with_children(join, [_narrow(join.left, to_left), _narrow(join.right, to_right)])
+    to_left = [*(on if kind in _LEFT_FILTERABLE else []), *(predicates if kind not in ("right", "full") else [])]
+    to_right = [
+        *(on if kind in _RIGHT_FILTERABLE else []),
+        *(predicates if kind in ("inner", "cross", "right") else []),
+    ]
+    return with_children(join, [_simplify_outer_joins(join.left, to_left), _simplify_outer_joins(join.right, to_right)])
 
 
 #: Functions that return NULL if any argument is NULL. The boolean ones among them are then not true.
@@ -360,25 +379,25 @@ def drop_constant_filters(relation: Relation) -> Relation:
     relation = with_children(relation, [drop_constant_filters(child) for child in children(relation)])
     match relation:
         case Filter() if any(is_false(p) for p in conjuncts(relation.predicate)):
-            return nothing(relation)
+            return empty_relation(relation)
         case Filter() if not conjuncts(relation.predicate):
             return relation.child
         case Scan() | SystemScan() if any(is_false(p) for p in conjuncts(relation.filter)):
-            return nothing(relation)
+            return empty_relation(relation)
         case Join(kind="inner") if any(is_false(p) for p in conjuncts(relation.condition)):
-            return nothing(relation)
+            return empty_relation(relation)
         case Join(kind="inner") if not conjuncts(relation.condition):
             return Join("cross", relation.left, relation.right, None)
         case Join() if _is_empty_join(relation):
-            return nothing(relation)
-        case Join(kind="anti") if is_nothing(relation.right):
+            return empty_relation(relation)
+        case Join(kind="anti") if is_empty_relation(relation.right):
             return relation.left
-        case Project() | ProjectSet() | WindowCalculation() | Sort() if is_nothing(relation.child):
-            return nothing(relation)
-        case Filter() if is_nothing(relation.child):
-            return nothing(relation)
-        case Aggregation() if relation.keys and is_nothing(relation.child):
-            return nothing(relation)
+        case Project() | ProjectSet() | WindowCalculation() | Sort() if is_empty_relation(relation.child):
+            return empty_relation(relation)
+        case Filter() if is_empty_relation(relation.child):
+            return empty_relation(relation)
+        case Aggregation() if relation.keys and is_empty_relation(relation.child):
+            return empty_relation(relation)
         case SetOperation(kind="union_all"):
             return _without_empty_branches(relation)
         case _:
@@ -387,7 +406,7 @@ def drop_constant_filters(relation: Relation) -> Relation:
 
 def _is_empty_join(join: Join) -> bool:
     """Return True if the join returns no rows because an input that it needs is an empty relation."""
-    left, right = is_nothing(join.left), is_nothing(join.right)
+    left, right = is_empty_relation(join.left), is_empty_relation(join.right)
     if join.kind in ("inner", "cross", "semi"):
         return left or right
     if join.kind in ("left", "anti"):
@@ -396,22 +415,22 @@ def _is_empty_join(join: Join) -> bool:
 
 
 def _without_empty_branches(union: SetOperation) -> Relation:
-    kept = tuple(child for child in union.children if not is_nothing(child))
+    kept = tuple(child for child in union.children if not is_empty_relation(child))
     if len(kept) == len(union.children):
         return union
     if not kept:
-        return nothing(union)
+        return empty_relation(union)
     if len(kept) == 1:
         pairs = zip(union.columns, output_columns(kept[0]), strict=True)
         return Project(kept[0], tuple(Item(column.id, column.name, reference(source)) for column, source in pairs))
     return msgspec.structs.replace(union, children=kept)
 
 
-def nothing(relation: Relation) -> Values:
+def empty_relation(relation: Relation) -> Values:
     """Return a Values operator with no rows and the same columns as the relation."""
     return Values(rows=(), columns=output_columns(relation))
 
 
-def is_nothing(relation: Relation) -> bool:
+def is_empty_relation(relation: Relation) -> bool:
     """Return True if the relation is a Values operator with no rows."""
     return isinstance(relation, Values) and not relation.rows

@@ -17,7 +17,7 @@ from cratepy.model.expressions import Column, Expression
 from cratepy.model.relations import Aggregation, Item, Project, Relation, output_columns
 from cratepy.model.types import IDENTICAL_KINDS
 from cratepy.sql.plan.volatility import is_volatile
-from cratepy.sql.plan.walk import columns_of, map_parts, map_relations, passed_on
+from cratepy.sql.plan.walk import columns_of, map_child_expressions, map_relations, pass_through
 
 #: The rule is skipped for more keys than this, because each key is compared with all the others.
 _KEYS_MAX: Final = 64
@@ -27,10 +27,10 @@ def drop_dependent_keys(relation: Relation) -> Relation:
     """Move group keys that are constants, duplicates or functions of other keys to a projection above
     the aggregation.
     """
-    return map_relations(relation, _with_own_keys)
+    return map_relations(relation, _drop_dependent_keys_of)
 
 
-def _with_own_keys(operator: Relation) -> Relation:
+def _drop_dependent_keys_of(operator: Relation) -> Relation:
     """If the operator is an aggregation with dependent keys, return it without them, below a projection
     that adds them.
     """
@@ -40,20 +40,20 @@ def _with_own_keys(operator: Relation) -> Relation:
     for key in reversed(operator.keys):
         # One key has to stay: without keys, an empty input would still produce a group.
         others = [other for other in kept if other.id != key.id]
-        if others and _over_keys(key.expression, others) is not None:
+        if others and _express_with_keys(key.expression, others) is not None:
             kept = others
     if len(kept) == len(operator.keys):
         return operator
-    dropped = {key.id: _over_keys(key.expression, kept) for key in operator.keys if key not in kept}
+    dropped = {key.id: _express_with_keys(key.expression, kept) for key in operator.keys if key not in kept}
     items = tuple(
-        passed_on(column) if (computed := dropped.get(column.id)) is None else Item(column.id, column.name, computed)
+        pass_through(column) if (computed := dropped.get(column.id)) is None else Item(column.id, column.name, computed)
         for column in output_columns(operator)
     )
     assert None not in dropped.values(), "a dropped key must be computable from the remaining keys"
     return Project(msgspec.structs.replace(operator, keys=tuple(kept)), items)
 
 
-def _over_keys(expression: Expression, keys: Sequence[Item]) -> Expression | None:
+def _express_with_keys(expression: Expression, keys: Sequence[Item]) -> Expression | None:
     """Rewrite an expression in terms of the given group keys.
 
     Return None if it is volatile or needs any other column.
@@ -68,7 +68,7 @@ def _over_keys(expression: Expression, keys: Sequence[Item]) -> Expression | Non
         if key := next((key for key in usable if key.expression == part), None):
             return Column(key.id, key.name, part.type)
         needs_row = needs_row or isinstance(part, Column)
-        return map_parts(part, replaced)
+        return map_child_expressions(part, replaced)
 
     found = replaced(expression)
     return None if needs_row else found

@@ -23,9 +23,14 @@ from cratepy.model.expressions import Call, Expression, conjuncts
 from cratepy.model.relations import Join, Project, Relation, children, output_columns, with_children
 from cratepy.records import dataclass
 from cratepy.sql.plan.estimates import UNKNOWN, Estimates
-from cratepy.sql.plan.likely_rows import SHARE_OF_CONDITION, likely_rows, share_of_all, share_of_equal
+from cratepy.sql.plan.likely_rows import (
+    DEFAULT_SELECTIVITY,
+    combine_selectivities,
+    equi_join_selectivity,
+    estimate_cardinality,
+)
 from cratepy.sql.plan.volatility import is_volatile
-from cratepy.sql.plan.walk import columns_of, conjunction, is_passed_on, output_ids, with_output
+from cratepy.sql.plan.walk import columns_of, conjunction, is_pass_through, output_ids, with_output
 
 Members = frozenset[int]
 
@@ -39,13 +44,13 @@ class _Condition:
     #: The members on each side of an equality. None if it is not an equality, or if one side is a constant.
     sides: tuple[Members, Members] | None
     #: The fraction of row pairs that satisfy the condition.
-    share: float
+    selectivity: float
     #: True if it may be applied as soon as its members are joined. Otherwise it waits for the last join.
     is_early: bool
 
 
 @dataclass(frozen=True, slots=True)
-class _Part:
+class _JoinTree:
     """A subtree of members that are already joined, with its estimated rows and cost."""
 
     relation: Relation
@@ -61,20 +66,20 @@ def order_joins(relation: Relation, estimates: Estimates = UNKNOWN) -> Relation:
     estimated work.
     """
     if isinstance(relation, Join) and relation.kind in ("semi", "anti"):
-        relation = _lowered(relation, estimates)
+        relation = _push_semi_join_down(relation, estimates)
     if not _is_inner(relation):
         return with_children(relation, [order_joins(child, estimates) for child in children(relation)])
-    members = [order_joins(member, estimates) for member in _members(relation)]
+    members = [order_joins(member, estimates) for member in _join_inputs(relation)]
     written = _with_members(relation, iter(members))
     if len(members) < 3:
         return written
-    sizes = [size for member in members if (size := likely_rows(member, estimates)) is not None]
+    sizes = [size for member in members if (size := estimate_cardinality(member, estimates)) is not None]
     if len(sizes) < len(members):
         sizes, estimates = [1.0] * len(members), UNKNOWN
-    parts = [_Part(member, frozenset((i,)), sizes[i]) for i, member in enumerate(members)]
-    conditions = _conditions(written, members, estimates)
-    before = _as_written(written, iter(parts), iter(conditions))
-    after = _ordered(parts, conditions)
+    subtrees = [_JoinTree(member, frozenset((i,)), sizes[i]) for i, member in enumerate(members)]
+    conditions = _collect_conditions(written, members, estimates)
+    before = _cost_written_order(written, iter(subtrees), iter(conditions))
+    after = _order_greedily(subtrees, conditions)
     # The members have to be read in any order, and that is the cheaper part of the work.
     reading = 0 if estimates is UNKNOWN else 0.9 * sum(sizes)
     if after.products < before.products or (after.work - reading) * limits.JOIN_ORDER_GAIN_MIN <= before.work - reading:
@@ -85,19 +90,19 @@ def order_joins(relation: Relation, estimates: Estimates = UNKNOWN) -> Relation:
 # --- the tree --------------------------------------------------------------------------------------------------------
 
 
-def _lowered(test: Join, estimates: Estimates) -> Relation:
+def _push_semi_join_down(test: Join, estimates: Estimates) -> Relation:
     """Push a semi or anti join down to the one member of the inner joins that it tests, if that has no more rows."""
     joins = test.left
-    while isinstance(joins, Project) and all(map(is_passed_on, joins.items)):
+    while isinstance(joins, Project) and all(map(is_pass_through, joins.items)):
         joins = joins.child
     if not _is_inner(joins) or test.condition is None or may_fail(test.condition) or is_volatile(test.condition):
         return test
-    members, named = list(_members(joins)), columns_of(test.condition) - output_ids(test.right)
-    for place, member in enumerate(members):
-        if named <= output_ids(member) and (likely_rows(member, estimates) or math.inf) <= (
-            likely_rows(joins, estimates) or 0
+    members, named = list(_join_inputs(joins)), columns_of(test.condition) - output_ids(test.right)
+    for index, member in enumerate(members):
+        if named <= output_ids(member) and (estimate_cardinality(member, estimates) or math.inf) <= (
+            estimate_cardinality(joins, estimates) or 0
         ):
-            members[place] = with_children(test, [member, test.right])
+            members[index] = with_children(test, [member, test.right])
             return with_output(_with_members(joins, iter(members)), output_columns(test))
     return test
 
@@ -106,11 +111,11 @@ def _is_inner(relation: Relation) -> bool:
     return isinstance(relation, Join) and relation.kind in ("inner", "cross")
 
 
-def _members(relation: Relation) -> Iterator[Relation]:
+def _join_inputs(relation: Relation) -> Iterator[Relation]:
     """Yield the inputs of a tree of inner and cross joins, from left to right."""
     if _is_inner(relation):
         for child in children(relation):
-            yield from _members(child)
+            yield from _join_inputs(child)
     else:
         yield relation
 
@@ -122,7 +127,7 @@ def _with_members(relation: Relation, members: Iterator[Relation]) -> Relation:
     return next(members)
 
 
-def _conditions(relation: Relation, members: Sequence[Relation], estimates: Estimates) -> list[_Condition]:
+def _collect_conditions(relation: Relation, members: Sequence[Relation], estimates: Estimates) -> list[_Condition]:
     """Return the conjuncts of all conditions in a tree of inner joins, with their selectivities, lower joins first."""
     owners = {id_: number for number, member in enumerate(members) for id_ in output_ids(member)}
 
@@ -132,19 +137,21 @@ def _conditions(relation: Relation, members: Sequence[Relation], estimates: Esti
         return frozenset([owners[id_] for id_ in columns_of(expression)])
 
     def known(predicate: Expression) -> _Condition:
-        sides, share = None, SHARE_OF_CONDITION
+        sides, selectivity = None, DEFAULT_SELECTIVITY
         if isinstance(predicate, Call) and predicate.function == "op_=":
             one, other = map(named, predicate.arguments)
             sides = (one, other) if one and other and not one & other else None
             if len(one) == len(other) == 1 and sides is not None:
                 of_sides = [members[number] for number in (*one, *other)]
-                share = share_of_equal(list(zip(predicate.arguments, of_sides, strict=True)), estimates)
-                shares = so_far.setdefault(one | other, [])
-                shares.append(share)
-                share = share_of_all(shares, of_sides, estimates) / share_of_all(shares[:-1], of_sides, estimates)
+                selectivity = equi_join_selectivity(list(zip(predicate.arguments, of_sides, strict=True)), estimates)
+                selectivities = so_far.setdefault(one | other, [])
+                selectivities.append(selectivity)
+                selectivity = combine_selectivities(selectivities, of_sides, estimates) / combine_selectivities(
+                    selectivities[:-1], of_sides, estimates
+                )
         # A non-key condition that can raise waits for the last join, because other joins may drop the row it fails on.
         is_early = (sides is not None or not may_fail(predicate)) and not is_volatile(predicate)
-        return _Condition(predicate, named(predicate), sides, 1.0 if estimates is UNKNOWN else share, is_early)
+        return _Condition(predicate, named(predicate), sides, 1.0 if estimates is UNKNOWN else selectivity, is_early)
 
     def below(relation: Relation) -> Iterator[Expression]:
         if isinstance(relation, Join) and _is_inner(relation):
@@ -158,55 +165,60 @@ def _conditions(relation: Relation, members: Sequence[Relation], estimates: Esti
 # --- orders ----------------------------------------------------------------------------------------------------------
 
 
-def _as_written(relation: Relation, parts: Iterator[_Part], conditions: Iterator[_Condition]) -> _Part:
+def _cost_written_order(
+    relation: Relation, subtrees: Iterator[_JoinTree], conditions: Iterator[_Condition]
+) -> _JoinTree:
     """Estimate the rows and the cost of the join tree in its written order."""
     if not (isinstance(relation, Join) and _is_inner(relation)):
-        return next(parts)
-    left = _as_written(relation.left, parts, conditions)
-    right = _as_written(relation.right, parts, conditions)
-    return _joined(left, right, list(islice(conditions, len(conjuncts(relation.condition)))))
+        return next(subtrees)
+    left = _cost_written_order(relation.left, subtrees, conditions)
+    right = _cost_written_order(relation.right, subtrees, conditions)
+    return _join_subtrees(left, right, list(islice(conditions, len(conjuncts(relation.condition)))))
 
 
-def _ordered(parts: Sequence[_Part], conditions: Sequence[_Condition]) -> _Part:
+def _order_greedily(subtrees: Sequence[_JoinTree], conditions: Sequence[_Condition]) -> _JoinTree:
     """Join the subtrees greedily, the best pair at a time, until one is left."""
-    while len(parts) > 1:
-        left, right = _next_pair(parts, conditions)
-        members, is_last = left.members | right.members, len(parts) == 2
+    while len(subtrees) > 1:
+        left, right = _choose_next_pair(subtrees, conditions)
+        members, is_last = left.members | right.members, len(subtrees) == 2
         is_ready = [condition.members <= members and (condition.is_early or is_last) for condition in conditions]
-        joined = _joined(left, right, [one for one, ready in zip(conditions, is_ready, strict=True) if ready])
+        joined = _join_subtrees(left, right, [one for one, ready in zip(conditions, is_ready, strict=True) if ready])
         conditions = [one for one, ready in zip(conditions, is_ready, strict=True) if not ready]
-        parts = [joined if part is left else part for part in parts if part is not right]
+        subtrees = [joined if subtree is left else subtree for subtree in subtrees if subtree is not right]
     assert not conditions, "a join condition names a column of none of the joined relations"
-    return parts[0]
+    return subtrees[0]
 
 
-def _next_pair(parts: Sequence[_Part], conditions: Sequence[_Condition]) -> tuple[_Part, _Part]:
+def _choose_next_pair(subtrees: Sequence[_JoinTree], conditions: Sequence[_Condition]) -> tuple[_JoinTree, _JoinTree]:
     """Choose the two subtrees to join next, and return them in their written order."""
-    owners = {member: place for place, part in enumerate(parts) for member in part.members}
+    owners = {member: index for index, subtree in enumerate(subtrees) for member in subtree.members}
     #: For each pair of subtree indexes: whether an equality connects them, and the combined selectivity.
     links: dict[tuple[int, int], tuple[bool, float]] = {}
     for condition in conditions:
-        places = sorted({owners[member] for member in condition.members})
-        if len(places) != 2 or not condition.is_early:
+        indexes = sorted({owners[member] for member in condition.members})
+        if len(indexes) != 2 or not condition.is_early:
             continue
-        pair = places[0], places[1]
-        is_equal, share = links.get(pair, (False, 1.0))
-        links[pair] = is_equal or _equates(condition, parts[pair[0]], parts[pair[1]]), share * condition.share
+        pair = indexes[0], indexes[1]
+        is_equal, selectivity = links.get(pair, (False, 1.0))
+        links[pair] = (
+            is_equal or _equates(condition, subtrees[pair[0]], subtrees[pair[1]]),
+            selectivity * condition.selectivity,
+        )
         if len(links) == limits.JOIN_CANDIDATES_MAX:
             break
 
     def rank(pair: tuple[int, int]) -> tuple[bool, float, tuple[int, int]]:
-        is_equal, share = links[pair]
-        return not is_equal, parts[pair[0]].rows * parts[pair[1]].rows * share, pair
+        is_equal, selectivity = links[pair]
+        return not is_equal, subtrees[pair[0]].rows * subtrees[pair[1]].rows * selectivity, pair
 
     if links:
         left, right = min(links, key=rank)
     else:
-        left, right = sorted(sorted(range(len(parts)), key=lambda place: parts[place].rows)[:2])
-    return parts[left], parts[right]
+        left, right = sorted(sorted(range(len(subtrees)), key=lambda index: subtrees[index].rows)[:2])
+    return subtrees[left], subtrees[right]
 
 
-def _equates(condition: _Condition, left: _Part, right: _Part) -> bool:
+def _equates(condition: _Condition, left: _JoinTree, right: _JoinTree) -> bool:
     """Return True if the condition equates an expression of one subtree with an expression of the other."""
     if condition.sides is None:
         return False
@@ -214,15 +226,15 @@ def _equates(condition: _Condition, left: _Part, right: _Part) -> bool:
     return (one <= left.members and other <= right.members) or (one <= right.members and other <= left.members)
 
 
-def _joined(left: _Part, right: _Part, conditions: Sequence[_Condition]) -> _Part:
+def _join_subtrees(left: _JoinTree, right: _JoinTree, conditions: Sequence[_Condition]) -> _JoinTree:
     """Join two subtrees on the given conditions, and estimate the rows and the cost of the result."""
     on = conjunction([condition.expression for condition in conditions])
     pairs = left.rows * right.rows
     rows = pairs
     for condition in conditions:
-        rows *= condition.share
+        rows *= condition.selectivity
     has_equality = any(_equates(condition, left, right) for condition in conditions)
-    return _Part(
+    return _JoinTree(
         relation=Join("cross" if on is None else "inner", left.relation, right.relation, on),
         members=left.members | right.members,
         rows=rows,

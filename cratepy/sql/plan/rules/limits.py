@@ -24,13 +24,13 @@ from cratepy.model.relations import (
     output_columns,
 )
 from cratepy.model.types import BIGINT
-from cratepy.sql.plan.rules.filters import nothing
+from cratepy.sql.plan.rules.filters import empty_relation
 from cratepy.sql.plan.walk import map_keys, map_relations, reference, substitute
 
 _BIGINT_MAX: Final = 2**63 - 1
 
 
-def rows_wanted(limit: Limit) -> Expression | None:
+def max_input_rows(limit: Limit) -> Expression | None:
     """Return an expression for the most input rows that a limit reads: count + offset.
 
     Returns None if there is no count, or if the sum exceeds the range of bigint.
@@ -45,8 +45,8 @@ def rows_wanted(limit: Limit) -> Expression | None:
     # A NULL offset means none, so it must not make the sum NULL. The sum must not overflow either: clients send the
     # largest bigint as the count to ask for all rows.
     count, zero = _as_bigint(count), Literal(0, BIGINT)
-    room = Call("op_-", (Literal(_BIGINT_MAX, BIGINT), Call("greatest", (count, zero), BIGINT)), BIGINT)
-    skipped = Call("least", (Call("coalesce", (_as_bigint(offset), zero), BIGINT), room), BIGINT)
+    offset_max = Call("op_-", (Literal(_BIGINT_MAX, BIGINT), Call("greatest", (count, zero), BIGINT)), BIGINT)
+    skipped = Call("least", (Call("coalesce", (_as_bigint(offset), zero), BIGINT), offset_max), BIGINT)
     return Call("op_+", (count, skipped), BIGINT)
 
 
@@ -60,10 +60,10 @@ def push_limits_down(relation: Relation) -> Relation:
 
 
 def _push_limit(relation: Relation) -> Relation:
-    if not isinstance(relation, Limit) or any(_is_refused(part) for part in (relation.count, relation.offset)):
+    if not isinstance(relation, Limit) or any(_is_negative_count(part) for part in (relation.count, relation.offset)):
         return relation
     if isinstance(relation.count, Literal) and relation.count.value == 0:
-        return nothing(relation)
+        return empty_relation(relation)
     child = relation.child
     match child:
         case Project():
@@ -71,16 +71,16 @@ def _push_limit(relation: Relation) -> Relation:
                 child, child=_push_limit(msgspec.structs.replace(relation, child=child.child))
             )
         case SetOperation(kind="union_all"):
-            wanted = rows_wanted(relation)
+            wanted = max_input_rows(relation)
             if wanted is None:
                 return relation
-            branches = tuple(_limited(branch, wanted) for branch in child.children)
+            branches = tuple(_limit_branch(branch, wanted) for branch in child.children)
             if branches == child.children:
                 return relation
             return msgspec.structs.replace(relation, child=msgspec.structs.replace(child, children=branches))
         case Scan(filter=None) | ExternalScan():
             # A shard cannot count the rows that pass a filter before it has evaluated it.
-            wanted = rows_wanted(relation)
+            wanted = max_input_rows(relation)
             if not isinstance(wanted, Literal) or child.limit is not None:
                 return relation
             return msgspec.structs.replace(relation, child=msgspec.structs.replace(child, limit=wanted.value))
@@ -88,12 +88,12 @@ def _push_limit(relation: Relation) -> Relation:
             return relation
 
 
-def _is_refused(expression: Expression | None) -> bool:
+def _is_negative_count(expression: Expression | None) -> bool:
     """Return True if a LIMIT or OFFSET is a negative literal, for which the statement fails at run time."""
     return isinstance(expression, Literal) and isinstance(expression.value, int) and expression.value < 0
 
 
-def _limited(branch: Relation, wanted: Expression) -> Relation:
+def _limit_branch(branch: Relation, wanted: Expression) -> Relation:
     """Limit a UNION ALL branch to ``wanted`` rows, unless it already has such a limit."""
     if _is_limited(branch, wanted):
         return branch
@@ -106,7 +106,7 @@ def _is_limited(branch: Relation, wanted: Expression) -> bool:
         branch = branch.child
     if not isinstance(branch, Limit):
         return False
-    own = rows_wanted(branch)
+    own = max_input_rows(branch)
     if own == wanted:
         return True
     return isinstance(own, Literal) and isinstance(wanted, Literal) and own.value <= wanted.value
@@ -132,10 +132,10 @@ def _push_sort(relation: Relation) -> Relation:
             below = _push_sort(msgspec.structs.replace(relation, child=Sort(project.child, keys)))
             return msgspec.structs.replace(project, child=below)
         case Limit(child=Sort(child=SetOperation(kind="union_all") as union) as sort):
-            wanted = rows_wanted(relation)
+            wanted = max_input_rows(relation)
             if wanted is None:
                 return relation
-            branches = tuple(_sorted_branch(union, branch, sort, wanted) for branch in union.children)
+            branches = tuple(_sort_and_limit_branch(union, branch, sort, wanted) for branch in union.children)
             if branches == union.children:
                 return relation
             return msgspec.structs.replace(
@@ -145,7 +145,7 @@ def _push_sort(relation: Relation) -> Relation:
             return relation
 
 
-def _sorted_branch(union: SetOperation, branch: Relation, sort: Sort, wanted: Expression) -> Relation:
+def _sort_and_limit_branch(union: SetOperation, branch: Relation, sort: Sort, wanted: Expression) -> Relation:
     """Sort one UNION ALL branch by the union's sort keys and limit it to ``wanted`` rows, unless it is
     already limited.
     """

@@ -11,8 +11,8 @@ from collections.abc import Mapping, Sequence
 import msgspec
 
 from cratepy.model.expressions import Column, Expression, SortKey, conjuncts, disjuncts
-from cratepy.model.relations import NEAREST, BestRows, Limit, Relation, Scan, Sort
-from cratepy.sql.plan.rules.limits import rows_wanted
+from cratepy.model.relations import NEAREST, Limit, Relation, Scan, Sort, TopKLimit
+from cratepy.sql.plan.rules.limits import max_input_rows
 from cratepy.sql.plan.walk import conjunction, map_relations
 
 SCORE = "_score"
@@ -20,10 +20,10 @@ SCORE = "_score"
 
 def require_matches(relation: Relation) -> Relation:
     """Move each MATCH that every row must satisfy from its scan's filter to the scan's index query."""
-    return map_relations(relation, _required)
+    return map_relations(relation, _mark_required_matches)
 
 
-def _required(relation: Relation) -> Relation:
+def _mark_required_matches(relation: Relation) -> Relation:
     """If the operator is a scan, mark the MATCH conjuncts of its filter as required and remove them from the filter."""
     if not isinstance(relation, Scan) or relation.filter is None or not relation.matches:
         return relation
@@ -61,20 +61,20 @@ def _with_alternatives(scan: Scan, predicates: Sequence[Expression], by_id: Mapp
 
 def take_best_matches(relation: Relation) -> Relation:
     """Make each shard return only its top k rows for ``ORDER BY _score DESC [, …] LIMIT k`` over a MATCH."""
-    return map_relations(relation, _best)
+    return map_relations(relation, _push_top_k)
 
 
-def _best(relation: Relation) -> Relation:
+def _push_top_k(relation: Relation) -> Relation:
     """If the operator is a limit over a sort by score over a full-text scan, add a top-k limit to the scan."""
     match relation:
         case Limit(child=Sort(child=Scan(best=None, limit=None) as scan, keys=(first, *others)) as sort):
-            wanted = rows_wanted(relation)
+            wanted = max_input_rows(relation)
             if wanted is None or not _is_by_score(scan, first) or any(m.kind == NEAREST for m in scan.matches):
                 return relation
             if _is_answered_by_index(scan):
-                best = BestRows(count=wanted, with_ties=bool(others))
+                best = TopKLimit(count=wanted, with_ties=bool(others))
             elif not others and any(match.is_required for match in scan.matches):
-                best = BestRows(count=wanted, tests_filter=True)
+                best = TopKLimit(count=wanted, tests_filter=True)
             else:
                 return relation
             scan = msgspec.structs.replace(scan, best=best)

@@ -40,16 +40,16 @@ from cratepy.model.relations import (
     output_columns,
     with_children,
 )
-from cratepy.model.search import part_path
+from cratepy.model.search import subcolumn_path
 from cratepy.model.subcolumns import Subcolumn, subcolumn_at
 from cratepy.sql.plan.walk import (
     all_ids,
     expressions_of,
-    is_passed_on,
+    is_pass_through,
     map_expressions,
     nodes,
     operators,
-    passed_on,
+    pass_through,
     transform,
     with_output,
 )
@@ -67,7 +67,7 @@ def take_leaves(relation: Relation) -> Relation:
             objects.update({column.id: (operator, column) for column in operator.columns if _is_object(column)})
     if not objects:
         return relation
-    taken = _Taker(objects, relation).take(relation, _NOTHING)
+    taken = _SubcolumnRewriter(objects, relation).rewrite(relation, _NOTHING)
     return relation if taken is relation else with_output(taken, output_columns(relation))
 
 
@@ -76,7 +76,7 @@ def _is_object(column: ScanColumn) -> bool:
     return data_type.kind == "object" and column.source.startswith("c")
 
 
-class _Taker:
+class _SubcolumnRewriter:
     """Rewrites one operator tree to read sub-columns in place of subscripts, allocating their column ids."""
 
     def __init__(self, objects: dict[int, tuple[Scan, ScanColumn]], relation: Relation) -> None:
@@ -85,72 +85,74 @@ class _Taker:
         self._columns: dict[Key, ScanColumn | None] = {}
         self._available: dict[int, frozenset[int]] = {}
 
-    def take(self, relation: Relation, wanted: frozenset[Key]) -> Relation:
+    def rewrite(self, relation: Relation, wanted: frozenset[Key]) -> Relation:
         """Rewrite an operator and its inputs to use sub-columns, and make it also return the sub-columns
         in ``wanted``.
         """
         match relation:
             case Scan():
-                return self._scan(relation, wanted)
+                return self._rewrite_scan(relation, wanted)
             case KeyRead() | RowCount() | SystemScan() | TableFunction() | Values():
                 return relation
             case RecursiveReference() | ExchangeInput():
                 return relation
             case Filter() | Sort() | Limit() | ProjectSet() | WindowCalculation() | Aggregation():
-                own, keys = self._rewritten(relation)
-                return with_children(own, [self.take(relation.child, wanted | keys)])
+                own, keys = self._rewrite_expressions(relation)
+                return with_children(own, [self.rewrite(relation.child, wanted | keys)])
             case Project():
-                return self._project(relation, wanted)
+                return self._rewrite_project(relation, wanted)
             case Join():
-                own, keys = self._rewritten(relation)
-                return self._with_children(relation, own, wanted | keys)
+                own, keys = self._rewrite_expressions(relation)
+                return self._rewrite_join_inputs(relation, own, wanted | keys)
             case Apply():
-                own, keys = self._rewritten(relation)
-                left = self.take(relation.left, wanted | keys)
-                return with_children(own, [left, self._alone(relation.right)])
+                own, keys = self._rewrite_expressions(relation)
+                left = self.rewrite(relation.left, wanted | keys)
+                return with_children(own, [left, self._rewrite_keeping_output(relation.right)])
             case SetOperation() | RecursiveQuery():
-                return with_children(relation, [self._alone(child) for child in children(relation)])
+                return with_children(relation, [self._rewrite_keeping_output(child) for child in children(relation)])
 
-    def _with_children(self, before: Join, own: Relation, keys: frozenset[Key]) -> Relation:
+    def _rewrite_join_inputs(self, before: Join, own: Relation, keys: frozenset[Key]) -> Relation:
         """Rewrite both inputs of a join, asking each for the sub-columns of the objects that it provides."""
         sides = []
         for child in (before.left, before.right):
-            available = self._passed(child)
-            sides.append(self.take(child, frozenset(key for key in keys if key[0] in available)))
+            available = self._available_objects(child)
+            sides.append(self.rewrite(child, frozenset(key for key in keys if key[0] in available)))
         return with_children(own, sides)
 
-    def _alone(self, relation: Relation) -> Relation:
+    def _rewrite_keeping_output(self, relation: Relation) -> Relation:
         """Rewrite a subtree whose output columns must stay exactly the same, because they are read by position or not
         at all.
         """
-        return with_output(self.take(relation, _NOTHING), output_columns(relation))
+        return with_output(self.rewrite(relation, _NOTHING), output_columns(relation))
 
-    def _project(self, project: Project, wanted: frozenset[Key]) -> Relation:
+    def _rewrite_project(self, project: Project, wanted: frozenset[Key]) -> Relation:
         """Rewrite a projection and its input, and pass the ``wanted`` sub-columns through it."""
-        own, keys = self._rewritten(project)
+        own, keys = self._rewrite_expressions(project)
         assert isinstance(own, Project)
         given = {item.id for item in own.items}
         added = []
         for key in sorted(wanted):
-            column = self._column(key)
+            column = self._column_for_key(key)
             assert column is not None
             if column.id not in given:
-                added.append(passed_on(OutputColumn(column.id, column.name, column.type)))
+                added.append(pass_through(OutputColumn(column.id, column.name, column.type)))
         if added:
             own = Project(own.child, (*own.items, *added))
-        return with_children(own, [self.take(project.child, wanted | keys)])
+        return with_children(own, [self.rewrite(project.child, wanted | keys)])
 
-    def _scan(self, scan: Scan, wanted: frozenset[Key]) -> Relation:
+    def _rewrite_scan(self, scan: Scan, wanted: frozenset[Key]) -> Relation:
         """Rewrite a scan's own expressions, and add the sub-columns that they or the operators above it need."""
-        own, keys = self._rewritten(scan)
+        own, keys = self._rewrite_expressions(scan)
         assert isinstance(own, Scan)
         known = {column.id for column in scan.columns}
-        added = [column for key in sorted(wanted | keys) if (column := self._column(key)) and column.id not in known]
+        added = [
+            column for key in sorted(wanted | keys) if (column := self._column_for_key(key)) and column.id not in known
+        ]
         return msgspec.structs.replace(own, columns=(*own.columns, *added)) if added else own
 
     # --- expressions -------------------------------------------------------------------------------------------------
 
-    def _rewritten(self, relation: Relation) -> tuple[Relation, frozenset[Key]]:
+    def _rewrite_expressions(self, relation: Relation) -> tuple[Relation, frozenset[Key]]:
         """Replace the subscripts in an operator's own expressions, and return the operator with the sub-columns that it
         now uses.
         """
@@ -158,15 +160,15 @@ class _Taker:
         below = [relation] if isinstance(relation, Scan) else list(children(relation))
         if isinstance(relation, Apply):
             below = [relation.left]
-        available = frozenset[int]().union(*(self._passed(child) for child in below))
+        available = frozenset[int]().union(*(self._available_objects(child) for child in below))
         if not available or not any(_has_subscript(expression) for expression in expressions_of(relation)):
             return relation, _NOTHING
 
         def change(node: Expression) -> Expression:
-            key = _key(node)
+            key = _subscript_key(node)
             if key is None or key[0] not in available:
                 return node
-            column = self._column(key)
+            column = self._column_for_key(key)
             if column is None or column.type != node.type:
                 return node
             found.add(key)
@@ -174,51 +176,51 @@ class _Taker:
 
         return map_expressions(relation, lambda expression: transform(expression, change)), frozenset(found)
 
-    def _column(self, key: Key) -> ScanColumn | None:
+    def _column_for_key(self, key: Key) -> ScanColumn | None:
         """Return the scan column, existing or new, for an (object id, path) key.
 
         Return None if the path is not a sub-column.
         """
         if key not in self._columns:
             scan, base = self._objects[key[0]]
-            leaf = subcolumn_at(base.source, base.type, key[1])
-            self._columns[key] = None if leaf is None else self._of_leaf(scan, base, leaf)
+            subcolumn = subcolumn_at(base.source, base.type, key[1])
+            self._columns[key] = None if subcolumn is None else self._column_for_subcolumn(scan, base, subcolumn)
         return self._columns[key]
 
-    def _of_leaf(self, scan: Scan, base: ScanColumn, leaf: Subcolumn) -> ScanColumn:
+    def _column_for_subcolumn(self, scan: Scan, base: ScanColumn, subcolumn: Subcolumn) -> ScanColumn:
         """Return the scan's column for a sub-column, or create one with a new id."""
         for column in scan.columns:
-            if column.source == leaf.source:
+            if column.source == subcolumn.source:
                 return column
-        return ScanColumn(next(self._ids), part_path(base.name, *leaf.path), leaf.type, leaf.source)
+        return ScanColumn(next(self._ids), subcolumn_path(base.name, *subcolumn.path), subcolumn.type, subcolumn.source)
 
     # --- available objects -------------------------------------------------------------------------------------------
 
-    def _passed(self, relation: Relation) -> frozenset[int]:
+    def _available_objects(self, relation: Relation) -> frozenset[int]:
         """Return the ids of the stored object columns that reach the operator's output unchanged.
 
         The result is cached.
         """
         found = self._available.get(id(relation))
         if found is None:
-            found = self._available[id(relation)] = self._find_passed(relation)
+            found = self._available[id(relation)] = self._find_available_objects(relation)
         return found
 
-    def _find_passed(self, relation: Relation) -> frozenset[int]:
+    def _find_available_objects(self, relation: Relation) -> frozenset[int]:
         """Compute the uncached result of :meth:`_available_objects`."""
         match relation:
             case Scan():
                 return frozenset(column.id for column in relation.columns if column.id in self._objects)
             case Filter() | Sort() | Limit() | ProjectSet() | WindowCalculation():
-                return self._passed(relation.child)
+                return self._available_objects(relation.child)
             case Project():
-                below = self._passed(relation.child)
-                return frozenset(item.id for item in relation.items if is_passed_on(item) and item.id in below)
+                below = self._available_objects(relation.child)
+                return frozenset(item.id for item in relation.items if is_pass_through(item) and item.id in below)
             case Join():
-                left = self._passed(relation.left)
-                return left if relation.kind in ("semi", "anti") else left | self._passed(relation.right)
+                left = self._available_objects(relation.left)
+                return left if relation.kind in ("semi", "anti") else left | self._available_objects(relation.right)
             case Apply():
-                return self._passed(relation.left)
+                return self._available_objects(relation.left)
             case _:
                 return frozenset()
 
@@ -227,7 +229,7 @@ def _has_subscript(expression: Expression) -> bool:
     return any(isinstance(node, Call) and node.function == "subscript" for node in nodes(expression))
 
 
-def _key(expression: Expression) -> Key | None:
+def _subscript_key(expression: Expression) -> Key | None:
     """Return (column id, keys) if the expression is a column subscripted only by string literals, otherwise None."""
     path: list[str] = []
     while isinstance(expression, Call) and expression.function == "subscript":
