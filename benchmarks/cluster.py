@@ -28,12 +28,12 @@ import psutil
 
 from benchmarks.traffic import Traffic
 from cratepy.cluster.coordination.settings import CoordinationSettings
-from cratepy.cluster.diff import diff
-from cratepy.cluster.state_log import StateLog
-from cratepy.model.commands import CreateTable, SetClusterSettings
-from cratepy.model.names import RelationName
-from cratepy.model.schema import ColumnDefinition, TableDefinition
-from cratepy.model.types import INTEGER
+from cratepy.cluster.state.diff import diff
+from cratepy.cluster.state.state_log import StateLog
+from cratepy.model.catalog.names import RelationName
+from cratepy.model.catalog.schema import ColumnDefinition, TableDefinition
+from cratepy.model.cluster.commands import CreateTable, SetClusterSettings
+from cratepy.types.data_types import INTEGER
 from demo.processes import Cluster, Node, SqlError
 from tests.simulation.cluster import SimulatedCluster
 

@@ -30,10 +30,10 @@ import numpy as np
 import pyarrow as pa
 import pyarrow.compute as pc
 
-from cratepy.model.arrow import stored_type
-from cratepy.model.names import RelationName
-from cratepy.model.schema import ColumnDefinition, TableDefinition
-from cratepy.model.types import BIGINT, INTEGER, SMALLINT, TEXT, TIMESTAMPTZ, DataType
+from cratepy.model.catalog.names import RelationName
+from cratepy.model.catalog.schema import ColumnDefinition, TableDefinition
+from cratepy.types.arrow import stored_type
+from cratepy.types.data_types import BIGINT, INTEGER, SMALLINT, TEXT, TIMESTAMPTZ, DataType
 
 COLUMNS: Final[dict[str, DataType]] = {
     "WatchID": BIGINT,

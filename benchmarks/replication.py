@@ -21,13 +21,13 @@ import msgspec
 import psutil
 
 from benchmarks.common import Claim, pgbench
-from cratepy.cluster.allocation import change_nodes
-from cratepy.cluster.commands import apply
-from cratepy.model.commands import CreateTable
-from cratepy.model.names import RelationName
-from cratepy.model.schema import ColumnDefinition, TableDefinition
-from cratepy.model.state import ClusterState, NodeInfo
-from cratepy.model.types import INTEGER
+from cratepy.cluster.allocation.allocation import change_nodes
+from cratepy.cluster.metadata.commands import apply
+from cratepy.model.catalog.names import RelationName
+from cratepy.model.catalog.schema import ColumnDefinition, TableDefinition
+from cratepy.model.cluster.commands import CreateTable
+from cratepy.model.cluster.state import ClusterState, NodeInfo
+from cratepy.types.data_types import INTEGER
 from demo.processes import Cluster, Node, SqlError, polls
 
 KILLS = 5

@@ -25,12 +25,12 @@ import psutil
 import pyarrow as pa
 
 from cratepy.clock import SystemClock
-from cratepy.model.names import RelationName
-from cratepy.model.schema import ColumnDefinition, TableDefinition
-from cratepy.model.types import BIGINT, BOOLEAN, DOUBLE, INTEGER, SMALLINT, TIMESTAMPTZ, DataType
+from cratepy.model.catalog.names import RelationName
+from cratepy.model.catalog.schema import ColumnDefinition, TableDefinition
 from cratepy.storage.operations import WriteBatch
 from cratepy.storage.shard import Shard
 from cratepy.storage.store import ShardStore
+from cratepy.types.data_types import BIGINT, BOOLEAN, DOUBLE, INTEGER, SMALLINT, TIMESTAMPTZ, DataType
 
 #: The rows in the big tables: ten million for the stated goals, a million for a short run.
 ROWS: Final = int(os.environ.get("BENCH_ROWS", "10000000"))

@@ -26,8 +26,8 @@ from benchmarks.storage_common import (
     one_core,
 )
 from cratepy.clock import SystemClock
-from cratepy.model.routing import IdGenerator
-from cratepy.model.schema import SettingValue, TableDefinition
+from cratepy.model.catalog.schema import SettingValue, TableDefinition
+from cratepy.model.cluster.routing import IdGenerator
 from cratepy.storage.operations import WriteBatch
 from cratepy.storage.store import ShardStore
 

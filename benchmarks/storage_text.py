@@ -21,12 +21,12 @@ import tantivy
 
 from benchmarks.common import cratepy_node
 from benchmarks.storage_common import BATCH_ROWS, ROWS, Bench, Figure, Stopwatch, check, one_core, paired_seconds
-from cratepy.model.names import RelationName
-from cratepy.model.schema import ColumnDefinition, TableDefinition
-from cratepy.model.search import IndexedSource, MatchQuery
-from cratepy.model.types import BIGINT, TEXT
+from cratepy.model.catalog.full_text import IndexedSource, MatchQuery
+from cratepy.model.catalog.names import RelationName
+from cratepy.model.catalog.schema import ColumnDefinition, TableDefinition
 from cratepy.storage.operations import SearchRequest, WriteBatch
 from cratepy.storage.shard import Shard
+from cratepy.types.data_types import BIGINT, TEXT
 
 _DOCUMENTS = 200_000 if ROWS >= 5_000_000 else 40_000
 _SQL_DOCUMENTS = 40_000

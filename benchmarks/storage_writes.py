@@ -26,9 +26,9 @@ from benchmarks.storage_common import (
     events,
     one_core,
 )
-from cratepy.model.schema import ColumnDefinition, TableDefinition
-from cratepy.model.types import TEXT
+from cratepy.model.catalog.schema import ColumnDefinition, TableDefinition
 from cratepy.storage.operations import WriteBatch
+from cratepy.types.data_types import TEXT
 
 _INSERT_ROWS = min(ROWS, 2_000_000)
 _UPSERTS = 200

@@ -99,7 +99,7 @@ class NodeConfig:
     node_attributes: Mapping[str, str] = field(default_factory=dict)
     #: The coordination timings that were set, keyed by field of ``CoordinationSettings``.
     coordination: Mapping[str, float] = field(default_factory=dict)
-    #: All ``auth.host_based.*`` settings, which decide who may connect and how. ``server.host_based`` reads them.
+    #: All ``auth.host_based.*`` settings, which decide who may connect and how. ``server.auth.host_based`` reads them.
     auth: Mapping[str, Any] = field(default_factory=dict)
     #: The user for an HTTP request that has no credentials.
     auth_trust_http_default_user: str = "crate"

@@ -23,7 +23,7 @@ NUMBER_CHARS_MAX: Final = 1_000
 #: Expansions of WITH queries and views in one statement. Each can refer to others twice, so the count can grow
 #: exponentially.
 QUERY_EXPANSIONS_MAX: Final = 500
-#: The step budget for compiling a statement (``model.compile_budget``): a base, an allowance for each character of the
+#: The step budget for compiling a statement (``model.plan.compile_budget``): a base, an allowance for each character of the
 #: statement and its views, and a maximum. A step takes about three microseconds.
 COMPILE_BASE_STEPS: Final = 300_000
 COMPILE_STEPS_PER_CHAR: Final = 100

@@ -15,7 +15,7 @@ from cratepy.config import (
     PortRange,
     load_config,
 )
-from cratepy.model.cluster_settings import CLUSTER_SETTINGS
+from cratepy.model.settings.cluster_settings import CLUSTER_SETTINGS
 
 
 def test_a_single_node_needs_no_option() -> None:

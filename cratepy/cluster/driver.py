@@ -2,7 +2,7 @@
 
 The task that posts an event (a message, a broken connection, a timer, a submitted command) also steps the coordinator.
 The resulting effects are performed in order. A :class:`Persist` runs on a dedicated thread
-(:mod:`cratepy.cluster.saving`) and must finish before any later effect or event. A failed write stops the node, because
+(:mod:`cratepy.cluster.state.state_saver`) and must finish before any later effect or event. A failed write stops the node, because
 its outcome is unknown until a restart. A write to a full disk is retried.
 
 States are published as diffs against the previous state. A node that has a different state requests the full one.
@@ -51,12 +51,12 @@ from cratepy.cluster.coordination.messages import (
     StartJoin,
     TimerFired,
 )
-from cratepy.cluster.diff import BaseMismatch, StateDiff, diff, patch
 from cratepy.cluster.lease import Lease
-from cratepy.cluster.saving import Done
-from cratepy.cluster.state_log import StateLogFull
-from cratepy.cluster.transport import Transport
-from cratepy.model.state import ClusterState, NodeInfo, TableState
+from cratepy.cluster.state.diff import BaseMismatch, StateDiff, diff, patch
+from cratepy.cluster.state.state_log import StateLogFull
+from cratepy.cluster.state.state_saver import Done
+from cratepy.cluster.transport.transport import Transport
+from cratepy.model.cluster.state import ClusterState, NodeInfo, TableState
 from cratepy.records import dataclass
 
 logger = logging.getLogger(__name__)
@@ -95,7 +95,7 @@ class QueuedPacket:
 
 
 class Saver(Protocol):
-    """The interface of :class:`cratepy.cluster.saving.StateSaver` that the driver uses."""
+    """The interface of :class:`cratepy.cluster.state.state_saver.StateSaver` that the driver uses."""
 
     @property
     def state(self) -> ClusterState: ...

@@ -15,7 +15,7 @@ from collections.abc import Callable, Collection
 import trio
 
 from cratepy import limits
-from cratepy.cluster.transport import Transport
+from cratepy.cluster.transport.transport import Transport
 
 
 class IsolationMonitor:

@@ -18,7 +18,7 @@ import trio
 
 from cratepy import limits
 from cratepy.cluster.coordination.messages import Answered, Change, Event, OutcomeLost, Refused, StepDown, Submitted
-from cratepy.cluster.transport import Transport
+from cratepy.cluster.transport.transport import Transport
 from cratepy.errors import (
     NO_MASTER,
     BadRequest,
@@ -30,8 +30,8 @@ from cratepy.errors import (
     RequestTimeout,
     TooManyRequests,
 )
-from cratepy.model.commands import Command
-from cratepy.model.state import ClusterState
+from cratepy.model.cluster.commands import Command
+from cratepy.model.cluster.state import ClusterState
 
 logger = logging.getLogger(__name__)
 replace = msgspec.structs.replace

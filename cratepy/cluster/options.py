@@ -6,10 +6,10 @@ from collections.abc import Mapping, Sequence
 from dataclasses import field
 from pathlib import Path
 
+from cratepy.cluster.allocation.gateway import GatewayOptions
 from cratepy.cluster.coordination.settings import CoordinationSettings
-from cratepy.cluster.gateway import GatewayOptions
-from cratepy.cluster.security import TransportSecurity
-from cratepy.cluster.seeds import SeedOptions
+from cratepy.cluster.discovery.seeds import SeedOptions
+from cratepy.cluster.transport.security import TransportSecurity
 from cratepy.records import dataclass
 
 

@@ -18,26 +18,26 @@ import trio
 
 from cratepy import limits
 from cratepy.clock import Clock
-from cratepy.cluster.bootstrapping import Bootstrapper
+from cratepy.cluster.allocation.gateway import Gateway
 from cratepy.cluster.coordination.coordinator import Coordinator, Mode
 from cratepy.cluster.coordination.messages import Event, HealthChanged, ModeChanged, StepDown
-from cratepy.cluster.discovery import Discovery
+from cratepy.cluster.discovery.bootstrapping import Bootstrapper
+from cratepy.cluster.discovery.discovery import Discovery
+from cratepy.cluster.discovery.seeds import Seeds
+from cratepy.cluster.disk_health import HealthMonitor, probe
 from cratepy.cluster.driver import LEAVE_ACTION, Driver, Goodbye
-from cratepy.cluster.gateway import Gateway
-from cratepy.cluster.health import HealthMonitor, probe
 from cratepy.cluster.isolation import IsolationMonitor
 from cratepy.cluster.master_requests import KnownMaster, MasterRequests, outcome_unknown
-from cratepy.cluster.network import Network
 from cratepy.cluster.options import ClusterOptions
-from cratepy.cluster.persistence import NodeDirectory
-from cratepy.cluster.saving import StateSaver
-from cratepy.cluster.seeds import Seeds
-from cratepy.cluster.tools import RECOVERY_FILE, recover_from_file
-from cratepy.cluster.transport import Transport
+from cratepy.cluster.state.node_directory import NodeDirectory
+from cratepy.cluster.state.state_saver import StateSaver
+from cratepy.cluster.state.tools import RECOVERY_FILE, recover_from_file
+from cratepy.cluster.transport.network import Network
+from cratepy.cluster.transport.transport import Transport
 from cratepy.errors import NO_MASTER, Condition, CrateError, NoMaster, RequestTimeout
-from cratepy.model.commands import Command
-from cratepy.model.state import ClusterState, Coordination, NodeInfo, TableState
-from cratepy.storage.filesystem import FileSystem
+from cratepy.model.cluster.commands import Command
+from cratepy.model.cluster.state import ClusterState, Coordination, NodeInfo, TableState
+from cratepy.storage.io.filesystem import FileSystem
 
 logger = logging.getLogger(__name__)
 replace = msgspec.structs.replace

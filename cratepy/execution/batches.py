@@ -16,9 +16,9 @@ import pyarrow as pa
 
 from cratepy import limits
 from cratepy.functions.result_sizes import reserve
-from cratepy.model import compute as pc
-from cratepy.model.arrow import arrow_schema, to_arrow
-from cratepy.model.relations import OutputColumn
+from cratepy.model.plan.relations import OutputColumn
+from cratepy.types import lazy_compute as pc
+from cratepy.types.arrow import arrow_schema, to_arrow
 
 #: Strings of up to this many bytes are stored inline in their 16-byte view (Arrow columnar format, "Variable-size
 #: Binary View").

@@ -15,8 +15,6 @@ import trio
 from cratepy.clock import Clock
 from cratepy.cluster.service import ClusterService
 from cratepy.errors import CrateError, JobKilled, OutcomeUnknown, StaleRouting
-from cratepy.execution.access.key_reads import KeyReads
-from cratepy.execution.access.short_searches import InlineSearches
 from cratepy.execution.commands.statements import classify_plan
 from cratepy.execution.distributed.phases import to_client_error
 from cratepy.execution.jobs import Job, JobRegistry
@@ -24,10 +22,11 @@ from cratepy.execution.pending_jobs import Answer, OnAnswer, PendingJob, Unanswe
 from cratepy.execution.results import Result
 from cratepy.execution.rows.constant_rows import constant_row, is_constant_query
 from cratepy.execution.rows.executor import rows_of_batch
-from cratepy.execution.writes.begun import Outcome, resolve_outcome
+from cratepy.execution.scan.inline_searches import InlineSearches
+from cratepy.execution.scan.key_reads import KeyReads
+from cratepy.execution.writes.routing.pending import Outcome, resolve_outcome
 from cratepy.execution.writes.write_service import WriteService
-from cratepy.model.access_paths import AccessPath, is_open
-from cratepy.model.plan import (
+from cratepy.model.plan.plans import (
     CompiledStatement,
     DeletePlan,
     InsertPlan,
@@ -37,6 +36,7 @@ from cratepy.model.plan import (
     UpdatePlan,
     key_read,
 )
+from cratepy.model.settings.access_paths import AccessPath, is_open
 
 #: Runs a statement within its job, retrying while its routing is stale. The caller finishes the job.
 RunStatement = Callable[[Job, CompiledStatement, StatementContext], Awaitable[Result]]

@@ -23,13 +23,13 @@ from cratepy import limits
 from cratepy.clock import Clock
 from cratepy.errors import Condition, CrateError, JobKilled, StatementTimeout, TooManyRequests, first_cause
 from cratepy.execution.file_reports import FileReport
+from cratepy.execution.job_metrics import CompletionEvent, DurationHistogram
 from cratepy.execution.local_view import JobEntry, JobLogEntry, OperationEntry, OperationLogEntry
-from cratepy.execution.tally import CompletionEvent, DurationHistogram
 from cratepy.model.masking import mask_error
-from cratepy.model.plan import StatementContext
+from cratepy.model.plan.plans import StatementContext
 
 if TYPE_CHECKING:
-    from cratepy.execution.access.materialized_rows import MaterializedRows
+    from cratepy.execution.scan.materialized_rows import MaterializedRows
 
 SUPERUSER = "crate"
 _NEVER: Final = float("inf")

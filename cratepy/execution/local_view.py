@@ -11,8 +11,8 @@ from __future__ import annotations
 from collections.abc import Callable, Iterable, Mapping, Sequence
 from typing import TYPE_CHECKING
 
-from cratepy.model.plan import PreparePlan
-from cratepy.model.state import ClusterState, NodeInfo
+from cratepy.model.cluster.state import ClusterState, NodeInfo
+from cratepy.model.plan.plans import PreparePlan
 from cratepy.records import dataclass
 
 if TYPE_CHECKING:

@@ -16,7 +16,7 @@ from typing import Any, Protocol
 import pyarrow as pa
 
 from cratepy.errors import CrateError
-from cratepy.model.relations import OutputColumn
+from cratepy.model.plan.relations import OutputColumn
 from cratepy.records import dataclass
 
 #: The ``rowcount`` of a statement that has no row count (ALTER), or of a stream that has not been read.

@@ -13,8 +13,8 @@ import trio
 
 from cratepy import limits
 from cratepy.errors import NumericOverflow, SequenceExhausted, VersionConflict
-from cratepy.model.commands import ReserveNumbers, SetCounter
-from cratepy.model.sequences import Counter, SequenceDefinition
+from cratepy.model.catalog.sequences import Counter, SequenceDefinition
+from cratepy.model.cluster.commands import ReserveNumbers, SetCounter
 
 if TYPE_CHECKING:
     from cratepy.cluster.service import ClusterService

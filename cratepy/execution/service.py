@@ -1,7 +1,7 @@
 """Executes compiled statements and returns their results. This is the entry point of the ``execution`` package.
 
 Each statement is registered as a job while it runs, and any failure is converted to a single CrateError here. Queries
-go to :mod:`~cratepy.execution.distributed.queries` and all other statements to :mod:`~cratepy.execution.plans`. Session
+go to :mod:`~cratepy.execution.distributed.queries` and all other statements to :mod:`~cratepy.execution.plan_executor`. Session
 statements (SET, SHOW, cursors, transactions) never reach this module.
 """
 
@@ -28,43 +28,32 @@ from cratepy.errors import (
     StaleRouting,
     TooManyRequests,
 )
-from cratepy.execution.access.searchable_copies import SearchableCopies
-from cratepy.execution.access.short_searches import InlineSearches
 from cratepy.execution.commands.alter_cluster import AlterClusterExecutor
 from cratepy.execution.commands.statements import KillExecutor, classify_plan
-from cratepy.execution.cpu import Workers
 from cratepy.execution.distributed.phases import NodeServices, to_client_error
 from cratepy.execution.distributed.queries import QueryRunner
-from cratepy.execution.distributed.runs import QueryRegistry
+from cratepy.execution.distributed.query_context import QueryRegistry
 from cratepy.execution.distributed.unroutable import unroutable_error
-from cratepy.execution.durability import Durability
 from cratepy.execution.engine.engine import Engine
-from cratepy.execution.external import ExternalData
+from cratepy.execution.external.access_policy import ExternalAccessPolicy
+from cratepy.execution.external.files.distributed_copy import DistributedCopy
+from cratepy.execution.external.service import ExternalData
 from cratepy.execution.fast_path import FastPath
-from cratepy.execution.files.readers import DistributedCopy
 from cratepy.execution.jobs import Job, JobRegistry
 from cratepy.execution.local_view import JobProgress, LocalView, SessionEntry, no_entries
-from cratepy.execution.mirroring.mirror_service import MirrorService
-from cratepy.execution.outside import ExternalAccessPolicy
 from cratepy.execution.pending_jobs import Answer, OnAnswer, Unanswered
-from cratepy.execution.plans import PlanExecutor
-from cratepy.execution.replication.replicator import Replicator
-from cratepy.execution.rerouting import Recompile, RoutingRetrier
+from cratepy.execution.plan_executor import PlanExecutor
 from cratepy.execution.results import BulkItem, Result, run_length_encode
+from cratepy.execution.routing_retry import Recompile, RoutingRetrier
+from cratepy.execution.scan.inline_searches import InlineSearches
 from cratepy.execution.sequences import Sequences
-from cratepy.execution.snapshots.places import NO_LOCATIONS, RepositoryLocations
-from cratepy.execution.snapshots.snapshot_service import SnapshotService
 from cratepy.execution.system.tables import SystemTables
-from cratepy.execution.upkeep.indexing import build_requested_indexes
-from cratepy.execution.upkeep.refresh import Refresher
-from cratepy.execution.upkeep.scrubbing import Scrubber
-from cratepy.execution.upkeep.shards import ShardLifecycle
 from cratepy.execution.writes.inserts import StaleInBulk
 from cratepy.execution.writes.write_service import WriteService
 from cratepy.functions.evaluate import evaluate_expression
-from cratepy.model.expressions import Expression
-from cratepy.model.external import FileCall, FileTable
-from cratepy.model.plan import (
+from cratepy.model.plan.expressions import Expression
+from cratepy.model.plan.external import FileCall, FileTable
+from cratepy.model.plan.plans import (
     CompiledStatement,
     CopyFromPlan,
     CopyToPlan,
@@ -78,6 +67,17 @@ from cratepy.model.plan import (
     UpdatePlan,
     direct_leaf,
 )
+from cratepy.shards.lifecycle.indexing import build_requested_indexes
+from cratepy.shards.lifecycle.lifecycle import ShardLifecycle
+from cratepy.shards.lifecycle.refresh import Refresher
+from cratepy.shards.lifecycle.scrubbing import Scrubber
+from cratepy.shards.lifecycle.searchable_copies import SearchableCopies
+from cratepy.shards.lifecycle.workers import Workers
+from cratepy.shards.mirroring.mirror_service import MirrorService
+from cratepy.shards.primary.durability import Durability
+from cratepy.shards.replication.replicator import Replicator
+from cratepy.shards.snapshots.locations import NO_LOCATIONS, RepositoryLocations
+from cratepy.shards.snapshots.snapshot_service import SnapshotService
 
 if TYPE_CHECKING:
     from cratepy.storage.store import ShardStore

@@ -13,12 +13,11 @@ from collections.abc import Callable, Iterator, Mapping
 from typing import Any, Final, assert_never
 
 from cratepy.errors import CircuitBreaking, CrateError
-from cratepy.functions.casts import convert, try_convert
-from cratepy.functions.operators import any_of, make_comparator
 from cratepy.functions.registry import declaration_of
 from cratepy.functions.result_sizes import with_size_check
+from cratepy.functions.scalar.operators import any_of, make_comparator
 from cratepy.functions.signatures import Declaration
-from cratepy.model.expressions import (
+from cratepy.model.plan.expressions import (
     BIND,
     BOUND_OPERAND,
     Aggregate,
@@ -34,8 +33,9 @@ from cratepy.model.expressions import (
     SubqueryValue,
     Window,
 )
-from cratepy.model.plan import StatementContext
-from cratepy.model.types import DataType
+from cratepy.model.plan.plans import StatementContext
+from cratepy.types.casts import convert, try_convert
+from cratepy.types.data_types import DataType
 
 Row = Mapping[int, Any]
 #: The row to pass for an expression that reads no columns.

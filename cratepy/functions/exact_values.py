@@ -1,7 +1,7 @@
 """Enforces the rule that a type which cratepy guessed never changes a value.
 
 Every ingestion path calls :func:`keep_value` before it stores a value under a guessed type. Types that a user declared
-use the casts of :mod:`cratepy.functions.casts` instead. Decision 0037.
+use the casts of :mod:`cratepy.types.casts` instead. Decision 0037.
 
 A *raw value* is a decoded JSON value (None, bool, int, float, str, list, dict) or a ``Decimal``. Its Python type is
 significant: ``"5"`` is a string, not a number. Formats in which everything is text go through :func:`read_text` first.
@@ -18,13 +18,13 @@ from typing import Any, Final
 import pyarrow as pa
 
 from cratepy.errors import ConversionError, CrateError
-from cratepy.functions import parsing
-from cratepy.functions.casts import cast_json_value, convert, format_for_message
-from cratepy.functions.texts_of_numbers import float_text
-from cratepy.functions.values import DAY_MS, INTEGER_RANGES, float32
-from cratepy.model import compute as pc
-from cratepy.model.search import subcolumn_path
-from cratepy.model.types import BIGINT, NUMERIC, TEXT, DataType, innermost
+from cratepy.model.catalog.full_text import subcolumn_path
+from cratepy.types import lazy_compute as pc
+from cratepy.types import parsing
+from cratepy.types.casts import cast_json_value, convert, format_for_message
+from cratepy.types.data_types import BIGINT, NUMERIC, TEXT, DataType, innermost
+from cratepy.types.float_format import float_text
+from cratepy.types.values import DAY_MS, INTEGER_RANGES, float32
 
 #: Double precision holds every integer up to this magnitude.
 EXACT_INTEGER_MAX: Final = 2**53

@@ -14,39 +14,32 @@ from typing import Final
 import msgspec
 
 from cratepy.errors import FunctionUnknown
-from cratepy.functions import (
-    addresses,
-    aggregates,
+from cratepy.functions import table_functions
+from cratepy.functions.aggregate import aggregates, windows
+from cratepy.functions.catalog import function_descriptions, pg_functions, privileges, system_info
+from cratepy.functions.scalar import (
     arithmetic,
     arrays,
-    bits,
-    catalog,
+    bitwise,
     comparison_keys,
     conditional,
-    constructed_functions,
     datetimes,
-    formatting,
-    geo,
+    enums_and_composites,
+    ip_addresses,
     json_functions,
     mathematics,
     objects,
     operators,
-    patterns,
     postgres_overloads,
-    privileges,
-    procedure_texts,
     ranges,
-    system,
-    tables,
-    texts,
-    urls,
-    windows,
 )
-from cratepy.functions.conversions import can_cast
-from cratepy.functions.numeric_bounds import bounded_result
+from cratepy.functions.scalar.geo import functions
+from cratepy.functions.scalar.text import date_format, patterns, strings, urls
 from cratepy.functions.signatures import CONSTRUCTED, Binding, Declaration, Signature, bind
 from cratepy.functions.user_functions import USER_FUNCTION, user_declaration
-from cratepy.model.types import DataType, array_of
+from cratepy.types.cast_rules import can_cast
+from cratepy.types.data_types import DataType, array_of
+from cratepy.types.numeric_bounds import bounded_result
 
 __all__ = [
     "Resolution",
@@ -67,25 +60,25 @@ SCALARS: Final[tuple[Declaration, ...]] = (
     *operators.DECLARATIONS,
     *comparison_keys.DECLARATIONS,
     *conditional.DECLARATIONS,
-    *bits.DECLARATIONS,
+    *bitwise.DECLARATIONS,
     *mathematics.DECLARATIONS,
-    *texts.DECLARATIONS,
-    *addresses.DECLARATIONS,
+    *strings.DECLARATIONS,
+    *ip_addresses.DECLARATIONS,
     *urls.DECLARATIONS,
     *patterns.DECLARATIONS,
     *datetimes.DECLARATIONS,
-    *formatting.DECLARATIONS,
+    *date_format.DECLARATIONS,
     *arrays.DECLARATIONS,
     *objects.DECLARATIONS,
     *json_functions.DECLARATIONS,
     *postgres_overloads.DECLARATIONS,
-    *constructed_functions.DECLARATIONS,
+    *enums_and_composites.DECLARATIONS,
     *ranges.DECLARATIONS,
-    *geo.DECLARATIONS,
-    *system.DECLARATIONS,
-    *catalog.DECLARATIONS,
+    *functions.DECLARATIONS,
+    *system_info.DECLARATIONS,
+    *pg_functions.DECLARATIONS,
     *privileges.DECLARATIONS,
-    *procedure_texts.DECLARATIONS,
+    *function_descriptions.DECLARATIONS,
 )
 
 
@@ -112,7 +105,9 @@ _SCALARS: Final = _index_by_name(SCALARS)
 _AGGREGATES: Final = _index_by_name(aggregates.DECLARATIONS)
 _WINDOWS: Final = _index_by_name(windows.DECLARATIONS)
 _TABLES: Final = {
-    name: t for t in (*tables.TABLE_FUNCTIONS, *json_functions.TABLE_FUNCTIONS) for name in (t.name, *t.aliases)
+    name: t
+    for t in (*table_functions.TABLE_FUNCTIONS, *json_functions.TABLE_FUNCTIONS)
+    for name in (t.name, *t.aliases)
 }
 
 
@@ -130,7 +125,7 @@ def window_of(name: str) -> Declaration | None:
     return _WINDOWS.get(name)
 
 
-def table_function_of(name: str) -> tables.TableFunctionDeclaration:
+def table_function_of(name: str) -> table_functions.TableFunctionDeclaration:
     return _TABLES[name]
 
 
@@ -266,7 +261,7 @@ def resolve_table_function(
 
 
 def _resolve_set(
-    declaration: tables.TableFunctionDeclaration, argument_types: Sequence[DataType], shown: str | None
+    declaration: table_functions.TableFunctionDeclaration, argument_types: Sequence[DataType], shown: str | None
 ) -> Resolution:
     """Resolve a table function in the select list. Its result is its only column's type, or else a record."""
     binding = _table_binding(declaration, argument_types, shown)
@@ -276,7 +271,7 @@ def _resolve_set(
 
 
 def _table_binding(
-    declaration: tables.TableFunctionDeclaration, argument_types: Sequence[DataType], shown: str | None
+    declaration: table_functions.TableFunctionDeclaration, argument_types: Sequence[DataType], shown: str | None
 ) -> Binding:
     if declaration.takes_arrays:
         _require_arrays(declaration, argument_types, shown)
@@ -285,7 +280,7 @@ def _table_binding(
 
 
 def _require_arrays(
-    declaration: tables.TableFunctionDeclaration, argument_types: Sequence[DataType], shown: str | None
+    declaration: table_functions.TableFunctionDeclaration, argument_types: Sequence[DataType], shown: str | None
 ) -> None:
     for argument in argument_types:
         if argument.kind not in ("array", "undefined"):

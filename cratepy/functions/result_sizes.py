@@ -4,7 +4,7 @@ All implementations of a function call this module: row functions through :func:
 :func:`check_result`, and Arrow kernels and the engine's own functions through ``execution.engine.batch_sizes``.
 There are two checks:
 
-* One value may not be larger than :func:`value_bytes_max`. :mod:`cratepy.functions.growth` predicts the size before
+* One value may not be larger than :func:`value_bytes_max`. :mod:`cratepy.functions.size_prediction` predicts the size before
   the value is allocated.
 * Many large values together, of one statement or of several, may not fill the node. :func:`reserve` compares the
   memory that the process really uses with ``memory.limit``, so no caller has to report when a value is freed.
@@ -24,9 +24,9 @@ import pyarrow as pa
 
 from cratepy import limits, machine
 from cratepy.errors import CircuitBreaking, StatementTooComplex
-from cratepy.functions import growth
-from cratepy.functions.growth import has_variable_size, value_bytes
-from cratepy.model.types import DataType
+from cratepy.functions import size_prediction
+from cratepy.functions.size_prediction import has_variable_size, value_bytes
+from cratepy.types.data_types import DataType
 
 _Result = TypeVar("_Result")
 _Arguments = TypeVarTuple("_Arguments")
@@ -81,13 +81,15 @@ def with_size_check(
 
     A function that :mod:`growth` does not list is taken to make about as much as its arguments hold together.
     """
-    parses_json = growth.parses_json(name, arguments)
-    predict_work = growth.WORK_PREDICTIONS.get(name)
-    if not (parses_json or predict_work) and (name in growth.NON_GROWING_FUNCTIONS or not has_variable_size(result)):
+    parses_json = size_prediction.parses_json(name, arguments)
+    predict_work = size_prediction.WORK_PREDICTIONS.get(name)
+    if not (parses_json or predict_work) and (
+        name in size_prediction.NON_GROWING_FUNCTIONS or not has_variable_size(result)
+    ):
         return compute
-    predict = growth.PREDICTIONS.get(name)
+    predict = size_prediction.PREDICTIONS.get(name)
     large_bytes = limits.LARGE_VALUE_BYTES
-    is_shrinking = name in growth.NON_GROWING_FUNCTIONS or not has_variable_size(result)
+    is_shrinking = name in size_prediction.NON_GROWING_FUNCTIONS or not has_variable_size(result)
 
     def checked(*values: Any) -> Any:
         given = largest = 0
@@ -98,7 +100,7 @@ def with_size_check(
                 largest = size
         expected = 0 if is_shrinking else given if predict is None else predict(*values)
         if expected >= large_bytes or given >= large_bytes:
-            work = sum(map(growth.parsed_bytes, values)) if parses_json else 0
+            work = sum(map(size_prediction.parsed_bytes, values)) if parses_json else 0
             work += predict_work(*values) if predict_work else 0
             check_result(name, expected, largest_argument=largest, work_bytes=work)
         try:
@@ -140,7 +142,7 @@ def reserve_for_parsing(name: str, text: bytes, separators: bytes) -> None:
     """
     # Counting the values of an input that is small compared with the node's memory would only slow bulk writes down.
     if len(text) >= max(limits.LARGE_BATCH_BYTES, NODE_MEMORY.limit_bytes // _UNCOUNTED_INPUT_FRACTION):
-        reserve(name, 0, work_bytes=growth.parsed_input_bytes(text, separators))
+        reserve(name, 0, work_bytes=size_prediction.parsed_input_bytes(text, separators))
 
 
 def reserve(name: str, size: int, *, work_bytes: int = 0) -> None:

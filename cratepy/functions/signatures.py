@@ -20,16 +20,16 @@ import functools
 from collections.abc import Callable, Sequence
 from typing import Any, Final
 
-from cratepy.functions.conversions import can_cast
-from cratepy.functions.numeric_bounds import bounded_argument
-from cratepy.model.types import INT2VECTOR, TYPE_FACTS, TYPE_NAMES, DataType, array_of, common_type, innermost
 from cratepy.records import dataclass
+from cratepy.types.cast_rules import can_cast
+from cratepy.types.data_types import INT2VECTOR, TYPE_FACTS, TYPE_NAMES, DataType, array_of, common_type, innermost
+from cratepy.types.numeric_bounds import bounded_argument
 
 #: Chooses a SQL template by the argument and result types, or returns None if there is none for them.
 TemplateChooser = Callable[[tuple[DataType, ...], DataType], str | None]
 #: Chooses a row function by the types of the arguments and of the result.
 RowMaker = Callable[[tuple[DataType, ...], DataType], Callable[..., Any]]
-#: Chooses an Arrow kernel in the same way, or returns None. :mod:`cratepy.functions.kernel_results` describes what a
+#: Chooses an Arrow kernel in the same way, or returns None. :mod:`cratepy.functions.kernel_utils` describes what a
 #: kernel may return.
 ArrowMaker = Callable[[tuple[DataType, ...], DataType], Callable[..., Any] | None]
 

@@ -10,8 +10,8 @@ from collections.abc import Sequence
 from typing import Any, Final
 
 from cratepy.errors import CrateError
-from cratepy.functions.casts import cast_json_value
-from cratepy.model.types import DataType
+from cratepy.types.casts import cast_json_value
+from cratepy.types.data_types import DataType
 
 #: The only Python type that decoded JSON has for a value of these kinds.
 _JSON_TYPES: Final[dict[str, type]] = {"text": str, "boolean": bool, "object": dict, "array": list}

@@ -13,9 +13,9 @@ import msgspec
 
 from cratepy import limits
 from cratepy.functions.signatures import Declaration
-from cratepy.model.arrow import from_arrow, to_arrow
-from cratepy.model.catalog_objects import UserFunction
-from cratepy.model.types import DataType, array_of
+from cratepy.model.catalog.catalog_objects import UserFunction
+from cratepy.types.arrow import from_arrow, to_arrow
+from cratepy.types.data_types import DataType, array_of
 
 USER_FUNCTION: Final = "user function "
 

@@ -12,7 +12,7 @@ from collections.abc import Iterator, Sequence
 from typing import Final, NamedTuple
 
 from cratepy import limits
-from cratepy.model.session_settings import DEFINITIONS
+from cratepy.model.settings.session_settings import DEFINITIONS
 
 _STARS: Final = "********"
 MASK: Final = f"'{_STARS}'"

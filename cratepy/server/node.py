@@ -27,34 +27,34 @@ import trio
 
 from cratepy import CRATEDB_VERSION, __version__, limits, machine
 from cratepy.clock import Clock
-from cratepy.cluster.cluster_secret import from_secret
+from cratepy.cluster.allocation.gateway import GatewayOptions
 from cratepy.cluster.coordination.settings import CoordinationSettings
-from cratepy.cluster.gateway import GatewayOptions
+from cratepy.cluster.discovery.seeds import SeedOptions
 from cratepy.cluster.options import ClusterOptions
-from cratepy.cluster.persistence import DirectoryInUse
-from cratepy.cluster.security import SecurityError, TransportSecurity, from_files, is_loopback
-from cratepy.cluster.seeds import SeedOptions
 from cratepy.cluster.service import ClusterService
-from cratepy.cluster.state_log import StateDamaged
+from cratepy.cluster.state.node_directory import DirectoryInUse
+from cratepy.cluster.state.state_log import StateDamaged
+from cratepy.cluster.transport.cluster_secret import from_secret
+from cratepy.cluster.transport.security import SecurityError, TransportSecurity, from_files, is_loopback
 from cratepy.config import NodeConfig
 from cratepy.errors import CrateError
-from cratepy.execution.outside import ExternalAccessPolicy
-from cratepy.execution.snapshots.places import RepositoryLocations
-from cratepy.model import compute
-from cratepy.model.roles import Role
-from cratepy.server.authentication import Authenticator
-from cratepy.server.client_ports import ClientPort, ClientPorts, StartError, open_client_ports
-from cratepy.server.client_tls import ClientCertificates, ClientTls
-from cratepy.server.first_user import create_first_user, read_first_user
+from cratepy.execution.external.access_policy import ExternalAccessPolicy
+from cratepy.model.catalog.roles import Role
+from cratepy.server.auth.authentication import Authenticator
+from cratepy.server.auth.client_tls import ClientCertificates, ClientTls
+from cratepy.server.auth.first_user import create_first_user, read_first_user
+from cratepy.server.auth.host_based import Rule, get_exposure_warning, read_rules
 from cratepy.server.free_memory import release_memory_periodically
-from cratepy.server.host_based import Rule, get_exposure_warning, read_rules
-from cratepy.server.http import HttpServer
+from cratepy.server.http.listener import HttpServer
 from cratepy.server.monitoring.metrics import Metrics
 from cratepy.server.monitoring.slow_statements import log_if_slow
-from cratepy.server.postgres import PostgresServer
+from cratepy.server.net.client_ports import ClientPort, ClientPorts, StartError, open_client_ports
+from cratepy.server.postgres.listener import PostgresServer
 from cratepy.server.retention_schedule import RetentionSchedule
+from cratepy.server.session.temporary_tables import sweep_temporary_tables
 from cratepy.server.statement_services import StatementServices
-from cratepy.server.temporary_tables import sweep_temporary_tables
+from cratepy.shards.snapshots.locations import RepositoryLocations
+from cratepy.types import lazy_compute
 
 log = logging.getLogger("cratepy.node")
 http_log = logging.getLogger("cratepy.http")
@@ -417,7 +417,7 @@ class _Node:
                 break
             before = seen
             await trio.sleep(limits.LOAD_AFTER_QUIET_S)
-        await trio.to_thread.run_sync(compute.load)
+        await trio.to_thread.run_sync(lazy_compute.load)
         await trio.to_thread.run_sync(self._statements.engine.prepare)
 
     def _log_ready(self) -> None:

@@ -1,4 +1,4 @@
-"""Applies the tables' retention settings (:mod:`cratepy.model.retention`) on the master: removes old rows and makes old
+"""Applies the tables' retention settings (:mod:`cratepy.model.catalog.retention`) on the master: removes old rows and makes old
 partitions read-only.
 
 If the partition values determine the time, a whole partition is dropped once its newest possible row is too old.
@@ -18,14 +18,14 @@ from cratepy import limits
 from cratepy.cluster.service import ClusterService
 from cratepy.errors import CrateError
 from cratepy.execution.engine.constants import fold
-from cratepy.functions.partition_filters import partitions_before
-from cratepy.model.commands import AlterTableSettings, DropPartitions
-from cratepy.model.names import SUPERUSER, quoted_name
-from cratepy.model.partitions import typed_values
-from cratepy.model.plan import DeletePlan
-from cratepy.model.retention import RetentionPolicy, retention_policy
-from cratepy.model.schema import TableDefinition
-from cratepy.server.session import Session, SessionServices
+from cratepy.functions.partition_pruning import partitions_before
+from cratepy.model.catalog.names import SUPERUSER, quoted_name
+from cratepy.model.catalog.retention import RetentionPolicy, retention_policy
+from cratepy.model.catalog.schema import TableDefinition
+from cratepy.model.cluster.commands import AlterTableSettings, DropPartitions
+from cratepy.model.cluster.partitions import typed_values
+from cratepy.model.plan.plans import DeletePlan
+from cratepy.server.session.session import Session, SessionServices
 from cratepy.sql.compiler import compile_partition_columns
 
 logger = logging.getLogger(__name__)

@@ -18,32 +18,32 @@ from cratepy import limits, machine
 from cratepy.clock import Clock
 from cratepy.cluster.service import ClusterService
 from cratepy.errors import CrateError, TemporaryRelationLost, UnsupportedFeature
-from cratepy.execution.chains import collect_rows
 from cratepy.execution.engine.constants import compute_constants, fold
 from cratepy.execution.engine.engine import Engine
-from cratepy.execution.outside import ExternalAccessPolicy
+from cratepy.execution.external.access_policy import ExternalAccessPolicy
+from cratepy.execution.multi_step import collect_rows
 from cratepy.execution.sequences import Sequences
 from cratepy.execution.service import ExecutionService
-from cratepy.execution.snapshots.places import NO_LOCATIONS, RepositoryLocations
 from cratepy.execution.system.tables import SystemTables
-from cratepy.execution.upkeep.row_counts import RowCounts
-from cratepy.model.compile_budget import CompileBudget
-from cratepy.model.guesses import is_widening
-from cratepy.model.names import SUPERUSER, RelationName, quoted_name
-from cratepy.model.plan import CompiledStatement, DeclarePlan, SessionCallsPlan, StatementContext
-from cratepy.model.schema import ViewDefinition
-from cratepy.model.sequences import SequenceDefinition
-from cratepy.model.state import ClusterState
-from cratepy.model.temporary import is_temporary
-from cratepy.model.types import DataType
-from cratepy.server.compiling import Compiler
-from cratepy.server.nested_statements import run_text
-from cratepy.server.session import Session, SessionServices
+from cratepy.model.catalog.guessed_types import is_widening
+from cratepy.model.catalog.names import SUPERUSER, RelationName, quoted_name
+from cratepy.model.catalog.schema import ViewDefinition
+from cratepy.model.catalog.sequences import SequenceDefinition
+from cratepy.model.catalog.temporary_schemas import is_temporary
+from cratepy.model.cluster.state import ClusterState
+from cratepy.model.plan.compile_budget import CompileBudget
+from cratepy.model.plan.plans import CompiledStatement, DeclarePlan, SessionCallsPlan, StatementContext
+from cratepy.server.session.compiling import Compiler
+from cratepy.server.session.nested_statements import run_text
+from cratepy.server.session.session import Session, SessionServices
+from cratepy.shards.lifecycle.row_counts import RowCounts
+from cratepy.shards.snapshots.locations import NO_LOCATIONS, RepositoryLocations
 from cratepy.sql.compiler import compile_text
 from cratepy.sql.parse.parser import parse
 from cratepy.sql.session_view import SessionView
-from cratepy.storage.filesystem import FileSystem
+from cratepy.storage.io.filesystem import FileSystem
 from cratepy.storage.store import ShardStore
+from cratepy.types.data_types import DataType
 
 #: The fraction of the process's memory for each of the engine's two pools, and the largest fraction on a node with
 #: little memory.

@@ -14,27 +14,27 @@ from __future__ import annotations
 import functools
 from collections.abc import Callable, Mapping, Sequence, Set
 
-from cratepy.model.access_paths import AccessPath, is_open
-from cratepy.model.authorization import authorize_plan
-from cratepy.model.catalog_objects import ForeignTable
-from cratepy.model.compile_budget import leave_event_loop
-from cratepy.model.plan import CompiledStatement
-from cratepy.model.relations import PartitionColumn
-from cratepy.model.schema import TableDefinition
-from cratepy.model.session_settings import CATALOG_TYPES
-from cratepy.model.state import ClusterState
-from cratepy.model.statistics import Statistics, no_statistics
-from cratepy.model.types import DataType
+from cratepy.model.catalog.catalog_objects import ForeignTable
+from cratepy.model.catalog.schema import TableDefinition
+from cratepy.model.cluster.state import ClusterState
+from cratepy.model.plan.authorization import authorize_plan
+from cratepy.model.plan.compile_budget import leave_event_loop
+from cratepy.model.plan.plans import CompiledStatement
+from cratepy.model.plan.relations import PartitionColumn
+from cratepy.model.plan.statistics import Statistics, no_statistics
+from cratepy.model.settings.access_paths import AccessPath, is_open
+from cratepy.model.settings.session_settings import CATALOG_TYPES
 from cratepy.sql.analyze.analyzer import analyze
 from cratepy.sql.analyze.catalog import CatalogView
 from cratepy.sql.analyze.context import Context
-from cratepy.sql.analyze.schema_text import partition_columns
+from cratepy.sql.analyze.ddl.stored_expressions import partition_columns
 from cratepy.sql.analyze.statements import AnalyzedDirect
 from cratepy.sql.parse.parser import parse
-from cratepy.sql.plan.estimates import Estimates
+from cratepy.sql.plan.cost.estimates import Estimates
 from cratepy.sql.plan.planner import PlannerContext, plan_statement
 from cratepy.sql.plan.rules.constants import Fold
 from cratepy.sql.session_view import SessionView
+from cratepy.types.data_types import DataType
 
 
 def compile_text(

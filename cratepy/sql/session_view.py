@@ -10,9 +10,9 @@ from collections.abc import Mapping
 
 import msgspec
 
-from cratepy.model.external import FileCall, FileTable
-from cratepy.model.names import DEFAULT_SEARCH_PATH
-from cratepy.model.schema import SettingValue
+from cratepy.model.catalog.names import DEFAULT_SEARCH_PATH
+from cratepy.model.catalog.schema import SettingValue
+from cratepy.model.plan.external import FileCall, FileTable
 
 
 class SessionView(msgspec.Struct, frozen=True, kw_only=True):

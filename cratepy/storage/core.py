@@ -22,21 +22,21 @@ from typing import Final
 from cratepy import limits
 from cratepy.clock import Clock
 from cratepy.errors import CopiesBehind, DiskFull, ShardFailed, StaleRouting
-from cratepy.model.schema import TableDefinition
+from cratepy.model.catalog.schema import TableDefinition
 from cratepy.records import dataclass
-from cratepy.storage.blocks import Layout
-from cratepy.storage.columns import ColumnCache
-from cratepy.storage.confirmation import GlobalCheckpoint
-from cratepy.storage.done import RequestDeduplicator
-from cratepy.storage.filesystem import FileSystem, is_disk_full
-from cratepy.storage.lineage import Terms, with_term
-from cratepy.storage.log import ShardLog
-from cratepy.storage.lookup import ShardState
+from cratepy.storage.io.filesystem import FileSystem, is_disk_full
 from cratepy.storage.manifest import Manifest
-from cratepy.storage.stored import SegmentDamaged
+from cratepy.storage.read.lookup import ShardState
+from cratepy.storage.replica.deduplication import RequestDeduplicator
+from cratepy.storage.replica.global_checkpoint import GlobalCheckpoint
+from cratepy.storage.replica.term_history import Terms, with_term
+from cratepy.storage.replica.tombstones import Tombstones
+from cratepy.storage.segment.blocks import Layout
+from cratepy.storage.segment.column_cache import ColumnCache
+from cratepy.storage.segment.stored_blocks import SegmentDamaged
 from cratepy.storage.text.failures import TextIndexFailed
 from cratepy.storage.text.shard_text import ShardText
-from cratepy.storage.tombstones import Tombstones
+from cratepy.storage.translog.shard_log import ShardLog
 
 #: The errors that defer maintenance. No data is lost, and the work is retried later.
 DEFERRABLE_ERRORS: Final = (DiskFull, TextIndexFailed, CopiesBehind)

@@ -11,16 +11,16 @@ from concurrent.futures import Future, ThreadPoolExecutor
 
 from cratepy.errors import ShardFailed
 from cratepy.storage import recovery
-from cratepy.storage.buffer import WriteBuffer
+from cratepy.storage.buffer.write_buffer import WriteBuffer
+from cratepy.storage.buffer.writer import ShardWriter
 from cratepy.storage.core import DEFERRABLE_ERRORS, ShardCore
-from cratepy.storage.follower import PrimaryHistory, ShardFollower
-from cratepy.storage.log import ShardLog
-from cratepy.storage.lookup import ShardState
-from cratepy.storage.maintainer import ShardMaintainer
+from cratepy.storage.maintenance.maintainer import ShardMaintainer
 from cratepy.storage.manifest import Manifest
-from cratepy.storage.segment import COLUMNS, segment_name
-from cratepy.storage.tombstones import Tombstones, read_tombstones
-from cratepy.storage.writer import ShardWriter
+from cratepy.storage.read.lookup import ShardState
+from cratepy.storage.replica.follower import PrimaryHistory, ShardFollower
+from cratepy.storage.replica.tombstones import Tombstones, read_tombstones
+from cratepy.storage.segment.segment import COLUMNS, segment_name
+from cratepy.storage.translog.shard_log import ShardLog
 
 
 def open_copy(

@@ -11,9 +11,9 @@ from typing import Literal
 
 import pyarrow as pa
 
-from cratepy.model.search import TextQuery
+from cratepy.model.catalog.full_text import TextQuery
 from cratepy.records import dataclass
-from cratepy.storage.plain_rows import TupleRow
+from cratepy.storage.buffer.tuple_rows import TupleRow
 
 #: The reason why a row was not written. "duplicate": an ``insert`` of an existing id. "conflict": the row does not have
 #: the ``expected`` (seq_no, primary_term). "missing": a ``delete`` or an ``expected`` version for a row that does not
@@ -121,7 +121,7 @@ class ShardStats:
     last_error: str | None = None
 
 
-#: A scalar value in the form that min/max statistics use; see :mod:`cratepy.storage.statistics`.
+#: A scalar value in the form that min/max statistics use; see :mod:`cratepy.storage.segment.statistics`.
 Scalar = int | float | str | bool | None
 
 

@@ -20,17 +20,16 @@ import pyarrow as pa
 import xxhash
 
 from cratepy.errors import ShardFailed
-from cratepy.model.utf8 import escape_invalid_utf8, find_invalid_utf8, is_utf8
 from cratepy.storage import manifest as manifests
-from cratepy.storage import segment as segments
-from cratepy.storage import tombstones
-from cratepy.storage import translog as translogs
-from cratepy.storage.columns import ColumnCache
-from cratepy.storage.filesystem import FileSystem
+from cratepy.storage.buffer.tuple_rows import TupleRow, decode_tuple_row, tuples_to_batch
+from cratepy.storage.io.filesystem import FileSystem
+from cratepy.storage.maintenance.merge_policy import LiveSegment
 from cratepy.storage.manifest import Manifest
-from cratepy.storage.merging import LiveSegment
-from cratepy.storage.plain_rows import TupleRow, decode_tuple_row, tuples_to_batch
-from cratepy.storage.records import (
+from cratepy.storage.replica import tombstones
+from cratepy.storage.segment import segment as segments
+from cratepy.storage.segment.column_cache import ColumnCache
+from cratepy.storage.translog import translog_file as translogs
+from cratepy.storage.translog.records import (
     RecordHeader,
     decode_record,
     decode_rows,
@@ -38,6 +37,7 @@ from cratepy.storage.records import (
     encode_creation_record,
     split_ids,
 )
+from cratepy.types.utf8 import escape_invalid_utf8, find_invalid_utf8, is_utf8
 
 logger = logging.getLogger(__name__)
 

@@ -8,7 +8,7 @@ A row goes through these stages:
   merge    adjacent segments → one segment, concurrently with everything else
   flush    segments are fsynced → new manifest → old translog removed
 
-The work is done by :mod:`cratepy.storage.writer`, :mod:`cratepy.storage.maintainer` and :mod:`cratepy.storage.merger`.
+The work is done by :mod:`cratepy.storage.buffer.writer`, :mod:`cratepy.storage.maintenance.maintainer` and :mod:`cratepy.storage.maintenance.merger`.
 They share a :mod:`cratepy.storage.core`, which holds the locks and handles errors. Operations that involve other copies
 are under :attr:`Shard.replication`.
 """
@@ -25,21 +25,17 @@ import pyarrow as pa
 from cratepy import limits
 from cratepy.clock import Clock
 from cratepy.errors import ShardFailed
-from cratepy.model.schema import TableDefinition
-from cratepy.model.search import TextQuery
-from cratepy.storage.blocks import Layout
-from cratepy.storage.change_feed import ChangeFeed
-from cratepy.storage.columns import ColumnCache
-from cratepy.storage.confirmation import GlobalCheckpoint
+from cratepy.model.catalog.full_text import TextQuery
+from cratepy.model.catalog.schema import TableDefinition
+from cratepy.storage.buffer.new_ids import are_all_new_ids
+from cratepy.storage.buffer.tuple_rows import TupleRow
+from cratepy.storage.buffer.writer import ShardWriter
 from cratepy.storage.core import DEFERRABLE_ERRORS, ShardCore
-from cratepy.storage.filesystem import FileSystem
-from cratepy.storage.follower import PrimaryHistory
-from cratepy.storage.large_integers import stores_large_integer
-from cratepy.storage.lookup import get_rows, last_buffered_seq_no
-from cratepy.storage.maintainer import ShardMaintainer
-from cratepy.storage.merger import Pause, ShardMerger, no_pause
-from cratepy.storage.merging import LiveSegment
-from cratepy.storage.new_ids import are_all_new_ids
+from cratepy.storage.io.filesystem import FileSystem
+from cratepy.storage.maintenance.maintainer import ShardMaintainer
+from cratepy.storage.maintenance.merge_policy import LiveSegment
+from cratepy.storage.maintenance.merger import Pause, ShardMerger, no_pause
+from cratepy.storage.maintenance.scrub import scrub
 from cratepy.storage.opening import open_copy
 from cratepy.storage.operations import (
     Bounds,
@@ -49,19 +45,23 @@ from cratepy.storage.operations import (
     WriteBatch,
     WriteResult,
 )
-from cratepy.storage.plain_rows import TupleRow
-from cratepy.storage.replication import ShardReplication
-from cratepy.storage.scanning import LiveBlock, live_blocks
-from cratepy.storage.scrub import scrub
-from cratepy.storage.segment import Segment, verify_segment
+from cratepy.storage.read.large_integers import stores_large_integer
+from cratepy.storage.read.lookup import get_rows, last_buffered_seq_no
+from cratepy.storage.read.scanning import LiveBlock, live_blocks
+from cratepy.storage.replica.change_feed import ChangeFeed
+from cratepy.storage.replica.follower import PrimaryHistory
+from cratepy.storage.replica.global_checkpoint import GlobalCheckpoint
+from cratepy.storage.replica.replication import ShardReplication
+from cratepy.storage.replica.tombstones import read_tombstones
+from cratepy.storage.segment.blocks import Layout
+from cratepy.storage.segment.column_cache import ColumnCache
+from cratepy.storage.segment.segment import Segment, verify_segment
+from cratepy.storage.segment.statistics import combine_bounds
+from cratepy.storage.segment.stored_blocks import SegmentDamaged
 from cratepy.storage.shard_stats import shard_metrics, shard_stats
-from cratepy.storage.statistics import combine_bounds
-from cratepy.storage.stored import SegmentDamaged
 from cratepy.storage.text.matches import Matches
 from cratepy.storage.text.shard_text import ShardText
-from cratepy.storage.text.usual import ShortSearch
-from cratepy.storage.tombstones import read_tombstones
-from cratepy.storage.writer import ShardWriter
+from cratepy.storage.text.top_k import ShortSearch
 
 T = TypeVar("T")
 Q = TypeVar("Q")
@@ -248,7 +248,7 @@ class Shard:
     def get(self, ids: Sequence[str], sources: Sequence[str]) -> list[tuple[Any, ...] | None]:
         """Return the SQL values of ``sources`` for each id in real time, or None where there is no row.
 
-        See :mod:`cratepy.storage.lookup`.
+        See :mod:`cratepy.storage.read.lookup`.
         """
         core = self._core
         core.raise_if_unusable()

@@ -18,15 +18,15 @@ from typing import Final
 from cratepy import limits
 from cratepy.clock import Clock
 from cratepy.errors import StaleRouting
-from cratepy.model.schema import TableDefinition
-from cratepy.storage.columns import ColumnCache
-from cratepy.storage.committer import Committer
-from cratepy.storage.filesystem import FileSystem, RealFileSystem
-from cratepy.storage.follower import PrimaryHistory
-from cratepy.storage.incoming import INCOMING_SUFFIX, IncomingCopy
+from cratepy.model.catalog.schema import TableDefinition
+from cratepy.storage.io.filesystem import FileSystem, RealFileSystem
 from cratepy.storage.manifest import Manifest
 from cratepy.storage.recovery import read_last_seq_no
+from cratepy.storage.replica.follower import PrimaryHistory
+from cratepy.storage.replica.incoming import INCOMING_SUFFIX, IncomingCopy
+from cratepy.storage.segment.column_cache import ColumnCache
 from cratepy.storage.shard import Shard
+from cratepy.storage.translog.committer import Committer
 
 _DIRECTORY: Final = "indices"
 

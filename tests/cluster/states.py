@@ -4,13 +4,13 @@ from __future__ import annotations
 
 import msgspec
 
-from cratepy.cluster.allocation import change_nodes
-from cratepy.cluster.commands import apply
-from cratepy.model.commands import CreateTable, ShardsStarted, StartedCopy
-from cratepy.model.names import RelationName
-from cratepy.model.schema import ColumnDefinition, TableDefinition
-from cratepy.model.state import ClusterState, NodeInfo, ShardCopy
-from cratepy.model.types import INTEGER, TEXT
+from cratepy.cluster.allocation.allocation import change_nodes
+from cratepy.cluster.metadata.commands import apply
+from cratepy.model.catalog.names import RelationName
+from cratepy.model.catalog.schema import ColumnDefinition, TableDefinition
+from cratepy.model.cluster.commands import CreateTable, ShardsStarted, StartedCopy
+from cratepy.model.cluster.state import ClusterState, NodeInfo, ShardCopy
+from cratepy.types.data_types import INTEGER, TEXT
 
 
 def node(node_id: str, *, incarnation: int = 1, is_data: bool = True) -> NodeInfo:

@@ -16,16 +16,16 @@ import trio
 from cratepy import limits
 from cratepy.clock import SystemClock
 from cratepy.cluster.coordination.messages import StepDown
-from cratepy.cluster.diff import StateDiff
 from cratepy.cluster.options import ClusterOptions
-from cratepy.cluster.persistence import DirectoryInUse
 from cratepy.cluster.service import ClusterService
-from cratepy.cluster.state_log import StateLog, StateLogFull
+from cratepy.cluster.state.diff import StateDiff
+from cratepy.cluster.state.node_directory import DirectoryInUse
+from cratepy.cluster.state.state_log import StateLog, StateLogFull
 from cratepy.errors import BadRequest, NoMaster, RelationAlreadyExists, RelationUnknown, RequestTimeout
-from cratepy.model.commands import CreateTable, DropTable, SetClusterSettings, ShardsStarted, StartedCopy
-from cratepy.model.names import RelationName
-from cratepy.model.state import ClusterState
-from cratepy.storage.filesystem import SyncFailed
+from cratepy.model.catalog.names import RelationName
+from cratepy.model.cluster.commands import CreateTable, DropTable, SetClusterSettings, ShardsStarted, StartedCopy
+from cratepy.model.cluster.state import ClusterState
+from cratepy.storage.io.filesystem import SyncFailed
 from demo.processes import free_ports
 from tests.cluster.states import definition, node
 

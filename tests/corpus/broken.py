@@ -13,9 +13,9 @@ from operator import attrgetter
 from pathlib import Path
 from typing import Any, Final
 
-from cratepy.execution.access import key_reads, short_searches, top_k
 from cratepy.execution.rows import executor
-from cratepy.model.access_paths import AccessPath
+from cratepy.execution.scan import inline_searches, key_reads, top_k
+from cratepy.model.settings.access_paths import AccessPath
 from cratepy.server.cli import main
 from tests.corpus.executors import BothExecutors
 
@@ -23,7 +23,7 @@ from tests.corpus.executors import BothExecutors
 PLACES: Final = {
     AccessPath.KEY_READS: ((key_reads.KeyReads, "read_nowait"), (key_reads.KeyReads, "read")),
     AccessPath.FEW_ROWS: ((executor, "_rows_of"),),
-    AccessPath.TOP_K: ((top_k.TopKSearch, "merge_rows"), (short_searches, "_merge_hits")),
+    AccessPath.TOP_K: ((top_k.TopKSearch, "merge_rows"), (inline_searches, "_merge_hits")),
 }
 
 

@@ -15,10 +15,10 @@ from queue import SimpleQueue
 import pytest
 
 from demo.processes import Cluster
+from tests.corpus.configurations import NODES, AllConfigurations, PairwiseConfigurations
 from tests.corpus.executors import differences
 from tests.corpus.records import Record
 from tests.corpus.running import Group, Problems, Sessions, groups, run_group, schema_of
-from tests.corpus.ways import NODES, AllConfigurations, PairwiseConfigurations
 
 #: The number of setups that run concurrently. While one waits for the disk, others compute.
 THREADS = 4

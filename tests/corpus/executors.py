@@ -19,16 +19,16 @@ import pyarrow as pa
 import trio
 
 from cratepy.errors import CrateError
-from cratepy.execution import fast_path, running
-from cratepy.execution.access import key_reads
+from cratepy.execution import fast_path, local_operators
 from cratepy.execution.distributed import queries
 from cratepy.execution.engine.engine import Engine
 from cratepy.execution.engine.inputs import FragmentInput
 from cratepy.execution.rows import constant_rows, executor
 from cratepy.execution.rows.executor import Input, Row, RowInput, Rows, rows_of_batch
+from cratepy.execution.scan import key_reads
 from cratepy.limits import MIB
-from cratepy.model.plan import StatementContext
-from cratepy.model.relations import Item, OutputColumn, Relation, output_columns
+from cratepy.model.plan.plans import StatementContext
+from cratepy.model.plan.relations import Item, OutputColumn, Relation, output_columns
 from cratepy.server.cli import main
 
 #: The limit of values computed in Python. It is higher than usual, so that larger queries are computed twice too.
@@ -53,7 +53,7 @@ class BothExecutors:
     def begin(self) -> None:
         """Patch the replacements into the modules that call the original functions."""
         for holder, name in (
-            (running, "try_run_in_python"),
+            (local_operators, "try_run_in_python"),
             (key_reads, "try_run_in_python"),
             (queries, "constant_row"),
             (fast_path, "constant_row"),

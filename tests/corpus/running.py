@@ -9,13 +9,13 @@ from contextlib import contextmanager
 from dataclasses import dataclass
 from itertools import count
 
-from cratepy.model.access_paths import CLOSED_PATHS, AccessPath
+from cratepy.model.settings.access_paths import CLOSED_PATHS, AccessPath
 from demo.processes import Node
 from tests.corpus.answers import Answer, Rows, problem
 from tests.corpus.clients import Client, connect
+from tests.corpus.configurations import Configurations, Deployment, SessionOptions
 from tests.corpus.records import Record
 from tests.corpus.setups import in_shards, rewrite_insert
-from tests.corpus.ways import Configurations, Deployment, SessionOptions
 
 _READS = re.compile(r"[(\s]*(select|with|values|table|show|explain)\b", re.IGNORECASE)
 _WRITES = re.compile(r"\s*(insert|update|delete|copy|create\s+table)\b", re.IGNORECASE)

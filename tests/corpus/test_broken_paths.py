@@ -8,13 +8,13 @@ from pathlib import Path
 
 import pytest
 
-from cratepy.model.access_paths import AccessPath
+from cratepy.model.settings.access_paths import AccessPath
 from demo.processes import Cluster
 from tests.corpus.broken import PLACES
+from tests.corpus.configurations import WRITERS, Deployment, SessionOptions
 from tests.corpus.executors import differences
 from tests.corpus.records import read_all
 from tests.corpus.running import Sessions, groups, run_group, schema_of
-from tests.corpus.ways import WRITERS, Deployment, SessionOptions
 
 #: For each path, a record that uses it.
 TAKEN_BY = {

@@ -16,9 +16,9 @@ from cratepy.execution.engine.inputs import FragmentInput
 from cratepy.execution.engine.kernels import FragmentStatus
 from cratepy.execution.engine.sessions import ExecutionMode
 from cratepy.execution.engine.trees import nodes
-from cratepy.model.compile_budget import CompileBudget
-from cratepy.model.plan import QueryPlan, StatementContext
-from cratepy.model.relations import ExchangeInput, KeyRead, Relation, RowCount, Scan, output_columns
+from cratepy.model.plan.compile_budget import CompileBudget
+from cratepy.model.plan.plans import QueryPlan, StatementContext
+from cratepy.model.plan.relations import ExchangeInput, KeyRead, Relation, RowCount, Scan, output_columns
 from cratepy.sql.compiler import compile_text
 from cratepy.sql.session_view import SessionView
 from tests.sql.plan.building import state

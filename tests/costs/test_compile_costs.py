@@ -16,11 +16,11 @@ from cratepy.execution.distributed.unbinding import inline_bound_operands
 from cratepy.execution.engine.constants import fold
 from cratepy.execution.engine.engine import Engine
 from cratepy.functions.evaluate import NO_COLUMNS, evaluate_expression, subexpressions
-from cratepy.model.expressions import BIND, Call, Expression, Literal
-from cratepy.model.plan import QueryPlan
-from cratepy.model.relations import Project
-from cratepy.model.types import INTEGER, TEXT
+from cratepy.model.plan.expressions import BIND, Call, Expression, Literal
+from cratepy.model.plan.plans import QueryPlan
+from cratepy.model.plan.relations import Project
 from cratepy.sql.dialects.translation import translate_statements
+from cratepy.types.data_types import INTEGER, TEXT
 from tests.costs.constructs import INHERENTLY_EXPONENTIAL, LISTS, NESTED_EXPRESSIONS, NESTED_QUERIES, nest
 from tests.costs.measuring import CONTEXT, compile_query, count_calls, measure
 

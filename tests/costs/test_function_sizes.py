@@ -2,7 +2,7 @@
 
 The tests walk the registry, so a new function is covered without a change here. The node has 2 MiB and the arguments
 have about 20 kB. Any function that multiplies the size of its arguments, or uses a hundred bytes for each of their
-bytes, needs a prediction in ``cratepy.functions.growth``. The short form samples a few calls of each function, and the
+bytes, needs a prediction in ``cratepy.functions.size_prediction``. The short form samples a few calls of each function, and the
 long form (``make costs``) many.
 """
 
@@ -18,15 +18,15 @@ import pytest
 
 from cratepy import limits
 from cratepy.errors import CircuitBreaking, FunctionUnknown
-from cratepy.functions import growth
-from cratepy.functions.casts import convert, try_convert
+from cratepy.functions import size_prediction
 from cratepy.functions.evaluate import NO_COLUMNS, evaluate_expression
-from cratepy.functions.growth import has_variable_size, value_bytes
 from cratepy.functions.registry import SCALARS, can_cast, declaration_of, resolve
 from cratepy.functions.result_sizes import value_bytes_max
 from cratepy.functions.signatures import Declaration
-from cratepy.model.expressions import Call, Cast, Literal
-from cratepy.model.types import INTEGER, JSONB, NUMERIC, OBJECT, TEXT, TYPE_NAMES, DataType, array_of
+from cratepy.functions.size_prediction import has_variable_size, value_bytes
+from cratepy.model.plan.expressions import Call, Cast, Literal
+from cratepy.types.casts import convert, try_convert
+from cratepy.types.data_types import INTEGER, JSONB, NUMERIC, OBJECT, TEXT, TYPE_NAMES, DataType, array_of
 from tests.costs.allocations import measure, small_node
 from tests.execution.engine.tables import CONTEXT
 
@@ -159,11 +159,13 @@ def test_a_function_stays_within_the_memory_of_the_node(
         values = tuple(chance.choice(values_of(data_type)) for data_type in types)
         call = Call(declaration.name, tuple(map(Literal, values, types)), result)
         check_costs(
-            call, values, counts_steps=number % 10 == 9 or (number == 0 and declaration.name in growth.WORK_PREDICTIONS)
+            call,
+            values,
+            counts_steps=number % 10 == 9 or (number == 0 and declaration.name in size_prediction.WORK_PREDICTIONS),
         )
 
 
-@pytest.mark.parametrize("name", sorted({*ENLARGING, *growth.PREDICTIONS}))
+@pytest.mark.parametrize("name", sorted({*ENLARGING, *size_prediction.PREDICTIONS}))
 def test_a_result_that_is_too_large_is_refused_before_it_is_allocated(name: str) -> None:
     values = ENLARGING[name]
     kinds = {str: JSONB if name == "jsonb_pretty" else TEXT, int: INTEGER, list: array_of(INTEGER)}
@@ -181,10 +183,10 @@ def test_a_power_with_an_exponent_beyond_floats_is_refused() -> None:
 
 def test_the_growth_tables_name_only_registered_functions() -> None:
     for name in (
-        *growth.PREDICTIONS,
-        *growth.WORK_PREDICTIONS,
-        *growth.NON_GROWING_FUNCTIONS,
-        *growth.COPYING_IN_ENGINE,
+        *size_prediction.PREDICTIONS,
+        *size_prediction.WORK_PREDICTIONS,
+        *size_prediction.NON_GROWING_FUNCTIONS,
+        *size_prediction.COPYING_IN_ENGINE,
     ):
         assert declaration_of(name).name == name
 

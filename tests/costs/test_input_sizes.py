@@ -13,14 +13,14 @@ from pyarrow import parquet as pq
 
 from cratepy import limits
 from cratepy.errors import BadCopyFileFormat, CircuitBreaking
-from cratepy.execution.files.chunks import read_chunks
-from cratepy.execution.files.options import parse_copy_options
-from cratepy.execution.files.sources import SourceFile
-from cratepy.model.copy_format import CopyFormat
-from cratepy.model.types import OBJECT
+from cratepy.execution.external.files.chunks import read_chunks
+from cratepy.execution.external.files.options import parse_copy_options
+from cratepy.execution.external.files.sources import SourceFile
+from cratepy.model.plan.copy_format import CopyFormat
 from cratepy.protocols.http.statements import parse_body
 from cratepy.protocols.postgres.copy_input import copy_input
 from cratepy.protocols.postgres.parameters import parameter_decoder
+from cratepy.types.data_types import OBJECT
 from tests.costs.allocations import measure, small_node
 
 MEMORY_BYTES = 32 * limits.MIB

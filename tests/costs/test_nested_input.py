@@ -9,11 +9,11 @@ import pytest
 from cratepy.errors import CrateError, StatementTooComplex
 from cratepy.execution.distributed.phases import to_client_error
 from cratepy.execution.engine.failures import translate_error
-from cratepy.functions.casts import convert
-from cratepy.model.relations import OutputColumn
-from cratepy.model.types import GEO_POINT, INTEGER, JSONB, OBJECT, TEXT, TYPE_NAMES, DataType, array_of
+from cratepy.model.plan.relations import OutputColumn
 from cratepy.protocols.http.replies import JsonRows
 from cratepy.protocols.http.statements import parse_body
+from cratepy.types.casts import convert
+from cratepy.types.data_types import GEO_POINT, INTEGER, JSONB, OBJECT, TEXT, TYPE_NAMES, DataType, array_of
 
 SHAPE = TYPE_NAMES["geo_shape"]
 POINT = '{"type": "Point", "coordinates": [1, 2]}'

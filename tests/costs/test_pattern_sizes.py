@@ -6,13 +6,13 @@ import pyarrow as pa
 import pytest
 
 from cratepy import limits
-from cratepy.functions import patterns
-from cratepy.functions.analysis.bounds import BoundedRegex
+from cratepy.functions.analysis.budget import BoundedRegex
 from cratepy.functions.evaluate import row_function
-from cratepy.functions.pattern_kernels import regex_match_kernel
-from cratepy.functions.pattern_sizes import ITEM_BYTES, compile_bounded
 from cratepy.functions.result_sizes import TooLargeForEventLoop, call_on_event_loop
-from cratepy.model.types import BOOLEAN, TEXT
+from cratepy.functions.scalar.text import patterns
+from cratepy.functions.scalar.text.pattern_kernels import regex_match_kernel
+from cratepy.functions.scalar.text.pattern_sizes import ITEM_BYTES, compile_bounded
+from cratepy.types.data_types import BOOLEAN, TEXT
 from tests.costs.allocations import measure, small_node
 
 #: Without the check each takes 100 to 300 MB: enough to fail, and too little to endanger the machine.

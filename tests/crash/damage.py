@@ -20,7 +20,7 @@ from typing import Final, Literal
 
 from cratepy.clock import FakeClock
 from cratepy.errors import ShardFailed
-from cratepy.storage.filesystem import RealFileSystem
+from cratepy.storage.io.filesystem import RealFileSystem
 from tests.crash.ledger import Ledger
 from tests.crash.session import Session, Setup, Step, Write
 

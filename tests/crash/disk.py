@@ -22,7 +22,7 @@ from typing import Final, NamedTuple
 
 import pyarrow as pa
 
-from cratepy.storage.filesystem import SyncFailed
+from cratepy.storage.io.filesystem import SyncFailed
 
 SECTOR: Final = 512
 #: The inode number that marks a directory.

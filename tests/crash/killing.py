@@ -25,7 +25,7 @@ from pathlib import Path
 from typing import Any, Final
 
 from cratepy.clock import FakeClock
-from cratepy.storage.filesystem import RealFileSystem
+from cratepy.storage.io.filesystem import RealFileSystem
 from tests.crash.histories import Failure
 from tests.crash.ledger import Ledger
 from tests.crash.session import Session, Setup, Step, draw_setup, draw_steps

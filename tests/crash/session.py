@@ -19,16 +19,16 @@ import pyarrow as pa
 from cratepy import limits
 from cratepy.clock import FakeClock
 from cratepy.errors import DiskFull, ShardFailed
-from cratepy.model.arrow import stored_type
-from cratepy.model.names import RelationName
-from cratepy.model.schema import ColumnDefinition, TableDefinition
-from cratepy.model.search import IndexedSource, MatchQuery
-from cratepy.model.types import BIGINT, INTEGER, TEXT, DataType, Field, object_of
-from cratepy.storage.filesystem import FileSystem
+from cratepy.model.catalog.full_text import IndexedSource, MatchQuery
+from cratepy.model.catalog.names import RelationName
+from cratepy.model.catalog.schema import ColumnDefinition, TableDefinition
+from cratepy.storage.buffer.tuple_rows import TupleRow
+from cratepy.storage.io.filesystem import FileSystem
 from cratepy.storage.operations import SearchRequest, WriteBatch
-from cratepy.storage.plain_rows import TupleRow
 from cratepy.storage.shard import Shard
 from cratepy.storage.store import ShardStore
+from cratepy.types.arrow import stored_type
+from cratepy.types.data_types import BIGINT, INTEGER, TEXT, DataType, Field, object_of
 from tests.crash import ledger as ledgers
 from tests.crash.disk import SECTOR, SimulatedDisk
 from tests.crash.ledger import Ledger, Row, RowPlan

@@ -20,12 +20,11 @@ import trio
 from cratepy.clock import SystemClock
 from cratepy.cluster.options import ClusterOptions
 from cratepy.cluster.service import ClusterService
-from cratepy.cluster.transport import Transport
+from cratepy.cluster.transport.transport import Transport
 from cratepy.errors import RequestTimeout
-from cratepy.execution.cpu import Workers
 from cratepy.execution.distributed.phases import NodeServices
 from cratepy.execution.distributed.queries import QueryRunner
-from cratepy.execution.distributed.runs import QueryRegistry
+from cratepy.execution.distributed.query_context import QueryRegistry
 from cratepy.execution.engine.inputs import FragmentInput
 from cratepy.execution.engine.partitioning import Partitioning
 from cratepy.execution.jobs import Job, JobRegistry
@@ -33,9 +32,11 @@ from cratepy.execution.local_view import LocalView
 from cratepy.execution.results import Result
 from cratepy.execution.service import ExecutionService
 from cratepy.execution.system.tables import SystemTables
-from cratepy.model.commands import Command
-from cratepy.model.names import RelationName
-from cratepy.model.plan import (
+from cratepy.model.catalog.names import RelationName
+from cratepy.model.catalog.schema import ColumnDefinition, TableDefinition
+from cratepy.model.cluster.commands import Command
+from cratepy.model.cluster.state import ClusterState, NodeInfo, TableState
+from cratepy.model.plan.plans import (
     CompiledStatement,
     Gather,
     Output,
@@ -46,12 +47,11 @@ from cratepy.model.plan import (
     StatementContext,
     SubPlan,
 )
-from cratepy.model.relations import ExchangeInput, OutputColumn, Relation, Scan, ScanColumn, output_columns
-from cratepy.model.schema import ColumnDefinition, TableDefinition
-from cratepy.model.state import ClusterState, NodeInfo, TableState
-from cratepy.model.types import BIGINT
-from cratepy.storage.columns import ColumnCache
+from cratepy.model.plan.relations import ExchangeInput, OutputColumn, Relation, Scan, ScanColumn, output_columns
+from cratepy.shards.lifecycle.workers import Workers
+from cratepy.storage.segment.column_cache import ColumnCache
 from cratepy.storage.store import ShardStore
+from cratepy.types.data_types import BIGINT
 from demo.processes import free_ports
 
 TABLE = RelationName("doc", "t")

@@ -16,10 +16,10 @@ from cratepy.errors import JobKilled, StatementTimeout
 from cratepy.execution.engine.engine import Engine
 from cratepy.execution.results import Result
 from cratepy.limits import MIB
-from cratepy.model.arrow import from_arrow
-from cratepy.model.commands import AddColumns, CreateTable
-from cratepy.model.expressions import Aggregate, Call, Column, Expression, Literal, SortKey
-from cratepy.model.plan import (
+from cratepy.model.catalog.schema import ColumnDefinition
+from cratepy.model.cluster.commands import AddColumns, CreateTable
+from cratepy.model.plan.expressions import Aggregate, Call, Column, Expression, Literal, SortKey
+from cratepy.model.plan.plans import (
     CommandPlan,
     Gather,
     HashPartition,
@@ -30,7 +30,7 @@ from cratepy.model.plan import (
     RefreshPlan,
     ShardSource,
 )
-from cratepy.model.relations import (
+from cratepy.model.plan.relations import (
     Aggregation,
     ExchangeInput,
     Item,
@@ -44,8 +44,8 @@ from cratepy.model.relations import (
     Sort,
     output_columns,
 )
-from cratepy.model.schema import ColumnDefinition
-from cratepy.model.types import BIGINT, BOOLEAN
+from cratepy.types.arrow import from_arrow
+from cratepy.types.data_types import BIGINT, BOOLEAN
 from tests.execution.fakes import TABLE, TABLE_UUID, Server, scan, servers, table_definition, wait_until
 
 ROWS = 20_000

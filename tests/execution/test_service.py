@@ -15,9 +15,9 @@ from cratepy import limits
 from cratepy.errors import CrateError, JobKilled, RelationAlreadyExists, ShardUnavailable, SQLParseError
 from cratepy.execution.pending_jobs import Unanswered
 from cratepy.execution.service import ExecutionService
-from cratepy.model.commands import AlterTableSettings, CreateTable, DropTable
-from cratepy.model.expressions import Literal
-from cratepy.model.plan import (
+from cratepy.model.cluster.commands import AlterTableSettings, CreateTable, DropTable
+from cratepy.model.plan.expressions import Literal
+from cratepy.model.plan.plans import (
     CommandPlan,
     CompiledStatement,
     ExplainPlan,
@@ -32,8 +32,8 @@ from cratepy.model.plan import (
     ShowPlan,
     StatementContext,
 )
-from cratepy.model.relations import ExchangeInput, KeyRead, OutputColumn, RowCount, ScanColumn
-from cratepy.model.types import BIGINT, TEXT
+from cratepy.model.plan.relations import ExchangeInput, KeyRead, OutputColumn, RowCount, ScanColumn
+from cratepy.types.data_types import BIGINT, TEXT
 from tests.execution.fakes import (
     COLUMN,
     TABLE,

@@ -5,7 +5,7 @@ from __future__ import annotations
 import math
 from typing import Any
 
-from cratepy.model.types import DataType, numeric
+from cratepy.types.data_types import DataType, numeric
 
 DAY = 86_400_000
 VALUES: dict[str, list[Any]] = {

@@ -14,7 +14,7 @@ import re
 from pathlib import Path
 from typing import Any
 
-from cratepy.model.types import TYPE_NAMES, DataType, array_of, numeric
+from cratepy.types.data_types import TYPE_NAMES, DataType, array_of, numeric
 
 _DATA = Path(__file__).parent / "data"
 

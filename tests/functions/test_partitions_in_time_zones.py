@@ -4,12 +4,12 @@ import datetime
 
 import pytest
 
-from cratepy.cluster.commands import apply
+from cratepy.cluster.metadata.commands import apply
 from cratepy.functions.evaluate import evaluate_expression
-from cratepy.functions.partition_filters import partitions_before, remaining_partitions
-from cratepy.model.commands import CreatePartitions, NewPartition
-from cratepy.model.routing import key_text
-from tests.functions.test_partition_filters import CONTEXT, _scan
+from cratepy.functions.partition_pruning import partitions_before, remaining_partitions
+from cratepy.model.cluster.commands import CreatePartitions, NewPartition
+from cratepy.model.cluster.routing import key_text
+from tests.functions.test_partition_pruning import CONTEXT, _scan
 from tests.sql.analyze.helpers import with_tables
 
 MINUTE = 60_000

@@ -8,14 +8,14 @@ import pytest
 
 from cratepy.errors import FunctionUnknown
 from cratepy.functions import registry
-from cratepy.functions.aggregates import NATIVE_ORDER
+from cratepy.functions.aggregate.aggregates import NATIVE_ORDER
 from cratepy.functions.registry import (
     resolve,
     resolve_aggregate,
     resolve_table_function,
     resolve_window,
 )
-from cratepy.model.types import TEXT, array_of
+from cratepy.types.data_types import TEXT, array_of
 from tests.functions.facts import type_of
 
 #: Operator, left type, right type and the result type that CrateDB gives.

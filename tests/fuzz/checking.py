@@ -8,8 +8,8 @@ from collections import Counter
 from collections.abc import Iterator, Sequence
 from dataclasses import dataclass
 
-from cratepy.model.access_paths import AccessPath
-from tests.corpus.ways import READ_STEPS
+from cratepy.model.settings.access_paths import AccessPath
+from tests.corpus.configurations import READ_STEPS
 from tests.fuzz.databases import Database, Refused, Rows, fill
 from tests.fuzz.differences import is_intended_refusal
 from tests.fuzz.marks import plain, smaller

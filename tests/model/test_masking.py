@@ -3,8 +3,8 @@
 import pytest
 
 from cratepy import limits
+from cratepy.model.cluster.repositories import Repository
 from cratepy.model.masking import mask_error, mask_secrets, split_secrets
-from cratepy.model.repositories import Repository
 
 
 @pytest.mark.parametrize(

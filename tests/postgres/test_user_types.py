@@ -6,9 +6,9 @@ from hypothesis import given, settings
 from hypothesis import strategies as st
 from psycopg import errors
 
-from cratepy.functions.constructed import format_composite, parse_composite
-from cratepy.functions.constructed_functions import encode_sort_key
-from cratepy.model.types import TEXT, array_of, row_of
+from cratepy.functions.scalar.enums_and_composites import encode_sort_key
+from cratepy.types.data_types import TEXT, array_of, row_of
+from cratepy.types.user_type_values import format_composite, parse_composite
 from demo.processes import SqlError
 from tests.processes.test_clients import with_asyncpg
 

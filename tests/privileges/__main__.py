@@ -7,7 +7,7 @@ import sys
 
 import trio
 
-from cratepy.model.names import SUPERUSER
+from cratepy.model.catalog.names import SUPERUSER
 from tests.privileges.checking import check_catalog_functions, check_statements, check_system_tables, find_leaks
 from tests.privileges.node import start_node
 from tests.privileges.statements import STATEMENTS

@@ -5,12 +5,12 @@ from __future__ import annotations
 import re
 from collections.abc import Iterator
 
-from cratepy.functions import catalog
-from cratepy.model.catalog_objects import ForeignTable, user_type
-from cratepy.model.oids import PRIMARY_KEY_INDEX_OFFSET, constraint_oid, schema_oid
-from cratepy.model.state import ClusterState
-from cratepy.model.system_tables import system_tables
-from cratepy.model.types import type_oid
+from cratepy.functions.catalog import pg_functions
+from cratepy.model.catalog.catalog_objects import ForeignTable, user_type
+from cratepy.model.catalog.oids import PRIMARY_KEY_INDEX_OFFSET, constraint_oid, schema_oid
+from cratepy.model.catalog.system_tables import system_tables
+from cratepy.model.cluster.state import ClusterState
+from cratepy.types.data_types import type_oid
 from tests.privileges.node import LocalNode
 from tests.privileges.statements import PROTECTED, STATEMENTS
 from tests.privileges.users import User
@@ -92,7 +92,7 @@ def _list_oids(state: ClusterState) -> list[tuple[str, int]]:
 
 def _list_calls() -> Iterator[tuple[str, bool]]:
     """Yield queries with a placeholder for an object, and whether it takes a name rather than an oid."""
-    for declaration in catalog.DECLARATIONS:
+    for declaration in pg_functions.DECLARATIONS:
         for signature in declaration.signatures:
             match [kind.kind for kind in signature.parameters]:
                 case [first, *rest]:

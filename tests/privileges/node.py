@@ -18,13 +18,13 @@ from cratepy.clock import SystemClock
 from cratepy.cluster.options import ClusterOptions
 from cratepy.cluster.service import ClusterService
 from cratepy.errors import CrateError
-from cratepy.execution.chains import collect_rows
-from cratepy.execution.snapshots.places import RepositoryLocations
-from cratepy.model.names import SUPERUSER, quoted_name
-from cratepy.model.plan import CopyStreamPlan, ReadPublicationPlan
-from cratepy.model.state import ClusterState
-from cratepy.server.session import Session
+from cratepy.execution.multi_step import collect_rows
+from cratepy.model.catalog.names import SUPERUSER, quoted_name
+from cratepy.model.cluster.state import ClusterState
+from cratepy.model.plan.plans import CopyStreamPlan, ReadPublicationPlan
+from cratepy.server.session.session import Session
 from cratepy.server.statement_services import StatementServices
+from cratepy.shards.snapshots.locations import RepositoryLocations
 from tests.privileges.statements import SETUP
 
 

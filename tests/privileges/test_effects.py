@@ -10,12 +10,12 @@ import pytest
 import trio
 
 from cratepy.errors import CrateError, MissingPrivilege
-from cratepy.model import plan as plans
-from cratepy.model.authorization import authorize_command, authorize_plan
-from cratepy.model.commands import Command
-from cratepy.model.names import SUPERUSER
-from cratepy.model.roles import PERMISSIONS, Access, Privilege, Role, Securable
-from cratepy.model.state import ClusterState
+from cratepy.model.catalog.names import SUPERUSER
+from cratepy.model.catalog.roles import PERMISSIONS, Access, Privilege, Role, Securable
+from cratepy.model.cluster.commands import Command
+from cratepy.model.cluster.state import ClusterState
+from cratepy.model.plan import plans
+from cratepy.model.plan.authorization import authorize_command, authorize_plan
 from cratepy.sql.parse import statement_tree
 from cratepy.sql.parse.parser import parse
 from tests.privileges.checking import check_catalog_functions, check_statements, check_system_tables, find_leaks

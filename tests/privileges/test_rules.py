@@ -9,13 +9,13 @@ import msgspec
 import pytest
 import trio
 
-from cratepy.cluster.commands import apply
+from cratepy.cluster.metadata.commands import apply
 from cratepy.errors import CrateError, MissingPrivilege, SQLParseError, TypeUnknown
-from cratepy.model.commands import CreateSubscription
-from cratepy.model.publications import PublishedTables
+from cratepy.model.cluster.commands import CreateSubscription
+from cratepy.model.cluster.publications import PublishedTables
 from cratepy.protocols.http.requests import Request
-from cratepy.server.blobs import handle_blob_request
-from cratepy.server.uploads import upload
+from cratepy.server.http.blobs import handle_blob_request
+from cratepy.server.http.uploads import upload
 from tests.privileges.node import LocalNode, start_node
 from tests.privileges.statements import WAIT
 

@@ -17,7 +17,7 @@ import pytest
 
 from demo.processes import Cluster, Node
 from tests.protocols.postgres.test_decoder import frame
-from tests.server.test_postgres import SYNC, Wire, execute, parse, plain_bind
+from tests.server.postgres.test_listener import SYNC, Wire, execute, parse, plain_bind
 
 CLIENTS = 8
 ROUNDS = 60

@@ -18,7 +18,7 @@ import threading
 import asyncpg
 import pytest
 
-from cratepy.execution.database_client import DatabaseAddress, connect
+from cratepy.execution.external.database_client import DatabaseAddress, connect
 from demo.processes import SqlError
 
 

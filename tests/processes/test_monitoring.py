@@ -18,7 +18,7 @@ from opentelemetry.proto.collector.trace.v1.trace_service_pb2 import ExportTrace
 from prometheus_client.parser import text_string_to_metric_families
 
 from cratepy import limits
-from cratepy.server.commands.terminal import Progress
+from cratepy.server.cli.commands.terminal import Progress
 from demo.processes import Cluster, polls
 from tests.processes.web import request
 
@@ -162,5 +162,5 @@ def test_a_terminal_gets_a_progress_bar(monkeypatch, capsys):
 def test_help_fits_a_screen_and_config_finds_a_setting():
     assert len(command("--help").stdout.splitlines()) <= 24
     assert re.search(
-        r"table +refresh_interval +time +1000ms .* execution.upkeep.refresh", command("config", "refresh").stdout
+        r"table +refresh_interval +time +1000ms .* shards.lifecycle.refresh", command("config", "refresh").stdout
     )

@@ -5,8 +5,8 @@ import re
 from pathlib import Path
 
 from cratepy.functions.registry import _AGGREGATES, _TABLES, _WINDOWS, SCALARS
-from cratepy.model.types import TYPE_NAMES
-from cratepy.server.commands.settings_list import all_settings
+from cratepy.server.cli.commands.settings_list import all_settings
+from cratepy.types.data_types import TYPE_NAMES
 
 DIRECTORY = Path(__file__).parents[2] / "docs/reference"
 MADE = "<!-- Written by `make reference`. -->\n"

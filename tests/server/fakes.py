@@ -16,10 +16,10 @@ from cratepy.errors import ColumnUnknown, CrateError, DuplicateKey, ParsingError
 from cratepy.execution.pending_jobs import Answer, OnAnswer, Unanswered
 from cratepy.execution.results import BulkItem, Result
 from cratepy.execution.rows.constant_rows import is_constant_query
-from cratepy.model.arrow import arrow_schema, to_arrow
-from cratepy.model.expressions import Literal
-from cratepy.model.names import RelationName
-from cratepy.model.plan import (
+from cratepy.model.catalog.names import RelationName
+from cratepy.model.cluster.state import ClusterState
+from cratepy.model.plan.expressions import Literal
+from cratepy.model.plan.plans import (
     ClosePlan,
     CompiledStatement,
     DeallocatePlan,
@@ -37,11 +37,11 @@ from cratepy.model.plan import (
     TransactionPlan,
     key_read,
 )
-from cratepy.model.relations import KeyRead, OutputColumn, RowCount
-from cratepy.model.state import ClusterState
-from cratepy.model.types import BIGINT, INTEGER, TEXT, DataType
-from cratepy.server.compiling import Compiler
-from cratepy.server.session import SessionServices
+from cratepy.model.plan.relations import KeyRead, OutputColumn, RowCount
+from cratepy.server.session.compiling import Compiler
+from cratepy.server.session.session import SessionServices
+from cratepy.types.arrow import arrow_schema, to_arrow
+from cratepy.types.data_types import BIGINT, INTEGER, TEXT, DataType
 
 TABLE = RelationName("doc", "t")
 

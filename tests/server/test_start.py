@@ -38,7 +38,7 @@ def test_a_compiler_that_has_compiled_once_loads_nothing_for_other_statements() 
     script = """
 import sys, cratepy.server.cli, cratepy.server.node
 from cratepy.execution.engine.constants import fold
-from cratepy.model.state import ClusterState
+from cratepy.model.cluster.state import ClusterState
 from cratepy.sql.compiler import compile_text
 from cratepy.sql.session_view import SessionView
 
@@ -63,11 +63,11 @@ import sys, tempfile, trio
 from pathlib import Path
 from cratepy.execution.engine.engine import Engine
 from cratepy.execution.engine.inputs import FragmentInput
-from cratepy.model.arrow import arrow_schema, to_arrow
-from cratepy.model.expressions import Aggregate, Column, Literal
-from cratepy.model.plan import StatementContext
-from cratepy.model.relations import Aggregation, ExchangeInput, Item, OutputColumn
-from cratepy.model.types import BIGINT
+from cratepy.types.arrow import arrow_schema, to_arrow
+from cratepy.model.plan.expressions import Aggregate, Column, Literal
+from cratepy.model.plan.plans import StatementContext
+from cratepy.model.plan.relations import Aggregation, ExchangeInput, Item, OutputColumn
+from cratepy.types.data_types import BIGINT
 import pyarrow as pa
 
 columns = (OutputColumn(1, "n", BIGINT),)

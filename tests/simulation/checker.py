@@ -21,7 +21,7 @@ from __future__ import annotations
 from collections import deque
 from hashlib import blake2b
 
-from cratepy.model.state import ClusterState
+from cratepy.model.cluster.state import ClusterState
 
 At = tuple[int, int]
 

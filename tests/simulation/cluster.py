@@ -36,8 +36,8 @@ from cratepy.cluster.coordination.messages import (
     TimerFired,
 )
 from cratepy.cluster.coordination.settings import CoordinationSettings
-from cratepy.model.commands import Command, RetireNodes, SetClusterSettings
-from cratepy.model.state import ClusterState, NodeInfo
+from cratepy.model.cluster.commands import Command, RetireNodes, SetClusterSettings
+from cratepy.model.cluster.state import ClusterState, NodeInfo
 from tests.simulation.checker import Checker, at
 from tests.simulation.loop import EventLoop, RandomStreams
 from tests.simulation.network import Network

@@ -15,8 +15,8 @@ from typing import Final
 
 import msgspec
 
-from cratepy.cluster.coordination.kernel import CoordinationState, Rejected, Vote
-from cratepy.model.state import ClusterState, Coordination, NodeInfo
+from cratepy.cluster.coordination.coordination_state import CoordinationState, Rejected, Vote
+from cratepy.model.cluster.state import ClusterState, Coordination, NodeInfo
 from tests.simulation.checker import Checker, Violation, at
 
 replace = msgspec.structs.replace

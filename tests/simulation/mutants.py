@@ -13,13 +13,13 @@ from dataclasses import dataclass
 from typing import Any
 from unittest.mock import patch
 
+from cratepy.cluster.coordination import coordination_state
 from cratepy.cluster.coordination import coordinator as coordinator_module
-from cratepy.cluster.coordination import kernel as kernel_module
-from cratepy.cluster.coordination.kernel import CoordinationState, Rejected, Vote, is_quorum, replace
+from cratepy.cluster.coordination.coordination_state import CoordinationState, Rejected, Vote, is_quorum, replace
+from cratepy.cluster.coordination.deduplication import ChangeDeduplicator
 from cratepy.cluster.coordination.leadership import Leadership
 from cratepy.cluster.coordination.messages import Answered, Apply, Refused
-from cratepy.cluster.coordination.once import ChangeDeduplicator
-from cratepy.model.state import ClusterState
+from cratepy.model.cluster.state import ClusterState
 
 Disk = tuple[int, ClusterState]
 Store = Callable[[Disk, Disk], Disk]
@@ -149,7 +149,7 @@ def _half_is_enough(votes: Any, config: Any) -> bool:
 @contextlib.contextmanager
 def _half_quorum() -> Iterator[None]:
     with (
-        patch.object(kernel_module, "is_quorum", _half_is_enough),
+        patch.object(coordination_state, "is_quorum", _half_is_enough),
         # Disable the internal assertions, which would otherwise trip first.
         patch.object(CoordinationState, "check", lambda self: None),
     ):

@@ -1,7 +1,7 @@
 """Explores the replication of one shard at random, on a few nodes that die, are cut off, lose their disks and return.
 
-It uses the real rules for what the master may do (:mod:`cratepy.cluster.commands`, :mod:`cratepy.cluster.copies`) and
-what a primary may acknowledge (:mod:`cratepy.execution.replication.group`). Copies are lists of operations, messages
+It uses the real rules for what the master may do (:mod:`cratepy.cluster.metadata.commands`, :mod:`cratepy.cluster.allocation.shard_copies`) and
+what a primary may acknowledge (:mod:`cratepy.shards.replication.group`). Copies are lists of operations, messages
 arrive late or never, and nodes see states late. The invariants are:
 
 - Every acknowledged or read write is in the log of every copy that is read or becomes primary.
@@ -18,10 +18,10 @@ from typing import TypeVar
 
 import msgspec
 
-from cratepy.cluster import allocation, commands
+from cratepy.cluster.allocation import allocation
+from cratepy.cluster.metadata import commands
 from cratepy.errors import CrateError
-from cratepy.execution.replication.group import ReplicationGroup
-from cratepy.model.commands import (
+from cratepy.model.cluster.commands import (
     AllocateDelayed,
     AlterTableSettings,
     Command,
@@ -34,8 +34,9 @@ from cratepy.model.commands import (
     ShardsStarted,
     StartedCopy,
 )
-from cratepy.model.state import ClusterState, NodeInfo, ShardRouting
-from cratepy.storage.confirmation import GlobalCheckpoint
+from cratepy.model.cluster.state import ClusterState, NodeInfo, ShardRouting
+from cratepy.shards.replication.group import ReplicationGroup
+from cratepy.storage.replica.global_checkpoint import GlobalCheckpoint
 from tests.cluster.states import definition, node
 
 UUID = "uuid-t"

@@ -12,9 +12,9 @@ from unittest import mock
 
 import msgspec
 
-from cratepy.cluster import allocation, copies
-from cratepy.execution.replication.group import ReplicationGroup
-from cratepy.model.state import ShardCopy, ShardRouting
+from cratepy.cluster.allocation import allocation, shard_copies
+from cratepy.model.cluster.state import ShardCopy, ShardRouting
+from cratepy.shards.replication.group import ReplicationGroup
 from tests.simulation.replication import explore
 
 SEEDS_MAX: Final = 4_000
@@ -34,7 +34,7 @@ NODE_MUTANTS: Final = {
 }
 
 
-def _any_copy_leads(routing: ShardRouting, place: copies.Placement) -> ShardRouting:
+def _any_copy_leads(routing: ShardRouting, place: shard_copies.Placement) -> ShardRouting:
     named = tuple(copy.allocation_id for copy in routing.copies if copy.allocation_id)
     chosen = _with_primary(replace(routing, in_sync=named) if routing.in_sync else routing, place)
     return replace(chosen, in_sync=routing.in_sync)
@@ -63,17 +63,17 @@ def _forgets_who_joins(self: ReplicationGroup, in_sync: Any, others: Any) -> Non
     _update(self, in_sync, others)
 
 
-_with_primary = copies._assign_primary
-_with_place_taken = copies._finish_relocation
-_led_by = copies._promote
+_with_primary = shard_copies._assign_primary
+_with_place_taken = shard_copies._finish_relocation
+_led_by = shard_copies._promote
 _update = ReplicationGroup.update
 _without_nodes = allocation._apply_membership_to_shard
 
 #: The bugs of the master or a primary, each as (object, attribute, replacement).
 RULE_MUTANTS: Final[dict[str, tuple[Any, str, Callable[..., Any]]]] = {
-    "a copy that is not in sync is promoted": (copies, "_assign_primary", _any_copy_leads),
-    "a relocated primary leaves the in-sync set immediately": (copies, "_finish_relocation", _without_fence),
-    "a new primary has the term of the old one": (copies, "_promote", _same_term),
+    "a copy that is not in sync is promoted": (shard_copies, "_assign_primary", _any_copy_leads),
+    "a relocated primary leaves the in-sync set immediately": (shard_copies, "_finish_relocation", _without_fence),
+    "a new primary has the term of the old one": (shard_copies, "_promote", _same_term),
     "a copy whose node left is marked stale immediately": (
         allocation,
         "_apply_membership_to_shard",

@@ -2,8 +2,8 @@
 
 from __future__ import annotations
 
-from cratepy.cluster.copies import FOUND
-from cratepy.model.commands import AlterTableSettings, CopiesFound, FoundCopy
+from cratepy.cluster.allocation.shard_copies import FOUND
+from cratepy.model.cluster.commands import AlterTableSettings, CopiesFound, FoundCopy
 from tests.simulation.replication import UUID, World
 
 

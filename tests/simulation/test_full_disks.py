@@ -8,8 +8,8 @@ import pytest
 import trio
 
 from cratepy.errors import DiskFull
-from cratepy.model.commands import DiskFilled
-from cratepy.model.table_health import table_health
+from cratepy.model.cluster.commands import DiskFilled
+from cratepy.model.cluster.table_health import table_health
 from tests.simulation.nodes.node import Process
 from tests.simulation.nodes.scenarios import find_table, run_scenario, wait_all_started, wait_members, wait_until
 from tests.simulation.nodes.world import World

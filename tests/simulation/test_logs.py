@@ -13,8 +13,8 @@ import pytest
 import trio
 
 from cratepy.errors import ConversionError, InvalidColumnName, SQLParseError, UnsupportedFeature, ValueConversionError
-from cratepy.execution.chains import collect_rows
-from cratepy.server.session import Session
+from cratepy.execution.multi_step import collect_rows
+from cratepy.server.session.session import Session
 from tests.simulation.nodes.scripts import LocalNode, fetch, run_local_script
 
 KEEP = '"mapping.keep_conflicts" = true'

@@ -6,13 +6,13 @@ import itertools
 
 import pytest
 
-from cratepy.cluster.coordination.kernel import is_quorum
+from cratepy.cluster.coordination.coordination_state import is_quorum
 from cratepy.cluster.coordination.messages import StepDown
 from cratepy.cluster.coordination.settings import CoordinationSettings
-from cratepy.model.commands import CreateTable
-from cratepy.model.names import RelationName
-from cratepy.model.schema import ColumnDefinition, TableDefinition
-from cratepy.model.types import INTEGER
+from cratepy.model.catalog.names import RelationName
+from cratepy.model.catalog.schema import ColumnDefinition, TableDefinition
+from cratepy.model.cluster.commands import CreateTable
+from cratepy.types.data_types import INTEGER
 from tests.simulation.cluster import SimulatedCluster
 from tests.simulation.kernel import KernelExplorer
 from tests.simulation.runs import explore_cluster, explore_kernel, explore_trio, find_mutants, replay_elsewhere

@@ -12,9 +12,9 @@ import pytest
 import trio
 
 from cratepy.errors import StaleRouting
-from cratepy.execution.snapshots.sending import SendShard, ShardSender
-from cratepy.model.snapshots import RunningSnapshot
-from cratepy.storage.maintainer import ShardMaintainer
+from cratepy.model.cluster.snapshots import RunningSnapshot
+from cratepy.shards.snapshots.sending import SendShard, ShardSender
+from cratepy.storage.maintenance.maintainer import ShardMaintainer
 from cratepy.storage.manifest import Manifest
 from tests.simulation.nodes.node import Process
 from tests.simulation.nodes.scripts import fetch, lagging, run_script

@@ -12,11 +12,11 @@ import msgspec
 import pytest
 
 from cratepy.errors import ConversionError, StaleRouting
-from cratepy.execution.chains import collect_rows
-from cratepy.execution.mirroring.shard_mirror import ShardMirror
-from cratepy.model.commands import ChangeTable
-from cratepy.model.schema import ColumnDefinition
-from cratepy.server.session import Session
+from cratepy.execution.multi_step import collect_rows
+from cratepy.model.catalog.schema import ColumnDefinition
+from cratepy.model.cluster.commands import ChangeTable
+from cratepy.server.session.session import Session
+from cratepy.shards.mirroring.shard_mirror import ShardMirror
 from tests.simulation.nodes.scripts import LocalNode, fetch, run_local_script
 from tests.simulation.test_writes_during_alter import before_first_read
 

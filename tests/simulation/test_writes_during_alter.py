@@ -13,7 +13,7 @@ import pytest
 import trio
 
 from cratepy.errors import VersionConflict
-from cratepy.execution.access.row_reader import RowReader
+from cratepy.execution.scan.row_reader import RowReader
 from tests.simulation.nodes.node import Process
 from tests.simulation.nodes.scripts import LocalNode, fetch, lagging, run_local_script, run_script
 

@@ -11,9 +11,9 @@ import pytest
 import trio
 
 from cratepy.errors import RepositoryFailed, ShardUnavailable
-from cratepy.execution.snapshots.restoring import ShardFetcher
-from cratepy.model.commands import DiskFilled
-from cratepy.model.schema import TableDefinition
+from cratepy.model.catalog.schema import TableDefinition
+from cratepy.model.cluster.commands import DiskFilled
+from cratepy.shards.snapshots.restoring import ShardFetcher
 from tests.simulation.nodes.node import Process
 from tests.simulation.nodes.scripts import fetch, run_script
 

@@ -32,12 +32,12 @@ from cratepy.cluster.coordination.messages import (
     Submitted,
 )
 from cratepy.cluster.coordination.settings import CoordinationSettings
-from cratepy.cluster.diff import StateDiff, patch
 from cratepy.cluster.driver import Driver
-from cratepy.cluster.saving import Done
-from cratepy.cluster.transport import Transport
-from cratepy.model.commands import SetClusterSettings
-from cratepy.model.state import ClusterState, NodeInfo
+from cratepy.cluster.state.diff import StateDiff, patch
+from cratepy.cluster.state.state_saver import Done
+from cratepy.cluster.transport.transport import Transport
+from cratepy.model.cluster.commands import SetClusterSettings
+from cratepy.model.cluster.state import ClusterState, NodeInfo
 from tests.simulation.checker import Checker, Violation, at
 from tests.simulation.history import History
 from tests.simulation.loop import RandomStreams

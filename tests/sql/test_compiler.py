@@ -7,12 +7,20 @@ from collections.abc import Sequence
 import pytest
 
 from cratepy.errors import ParsingError, RelationUnknown
-from cratepy.model.expressions import Expression
-from cratepy.model.plan import CompiledStatement, DeletePlan, ExplainPlan, InsertPlan, QueryPlan, direct_leaf, key_read
-from cratepy.model.relations import RowCount
-from cratepy.model.types import INTEGER
+from cratepy.model.plan.expressions import Expression
+from cratepy.model.plan.plans import (
+    CompiledStatement,
+    DeletePlan,
+    ExplainPlan,
+    InsertPlan,
+    QueryPlan,
+    direct_leaf,
+    key_read,
+)
+from cratepy.model.plan.relations import RowCount
 from cratepy.sql.compiler import compile_text
 from cratepy.sql.session_view import SessionView
+from cratepy.types.data_types import INTEGER
 from tests.sql.plan.building import state
 
 

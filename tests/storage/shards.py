@@ -10,16 +10,16 @@ from typing import Any, Literal
 import pyarrow as pa
 
 from cratepy.clock import FakeClock
-from cratepy.model.arrow import stored_type
-from cratepy.model.names import RelationName
-from cratepy.model.schema import ColumnDefinition, TableDefinition
-from cratepy.model.types import BIGINT, TEXT, DataType
-from cratepy.storage.columns import ColumnCache
-from cratepy.storage.filesystem import FileSystem, RealFileSystem
-from cratepy.storage.follower import PrimaryHistory
+from cratepy.model.catalog.names import RelationName
+from cratepy.model.catalog.schema import ColumnDefinition, TableDefinition
+from cratepy.storage.buffer.tuple_rows import TupleRow
+from cratepy.storage.io.filesystem import FileSystem, RealFileSystem
 from cratepy.storage.operations import WriteBatch
-from cratepy.storage.plain_rows import TupleRow
+from cratepy.storage.replica.follower import PrimaryHistory
+from cratepy.storage.segment.column_cache import ColumnCache
 from cratepy.storage.shard import Shard
+from cratepy.types.arrow import stored_type
+from cratepy.types.data_types import BIGINT, TEXT, DataType
 
 COLUMNS: tuple[tuple[str, DataType], ...] = (("n", BIGINT), ("t", TEXT))
 

@@ -13,7 +13,7 @@ from pathlib import Path
 
 import pyarrow as pa
 
-from cratepy.storage.filesystem import SyncFailed
+from cratepy.storage.io.filesystem import SyncFailed
 
 SECTOR = 512
 

@@ -17,8 +17,8 @@ import pytest
 from cratepy import limits
 from cratepy.clock import FakeClock
 from cratepy.errors import CLIENT_ERRORS, DiskFull, ShardFailed
-from cratepy.storage.columns import ColumnCache
-from cratepy.storage.filesystem import FileSystem, RealFileSystem, SyncFailed, is_disk_full
+from cratepy.storage.io.filesystem import FileSystem, RealFileSystem, SyncFailed, is_disk_full
+from cratepy.storage.segment.column_cache import ColumnCache
 from cratepy.storage.shard import Shard
 from tests.storage.shards import delete, insert, open_shard, scanned, table
 from tests.storage.simulated_disk import SimulatedDisk

@@ -10,9 +10,9 @@ PROGRAM = """
 import sys, threading
 from pathlib import Path
 from cratepy.clock import SystemClock
-from cratepy.model.names import RelationName
-from cratepy.model.schema import ColumnDefinition, TableDefinition
-from cratepy.model.types import INTEGER
+from cratepy.model.catalog.names import RelationName
+from cratepy.model.catalog.schema import ColumnDefinition, TableDefinition
+from cratepy.types.data_types import INTEGER
 from cratepy.storage.store import ShardStore
 
 sys.setswitchinterval(1e-6)

@@ -14,7 +14,7 @@ import pytest
 from cratepy import limits
 from cratepy.errors import ShardFailed
 from cratepy.storage import manifest as manifests
-from cratepy.storage.translog import HEADER_BYTES
+from cratepy.storage.translog.translog_file import HEADER_BYTES
 from tests.crash.disk import SimulatedDisk
 from tests.storage.shards import delete, insert, open_shard, scanned
 
@@ -219,7 +219,7 @@ def test_the_directory_of_another_copy_is_refused(tmp_path: Path) -> None:
     flushed(tmp_path / "s")
     manifest = manifests.decode_manifest((tmp_path / "s" / "manifest").read_bytes(), "")
     assert (manifest.table_uuid, manifest.shard, manifest.allocation_id) == ("table-1", 0, "copy-1")
-    import cratepy.storage.filesystem as filesystem
+    import cratepy.storage.io.filesystem as filesystem
     from tests.storage.shards import table
 
     with pytest.raises(ShardFailed, match="another shard copy"):

@@ -13,7 +13,7 @@ import pytest
 
 from cratepy import limits
 from cratepy.errors import ShardFailed
-from cratepy.storage import maintenance
+from cratepy.storage.maintenance import segment_files
 from cratepy.storage.shard import Shard
 from tests.storage.shards import delete, insert, open_shard, scanned
 
@@ -74,14 +74,14 @@ def test_rows_replaced_or_deleted_during_a_background_refresh_stay_deleted(
 
 def failing(monkeypatch: pytest.MonkeyPatch, number: int, times: int) -> None:
     """Make ``times`` segment writes after the first fail with errno ``number``."""
-    real, calls = maintenance.write_buffer, iter(range(1_000))
+    real, calls = segment_files.write_buffer, iter(range(1_000))
 
     def write_buffer(*arguments: Any, **named: Any) -> Any:
         if 1 <= next(calls) <= times:
             raise OSError(number, "as was asked")
         return real(*arguments, **named)
 
-    monkeypatch.setattr(maintenance, "write_buffer", write_buffer)
+    monkeypatch.setattr(segment_files, "write_buffer", write_buffer)
 
 
 def test_an_error_in_the_background_refresh_fails_the_opening(tmp_path: Path) -> None:

@@ -10,8 +10,9 @@ import pytest
 
 from cratepy import limits
 from cratepy.errors import ShardFailed, StaleRouting
-from cratepy.model.schema import ColumnDefinition
-from cratepy.model.types import (
+from cratepy.model.catalog.schema import ColumnDefinition
+from cratepy.storage.operations import WriteBatch
+from cratepy.types.data_types import (
     BIGINT,
     BOOLEAN,
     DATE,
@@ -23,7 +24,6 @@ from cratepy.model.types import (
     array_of,
     numeric,
 )
-from cratepy.storage.operations import WriteBatch
 from tests.storage.shards import COLUMNS, delete, insert, open_shard, rows, scanned, table
 from tests.storage.simulated_disk import SimulatedDisk
 
@@ -202,7 +202,7 @@ EVERY_TYPE: list[tuple[DataType, Any, Any]] = [
 
 @pytest.mark.parametrize("data_type", [entry[0] for entry in EVERY_TYPE], ids=lambda t: t.name)
 def test_a_value_of_every_type_is_the_same_from_buffer_segment_and_scan(tmp_path: Path, data_type: DataType) -> None:
-    from cratepy.model.arrow import arrow_type, from_arrow, to_arrow
+    from cratepy.types.arrow import arrow_type, from_arrow, to_arrow
 
     _, first, second = next(entry for entry in EVERY_TYPE if entry[0] == data_type)
     values = [first, second, None] * 20

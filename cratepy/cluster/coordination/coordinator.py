@@ -18,7 +18,7 @@ from __future__ import annotations
 from collections.abc import Callable
 from typing import assert_never
 
-from cratepy.cluster.coordination.kernel import CoordinationState, Rejected, Vote
+from cratepy.cluster.coordination.coordination_state import CoordinationState, Rejected, Vote
 from cratepy.cluster.coordination.leadership import BecomeLeader, Leadership, NodeJoin
 from cratepy.cluster.coordination.messages import (
     Applied,
@@ -58,7 +58,7 @@ from cratepy.cluster.coordination.outbox import Outbox
 from cratepy.cluster.coordination.settings import CoordinationSettings
 from cratepy.cluster.coordination.transitions import Mode as Mode
 from cratepy.cluster.coordination.transitions import is_allowed
-from cratepy.model.state import ClusterState, NodeInfo
+from cratepy.model.cluster.state import ClusterState, NodeInfo
 
 
 class Coordinator:

@@ -25,10 +25,10 @@ from typing import TypeAlias, assert_never
 import msgspec
 
 from cratepy import limits
-from cratepy.cluster.allocation import change_nodes
-from cratepy.cluster.commands import apply
-from cratepy.cluster.coordination.gathering import is_worth_batching
-from cratepy.cluster.coordination.kernel import CoordinationState, Rejected, choose_voting_config
+from cratepy.cluster.allocation.allocation import change_nodes
+from cratepy.cluster.coordination.batching import is_worth_batching
+from cratepy.cluster.coordination.coordination_state import CoordinationState, Rejected, choose_voting_config
+from cratepy.cluster.coordination.deduplication import ChangeDeduplicator
 from cratepy.cluster.coordination.messages import (
     Answered,
     Apply,
@@ -45,11 +45,11 @@ from cratepy.cluster.coordination.messages import (
     Refused,
     Report,
 )
-from cratepy.cluster.coordination.once import ChangeDeduplicator
 from cratepy.cluster.coordination.outbox import Outbox
 from cratepy.cluster.coordination.settings import CoordinationSettings
+from cratepy.cluster.metadata.commands import apply
 from cratepy.errors import CrateError, TooManyRequests
-from cratepy.model.state import ClusterState, NodeInfo
+from cratepy.model.cluster.state import ClusterState, NodeInfo
 from cratepy.records import dataclass
 
 replace = msgspec.structs.replace

@@ -8,10 +8,10 @@ from __future__ import annotations
 
 import msgspec
 
-from cratepy.cluster.coordination.kernel import Vote
+from cratepy.cluster.coordination.coordination_state import Vote
 from cratepy.errors import CrateError
-from cratepy.model.commands import Command
-from cratepy.model.state import ClusterState, NodeInfo
+from cratepy.model.cluster.commands import Command
+from cratepy.model.cluster.state import ClusterState, NodeInfo
 from cratepy.records import dataclass
 
 

@@ -16,15 +16,15 @@ import msgspec
 import trio
 
 from cratepy import limits
-from cratepy.cluster.balance import DrainStatus, get_drain_status
-from cratepy.cluster.rerouting import find_node
+from cratepy.cluster.allocation.balance import DrainStatus, get_drain_status
+from cratepy.cluster.allocation.rerouting import find_node
 from cratepy.errors import BadRequest, CrateError, NodeUnavailable, PeerUnavailable, RequestTimeout
-from cratepy.execution.access.primary_routing import newer_than
 from cratepy.execution.results import Result
-from cratepy.model.commands import RetireNodes, RetryFailedShards
-from cratepy.model.expressions import Expression
-from cratepy.model.plan import ClusterPlan, StatementContext
-from cratepy.model.state import NodeInfo
+from cratepy.model.cluster.commands import RetireNodes, RetryFailedShards
+from cratepy.model.cluster.state import NodeInfo
+from cratepy.model.plan.expressions import Expression
+from cratepy.model.plan.plans import ClusterPlan, StatementContext
+from cratepy.shards.primary.primary_routing import newer_than
 
 if TYPE_CHECKING:
     from cratepy.cluster.service import ClusterService

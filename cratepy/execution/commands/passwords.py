@@ -10,10 +10,10 @@ import trio
 
 from cratepy.execution.commands.statements import run_command
 from cratepy.execution.results import Result
-from cratepy.model.commands import CreateRole
-from cratepy.model.expressions import Expression
-from cratepy.model.passwords import make_verifier
-from cratepy.model.plan import RolePlan, StatementContext
+from cratepy.model.catalog.passwords import make_verifier
+from cratepy.model.cluster.commands import CreateRole
+from cratepy.model.plan.expressions import Expression
+from cratepy.model.plan.plans import RolePlan, StatementContext
 
 if TYPE_CHECKING:
     from cratepy.cluster.service import ClusterService

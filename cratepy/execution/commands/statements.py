@@ -30,8 +30,10 @@ from cratepy.execution.distributed.messages import Killed, KillJobs
 from cratepy.execution.engine.constants import compute_constants
 from cratepy.execution.jobs import REPLICATION, JobRegistry
 from cratepy.execution.results import UNKNOWN_ROWS, Result
-from cratepy.execution.writes.growth import has_older_nodes
-from cratepy.model.commands import (
+from cratepy.execution.writes.schema_evolution import has_older_nodes
+from cratepy.model.catalog.kept_conflicts import KEEP_CONFLICTS
+from cratepy.model.catalog.roles import Role
+from cratepy.model.cluster.commands import (
     AbortSnapshot,
     AddColumns,
     AdvanceResize,
@@ -88,9 +90,10 @@ from cratepy.model.commands import (
     SwapTables,
     SyncSubscription,
 )
-from cratepy.model.kept_conflicts import KEEP_CONFLICTS
-from cratepy.model.partitions import tables_with_shards
-from cratepy.model.plan import (
+from cratepy.model.cluster.partitions import tables_with_shards
+from cratepy.model.cluster.state import ClusterState, TableState
+from cratepy.model.cluster.table_health import has_active_copies, wanted_replicas
+from cratepy.model.plan.plans import (
     CommandPlan,
     CopyFromPlan,
     CopyToPlan,
@@ -113,11 +116,8 @@ from cratepy.model.plan import (
     SubscribePlan,
     UpdatePlan,
 )
-from cratepy.model.relations import OutputColumn
-from cratepy.model.roles import Role
-from cratepy.model.setting_readers import find_no_effect_warnings
-from cratepy.model.state import ClusterState, TableState
-from cratepy.model.table_health import has_active_copies, wanted_replicas
+from cratepy.model.plan.relations import OutputColumn
+from cratepy.model.settings.setting_readers import find_no_effect_warnings
 
 if TYPE_CHECKING:
     from cratepy.cluster.service import ClusterService

@@ -21,18 +21,18 @@ import pyarrow as pa
 import trio
 
 from cratepy import limits
-from cratepy.cluster.streams import Batch
+from cratepy.cluster.transport.streams import Batch
 from cratepy.execution.batches import batch_bytes, compact, serialize_compressed, split_batch
-from cratepy.execution.cpu import Workers
 from cratepy.execution.distributed.spill import BatchBuffer
-from cratepy.model.plan import Broadcast, Gather, HashPartition, Output
+from cratepy.model.plan.plans import Broadcast, Gather, HashPartition, Output
+from cratepy.shards.lifecycle.workers import Workers
 
 ErrorPair = tuple[str, str]
 _T = TypeVar("_T")
 
 
 class Sender(Protocol):
-    """The sending end of a stream, as implemented by ``cluster.streams.StreamSender``."""
+    """The sending end of a stream, as implemented by ``cluster.transport.streams.StreamSender``."""
 
     async def send(self, batch: Batch) -> None: ...
 
@@ -40,7 +40,7 @@ class Sender(Protocol):
 
 
 class Receiver(Protocol):
-    """The receiving end of a stream, as implemented by ``cluster.streams.StreamReceiver``."""
+    """The receiving end of a stream, as implemented by ``cluster.transport.streams.StreamReceiver``."""
 
     async def receive(self) -> pa.RecordBatch | None: ...
 

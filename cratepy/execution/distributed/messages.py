@@ -19,7 +19,7 @@ from typing import Final
 
 import msgspec
 
-from cratepy.model.plan import Phase, StatementContext
+from cratepy.model.plan.plans import Phase, StatementContext
 
 START: Final = "job/start"
 FAILED: Final = "job/failed"

@@ -34,10 +34,7 @@ from cratepy.errors import (
     error_to_wire,
     first_cause,
 )
-from cratepy.execution.access.narrowing import reduce_scans
-from cratepy.execution.access.sources import Leaf, LocalSources, leaves, read_leaf
 from cratepy.execution.batches import batch_of_rows
-from cratepy.execution.cpu import Workers
 from cratepy.execution.distributed.exchange import (
     Outbox,
     Receiver,
@@ -47,25 +44,27 @@ from cratepy.execution.distributed.exchange import (
     open_outbox,
     stream_key,
 )
-from cratepy.execution.distributed.passing import PassThroughRunner, as_pass_through
+from cratepy.execution.distributed.pass_through import PassThroughRunner, as_pass_through
 from cratepy.execution.distributed.profiles import Profiles
-from cratepy.execution.distributed.rivals import RemoteTopKPeers, exchanges_top_k_keys
-from cratepy.execution.distributed.runs import QueryContext
+from cratepy.execution.distributed.query_context import QueryContext
 from cratepy.execution.distributed.spill import BatchBuffer
 from cratepy.execution.distributed.spilled_groups import SpilledGroups, find_spillable_aggregation
+from cratepy.execution.distributed.top_k_peers import RemoteTopKPeers, exchanges_top_k_keys
 from cratepy.execution.distributed.unroutable import node_lost_error, node_stopping_error, unroutable_error
 from cratepy.execution.engine.engine import Engine
 from cratepy.execution.engine.failures import FilesNotDecoded, GroupsExhausted
 from cratepy.execution.engine.inputs import FileChunks, FragmentInput
 from cratepy.execution.engine.partitioning import Partitioning
 from cratepy.execution.engine.trees import has_subquery_or_recursion
-from cratepy.execution.external import ExternalData
+from cratepy.execution.external.service import ExternalData
 from cratepy.execution.jobs import JobRegistry, Operation
+from cratepy.execution.local_operators import run_operators as run_operators
 from cratepy.execution.local_view import LocalView
-from cratepy.execution.running import run_operators as run_operators
+from cratepy.execution.scan.reduction import reduce_scans
+from cratepy.execution.scan.sources import Leaf, LocalSources, leaves, read_leaf
 from cratepy.functions.result_sizes import nested_too_deeply
-from cratepy.model.plan import Broadcast, HashPartition, Output, Phase
-from cratepy.model.relations import (
+from cratepy.model.plan.plans import Broadcast, HashPartition, Output, Phase
+from cratepy.model.plan.relations import (
     Aggregation,
     ExchangeInput,
     ExternalScan,
@@ -77,8 +76,9 @@ from cratepy.model.relations import (
     children,
     output_columns,
 )
-from cratepy.model.types import IDENTICAL_KINDS
 from cratepy.records import dataclass
+from cratepy.shards.lifecycle.workers import Workers
+from cratepy.types.data_types import IDENTICAL_KINDS
 
 if TYPE_CHECKING:
     from cratepy.execution.system.tables import SystemTables

@@ -13,9 +13,9 @@ from cratepy import limits
 from cratepy.clock import Clock
 from cratepy.cluster.service import ClusterService
 from cratepy.errors import CrateError, PeerUnavailable, RequestTimeout
-from cratepy.execution.engine.measures import PROFILED_DATA_FRAMES, profile_lines
+from cratepy.execution.engine.operator_metrics import PROFILED_DATA_FRAMES, profile_lines
 from cratepy.execution.jobs import Operation
-from cratepy.model.plan import QueryPlan
+from cratepy.model.plan.plans import QueryPlan
 
 PROFILE: Final = "jobs/profile"
 

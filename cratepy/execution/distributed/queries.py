@@ -23,32 +23,32 @@ from cratepy.errors import (
     ShardUnavailable,
     StaleRouting,
 )
-from cratepy.execution.access.key_reads import KeyReads
-from cratepy.execution.access.materialized_rows import MaterializedRows
-from cratepy.execution.access.searchable_copies import SearchableCopies
-from cratepy.execution.access.sources import leaves, prune_partitions, read_leaf, resolve_shards
-from cratepy.execution.access.table_counts import TableCounts
-from cratepy.execution.access.top_k import TopKPlan, TopKSearch, as_top_k_plan, create_top_k_search
 from cratepy.execution.batches import batch_of_rows
 from cratepy.execution.distributed.messages import RunPlan
-from cratepy.execution.distributed.other_nodes import RemoteNodes
-from cratepy.execution.distributed.participation import RemoteExecution
 from cratepy.execution.distributed.pg_sleep import Sleeps
 from cratepy.execution.distributed.phases import NodeServices, run_phases, to_client_error
+from cratepy.execution.distributed.query_context import QueryContext, QueryRegistry
 from cratepy.execution.distributed.query_stream import OnEnd, QueryStream
-from cratepy.execution.distributed.runs import QueryContext, QueryRegistry
+from cratepy.execution.distributed.remote_execution import RemoteExecution
+from cratepy.execution.distributed.remote_nodes import RemoteNodes
 from cratepy.execution.distributed.spill import BatchBuffer
 from cratepy.execution.distributed.subqueries import evaluate_subqueries, materialize
 from cratepy.execution.distributed.unbinding import inline_bound_operands
 from cratepy.execution.distributed.unroutable import Unroutable, missing_shards_error, shard_failure_error
 from cratepy.execution.engine.inputs import FragmentInput
 from cratepy.execution.jobs import Job
+from cratepy.execution.local_operators import OperatorResult
+from cratepy.execution.local_operators import run_operators as run_operators
 from cratepy.execution.results import Result
 from cratepy.execution.rows.constant_rows import constant_row
-from cratepy.execution.running import OperatorResult
-from cratepy.execution.running import run_operators as run_operators
-from cratepy.model.plan import MATERIALIZED_FOR_STEPS, QueryPlan, StatementContext, direct_leaf
-from cratepy.model.relations import ExchangeInput, ExternalScan, KeyRead, RowCount
+from cratepy.execution.scan.key_reads import KeyReads
+from cratepy.execution.scan.materialized_rows import MaterializedRows
+from cratepy.execution.scan.sources import leaves, prune_partitions, read_leaf, resolve_shards
+from cratepy.execution.scan.table_counts import TableCounts
+from cratepy.execution.scan.top_k import TopKPlan, TopKSearch, as_top_k_plan, create_top_k_search
+from cratepy.model.plan.plans import MATERIALIZED_FOR_STEPS, QueryPlan, StatementContext, direct_leaf
+from cratepy.model.plan.relations import ExchangeInput, ExternalScan, KeyRead, RowCount
+from cratepy.shards.lifecycle.searchable_copies import SearchableCopies
 
 if TYPE_CHECKING:
     from cratepy.cluster.service import ClusterService

@@ -18,9 +18,9 @@ import pyarrow as pa
 from cratepy import limits
 from cratepy.errors import CircuitBreaking, DiskFull
 from cratepy.execution.batches import batch_bytes, compact
-from cratepy.execution.cpu import Workers
 from cratepy.execution.engine.inputs import FragmentInput
-from cratepy.model.relations import OutputColumn
+from cratepy.model.plan.relations import OutputColumn
+from cratepy.shards.lifecycle.workers import Workers
 
 
 class BatchBuffer:

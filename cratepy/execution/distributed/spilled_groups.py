@@ -16,13 +16,11 @@ import pyarrow as pa
 
 from cratepy import limits
 from cratepy.errors import CircuitBreaking
-from cratepy.execution.access.sources import leaves
 from cratepy.execution.batches import batch_bytes, compact
-from cratepy.execution.cpu import Workers
 from cratepy.execution.distributed.spill import BatchBuffer
 from cratepy.execution.engine.engine import Engine
 from cratepy.execution.engine.inputs import FragmentInput
-from cratepy.execution.engine.measures import PROFILED_DATA_FRAMES
+from cratepy.execution.engine.operator_metrics import PROFILED_DATA_FRAMES
 from cratepy.execution.engine.partitioning import Partitioning, take_rows
 from cratepy.execution.engine.trees import (
     has_subquery_or_recursion,
@@ -31,9 +29,10 @@ from cratepy.execution.engine.trees import (
     nodes,
     referenced_column_ids,
 )
-from cratepy.model.expressions import Literal
-from cratepy.model.plan import StatementContext
-from cratepy.model.relations import (
+from cratepy.execution.scan.sources import leaves
+from cratepy.model.plan.expressions import Literal
+from cratepy.model.plan.plans import StatementContext
+from cratepy.model.plan.relations import (
     Aggregation,
     ExchangeInput,
     Filter,
@@ -48,7 +47,8 @@ from cratepy.model.relations import (
     output_columns,
     with_children,
 )
-from cratepy.model.types import BIGINT, IDENTICAL_KINDS
+from cratepy.shards.lifecycle.workers import Workers
+from cratepy.types.data_types import BIGINT, IDENTICAL_KINDS
 
 
 def find_spillable_aggregation(relation: Relation) -> Aggregation | None:

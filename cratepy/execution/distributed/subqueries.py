@@ -8,12 +8,12 @@ from typing import Any
 import msgspec
 
 from cratepy.errors import CardinalityViolation
-from cratepy.execution.access.materialized_rows import MaterializedRows
 from cratepy.execution.batches import reserve_for_rows
 from cratepy.execution.distributed.spill import BatchBuffer
 from cratepy.execution.results import Result
-from cratepy.model.arrow import from_arrow
-from cratepy.model.plan import QueryPlan, StatementContext, SubPlan
+from cratepy.execution.scan.materialized_rows import MaterializedRows
+from cratepy.model.plan.plans import QueryPlan, StatementContext, SubPlan
+from cratepy.types.arrow import from_arrow
 
 RunQuery = Callable[[QueryPlan, StatementContext], Awaitable[Result]]
 

@@ -1,4 +1,4 @@
-"""Rewrites a plan for nodes of an earlier version, which do not know bound operands (``model.expressions.BIND``)."""
+"""Rewrites a plan for nodes of an earlier version, which do not know bound operands (``model.plan.expressions.BIND``)."""
 
 from __future__ import annotations
 
@@ -11,8 +11,8 @@ from cratepy import limits
 from cratepy.errors import StatementTooComplex
 from cratepy.execution.engine.substitution import map_expression
 from cratepy.functions.evaluate import subexpressions
-from cratepy.model.expressions import BIND, BOUND_OPERAND, Call, Expression, Literal
-from cratepy.model.types import DataType
+from cratepy.model.plan.expressions import BIND, BOUND_OPERAND, Call, Expression, Literal
+from cratepy.types.data_types import DataType
 
 _T = TypeVar("_T")
 

@@ -9,8 +9,8 @@ from __future__ import annotations
 from collections.abc import Sequence
 
 from cratepy.errors import CrateError, NodeUnavailable, ShardUnavailable, StaleRouting
-from cratepy.model.plan import Phase
-from cratepy.model.state import ClusterState
+from cratepy.model.cluster.state import ClusterState
+from cratepy.model.plan.plans import Phase
 
 
 class Unroutable(StaleRouting):

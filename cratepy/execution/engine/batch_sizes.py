@@ -15,9 +15,9 @@ import pyarrow as pa
 from cratepy import limits
 from cratepy.errors import CircuitBreaking
 from cratepy.execution.batches import copied_bytes, widest_row_bytes
-from cratepy.functions.kernel_results import to_numbers
+from cratepy.functions.kernel_utils import to_numbers
 from cratepy.functions.result_sizes import batch_bytes_max, check_result, reserve
-from cratepy.model import compute as pc
+from cratepy.types import lazy_compute as pc
 
 #: The number of rows per batch in the last attempt to run a fragment.
 NARROWEST_BATCH_ROWS: Final = 4

@@ -22,17 +22,17 @@ from cratepy.errors import (
     ValueConversionError,
 )
 from cratepy.execution.engine.substitution import map_expression
-from cratepy.functions.casts import convert
+from cratepy.functions.can_raise import TOTAL_FUNCTIONS
 from cratepy.functions.evaluate import NO_COLUMNS, children, evaluate_expression, has_columns, is_foldable
-from cratepy.functions.failing import TOTAL_FUNCTIONS
-from cratepy.functions.growth import value_bytes
 from cratepy.functions.result_sizes import row_bytes_max
-from cratepy.functions.texts_of_literals import literal_text, type_text
-from cratepy.model.arrow import is_text
-from cratepy.model.compile_budget import leave_event_loop, spend
-from cratepy.model.expressions import Call, Case, Cast, Expression, Literal, Parameter
-from cratepy.model.plan import StatementContext
-from cratepy.model.types import DataType, innermost
+from cratepy.functions.size_prediction import value_bytes
+from cratepy.model.plan.compile_budget import leave_event_loop, spend
+from cratepy.model.plan.expressions import Call, Case, Cast, Expression, Literal, Parameter
+from cratepy.model.plan.plans import StatementContext
+from cratepy.types.arrow import is_text
+from cratepy.types.casts import convert
+from cratepy.types.data_types import DataType, innermost
+from cratepy.types.literal_format import literal_text, type_text
 
 #: An empty context for folding. Expressions that depend on the statement are not folded.
 _NO_STATEMENT: Final = StatementContext(job_id="", handler_id="", user="", text="", now_ms=0)

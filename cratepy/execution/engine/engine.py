@@ -22,10 +22,7 @@ from cratepy import limits
 from cratepy.errors import CrateError
 from cratepy.execution.engine import failures
 from cratepy.execution.engine.batch_sizes import BatchTooLarge, limit_batch_rows
-from cratepy.execution.engine.decorrelate import decorrelate_subqueries
-from cratepy.execution.engine.expressions import RenderContext
-from cratepy.execution.engine.float_keys import apply_comparison_keys
-from cratepy.execution.engine.frame_sizes import with_frame_sizes
+from cratepy.execution.engine.input_tables import register_inputs
 from cratepy.execution.engine.inputs import FragmentInput, Series, bind
 from cratepy.execution.engine.kernels import FragmentStatus, collect_within_limit, encode_values
 from cratepy.execution.engine.layout import (
@@ -37,24 +34,25 @@ from cratepy.execution.engine.layout import (
     has_join,
     repeated_row_bytes,
 )
-from cratepy.execution.engine.measures import PROFILED_DATA_FRAMES
+from cratepy.execution.engine.operator_metrics import PROFILED_DATA_FRAMES
 from cratepy.execution.engine.partitioning import Partitioning
-from cratepy.execution.engine.registering import register_inputs
-from cratepy.execution.engine.render import Renderer
-from cratepy.execution.engine.repetition import check_nesting
+from cratepy.execution.engine.rendering.cancellation import JoinGuard
+from cratepy.execution.engine.rendering.expressions import RenderContext
+from cratepy.execution.engine.rendering.relations import Renderer
+from cratepy.execution.engine.rendering.repetition import check_nesting
+from cratepy.execution.engine.rewrite.decorrelate import decorrelate_subqueries
+from cratepy.execution.engine.rewrite.float_keys import apply_comparison_keys
 from cratepy.execution.engine.sessions import ExecutionMode, SessionOptions, SessionPool, hash_function
-from cratepy.execution.engine.stopping import JoinGuard
 from cratepy.execution.engine.stream import FragmentStream
 from cratepy.execution.engine.substitution import substitute_columns
-from cratepy.execution.engine.window_stages import split_windows
-from cratepy.functions.engine_casts import arrow_cast
+from cratepy.execution.engine.window.frame_sizes import with_frame_sizes
+from cratepy.execution.engine.window.window_stages import split_windows
 from cratepy.functions.evaluate import children, evaluate_expression
 from cratepy.functions.result_sizes import require_worker_thread
-from cratepy.model.access_paths import AccessPath, is_open
-from cratepy.model.arrow import arrow_schema, arrow_type, from_arrow
-from cratepy.model.expressions import Column, Expression
-from cratepy.model.plan import StatementContext
-from cratepy.model.relations import (
+from cratepy.functions.scalar.engine_casts import arrow_cast
+from cratepy.model.plan.expressions import Column, Expression
+from cratepy.model.plan.plans import StatementContext
+from cratepy.model.plan.relations import (
     ExchangeInput,
     Item,
     OutputColumn,
@@ -62,8 +60,10 @@ from cratepy.model.relations import (
     Relation,
     output_columns,
 )
-from cratepy.model.session_settings import OPERATION_LIMIT
+from cratepy.model.settings.access_paths import AccessPath, is_open
+from cratepy.model.settings.session_settings import OPERATION_LIMIT
 from cratepy.records import dataclass
+from cratepy.types.arrow import arrow_schema, arrow_type, from_arrow
 
 if TYPE_CHECKING:
     from datafusion import SessionContext

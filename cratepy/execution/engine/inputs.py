@@ -19,10 +19,9 @@ from cratepy.execution.engine.kernels import encode_values
 from cratepy.functions.evaluate import NO_COLUMNS, evaluate_expression, has_columns, is_volatile, subexpressions
 from cratepy.functions.registry import is_table_function, table_function_of
 from cratepy.functions.result_sizes import reserve
-from cratepy.model.arrow import arrow_schema
-from cratepy.model.expressions import Call, Expression, Literal, OuterColumn
-from cratepy.model.plan import StatementContext
-from cratepy.model.relations import (
+from cratepy.model.plan.expressions import Call, Expression, Literal, OuterColumn
+from cratepy.model.plan.plans import StatementContext
+from cratepy.model.plan.relations import (
     ExchangeInput,
     Filter,
     Item,
@@ -41,9 +40,10 @@ from cratepy.model.relations import (
     output_columns,
     with_children,
 )
-from cratepy.model.types import BIGINT
 from cratepy.records import dataclass
 from cratepy.storage.operations import ColumnRange
+from cratepy.types.arrow import arrow_schema
+from cratepy.types.data_types import BIGINT
 
 #: The name of the dummy column in an input without columns. A batch without columns loses its row count.
 ROW_MARKER: Final = "none"

@@ -20,12 +20,12 @@ import pyarrow as pa
 from cratepy.errors import CrateError, RowOverflow
 from cratepy.execution.engine.batch_sizes import BatchTooLarge, with_batch_check
 from cratepy.execution.engine.partitioning import take
-from cratepy.functions.growth import value_bytes
-from cratepy.functions.kernel_results import PartialResult, is_repeated, value_codes
+from cratepy.functions.kernel_utils import PartialResult, is_repeated, value_codes
 from cratepy.functions.result_sizes import batch_bytes_max
-from cratepy.model.arrow import arrow_type, from_arrow, is_text, to_arrow
-from cratepy.model.catalog_objects import UserFunction
-from cratepy.model.types import DataType, decimal_digits
+from cratepy.functions.size_prediction import value_bytes
+from cratepy.model.catalog.catalog_objects import UserFunction
+from cratepy.types.arrow import arrow_type, from_arrow, is_text, to_arrow
+from cratepy.types.data_types import DataType, decimal_digits
 
 if TYPE_CHECKING:
     from datafusion import ScalarUDF

@@ -13,9 +13,9 @@ from typing import Any, Final
 
 import pyarrow as pa
 
-from cratepy.execution.engine.expressions import opaque
 from cratepy.execution.engine.inputs import ParquetFiles
-from cratepy.model.relations import OutputColumn
+from cratepy.execution.engine.rendering.expressions import opaque
+from cratepy.model.plan.relations import OutputColumn
 
 _SQL_TYPES: Final = {
     pa.bool_(): "BOOLEAN", pa.int8(): "TINYINT", pa.int16(): "SMALLINT", pa.int32(): "INT", pa.int64(): "BIGINT",

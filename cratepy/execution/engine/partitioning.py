@@ -16,8 +16,8 @@ import pyarrow as pa
 import xxhash
 
 from cratepy.records import dataclass
-from cratepy.storage import columns
-from cratepy.storage.bulk_hashing import splitmix64
+from cratepy.storage.io.bulk_hashing import splitmix64
+from cratepy.storage.segment import column_cache
 
 _NULL_HASH: Final = np.uint64(0x9E3779B97F4A7C15)
 _MULTIPLIER: Final = np.uint64(0xC2B2AE3D27D4EB4F)
@@ -151,7 +151,7 @@ def take(array: Any, rows: np.ndarray[Any, Any]) -> Any:
     if pa.types.is_list(array.type) and pa.types.is_string_view(array.type.value_type):
         plain = array.cast(pa.list_(pa.string())).take(pa.array(rows))
         return plain.cast(array.type)
-    return columns.take_rows(array, rows)
+    return column_cache.take_rows(array, rows)
 
 
 def _hash_strings(array: Any) -> np.ndarray[Any, Any]:

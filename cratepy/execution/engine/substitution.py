@@ -7,7 +7,7 @@ from typing import assert_never
 
 import msgspec
 
-from cratepy.model.expressions import (
+from cratepy.model.plan.expressions import (
     Aggregate,
     Branch,
     Call,

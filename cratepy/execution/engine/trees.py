@@ -10,9 +10,9 @@ import msgspec
 
 from cratepy.functions.evaluate import NO_COLUMNS, evaluate_expression, has_columns, is_volatile, subexpressions
 from cratepy.functions.registry import window_of
-from cratepy.model.expressions import TRUE, Aggregate, Call, Column, Expression, OuterColumn, SortKey, Window
-from cratepy.model.plan import StatementContext
-from cratepy.model.relations import (
+from cratepy.model.plan.expressions import TRUE, Aggregate, Call, Column, Expression, OuterColumn, SortKey, Window
+from cratepy.model.plan.plans import StatementContext
+from cratepy.model.plan.relations import (
     Aggregation,
     Apply,
     ExchangeInput,
@@ -38,7 +38,7 @@ from cratepy.model.relations import (
     children,
     output_columns,
 )
-from cratepy.model.types import BOOLEAN
+from cratepy.types.data_types import BOOLEAN
 
 
 def nodes(relation: Relation) -> Iterator[Relation]:

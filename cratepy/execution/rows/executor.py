@@ -22,15 +22,12 @@ from cratepy.execution.engine.constants import compute_constants
 from cratepy.execution.engine.inputs import FragmentInput
 from cratepy.execution.engine.kernels import collect_within_limit, encode_values
 from cratepy.functions.evaluate import evaluate_expression, subexpressions
-from cratepy.functions.growth import value_bytes
 from cratepy.functions.registry import declaration_of
 from cratepy.functions.result_sizes import TooLargeForEventLoop, call_on_event_loop, check_result
-from cratepy.functions.values import INTEGER_RANGES
-from cratepy.model.access_paths import AccessPath, is_open
-from cratepy.model.arrow import from_arrow
-from cratepy.model.expressions import Aggregate, Call, Column, Expression, OuterColumn, SortKey, Window
-from cratepy.model.plan import StatementContext
-from cratepy.model.relations import (
+from cratepy.functions.size_prediction import value_bytes
+from cratepy.model.plan.expressions import Aggregate, Call, Column, Expression, OuterColumn, SortKey, Window
+from cratepy.model.plan.plans import StatementContext
+from cratepy.model.plan.relations import (
     Aggregation,
     ExchangeInput,
     Filter,
@@ -46,8 +43,11 @@ from cratepy.model.relations import (
     SystemScan,
     output_columns,
 )
-from cratepy.model.types import BIGINT, DataType
+from cratepy.model.settings.access_paths import AccessPath, is_open
 from cratepy.records import dataclass
+from cratepy.types.arrow import from_arrow
+from cratepy.types.data_types import BIGINT, DataType
+from cratepy.types.values import INTEGER_RANGES
 
 Row = tuple[Any, ...]
 Rows = list[Row]

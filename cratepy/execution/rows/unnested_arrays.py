@@ -14,14 +14,14 @@ import pyarrow as pa
 from cratepy.errors import CrateError
 from cratepy.execution.engine.kernels import encode_values
 from cratepy.functions.evaluate import NO_COLUMNS, evaluate_expression
-from cratepy.functions.values import INTEGER_RANGES
-from cratepy.model.access_paths import AccessPath, is_open
-from cratepy.model.arrow import arrow_schema
-from cratepy.model.expressions import Call, Cast, Column, Expression, Literal, Parameter
-from cratepy.model.plan import StatementContext
-from cratepy.model.relations import Item, Project, ProjectSet, Relation, TableFunction, Values, output_columns
-from cratepy.model.types import DataType
+from cratepy.model.plan.expressions import Call, Cast, Column, Expression, Literal, Parameter
+from cratepy.model.plan.plans import StatementContext
+from cratepy.model.plan.relations import Item, Project, ProjectSet, Relation, TableFunction, Values, output_columns
+from cratepy.model.settings.access_paths import AccessPath, is_open
 from cratepy.records import dataclass
+from cratepy.types.arrow import arrow_schema
+from cratepy.types.data_types import DataType
+from cratepy.types.values import INTEGER_RANGES
 
 #: The number of rows per batch, the same as the engine's.
 BATCH_ROWS: Final = 8_192

@@ -1,6 +1,6 @@
 """Provides sys.allocations: where each shard copy is, and why it is unassigned or not where it should be.
 
-The explanations come from the same deciders that allocation uses (:mod:`cratepy.cluster.deciders`).
+The explanations come from the same deciders that allocation uses (:mod:`cratepy.cluster.allocation.deciders`).
 """
 
 from __future__ import annotations
@@ -8,14 +8,14 @@ from __future__ import annotations
 from collections.abc import Iterator
 from typing import Any
 
-from cratepy.cluster.allocation import build_placement, shard_counts
-from cratepy.cluster.copies import NODE_LEFT, Placement
-from cratepy.cluster.deciders import Deciders
+from cratepy.cluster.allocation.allocation import build_placement, shard_counts
+from cratepy.cluster.allocation.deciders import Deciders
+from cratepy.cluster.allocation.shard_copies import NODE_LEFT, Placement
 from cratepy.execution.system.information_schema import entries_with_shards
 from cratepy.execution.system.view import Row, SystemView
-from cratepy.model.partitions import ident_of
-from cratepy.model.schema import TableDefinition
-from cratepy.model.state import ClusterState, ShardCopy, ShardRouting
+from cratepy.model.catalog.schema import TableDefinition
+from cratepy.model.cluster.partitions import ident_of
+from cratepy.model.cluster.state import ClusterState, ShardCopy, ShardRouting
 
 _Explanation = tuple[str | None, list[dict[str, Any]] | None]
 

@@ -16,8 +16,8 @@ import psutil
 
 from cratepy import limits
 from cratepy.execution.system.view import Provider, Row, SystemView
-from cratepy.model.state import ClusterState, NodeInfo
-from cratepy.model.watermarks import levels_reached
+from cratepy.model.cluster.state import ClusterState, NodeInfo
+from cratepy.model.cluster.watermarks import levels_reached
 from cratepy.records import dataclass
 
 LOW, MEDIUM, HIGH = 1, 2, 3

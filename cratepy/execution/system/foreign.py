@@ -10,9 +10,9 @@ from functools import partial
 from typing import Any, Final
 
 from cratepy.execution.system.view import Provider, Row, SystemView
-from cratepy.model.catalog_objects import CatalogObject, ForeignServer, ForeignTable, UserMapping
+from cratepy.model.catalog.catalog_objects import CatalogObject, ForeignServer, ForeignTable, UserMapping
+from cratepy.model.catalog.names import CATALOG_NAME
 from cratepy.model.masking import mask_secrets
-from cratepy.model.names import CATALOG_NAME
 
 
 def _row(known: CatalogObject) -> Row:

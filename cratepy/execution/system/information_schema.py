@@ -10,23 +10,23 @@ from collections.abc import Iterable, Iterator, Mapping
 from typing import Any, Final
 
 from cratepy.execution.system.view import Provider, Row, SystemView
-from cratepy.functions.analysis.catalog import (
+from cratepy.functions.analysis.analyzers import (
     BUILTIN_ANALYZERS,
     CHAR_FILTER_NAMES,
     TOKEN_FILTER_NAMES,
     TOKENIZER_NAMES,
 )
-from cratepy.model.catalog_objects import ForeignTable, UserFunction
-from cratepy.model.names import BLOB_SCHEMA, CATALOG_NAME, DEFAULT_SCHEMA, RelationName
-from cratepy.model.partitions import partition_ident, typed_values
-from cratepy.model.schema import ColumnDefinition, TableDefinition, primary_key_name
-from cratepy.model.search import subcolumn_path
-from cratepy.model.sequences import shown_default
-from cratepy.model.sql_text import show_view_query
-from cratepy.model.state import ClusterState
-from cratepy.model.system_tables import required_system_columns, system_tables
-from cratepy.model.temporary import is_temporary
-from cratepy.model.types import DataType
+from cratepy.model.catalog.catalog_objects import ForeignTable, UserFunction
+from cratepy.model.catalog.full_text import subcolumn_path
+from cratepy.model.catalog.names import BLOB_SCHEMA, CATALOG_NAME, DEFAULT_SCHEMA, RelationName
+from cratepy.model.catalog.schema import ColumnDefinition, TableDefinition, primary_key_name
+from cratepy.model.catalog.sequences import shown_default
+from cratepy.model.catalog.sql_text import show_view_query
+from cratepy.model.catalog.system_tables import required_system_columns, system_tables
+from cratepy.model.catalog.temporary_schemas import is_temporary
+from cratepy.model.cluster.partitions import partition_ident, typed_values
+from cratepy.model.cluster.state import ClusterState
+from cratepy.types.data_types import DataType
 
 #: The precision of numeric types in bits, as CrateDB reports it.
 _NUMERIC_PRECISION: Final = {"byte": 8, "smallint": 16, "integer": 32, "bigint": 64, "real": 24, "double precision": 53}

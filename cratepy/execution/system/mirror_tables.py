@@ -5,14 +5,14 @@ from __future__ import annotations
 from collections.abc import Iterator, Mapping
 from typing import Final
 
-from cratepy.cluster.resizes import describe_resize_wait
+from cratepy.cluster.metadata.resizes import describe_resize_wait
 from cratepy.execution.system.information_schema import entries_with_shards, user_tables
 from cratepy.execution.system.view import Provider, Row, SystemView
-from cratepy.model.names import SUPERUSER
-from cratepy.model.oids import constraint_oid, replication_oid, role_oid
-from cratepy.model.partitions import ident_of, tables_with_shards
-from cratepy.model.publications import Publication, Subscription
-from cratepy.model.schema import TableDefinition
+from cratepy.model.catalog.names import SUPERUSER
+from cratepy.model.catalog.oids import constraint_oid, replication_oid, role_oid
+from cratepy.model.catalog.schema import TableDefinition
+from cratepy.model.cluster.partitions import ident_of, tables_with_shards
+from cratepy.model.cluster.publications import Publication, Subscription
 
 
 def _resizes(view: SystemView) -> Iterator[Row]:

@@ -6,7 +6,7 @@ from collections.abc import Iterator, Mapping
 from typing import Any, Final
 
 from cratepy.execution.system.view import Provider, Row, SystemView
-from cratepy.model.search import subcolumn_path
+from cratepy.model.catalog.full_text import subcolumn_path
 
 
 def _object_conflicts(view: SystemView) -> Iterator[Row]:

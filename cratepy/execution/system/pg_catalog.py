@@ -13,12 +13,12 @@ from typing import Any, Final
 from cratepy.execution.system.information_schema import schema_names, user_tables, visible_columns
 from cratepy.execution.system.pg_types import composite_relation_oid
 from cratepy.execution.system.view import Provider, Row, SystemView
-from cratepy.functions.catalog import index_definition
-from cratepy.functions.procedure_texts import pseudo_type_oid
+from cratepy.functions.catalog.function_descriptions import pseudo_type_oid
+from cratepy.functions.catalog.pg_functions import index_definition
 from cratepy.functions.registry import procedures
-from cratepy.model.catalog_objects import ForeignTable, UserFunction, user_type
-from cratepy.model.names import CATALOG_NAME, RelationName
-from cratepy.model.oids import (
+from cratepy.model.catalog.catalog_objects import ForeignTable, UserFunction, user_type
+from cratepy.model.catalog.names import CATALOG_NAME, RelationName
+from cratepy.model.catalog.oids import (
     DATABASE_OID,
     PG_CATALOG_OIDS,
     PRIMARY_KEY_INDEX_OFFSET,
@@ -29,13 +29,13 @@ from cratepy.model.oids import (
     schema_oid,
     system_relation_oids,
 )
-from cratepy.model.schema import TableDefinition, primary_key_name
-from cratepy.model.sequences import shown_default
-from cratepy.model.sql_text import show_view_query
-from cratepy.model.subcolumns import get_key_column, split_path
-from cratepy.model.system_tables import required_system_columns, system_tables
-from cratepy.model.temporary import is_temporary
-from cratepy.model.types import DataType, type_facts, type_oid
+from cratepy.model.catalog.schema import TableDefinition, primary_key_name
+from cratepy.model.catalog.sequences import shown_default
+from cratepy.model.catalog.sql_text import show_view_query
+from cratepy.model.catalog.subcolumns import get_key_column, split_path
+from cratepy.model.catalog.system_tables import required_system_columns, system_tables
+from cratepy.model.catalog.temporary_schemas import is_temporary
+from cratepy.types.data_types import DataType, type_facts, type_oid
 
 _IDENTITIES: Final = {"serial": "", "by default": "d", "always": "a"}
 _INTERNAL_LANGUAGE: Final = 12

@@ -10,10 +10,10 @@ from collections.abc import Iterator, Mapping
 from typing import Final
 
 from cratepy.execution.system.view import Provider, Row, SystemView
-from cratepy.model.names import CATALOG_NAME
-from cratepy.model.oids import DATABASE_OID, role_oid
-from cratepy.model.session_settings import SETTINGS
-from cratepy.model.types import type_oid
+from cratepy.model.catalog.names import CATALOG_NAME
+from cratepy.model.catalog.oids import DATABASE_OID, role_oid
+from cratepy.model.settings.session_settings import SETTINGS
+from cratepy.types.data_types import type_oid
 
 
 def _pg_settings(view: SystemView) -> Iterator[Row]:

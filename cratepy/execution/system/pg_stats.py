@@ -7,9 +7,9 @@ from collections.abc import Iterator, Mapping
 from typing import Final
 
 from cratepy.execution.system.view import Provider, Row, SystemView
-from cratepy.execution.upkeep.column_statistics import estimate_column_statistics
-from cratepy.model.names import RelationName
-from cratepy.model.roles import Access
+from cratepy.model.catalog.names import RelationName
+from cratepy.model.catalog.roles import Access
+from cratepy.shards.lifecycle.column_statistics import estimate_column_statistics
 from cratepy.storage.shard import Shard
 
 

@@ -15,10 +15,10 @@ import msgspec
 
 from cratepy.execution.local_view import LocalView
 from cratepy.execution.system.view import Provider, Row, SystemView
-from cratepy.model.names import SUPERUSER
-from cratepy.model.oids import role_oid
-from cratepy.model.roles import Access, Role
-from cratepy.model.visibility import filter_visible
+from cratepy.model.catalog.names import SUPERUSER
+from cratepy.model.catalog.oids import role_oid
+from cratepy.model.catalog.roles import Access, Role
+from cratepy.model.cluster.visibility import filter_visible
 
 #: Shown instead of a password.
 MASK: Final = "********"

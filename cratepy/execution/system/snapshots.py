@@ -11,12 +11,12 @@ from collections.abc import Iterator, Mapping
 from typing import Any, Final
 
 from cratepy.execution.system.view import Provider, Row, SystemView
-from cratepy.model.names import DEFAULT_SCHEMA, RelationName
-from cratepy.model.partitions import ident_of, partition_ident
-from cratepy.model.repositories import REPOSITORY_TYPES, RepositorySetting
-from cratepy.model.roles import Access
-from cratepy.model.snapshots import RunningSnapshot
-from cratepy.model.state import ShardRouting
+from cratepy.model.catalog.names import DEFAULT_SCHEMA, RelationName
+from cratepy.model.catalog.roles import Access
+from cratepy.model.cluster.partitions import ident_of, partition_ident
+from cratepy.model.cluster.repositories import REPOSITORY_TYPES, RepositorySetting
+from cratepy.model.cluster.snapshots import RunningSnapshot
+from cratepy.model.cluster.state import ShardRouting
 from cratepy.storage.repository.layout import SnapshotHead, SnapshotPart, snapshot_name_of
 
 #: Units, largest first.

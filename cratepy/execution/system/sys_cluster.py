@@ -8,12 +8,12 @@ from typing import Any, Final
 from cratepy.execution.system.allocations import allocations
 from cratepy.execution.system.information_schema import entries_with_shards
 from cratepy.execution.system.view import Provider, Row, SystemView
-from cratepy.model.cluster_settings import CLUSTER_SETTINGS
-from cratepy.model.partitions import ident_of
-from cratepy.model.schema import SettingValue
-from cratepy.model.session_settings import OPERATION_LIMIT
-from cratepy.model.state import ClusterState
-from cratepy.model.table_health import table_health
+from cratepy.model.catalog.schema import SettingValue
+from cratepy.model.cluster.partitions import ident_of
+from cratepy.model.cluster.state import ClusterState
+from cratepy.model.cluster.table_health import table_health
+from cratepy.model.settings.cluster_settings import CLUSTER_SETTINGS
+from cratepy.model.settings.session_settings import OPERATION_LIMIT
 
 #: The severity of each health colour, as in CrateDB.
 SEVERITY: Final = {"GREEN": 1, "YELLOW": 2, "RED": 3}

@@ -31,12 +31,12 @@ from cratepy.execution.system import (
 )
 from cratepy.execution.system.roles import restrict_to_user
 from cratepy.execution.system.view import DescribeViews, Provider, SystemView
-from cratepy.model.arrow import arrow_type, to_arrow
-from cratepy.model.names import RelationName
-from cratepy.model.plan import StatementContext
-from cratepy.model.relations import ScanColumn
-from cratepy.model.state import ClusterState
-from cratepy.model.types import DataType
+from cratepy.model.catalog.names import RelationName
+from cratepy.model.cluster.state import ClusterState
+from cratepy.model.plan.plans import StatementContext
+from cratepy.model.plan.relations import ScanColumn
+from cratepy.types.arrow import arrow_type, to_arrow
+from cratepy.types.data_types import DataType
 
 PROVIDERS: Final[Mapping[RelationName, Provider]] = {
     RelationName(schema, table): provider

@@ -7,11 +7,11 @@ from dataclasses import field
 from typing import Any
 
 from cratepy.execution.local_view import LocalView
-from cratepy.model.names import RelationName
-from cratepy.model.plan import StatementContext
-from cratepy.model.state import ClusterState
-from cratepy.model.types import DataType
+from cratepy.model.catalog.names import RelationName
+from cratepy.model.cluster.state import ClusterState
+from cratepy.model.plan.plans import StatementContext
 from cratepy.records import dataclass
+from cratepy.types.data_types import DataType
 
 Row = Mapping[str, Any]
 #: Returns the columns of every view in a cluster state. It is injected, because compiling a view needs ``sql``, which

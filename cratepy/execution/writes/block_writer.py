@@ -22,26 +22,26 @@ from cratepy.cluster.service import ClusterService
 from cratepy.errors import CrateError, DuplicateKey, OutcomeUnknown, PartitionUnknown, ShardFailed, VersionConflict
 from cratepy.execution.engine.engine import Engine
 from cratepy.execution.sequences import Sequences
-from cratepy.execution.writes.coercion import coerce_column
-from cratepy.execution.writes.conflicts import ConflictCounts
-from cratepy.execution.writes.growth import SchemaEvolution, create_partitions, definition_of, has_older_nodes
-from cratepy.execution.writes.identity import assign_partition_shards
-from cratepy.execution.writes.layout import LayoutCache, TableLayout
-from cratepy.execution.writes.parts import RowWrites
-from cratepy.execution.writes.program import WriteProgram
+from cratepy.execution.writes.object_conflicts import ConflictCounts
 from cratepy.execution.writes.returning import WrittenRows
-from cratepy.execution.writes.router import StartedWrite, WriteReport, WriteRouter
-from cratepy.execution.writes.row_block import RowBlock, TargetValues
-from cratepy.execution.writes.steps import SequenceValuesNeeded, add_sequence_values
+from cratepy.execution.writes.routing.router import StartedWrite, WriteReport, WriteRouter
+from cratepy.execution.writes.routing.shard_batches import RowWrites
+from cratepy.execution.writes.rows.coercion import coerce_column
+from cratepy.execution.writes.rows.identity import assign_partition_shards
+from cratepy.execution.writes.rows.layout import LayoutCache, TableLayout
+from cratepy.execution.writes.rows.program import WriteProgram
+from cratepy.execution.writes.rows.row_block import RowBlock, TargetValues
+from cratepy.execution.writes.rows.steps import SequenceValuesNeeded, add_sequence_values
+from cratepy.execution.writes.schema_evolution import SchemaEvolution, create_partitions, definition_of, has_older_nodes
 from cratepy.execution.writes.updater import Candidates, Updater
-from cratepy.model.arrow import stored_type
-from cratepy.model.partitions import resolve_shard_key
-from cratepy.model.plan import StatementContext
-from cratepy.model.routing import IdGenerator
-from cratepy.model.schema import NEW_COLUMN_IDS
-from cratepy.model.types import DataType
+from cratepy.model.catalog.schema import NEW_COLUMN_IDS
+from cratepy.model.cluster.partitions import resolve_shard_key
+from cratepy.model.cluster.routing import IdGenerator
+from cratepy.model.plan.plans import StatementContext
 from cratepy.records import dataclass
-from cratepy.storage.ids import ids_at
+from cratepy.storage.buffer.ids import ids_at
+from cratepy.types.arrow import stored_type
+from cratepy.types.data_types import DataType
 
 DUPLICATE_KEY_MESSAGE = "A document with the same primary key exists already"
 

@@ -1,7 +1,7 @@
 """Evaluates the values of a bulk INSERT or UPDATE, which runs once for each row of parameters.
 
 Parameters stay in columnar form, so each expression is evaluated for all rows at once. See
-:mod:`cratepy.model.parameter_columns`.
+:mod:`cratepy.model.plan.parameter_columns`.
 """
 
 from __future__ import annotations
@@ -14,12 +14,12 @@ import pyarrow as pa
 
 from cratepy.errors import CrateError, SQLParseError
 from cratepy.execution.engine.engine import Engine
-from cratepy.execution.writes.guesses import raw_targets, raw_values
-from cratepy.execution.writes.layout import TableLayout
-from cratepy.execution.writes.objects import holds_objects
-from cratepy.execution.writes.row_block import TargetValues
-from cratepy.execution.writes.row_expressions import evaluate, parameter_column_id, with_columns_for_parameters
-from cratepy.execution.writes.values import (
+from cratepy.execution.writes.rows.inferred_types import raw_targets, raw_values
+from cratepy.execution.writes.rows.layout import TableLayout
+from cratepy.execution.writes.rows.objects import holds_objects
+from cratepy.execution.writes.rows.row_block import TargetValues
+from cratepy.execution.writes.rows.row_expressions import evaluate, parameter_column_id, with_columns_for_parameters
+from cratepy.execution.writes.rows.values import (
     all_exact,
     column_of_raw_values,
     column_of_values,
@@ -28,13 +28,13 @@ from cratepy.execution.writes.values import (
 )
 from cratepy.functions.evaluate import is_volatile, subexpressions
 from cratepy.functions.exact_values import raw_value
-from cratepy.model.arrow import from_arrow
-from cratepy.model.expressions import Cast, Expression, Literal, Parameter
-from cratepy.model.parameter_columns import ParameterColumn, columns_of_rows, values_of_column
-from cratepy.model.plan import InsertPlan, StatementContext
-from cratepy.model.relations import Item
-from cratepy.model.types import UNDEFINED, DataType, innermost
+from cratepy.model.plan.expressions import Cast, Expression, Literal, Parameter
+from cratepy.model.plan.parameter_columns import ParameterColumn, columns_of_rows, values_of_column
+from cratepy.model.plan.plans import InsertPlan, StatementContext
+from cratepy.model.plan.relations import Item
 from cratepy.records import dataclass
+from cratepy.types.arrow import from_arrow
+from cratepy.types.data_types import UNDEFINED, DataType, innermost
 
 
 def bulk_columns(

@@ -12,15 +12,15 @@ from typing import Any, TypeGuard
 import pyarrow as pa
 
 from cratepy.errors import CrateError, StaleRouting, VersionConflict
-from cratepy.execution.writes.layout import TableLayout
-from cratepy.execution.writes.row_expressions import referenced_columns
+from cratepy.execution.writes.rows.layout import TableLayout
+from cratepy.execution.writes.rows.row_expressions import referenced_columns
 from cratepy.functions.evaluate import subexpressions
-from cratepy.model.arrow import from_arrow
-from cratepy.model.expressions import Expression, Literal
-from cratepy.model.guesses import find_widened
-from cratepy.model.relations import Item
-from cratepy.model.schema import ColumnDefinition, Keys
-from cratepy.model.search import subcolumn_path
+from cratepy.model.catalog.full_text import subcolumn_path
+from cratepy.model.catalog.guessed_types import find_widened
+from cratepy.model.catalog.schema import ColumnDefinition, Keys
+from cratepy.model.plan.expressions import Expression, Literal
+from cratepy.model.plan.relations import Item
+from cratepy.types.arrow import from_arrow
 
 
 def find_column_conflict(

@@ -19,11 +19,10 @@ import trio
 from cratepy import limits
 from cratepy.cluster.service import ClusterService
 from cratepy.errors import CrateError, DuplicateKey, OutcomeUnknown, StaleRouting
-from cratepy.execution.access.row_reader import RowReader
 from cratepy.execution.engine.engine import Engine
 from cratepy.execution.results import BulkItem, Result
 from cratepy.execution.rows.unnested_arrays import BATCH_ROWS, UnnestedArrays, as_unnested_arrays
-from cratepy.execution.writes.begun import PendingWrite, try_single_row_write
+from cratepy.execution.scan.row_reader import RowReader
 from cratepy.execution.writes.block_writer import (
     DUPLICATE_KEY_MESSAGE,
     BlockOutcome,
@@ -33,18 +32,19 @@ from cratepy.execution.writes.block_writer import (
 )
 from cratepy.execution.writes.bulk_rows import bulk_columns
 from cratepy.execution.writes.column_changes import restart_if_widened
-from cratepy.execution.writes.growth import definition_of
-from cratepy.execution.writes.guesses import raw_targets, target_values
 from cratepy.execution.writes.in_order import skip_rows_after_failure
-from cratepy.execution.writes.layout import LayoutCache, TableLayout
-from cratepy.execution.writes.program import RowProgramCache, compile_row_insert, insert_program
 from cratepy.execution.writes.returning import WrittenRows, returning_result
-from cratepy.execution.writes.router import WriteRouter
-from cratepy.execution.writes.row_block import TargetValues
-from cratepy.execution.writes.row_expressions import compute_inline_or_in_thread
+from cratepy.execution.writes.routing.pending import PendingWrite, try_single_row_write
+from cratepy.execution.writes.routing.router import WriteRouter
+from cratepy.execution.writes.rows.inferred_types import raw_targets, target_values
+from cratepy.execution.writes.rows.layout import LayoutCache, TableLayout
+from cratepy.execution.writes.rows.program import RowProgramCache, compile_row_insert, insert_program
+from cratepy.execution.writes.rows.row_block import TargetValues
+from cratepy.execution.writes.rows.row_expressions import compute_inline_or_in_thread
+from cratepy.execution.writes.schema_evolution import definition_of
 from cratepy.execution.writes.single_changes import SingleRowChanges
-from cratepy.model.access_paths import AccessPath, is_open
-from cratepy.model.plan import InsertPlan, QueryPlan, StatementContext
+from cratepy.model.plan.plans import InsertPlan, QueryPlan, StatementContext
+from cratepy.model.settings.access_paths import AccessPath, is_open
 
 #: Runs a query on behalf of a statement, and returns a Result from which to receive batches.
 RunQuery = Callable[[QueryPlan, StatementContext], Awaitable[Result]]

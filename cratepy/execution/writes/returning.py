@@ -12,13 +12,13 @@ import pyarrow as pa
 from cratepy.errors import CrateError
 from cratepy.execution.engine.engine import Engine
 from cratepy.execution.results import Result
-from cratepy.execution.writes.layout import TableLayout
-from cratepy.execution.writes.row_expressions import evaluate, referenced_columns
-from cratepy.model.arrow import from_arrow, to_arrow
-from cratepy.model.plan import StatementContext
-from cratepy.model.relations import Item, OutputColumn
-from cratepy.model.schema import SYSTEM_COLUMNS
+from cratepy.execution.writes.rows.layout import TableLayout
+from cratepy.execution.writes.rows.row_expressions import evaluate, referenced_columns
+from cratepy.model.catalog.schema import SYSTEM_COLUMNS
+from cratepy.model.plan.plans import StatementContext
+from cratepy.model.plan.relations import Item, OutputColumn
 from cratepy.records import dataclass
+from cratepy.types.arrow import from_arrow, to_arrow
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)

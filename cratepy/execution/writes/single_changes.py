@@ -1,11 +1,11 @@
 """Starts an UPDATE, upsert or DELETE of one row by its key, inline on the event loop.
 
 This fast path needs no search and no Arrow, only one read of the row on its primary. It gives the same result as the
-general path (:mod:`~cratepy.execution.writes.changes`), which takes over whenever a function here returns None without
+general path (:mod:`~cratepy.execution.writes.update_delete`), which takes over whenever a function here returns None without
 having written anything.
 
 An update or upsert qualifies if its primary is on this node and its plan compiles to a
-:class:`~cratepy.execution.writes.program.RowChange`. If a concurrent write changes the row first, the general path
+:class:`~cratepy.execution.writes.rows.program.RowChange`. If a concurrent write changes the row first, the general path
 reads it again.
 """
 
@@ -13,16 +13,22 @@ from __future__ import annotations
 
 from cratepy.cluster.service import ClusterService
 from cratepy.errors import PartitionUnknown
-from cratepy.execution.access.key_reads import KeyReads
-from cratepy.execution.writes.begun import PendingLocalWrite, PendingWrite, resolve_as_not_written
-from cratepy.execution.writes.layout import TableLayout
-from cratepy.execution.writes.primary import PrimaryWriter
-from cratepy.execution.writes.program import RowChange, RowInsert, RowProgramCache, compile_row_change, update_changes
-from cratepy.execution.writes.router import WriteRouter
-from cratepy.model.access_paths import AccessPath, is_open
-from cratepy.model.partitions import resolve_shard_key, shard_key_of_id
-from cratepy.model.plan import DeletePlan, StatementContext, UpdatePlan, key_read
-from cratepy.storage.plain_rows import TupleRow
+from cratepy.execution.scan.key_reads import KeyReads
+from cratepy.execution.writes.routing.pending import PendingLocalWrite, PendingWrite, resolve_as_not_written
+from cratepy.execution.writes.routing.router import WriteRouter
+from cratepy.execution.writes.rows.layout import TableLayout
+from cratepy.execution.writes.rows.program import (
+    RowChange,
+    RowInsert,
+    RowProgramCache,
+    compile_row_change,
+    update_changes,
+)
+from cratepy.model.cluster.partitions import resolve_shard_key, shard_key_of_id
+from cratepy.model.plan.plans import DeletePlan, StatementContext, UpdatePlan, key_read
+from cratepy.model.settings.access_paths import AccessPath, is_open
+from cratepy.shards.primary.writer import PrimaryWriter
+from cratepy.storage.buffer.tuple_rows import TupleRow
 
 
 class SingleRowChanges:

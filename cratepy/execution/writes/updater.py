@@ -29,26 +29,26 @@ import pyarrow as pa
 from cratepy import limits
 from cratepy.cluster.service import ClusterService
 from cratepy.errors import CrateError, OutcomeUnknown, ShardUnavailable, StaleRouting, VersionConflict
-from cratepy.execution.access.row_reader import Row, RowReader
 from cratepy.execution.engine.engine import Engine
-from cratepy.execution.writes.assignments import apply_changes
+from cratepy.execution.scan.row_reader import Row, RowReader
 from cratepy.execution.writes.column_changes import column_conflict
-from cratepy.execution.writes.conflicts import ConflictCounts
-from cratepy.execution.writes.growth import SchemaEvolution, definition_of, has_older_nodes
-from cratepy.execution.writes.layout import LayoutCache, TableLayout
-from cratepy.execution.writes.parts import RowWrites
-from cratepy.execution.writes.program import Changes
+from cratepy.execution.writes.object_conflicts import ConflictCounts
 from cratepy.execution.writes.returning import WrittenRows
-from cratepy.execution.writes.router import WriteRouter
-from cratepy.execution.writes.row_block import TargetValues
-from cratepy.execution.writes.row_expressions import compute_inline_or_in_thread, evaluate, referenced_columns
-from cratepy.execution.writes.values import column_of_values
-from cratepy.model.plan import StatementContext
-from cratepy.model.relations import Item
-from cratepy.model.schema import TableDefinition
-from cratepy.model.subcolumns import subcolumns_of
+from cratepy.execution.writes.routing.router import WriteRouter
+from cratepy.execution.writes.routing.shard_batches import RowWrites
+from cratepy.execution.writes.rows.assignments import apply_changes
+from cratepy.execution.writes.rows.layout import LayoutCache, TableLayout
+from cratepy.execution.writes.rows.program import Changes
+from cratepy.execution.writes.rows.row_block import TargetValues
+from cratepy.execution.writes.rows.row_expressions import compute_inline_or_in_thread, evaluate, referenced_columns
+from cratepy.execution.writes.rows.values import column_of_values
+from cratepy.execution.writes.schema_evolution import SchemaEvolution, definition_of, has_older_nodes
+from cratepy.model.catalog.schema import TableDefinition
+from cratepy.model.catalog.subcolumns import subcolumns_of
+from cratepy.model.plan.plans import StatementContext
+from cratepy.model.plan.relations import Item
 from cratepy.records import dataclass
-from cratepy.storage.stored_subcolumns import shred
+from cratepy.storage.segment.shredding import shred
 
 
 @dataclass(frozen=True, slots=True)

@@ -21,7 +21,7 @@ import trio
 from cratepy import limits
 from cratepy.clock import Clock, SystemClock
 from cratepy.cluster.service import ClusterService
-from cratepy.cluster.transport import Transport
+from cratepy.cluster.transport.transport import Transport
 from cratepy.errors import (
     PeerUnavailable,
     PrimaryResigned,
@@ -31,27 +31,41 @@ from cratepy.errors import (
     StaleRouting,
     UnsupportedFeature,
 )
-from cratepy.execution.access.key_reads import KeyReads
-from cratepy.execution.access.primary_routing import newer_than
-from cratepy.execution.access.routing_waits import wait_for_routing
-from cratepy.execution.access.row_reader import RowReader
-from cratepy.execution.cpu import Workers
-from cratepy.execution.durability import Durability
 from cratepy.execution.engine.engine import Engine
-from cratepy.execution.files.progress import CopyProgress
-from cratepy.execution.outside import ExternalAccessPolicy
+from cratepy.execution.external.access_policy import ExternalAccessPolicy
+from cratepy.execution.external.files.progress import CopyProgress
 from cratepy.execution.results import BulkItem, Result
+from cratepy.execution.scan.key_reads import KeyReads
+from cratepy.execution.scan.row_reader import RowReader
 from cratepy.execution.sequences import Sequences
-from cratepy.execution.writes.begun import PendingWrite
 from cratepy.execution.writes.block_writer import BlockWriter
-from cratepy.execution.writes.changes import UpdateDeleteExecutor
-from cratepy.execution.writes.conflicts import ConflictCounts
-from cratepy.execution.writes.growth import SchemaEvolution
 from cratepy.execution.writes.inserts import InsertExecutor, RunQuery
-from cratepy.execution.writes.layout import LayoutCache
-from cratepy.execution.writes.primary import PrimaryWriter
-from cratepy.execution.writes.remote import RemoteWrites
-from cratepy.execution.writes.requests import (
+from cratepy.execution.writes.object_conflicts import ConflictCounts
+from cratepy.execution.writes.routing.pending import PendingWrite
+from cratepy.execution.writes.routing.router import WriteRouter
+from cratepy.execution.writes.rows.layout import LayoutCache
+from cratepy.execution.writes.schema_evolution import SchemaEvolution
+from cratepy.execution.writes.single_changes import SingleRowChanges
+from cratepy.execution.writes.update_delete import UpdateDeleteExecutor
+from cratepy.execution.writes.updater import Updater
+from cratepy.model.cluster.partitions import tables_with_shards
+from cratepy.model.cluster.state import ClusterState
+from cratepy.model.plan.plans import (
+    CopyFromPlan,
+    DeletePlan,
+    InsertPlan,
+    OptimizePlan,
+    Plan,
+    RefreshPlan,
+    StatementContext,
+    UpdatePlan,
+)
+from cratepy.shards.lifecycle.workers import Workers
+from cratepy.shards.primary.durability import Durability
+from cratepy.shards.primary.primary_routing import newer_than
+from cratepy.shards.primary.remote_writes import RemoteWrites
+from cratepy.shards.primary.routing_waits import wait_for_routing
+from cratepy.shards.primary.write_requests import (
     LARGE_INTEGERS,
     OPTIMIZE,
     REFRESH,
@@ -62,26 +76,12 @@ from cratepy.execution.writes.requests import (
     ShardsOf,
     ShardWrite,
 )
-from cratepy.execution.writes.router import WriteRouter
-from cratepy.execution.writes.single_changes import SingleRowChanges
-from cratepy.execution.writes.updater import Updater
-from cratepy.model.partitions import tables_with_shards
-from cratepy.model.plan import (
-    CopyFromPlan,
-    DeletePlan,
-    InsertPlan,
-    OptimizePlan,
-    Plan,
-    RefreshPlan,
-    StatementContext,
-    UpdatePlan,
-)
-from cratepy.model.state import ClusterState
+from cratepy.shards.primary.writer import PrimaryWriter
 from cratepy.storage.shard import Shard
 from cratepy.storage.store import ShardStore
 
 if TYPE_CHECKING:
-    from cratepy.execution.files.copy_from import CopyFromExecutor
+    from cratepy.execution.external.files.copy_from import CopyFromExecutor
 
 #: Asks a node to perform an action on shards, and returns the shards that it does not have.
 _Ask = Callable[[str, list[tuple[str, int]]], Awaitable[list[tuple[str, int]]]]
@@ -212,7 +212,9 @@ class WriteService:
     async def copy_from(self, plan: CopyFromPlan, context: StatementContext) -> Result:
         """Execute COPY FROM for this node's share of the files, and return the row count or the summary."""
         if self._copier is None:
-            from cratepy.execution.files.copy_from import CopyFromExecutor  # most nodes never need the file readers
+            from cratepy.execution.external.files.copy_from import (
+                CopyFromExecutor,  # most nodes never need the file readers
+            )
 
             self._copier = CopyFromExecutor(cluster=self._cluster, blocks=self._blocks, outside=self._outside)
         return await self._copier.copy_from(plan, context)

@@ -14,9 +14,9 @@ from collections.abc import Callable, Iterable, Iterator, Mapping, Sequence
 from typing import Final, Literal
 
 from cratepy.errors import BadRequest, UnsupportedFeature
-from cratepy.functions.analysis.bounds import BoundedRegex, collect_within_budget
+from cratepy.functions.analysis.budget import BoundedRegex, collect_within_budget
+from cratepy.functions.analysis.html_strip import strip_html
 from cratepy.functions.analysis.languages import STEMMERS, STOP_LANGUAGES, STOP_WORDS
-from cratepy.functions.analysis.markup import strip_html
 from cratepy.functions.analysis.tokenizers import (
     Settings,
     Token,

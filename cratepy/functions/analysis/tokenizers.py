@@ -16,7 +16,7 @@ from collections.abc import Callable, Mapping
 from typing import Final, NamedTuple
 
 from cratepy.errors import BadRequest
-from cratepy.functions.analysis.bounds import BoundedRegex, collect_within_budget
+from cratepy.functions.analysis.budget import BoundedRegex, collect_within_budget
 
 #: Lucene's default ``max_token_length`` in characters.
 TOKEN_CHARS_MAX: Final = 255

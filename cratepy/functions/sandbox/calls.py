@@ -14,12 +14,12 @@ import pyarrow as pa
 
 from cratepy import limits
 from cratepy.errors import ConversionError, ScriptFailed, UnsupportedFeature, ValueConversionError
-from cratepy.functions.casts import cast_json_value
 from cratepy.functions.sandbox.processes import Check, ProcessPool
 from cratepy.functions.user_functions import argument_types
-from cratepy.model.arrow import arrow_type, from_arrow, stored_type, to_arrow
-from cratepy.model.catalog_objects import UserFunction
-from cratepy.model.types import NUMERIC_KINDS, TIMESTAMP_KINDS, DataType, innermost
+from cratepy.model.catalog.catalog_objects import UserFunction
+from cratepy.types.arrow import arrow_type, from_arrow, stored_type, to_arrow
+from cratepy.types.casts import cast_json_value
+from cratepy.types.data_types import NUMERIC_KINDS, TIMESTAMP_KINDS, DataType, innermost
 
 _PROCESSES: Final = ProcessPool()
 #: The type kinds for which every Arrow value is a valid SQL value. Other results are returned as JSON and cast.

@@ -16,13 +16,13 @@ import orjson
 import pyarrow as pa
 
 from cratepy.errors import CrateError
-from cratepy.model.arrow import from_arrow
-from cratepy.model.pg_types import procedure_text
-from cratepy.model.relations import OutputColumn
-from cratepy.model.texts import interval_text
-from cratepy.model.types import DataType, http_type_id
+from cratepy.model.plan.relations import OutputColumn
 from cratepy.protocols.postgres.oids import TYPE_NAMES_BY_OID
-from cratepy.protocols.values import double_text, real_text
+from cratepy.types.arrow import from_arrow
+from cratepy.types.client_format import double_text, real_text
+from cratepy.types.data_types import DataType, http_type_id
+from cratepy.types.pg_types import procedure_text
+from cratepy.types.time_formatting import interval_text
 
 Convert = Callable[[Any], Any]
 

@@ -17,7 +17,9 @@ from cratepy import limits
 from cratepy.errors import RequestError, SQLParseError
 from cratepy.functions.exact_values import has_large_integer
 from cratepy.functions.result_sizes import nested_too_deeply, reserve_for_parsing
-from cratepy.model.types import (
+from cratepy.protocols.http import json_numbers
+from cratepy.records import dataclass
+from cratepy.types.data_types import (
     BIGINT,
     BOOLEAN,
     DOUBLE,
@@ -31,8 +33,6 @@ from cratepy.model.types import (
     bounded_numeric,
     common_type,
 )
-from cratepy.protocols.http import json_numbers
-from cratepy.records import dataclass
 
 _KEYS: Final = frozenset({"stmt", "args", "bulk_args"})
 #: Words in the JSON parser's messages that name a cause which is hard to see in the body itself.

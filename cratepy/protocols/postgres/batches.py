@@ -17,9 +17,6 @@ from typing import Any, Final
 import numpy as np
 import pyarrow as pa
 
-from cratepy.model import compute as pc
-from cratepy.model.arrow import MS_PER_DAY, from_arrow, is_text
-from cratepy.model.types import ANY_JSON, INET, ORDERED_AS_TEXT, DataType
 from cratepy.protocols.postgres.binary import (
     POSTGRES_EPOCH_MS,
     TIMESTAMP_MS_MAX,
@@ -29,7 +26,10 @@ from cratepy.protocols.postgres.binary import (
 )
 from cratepy.protocols.postgres.rows import RowEncoder
 from cratepy.protocols.postgres.text import text_encoder
-from cratepy.protocols.values import YEAR_1_MS, YEAR_10000_MS
+from cratepy.types import lazy_compute as pc
+from cratepy.types.arrow import MS_PER_DAY, from_arrow, is_text
+from cratepy.types.client_format import YEAR_1_MS, YEAR_10000_MS
+from cratepy.types.data_types import ANY_JSON, INET, ORDERED_AS_TEXT, DataType
 
 #: The big-endian NumPy type of each kind whose binary format has a fixed width.
 _FIXED: Final = {

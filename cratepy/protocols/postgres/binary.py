@@ -13,11 +13,11 @@ from typing import Any, Final
 from uuid import UUID
 
 from cratepy.errors import ConversionError
-from cratepy.functions.constructed import Bounds, parse_composite, parse_range
-from cratepy.model.canonical_texts import bytea_bytes, time_micros
-from cratepy.model.types import INET, TEXT, DataType, type_oid
 from cratepy.protocols.postgres.oids import OID_OID
 from cratepy.protocols.postgres.text import json_bytes
+from cratepy.types.canonical_strings import bytea_bytes, time_micros
+from cratepy.types.data_types import INET, TEXT, DataType, type_oid
+from cratepy.types.user_type_values import Bounds, parse_composite, parse_range
 
 BinaryEncoder = Callable[[Any], bytes]
 

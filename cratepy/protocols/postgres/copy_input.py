@@ -14,7 +14,7 @@ from typing import Final, Protocol
 from cratepy import limits
 from cratepy.errors import BadCopyData
 from cratepy.functions.result_sizes import reserve_for_parsing
-from cratepy.model.copy_format import CopyFormat
+from cratepy.model.plan.copy_format import CopyFormat
 
 Row = list[bytes | None]
 

@@ -14,14 +14,14 @@ from typing import Any, Final
 import numpy as np
 import pyarrow as pa
 
-from cratepy.model import compute as pc
-from cratepy.model.arrow import from_arrow
-from cratepy.model.copy_format import CopyFormat
-from cratepy.model.relations import OutputColumn
+from cratepy.model.plan.copy_format import CopyFormat
+from cratepy.model.plan.relations import OutputColumn
 from cratepy.protocols.postgres.batches import concat_rows, encode_batch, fixed_array, wire_column
 from cratepy.protocols.postgres.copy_input import BINARY_SIGNATURE
 from cratepy.protocols.postgres.rows import RowEncoder
 from cratepy.protocols.postgres.text import text_encoder
+from cratepy.types import lazy_compute as pc
+from cratepy.types.arrow import from_arrow
 
 _CONTROLS: Final = {b"\b": b"\\b", b"\f": b"\\f", b"\n": b"\\n", b"\r": b"\\r", b"\t": b"\\t", b"\v": b"\\v"}
 _BINARY_HEADER: Final = BINARY_SIGNATURE + bytes(8)

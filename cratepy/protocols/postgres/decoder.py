@@ -35,7 +35,7 @@ from cratepy.protocols.postgres.messages import (
     Sync,
     Terminate,
 )
-from cratepy.protocols.postgres.repeats import RepeatedBinds, find_repeated_binds, locate_parameters
+from cratepy.protocols.postgres.repeated_binds import RepeatedBinds, find_repeated_binds, locate_parameters
 
 _INT4 = struct.Struct(">i").unpack_from
 _INT2 = struct.Struct(">h").unpack_from

@@ -11,8 +11,8 @@ from collections.abc import Sequence
 from typing import Final
 
 from cratepy.errors import CrateError
-from cratepy.model.relations import OutputColumn
-from cratepy.model.types import DataType, type_facts, type_oid
+from cratepy.model.plan.relations import OutputColumn
+from cratepy.types.data_types import DataType, type_facts, type_oid
 
 AUTHENTICATION_OK: Final = b"R\0\0\0\x08\0\0\0\0"
 PARSE_COMPLETE: Final = b"1\0\0\0\x04"

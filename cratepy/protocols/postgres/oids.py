@@ -1,6 +1,6 @@
 """Maps the parameter OIDs of a Parse message to SQL types.
 
-Besides the OIDs of ``cratepy.model.types``, clients commonly send ``text``, ``name``, ``oid``, their arrays, ``jsonb``
+Besides the OIDs of ``cratepy.types.data_types``, clients commonly send ``text``, ``name``, ``oid``, their arrays, ``jsonb``
 and ``inet``.
 """
 
@@ -9,8 +9,8 @@ from __future__ import annotations
 from typing import Final
 
 from cratepy.errors import TypeUnknown
-from cratepy.model.state import ClusterState
-from cratepy.model.types import (
+from cratepy.model.cluster.state import ClusterState
+from cratepy.types.data_types import (
     DATE,
     INET,
     INTEGER,

@@ -20,12 +20,8 @@ import msgspec
 import numpy as np
 
 from cratepy.errors import ConversionError, CrateError, ProtocolViolation, UnsupportedFeature
-from cratepy.functions.constructed import EMPTY, Bounds, cast_to_user_type, format_composite, format_range
-from cratepy.functions.parsing import ARRAY_PADDING, strip_array_bounds, unescape_array_item
 from cratepy.functions.result_sizes import reserve_for_parsing
-from cratepy.model.canonical_texts import PARSERS, bytea_text, time_text
-from cratepy.model.parameter_columns import ParameterColumn
-from cratepy.model.types import JSON_TEXT_KINDS, TEXT, DataType, type_oid
+from cratepy.model.plan.parameter_columns import ParameterColumn
 from cratepy.protocols.postgres.binary import (
     JSONB_VERSION,
     LOWER_INCLUDED,
@@ -36,10 +32,14 @@ from cratepy.protocols.postgres.binary import (
     UPPER_INCLUDED,
     UPPER_INFINITE,
 )
-from cratepy.protocols.postgres.literals import date_ms, interval_value, ip_text, timestamp_ms, timetz_value
 from cratepy.protocols.postgres.oids import BYTEA_OID, JSONB_OID, PARAMETER_TYPES
-from cratepy.protocols.postgres.repeats import RepeatedColumn
+from cratepy.protocols.postgres.repeated_binds import RepeatedColumn
 from cratepy.protocols.postgres.text_columns import text_column_reader
+from cratepy.types.canonical_strings import PARSERS, bytea_text, time_text
+from cratepy.types.data_types import JSON_TEXT_KINDS, TEXT, DataType, type_oid
+from cratepy.types.parameter_parsing import date_ms, interval_value, ip_text, timestamp_ms, timetz_value
+from cratepy.types.parsing import ARRAY_PADDING, strip_array_bounds, unescape_array_item
+from cratepy.types.user_type_values import EMPTY, Bounds, cast_to_user_type, format_composite, format_range
 
 Decoder = Callable[[bytes], Any]
 ColumnDecoder = Callable[[Sequence[bytes | None] | RepeatedColumn], ParameterColumn]

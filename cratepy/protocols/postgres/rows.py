@@ -10,7 +10,7 @@ import struct
 from collections.abc import Callable, Iterable, Sequence
 from typing import Any, Final
 
-from cratepy.model.relations import OutputColumn
+from cratepy.model.plan.relations import OutputColumn
 from cratepy.protocols.postgres.binary import binary_encoder
 from cratepy.protocols.postgres.encoder import column_formats
 from cratepy.protocols.postgres.styles import Styles

@@ -21,7 +21,7 @@ import re
 from typing import Final
 
 from cratepy.errors import Unauthorized
-from cratepy.model.passwords import Verifier
+from cratepy.model.catalog.passwords import Verifier
 
 #: The client's first message. Its channel binding flag is n (client lacks support), y (client believes the server lacks
 #: it) or p (required). The user name after it is ignored.

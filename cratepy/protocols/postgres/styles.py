@@ -8,8 +8,8 @@ from collections.abc import Callable
 from functools import partial
 from typing import Any, Final, NamedTuple
 
-from cratepy.model.types import TIMESTAMPTZ, DataType
-from cratepy.protocols.values import timestamp_text
+from cratepy.types.client_format import timestamp_text
+from cratepy.types.data_types import TIMESTAMPTZ, DataType
 
 DATE_STYLES: Final = {"iso": "ISO", "sql": "SQL", "postgres": "Postgres", "german": "German"}
 DATE_ORDERS: Final = {

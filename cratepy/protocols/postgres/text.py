@@ -9,19 +9,19 @@ from __future__ import annotations
 from collections.abc import Callable
 from typing import Any, Final
 
-from cratepy.model.arrow import json_text
-from cratepy.model.pg_types import procedure_text
-from cratepy.model.texts import interval_text, timetz_text
-from cratepy.model.types import CONSTRUCTED_KINDS, INT2VECTOR, DataType
 from cratepy.protocols.postgres.oids import TYPE_NAMES_BY_OID
 from cratepy.protocols.postgres.styles import Styles
-from cratepy.protocols.values import (
+from cratepy.types.arrow import json_text
+from cratepy.types.client_format import (
     date_text,
     double_text,
     real_text,
     timestamp_text,
     timestamptz_text,
 )
+from cratepy.types.data_types import CONSTRUCTED_KINDS, INT2VECTOR, DataType
+from cratepy.types.pg_types import procedure_text
+from cratepy.types.time_formatting import interval_text, timetz_text
 
 TextEncoder = Callable[[Any], bytes]
 

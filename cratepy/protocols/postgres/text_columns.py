@@ -11,8 +11,8 @@ from typing import Any, Final
 
 import pyarrow as pa
 
-from cratepy.model import compute as pc
-from cratepy.model.types import DataType
+from cratepy.types import lazy_compute as pc
+from cratepy.types.data_types import DataType
 
 Reader = Callable[[Sequence[bytes | None]], list[Any] | None]
 

@@ -16,8 +16,8 @@ import trio
 
 from cratepy import limits, machine
 from cratepy.cluster.service import ClusterService
-from cratepy.execution.tally import DURATION_BOUNDS, DurationHistogram
-from cratepy.model.table_health import table_health
+from cratepy.execution.job_metrics import DURATION_BOUNDS, DurationHistogram
+from cratepy.model.cluster.table_health import table_health
 from cratepy.server.statement_services import StatementServices, engine_memory_bytes
 from cratepy.storage.shard_stats import SHARD_METRICS
 

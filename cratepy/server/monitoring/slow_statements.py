@@ -5,7 +5,7 @@ from __future__ import annotations
 import logging
 
 from cratepy import limits
-from cratepy.execution.tally import CompletionEvent
+from cratepy.execution.job_metrics import CompletionEvent
 
 log = logging.getLogger(__name__)
 

@@ -18,8 +18,8 @@ from opentelemetry.trace import SpanContext, SpanKind, Status, StatusCode, Trace
 
 from cratepy import limits
 from cratepy.clock import Clock
-from cratepy.execution.tally import CompletionEvent
-from cratepy.model.plan import StatementContext
+from cratepy.execution.job_metrics import CompletionEvent
+from cratepy.model.plan.plans import StatementContext
 
 #: The W3C Trace Context header. All-zero ids are invalid.
 _HEADER: Final = re.compile(r"00-(?!0{32})([0-9a-f]{32})-(?!0{16})([0-9a-f]{16})-([0-9a-f]{2})")

@@ -12,19 +12,21 @@ from typing import Final, assert_never
 
 from cratepy.errors import CrateError, StatementTooComplex, TypeUnknown
 from cratepy.limits import PARAMETERS_MAX
-from cratepy.model.catalog_objects import user_types_in
-from cratepy.model.types import BYTEA, TEXT, DataType, array_of, type_oid
-from cratepy.sql.analyze import changes, copies, ddl, exports, inserts, sessions, shows, snapshots
+from cratepy.model.catalog.catalog_objects import user_types_in
+from cratepy.sql.analyze.admin import sessions, snapshots
+from cratepy.sql.analyze.admin.privileges import check_statement_privileges
+from cratepy.sql.analyze.admin.publications import analyze_replication_statement
+from cratepy.sql.analyze.admin.roles import analyze_role_statement
 from cratepy.sql.analyze.catalog import CatalogView
-from cratepy.sql.analyze.chains import analyze_multi_step
 from cratepy.sql.analyze.context import Context, Fold
-from cratepy.sql.analyze.copy_streams import analyze_copy_stream
-from cratepy.sql.analyze.publications import analyze_replication_statement
-from cratepy.sql.analyze.queries import analyze_query
-from cratepy.sql.analyze.rights import check_statement_privileges
-from cratepy.sql.analyze.roles import analyze_role_statement
-from cratepy.sql.analyze.sequences import plan_truncate_restart
-from cratepy.sql.analyze.session_calls import extract_session_calls
+from cratepy.sql.analyze.ddl import dispatch
+from cratepy.sql.analyze.ddl.sequences import plan_truncate_restart
+from cratepy.sql.analyze.dml import copy_from, copy_to, inserts, update_delete
+from cratepy.sql.analyze.dml.copy_streams import analyze_copy_stream
+from cratepy.sql.analyze.dml.multi_step import analyze_multi_step
+from cratepy.sql.analyze.expression.session_calls import extract_session_calls
+from cratepy.sql.analyze.query import shows
+from cratepy.sql.analyze.query.queries import analyze_query
 from cratepy.sql.analyze.statements import (
     Analysis,
     AnalyzedDeclare,
@@ -37,6 +39,7 @@ from cratepy.sql.analyze.statements import (
 from cratepy.sql.parse import statement_tree, tree
 from cratepy.sql.parse.statement_tree import ParsedStatement
 from cratepy.sql.session_view import SessionView
+from cratepy.types.data_types import BYTEA, TEXT, DataType, array_of, type_oid
 
 #: Parameters that the client sends as ``bytea`` are read as UTF-8 text if the statement fails to analyze with
 #: ``bytea``.
@@ -115,13 +118,13 @@ def _analyze_statement(
         case statement_tree.InsertNode():
             return inserts.analyze_insert(context, node), "INSERT 0"
         case statement_tree.UpdateNode():
-            return changes.analyze_update(context, node), "UPDATE"
+            return update_delete.analyze_update(context, node), "UPDATE"
         case statement_tree.DeleteNode():
-            return changes.analyze_delete(context, node), "TRUNCATE TABLE" if node.is_truncate else "DELETE"
+            return update_delete.analyze_delete(context, node), "TRUNCATE TABLE" if node.is_truncate else "DELETE"
         case statement_tree.MergeNode() | statement_tree.WithNode():
             return analyze_multi_step(context, node, parsed.parameters)
         case statement_tree.CopyFromNode():
-            return copies.analyze_copy_from(context, node), "COPY"
+            return copy_from.analyze_copy_from(context, node), "COPY"
         case statement_tree.CopyStreamNode():
             return AnalyzedDirect(plan=analyze_copy_stream(context, node), columns=None, tag="COPY"), "COPY"
         case (
@@ -150,7 +153,7 @@ def _analyze_statement(
             analyzed = analyze_replication_statement(context, node)
             return analyzed, analyzed.tag
         case statement_tree.CopyToNode():
-            return exports.analyze_copy_to(context, node), "COPY"
+            return copy_to.analyze_copy_to(context, node), "COPY"
         case (
             statement_tree.CreateTableNode()
             | statement_tree.CreateViewNode()
@@ -170,7 +173,7 @@ def _analyze_statement(
             | statement_tree.AddLabelNode()
             | statement_tree.CommentNode()
         ):
-            return ddl.analyze_ddl(context, node)
+            return dispatch.analyze_ddl(context, node)
         case statement_tree.ExplainStatement():
             return _analyze_explain(context, node, parsed), "EXPLAIN"
         case statement_tree.DeclareStatement():

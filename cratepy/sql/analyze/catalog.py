@@ -19,20 +19,27 @@ from cratepy.errors import (
     SchemaUnknown,
     SQLParseError,
 )
-from cratepy.functions.analysis.catalog import BUILTIN_ANALYZERS
-from cratepy.model.catalog_objects import ForeignTable, UserFunction, user_type, user_types_in
-from cratepy.model.names import BLOB_SCHEMA, CATALOG_NAME, DEFAULT_SCHEMA, SUPERUSER, SYSTEM_SCHEMAS, RelationName
-from cratepy.model.roles import Access, Permission
-from cratepy.model.schema import TableDefinition, ViewDefinition
-from cratepy.model.search import AnalyzerDefinition
-from cratepy.model.sequences import SequenceDefinition
-from cratepy.model.state import ClusterState
-from cratepy.model.system_tables import SystemColumns, system_tables, with_postgres_types
-from cratepy.model.table_blocks import check_blocks, check_replication, operation_display_name
-from cratepy.model.temporary import PG_TEMP, is_temporary
-from cratepy.model.types import DataType, type_oid
-from cratepy.model.visibility import filter_visible
-from cratepy.sql.analyze.similar import similar_names
+from cratepy.functions.analysis.analyzers import BUILTIN_ANALYZERS
+from cratepy.model.catalog.catalog_objects import ForeignTable, UserFunction, user_type, user_types_in
+from cratepy.model.catalog.full_text import AnalyzerDefinition
+from cratepy.model.catalog.names import (
+    BLOB_SCHEMA,
+    CATALOG_NAME,
+    DEFAULT_SCHEMA,
+    SUPERUSER,
+    SYSTEM_SCHEMAS,
+    RelationName,
+)
+from cratepy.model.catalog.roles import Access, Permission
+from cratepy.model.catalog.schema import TableDefinition, ViewDefinition
+from cratepy.model.catalog.sequences import SequenceDefinition
+from cratepy.model.catalog.system_tables import SystemColumns, system_tables, with_postgres_types
+from cratepy.model.catalog.table_blocks import check_blocks, check_replication, operation_display_name
+from cratepy.model.catalog.temporary_schemas import PG_TEMP, is_temporary
+from cratepy.model.cluster.state import ClusterState
+from cratepy.model.cluster.visibility import filter_visible
+from cratepy.sql.analyze.similar_names import similar_names
+from cratepy.types.data_types import DataType, type_oid
 
 
 class SystemTable(msgspec.Struct, frozen=True):

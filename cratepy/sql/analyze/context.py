@@ -7,17 +7,17 @@ from typing import TYPE_CHECKING, Final
 
 from cratepy import limits
 from cratepy.errors import SQLParseError, UnsupportedFeature
-from cratepy.model.expressions import Expression, Parameter
-from cratepy.model.names import RelationName
-from cratepy.model.relations import Relation
-from cratepy.model.schema import TableDefinition
-from cratepy.model.session_settings import UNENFORCED
-from cratepy.model.types import UNDEFINED, DataType
+from cratepy.model.catalog.names import RelationName
+from cratepy.model.catalog.schema import TableDefinition
+from cratepy.model.plan.expressions import Expression, Parameter
+from cratepy.model.plan.relations import Relation
+from cratepy.model.settings.session_settings import UNENFORCED
 from cratepy.sql.analyze.catalog import CatalogView
 from cratepy.sql.session_view import SessionView
+from cratepy.types.data_types import UNDEFINED, DataType
 
 if TYPE_CHECKING:
-    from cratepy.sql.analyze.scope import WithBinding
+    from cratepy.sql.analyze.query.scope import WithBinding
 
 #: A function that evaluates deterministic calls with constant arguments (``execution.engine.constants.fold``).
 Fold = Callable[[Sequence[Expression]], list[Expression]]

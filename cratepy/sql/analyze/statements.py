@@ -4,7 +4,7 @@ Every name is resolved and every expression is typed, but nothing is decided yet
 operators are distributed. A statement that needs no query is already a finished plan (:class:`AnalyzedDirect`).
 
 In a query, column ids are unique numbers. In an INSERT, UPDATE or DELETE, the columns of the target table have their
-oids as ids, and its system columns have :data:`cratepy.model.schema.SYSTEM_COLUMN_IDS`. Anything else that the
+oids as ids, and its system columns have :data:`cratepy.model.catalog.schema.SYSTEM_COLUMN_IDS`. Anything else that the
 statement computes, such as a subquery in SET, has an id above all of these. The ``find`` query of an UPDATE or DELETE
 returns ``_id``, ``_seq_no`` and ``_primary_term``, then every column that the statement's expressions read.
 """
@@ -15,11 +15,11 @@ from typing import Final
 
 import msgspec
 
-from cratepy.model.commands import CreateTable
-from cratepy.model.names import RelationName
-from cratepy.model.plan import CopyFromPlan, CopyToPlan, InsertPlan, Plan
-from cratepy.model.relations import Item, OutputColumn, Relation
-from cratepy.model.types import DataType
+from cratepy.model.catalog.names import RelationName
+from cratepy.model.cluster.commands import CreateTable
+from cratepy.model.plan.plans import CopyFromPlan, CopyToPlan, InsertPlan, Plan
+from cratepy.model.plan.relations import Item, OutputColumn, Relation
+from cratepy.types.data_types import DataType
 
 #: CrateDB's messages (``VersioningValidationException``) for misuse of version columns in an UPDATE or DELETE.
 SEQ_NO_USAGE: Final = (

@@ -5,7 +5,7 @@ from __future__ import annotations
 from collections.abc import Callable, Iterable
 
 from cratepy.errors import ColumnUnknown
-from cratepy.model.names import quoted_name
+from cratepy.model.catalog.names import quoted_name
 
 
 def unknown_column(

@@ -7,7 +7,7 @@ from typing import Any
 
 import msgspec
 
-from cratepy.model.expressions import Column, Expression, OuterColumn
+from cratepy.model.plan.expressions import Column, Expression, OuterColumn
 from cratepy.sql.plan.walk import child_expressions
 
 

@@ -11,10 +11,10 @@ tokens of its parser generator.
 
 from __future__ import annotations
 
-from cratepy.model.compile_budget import count_text
+from cratepy.model.plan.compile_budget import count_text
+from cratepy.sql.parse.grammar.statements import parse_statement
 from cratepy.sql.parse.literal_rows import scan_insert
 from cratepy.sql.parse.statement_tree import ParsedStatement
-from cratepy.sql.parse.statements import parse_statement
 from cratepy.sql.parse.tokens import Cursor, tokenize_statements
 
 

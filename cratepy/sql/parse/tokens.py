@@ -13,8 +13,8 @@ from typing import Final, TypeVar
 
 from cratepy import limits
 from cratepy.errors import ParsingError, StatementTooComplex
-from cratepy.functions.keywords import RESERVED
-from cratepy.sql.parse.dialect import TokenError, TokenType, tokenize
+from cratepy.functions.catalog.keywords import RESERVED
+from cratepy.sql.parse.tokenizer import TokenError, TokenType, tokenize
 
 #: Keys of tokens that are not words or operators. A word's key is the word in lower case, an operator's its text.
 QUOTED: Final = '"'

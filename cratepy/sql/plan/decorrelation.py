@@ -11,8 +11,8 @@ from collections.abc import Sequence
 
 import msgspec
 
-from cratepy.model.expressions import Call, Column, Expression, Literal, OuterColumn, conjuncts
-from cratepy.model.relations import Filter, Item, Join, Limit, Project, Relation, Sort
+from cratepy.model.plan.expressions import Call, Column, Expression, Literal, OuterColumn, conjuncts
+from cratepy.model.plan.relations import Filter, Item, Join, Limit, Project, Relation, Sort
 from cratepy.records import dataclass
 from cratepy.sql.plan.walk import (
     columns_of,

@@ -17,8 +17,11 @@ from typing import Final
 import msgspec
 
 from cratepy import limits
-from cratepy.functions.comparison_keys import FLOAT_KINDS
-from cratepy.model.expressions import (
+from cratepy.functions.scalar.comparison_keys import FLOAT_KINDS
+from cratepy.model.catalog.schema import TableDefinition
+from cratepy.model.catalog.subcolumns import get_key_column
+from cratepy.model.cluster.state import ClusterState
+from cratepy.model.plan.expressions import (
     Aggregate,
     Branch,
     Call,
@@ -31,7 +34,7 @@ from cratepy.model.expressions import (
     conjuncts,
     disjuncts,
 )
-from cratepy.model.relations import (
+from cratepy.model.plan.relations import (
     Aggregation,
     Item,
     KeyRead,
@@ -46,12 +49,8 @@ from cratepy.model.relations import (
     output_columns,
     with_children,
 )
-from cratepy.model.schema import TableDefinition
-from cratepy.model.state import ClusterState
-from cratepy.model.subcolumns import get_key_column
-from cratepy.model.types import BOOLEAN, INTEGER_KINDS, DataType
 from cratepy.records import dataclass
-from cratepy.sql.plan.placement import shard_sources
+from cratepy.sql.plan.distribute.placement import shard_sources
 from cratepy.sql.plan.rules.columns import prune_columns
 from cratepy.sql.plan.volatility import VOLATILE_FUNCTIONS, calls_any, is_volatile
 from cratepy.sql.plan.walk import (
@@ -63,6 +62,7 @@ from cratepy.sql.plan.walk import (
     nodes,
     operators,
 )
+from cratepy.types.data_types import BOOLEAN, INTEGER_KINDS, DataType
 
 #: The system columns available in a read by key. ``_score`` is NULL because nothing is scored; ``_docid`` needs a scan.
 GET_SYSTEM_COLUMNS: Final = frozenset({"_id", "_uid", "_version", "_seq_no", "_primary_term", "_raw", "_doc", "_score"})

@@ -19,18 +19,19 @@ from __future__ import annotations
 from collections.abc import Callable, Sequence
 from typing import TypeGuard, assert_never
 
-from cratepy.functions.cast_kernels import cast_name, find_cast_kernel
-from cratepy.functions.engine_casts import native_cast
-from cratepy.functions.patterns import expand_quantified_like
 from cratepy.functions.registry import declaration_of, is_table_function
-from cratepy.functions.texts import is_native_split_part
+from cratepy.functions.scalar.cast_kernels import cast_name, find_cast_kernel
+from cratepy.functions.scalar.engine_casts import native_cast
+from cratepy.functions.scalar.text.patterns import expand_quantified_like
+from cratepy.functions.scalar.text.strings import is_native_split_part
 from cratepy.functions.user_functions import USER_FUNCTION
-from cratepy.model.expressions import Call, Cast, Expression
-from cratepy.model.external import ForeignQuery
+from cratepy.model.cluster.partitions import partitions_of
+from cratepy.model.cluster.state import ClusterState
 from cratepy.model.masking import mask_secrets
-from cratepy.model.partitions import partitions_of
-from cratepy.model.plan import Broadcast, Gather, HashPartition, Phase, QueryPlan, direct_leaf
-from cratepy.model.relations import (
+from cratepy.model.plan.expressions import Call, Cast, Expression
+from cratepy.model.plan.external import ForeignQuery
+from cratepy.model.plan.plans import Broadcast, Gather, HashPartition, Phase, QueryPlan, direct_leaf
+from cratepy.model.plan.relations import (
     Aggregation,
     Apply,
     ExchangeInput,
@@ -58,10 +59,9 @@ from cratepy.model.relations import (
     children,
     output_columns,
 )
-from cratepy.model.state import ClusterState
-from cratepy.sql.plan.joining import find_equi_join_keys
+from cratepy.sql.plan.distribute.joins import find_equi_join_keys
+from cratepy.sql.plan.formatting import expression_text, expressions_text, items_text, keys_text
 from cratepy.sql.plan.optimizer import Optimized
-from cratepy.sql.plan.text import expression_text, expressions_text, items_text, keys_text
 from cratepy.sql.plan.walk import columns_of, expressions_of, nodes, operators
 
 #: A function that returns the text to append to an operator's line, such as its estimated rows. It may be empty.

@@ -1,7 +1,7 @@
 """Plans the materialized WITH queries that a query reads, as subplans that run before it.
 
 Each subplan returns only the columns that its optimized readers still need. It names each by its index among all
-columns of the WITH query, which is the ``source`` by which a :class:`~cratepy.model.relations.MaterializedScan` finds
+columns of the WITH query, which is the ``source`` by which a :class:`~cratepy.model.plan.relations.MaterializedScan` finds
 it.
 """
 
@@ -9,8 +9,8 @@ from __future__ import annotations
 
 from collections.abc import Callable, Iterable, Sequence
 
-from cratepy.model.plan import MATERIALIZED, MATERIALIZED_FOR_STEPS, QueryPlan, SubPlan
-from cratepy.model.relations import Item, MaterializedScan, Project, Relation, output_columns
+from cratepy.model.plan.plans import MATERIALIZED, MATERIALIZED_FOR_STEPS, QueryPlan, SubPlan
+from cratepy.model.plan.relations import Item, MaterializedScan, Project, Relation, output_columns
 from cratepy.sql.plan.walk import all_ids, operators, reference
 
 

@@ -17,11 +17,11 @@ from functools import partial, update_wrapper
 from typing import Final
 
 from cratepy import limits
-from cratepy.model.access_paths import AccessPath, is_open
-from cratepy.model.relations import Relation, output_columns
-from cratepy.model.schema import SettingValue
+from cratepy.model.catalog.schema import SettingValue
+from cratepy.model.plan.relations import Relation, output_columns
+from cratepy.model.settings.access_paths import AccessPath, is_open
 from cratepy.records import dataclass
-from cratepy.sql.plan.estimates import UNKNOWN, Estimates
+from cratepy.sql.plan.cost.estimates import UNKNOWN, Estimates
 from cratepy.sql.plan.rules.aggregates import (
     group_distinct_unions,
     order_aggregated_rows,
@@ -33,7 +33,7 @@ from cratepy.sql.plan.rules.constants import Fold, count_rows, fold_constants, s
 from cratepy.sql.plan.rules.disjunctions import split_disjunctions
 from cratepy.sql.plan.rules.filters import drop_constant_filters, narrow_outer_joins, push_filters_down
 from cratepy.sql.plan.rules.group_keys import drop_dependent_keys
-from cratepy.sql.plan.rules.joins import order_joins
+from cratepy.sql.plan.rules.join_order import order_joins
 from cratepy.sql.plan.rules.limits import push_limits_down, push_sorts_down
 from cratepy.sql.plan.rules.matches import require_matches, take_best_matches
 from cratepy.sql.plan.rules.subcolumns import take_leaves

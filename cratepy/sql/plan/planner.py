@@ -17,11 +17,12 @@ from typing import Final, assert_never
 import msgspec
 
 from cratepy.errors import NO_MASTER, NoMaster, ShardUnavailable, UnsupportedFeature, VersioningValidation
-from cratepy.functions.partition_filters import filters_whole_partitions
-from cratepy.model.access_paths import AccessPath, is_open
-from cratepy.model.catalog_objects import ForeignTable
+from cratepy.functions.partition_pruning import filters_whole_partitions
+from cratepy.model.catalog.catalog_objects import ForeignTable
+from cratepy.model.catalog.schema import SettingValue
+from cratepy.model.cluster.state import ClusterState
 from cratepy.model.masking import mask_secrets
-from cratepy.model.plan import (
+from cratepy.model.plan.plans import (
     CreateTableAsPlan,
     DeclarePlan,
     DeletePlan,
@@ -34,12 +35,10 @@ from cratepy.model.plan import (
     SessionCallsPlan,
     UpdatePlan,
 )
-from cratepy.model.relations import OutputColumn, Project, Relation, Scan, output_columns
-from cratepy.model.schema import SettingValue
-from cratepy.model.state import ClusterState
-from cratepy.model.types import TEXT
+from cratepy.model.plan.relations import OutputColumn, Project, Relation, Scan, output_columns
+from cratepy.model.settings.access_paths import AccessPath, is_open
 from cratepy.records import dataclass
-from cratepy.sql.analyze.session_calls import SESSION_CALLS
+from cratepy.sql.analyze.expression.session_calls import SESSION_CALLS
 from cratepy.sql.analyze.statements import (
     SEQ_NO_USAGE,
     AnalyzedCopyFrom,
@@ -56,16 +55,17 @@ from cratepy.sql.analyze.statements import (
     AnalyzedStatement,
     AnalyzedUpdate,
 )
+from cratepy.sql.plan.cost.cardinality import estimate_cardinality
+from cratepy.sql.plan.cost.estimates import Estimates
 from cratepy.sql.plan.direct_reads import as_key_read, as_row_count
-from cratepy.sql.plan.estimates import Estimates
+from cratepy.sql.plan.distribute.physical import plan_query
 from cratepy.sql.plan.explain import Note, logical_text, no_note, phases_text, row_by_row_text, tree_text
-from cratepy.sql.plan.likely_rows import estimate_cardinality
+from cratepy.sql.plan.formatting import expression_text
 from cratepy.sql.plan.materialized import plan_materialized
 from cratepy.sql.plan.optimizer import Optimized, Step, optimize
-from cratepy.sql.plan.physical import plan_query
 from cratepy.sql.plan.rules.constants import Fold
-from cratepy.sql.plan.text import expression_text
-from cratepy.sql.plan.uniqueness import with_unique_columns
+from cratepy.sql.plan.unique_columns import with_unique_columns
+from cratepy.types.data_types import TEXT
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)
@@ -205,7 +205,7 @@ def _plan_phases(
     columns = output_columns(relation)
     optimized = optimize(relation, context.fold, context.settings, context.estimates)
     if context.state.objects_of_kind(ForeignTable):
-        from cratepy.sql.plan.foreign import push_down_to_foreign
+        from cratepy.sql.plan.foreign_pushdown import push_down_to_foreign
 
         subqueries = tuple(replace(one, relation=push_down_to_foreign(one.relation)) for one in optimized.subqueries)
         optimized = replace(optimized, relation=push_down_to_foreign(optimized.relation), subqueries=subqueries)

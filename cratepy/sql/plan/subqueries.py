@@ -18,7 +18,7 @@ from typing import Final
 
 import msgspec
 
-from cratepy.model.expressions import (
+from cratepy.model.plan.expressions import (
     FALSE,
     TRUE,
     Aggregate,
@@ -31,7 +31,7 @@ from cratepy.model.expressions import (
     SubqueryValue,
     conjuncts,
 )
-from cratepy.model.relations import (
+from cratepy.model.plan.relations import (
     NEAREST,
     Aggregation,
     Apply,
@@ -48,7 +48,6 @@ from cratepy.model.relations import (
     output_columns,
     with_children,
 )
-from cratepy.model.types import BIGINT, BOOLEAN, INTEGER, array_of
 from cratepy.records import dataclass
 from cratepy.sql.plan.decorrelation import (
     localize_outer_columns,
@@ -69,6 +68,7 @@ from cratepy.sql.plan.walk import (
     substitute,
     with_output,
 )
+from cratepy.types.data_types import BIGINT, BOOLEAN, INTEGER, array_of
 
 #: The comparisons that ANY and ALL support over an array.
 _ARRAY_OPERATORS: Final = frozenset({"op_=", "op_<>", "op_<", "op_<=", "op_>", "op_>="})

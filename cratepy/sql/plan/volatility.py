@@ -12,8 +12,8 @@ from typing import Final
 
 from cratepy.functions import registry
 from cratepy.functions.user_functions import USER_FUNCTION
-from cratepy.model.expressions import Aggregate, Call, Expression, Window
-from cratepy.model.relations import Limit, Relation
+from cratepy.model.plan.expressions import Aggregate, Call, Expression, Window
+from cratepy.model.plan.relations import Limit, Relation
 from cratepy.sql.plan.walk import expressions_of, nodes, operators
 
 VOLATILE_FUNCTIONS: Final = frozenset({"random", "gen_random_text_uuid", "gen_random_uuid", "pg_sleep", "set_config"})

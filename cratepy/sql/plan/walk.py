@@ -12,8 +12,8 @@ from typing import Final, assert_never
 
 import msgspec
 
-from cratepy.model.compile_budget import spend
-from cratepy.model.expressions import (
+from cratepy.model.plan.compile_budget import spend
+from cratepy.model.plan.expressions import (
     FALSE,
     Aggregate,
     Branch,
@@ -31,7 +31,7 @@ from cratepy.model.expressions import (
     Window,
     operands,
 )
-from cratepy.model.relations import (
+from cratepy.model.plan.relations import (
     Aggregation,
     Apply,
     ExchangeInput,
@@ -59,7 +59,7 @@ from cratepy.model.relations import (
     output_columns,
     with_children,
 )
-from cratepy.model.types import BOOLEAN
+from cratepy.types.data_types import BOOLEAN
 
 ExpressionMap = Callable[[Expression], Expression]
 _LITERALS: Final = frozenset({Literal})

@@ -22,7 +22,7 @@ from cratepy.clock import Clock
 from cratepy.errors import RepositoryFailed
 from cratepy.records import dataclass
 from cratepy.storage.repository.layout import CONTENTS, DATA, HEADS, SnapshotLibrary, data_names
-from cratepy.storage.repository.objects import ObjectDamaged, ObjectMissing, ObjectStore, StoredObject
+from cratepy.storage.repository.object_store import ObjectDamaged, ObjectMissing, ObjectStore, StoredObject
 
 CLAIMS: Final = "claims"
 ClaimKind = Literal["snapshot", "cleaning"]

@@ -14,8 +14,8 @@ from typing import Final
 
 from cratepy import limits
 from cratepy.errors import RepositoryFailed
-from cratepy.storage.filesystem import FileSystem, RealFileSystem
-from cratepy.storage.repository.objects import ObjectMissing, StoredObject
+from cratepy.storage.io.filesystem import FileSystem, RealFileSystem
+from cratepy.storage.repository.object_store import ObjectMissing, StoredObject
 
 #: Separates an object's name from the writer id in a temporary file name. Cleanup removes such files after a crash.
 _UNFINISHED: Final = ".tmp-"

@@ -21,15 +21,15 @@ import msgspec
 
 from cratepy import limits
 from cratepy.errors import CrateError
-from cratepy.model.catalog_objects import CatalogObject
-from cratepy.model.names import RelationName
-from cratepy.model.roles import Role
-from cratepy.model.schema import SettingValue, TableDefinition, ViewDefinition
-from cratepy.model.search import AnalyzerDefinition
+from cratepy.model.catalog.catalog_objects import CatalogObject
+from cratepy.model.catalog.full_text import AnalyzerDefinition
+from cratepy.model.catalog.names import RelationName
+from cratepy.model.catalog.roles import Role
+from cratepy.model.catalog.schema import SettingValue, TableDefinition, ViewDefinition
 from cratepy.storage.manifest import FileEntry, Manifest
-from cratepy.storage.repository.objects import ObjectDamaged, ObjectMissing, ObjectStore
-from cratepy.storage.repository.sealed import decode_envelope, encode_envelope
-from cratepy.storage.segment import segment_name
+from cratepy.storage.repository.envelope import decode_envelope, encode_envelope
+from cratepy.storage.repository.object_store import ObjectDamaged, ObjectMissing, ObjectStore
+from cratepy.storage.segment.segment import segment_name
 
 HEADS: Final = "snapshots"
 CONTENTS: Final = "contents"

@@ -16,9 +16,9 @@ from urllib.parse import quote
 
 from cratepy import limits
 from cratepy.errors import RepositoryFailed
-from cratepy.model.repositories import MASKED, Repository
+from cratepy.model.cluster.repositories import MASKED, Repository
 from cratepy.storage.repository.environment import hide_cloud_variables
-from cratepy.storage.repository.objects import ObjectMissing, StoredObject
+from cratepy.storage.repository.object_store import ObjectMissing, StoredObject
 
 if TYPE_CHECKING:
     from obstore.store import ObjectStore as Library

@@ -7,7 +7,7 @@ first:
   whole   the text is one token; tantivy applies the filters
   tokens  all analysis runs in Python; tantivy receives tokens with positions (a sixth of the speed)
 
-The cost of analyzing one text is limited (:mod:`cratepy.functions.analysis.bounds`), and writers call
+The cost of analyzing one text is limited (:mod:`cratepy.functions.analysis.budget`), and writers call
 :meth:`Analyzer.check` to refuse a text that exceeds it. Indexes are built long after the write, on every copy and
 possibly on busier machines. If a text exceeds the limit then, the row is kept but that text is not indexed, so no MATCH
 finds it.
@@ -28,8 +28,8 @@ import pyarrow as pa
 import tantivy
 
 from cratepy import limits
-from cratepy.functions.analysis.bounds import AnalysisTooCostly, bounded_analysis
-from cratepy.functions.analysis.catalog import build_tokenizer, may_be_costly, tokenizer_kind
+from cratepy.functions.analysis.analyzers import build_tokenizer, may_be_costly, tokenizer_kind
+from cratepy.functions.analysis.budget import AnalysisTooCostly, bounded_analysis
 from cratepy.functions.analysis.filters import (
     CharFilter,
     NativeFilter,
@@ -39,8 +39,8 @@ from cratepy.functions.analysis.filters import (
     build_token_filter,
 )
 from cratepy.functions.analysis.tokenizers import Token
-from cratepy.model.search import AnalyzerDefinition
-from cratepy.storage.text.words import separate_column_words
+from cratepy.model.catalog.full_text import AnalyzerDefinition
+from cratepy.storage.text.standard_tokenizer import separate_column_words
 
 #: Elasticsearch's ``position_increment_gap``.
 _POSITION_GAP: Final = 100

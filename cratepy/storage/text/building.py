@@ -20,10 +20,10 @@ import google_crc32c
 import tantivy
 
 from cratepy import limits
-from cratepy.model.schema import TableDefinition
-from cratepy.storage.filesystem import FileSystem
+from cratepy.model.catalog.schema import TableDefinition
+from cratepy.storage.io.filesystem import FileSystem
 from cratepy.storage.manifest import FileEntry
-from cratepy.storage.segment import Segment, segment_name
+from cratepy.storage.segment.segment import Segment, segment_name
 from cratepy.storage.text.analyzers import Value, get_analyzer
 from cratepy.storage.text.failures import TextIndexFailed, translating_errors
 from cratepy.storage.text.fields import TextField, field_values, text_fields

@@ -14,10 +14,10 @@ import msgspec
 import pyarrow as pa
 
 from cratepy.errors import BadRequest
-from cratepy.functions.analysis.bounds import AnalysisTooCostly
-from cratepy.functions.analysis.catalog import find_analyzer, may_be_costly
-from cratepy.model.schema import TableDefinition
-from cratepy.model.search import AnalyzerDefinition
+from cratepy.functions.analysis.analyzers import find_analyzer, may_be_costly
+from cratepy.functions.analysis.budget import AnalysisTooCostly
+from cratepy.model.catalog.full_text import AnalyzerDefinition
+from cratepy.model.catalog.schema import TableDefinition
 from cratepy.records import dataclass
 from cratepy.storage.text.analyzers import Analyzer, Value, get_analyzer
 

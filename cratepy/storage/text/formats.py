@@ -22,7 +22,7 @@ import numpy as np
 from pyroaring import BitMap
 
 from cratepy.errors import ShardFailed
-from cratepy.model.search import AnalyzerDefinition
+from cratepy.model.catalog.full_text import AnalyzerDefinition
 
 FORMAT: Final = 1
 META: Final = "text.meta"

@@ -11,14 +11,14 @@ from typing import TYPE_CHECKING, Final
 
 import numpy as np
 
-from cratepy.storage.merging import LiveSegment
+from cratepy.storage.maintenance.merge_policy import LiveSegment
 from cratepy.storage.text.failures import translating_errors
 from cratepy.storage.text.hits import hit_count, matching_rows, rows_within
 from cratepy.storage.text.queries import EVERYTHING, NOTHING, BuiltQuery
 from cratepy.storage.text.view import SearchableGroup
 
 if TYPE_CHECKING:
-    from cratepy.storage.scanning import LiveBlock
+    from cratepy.storage.read.scanning import LiveBlock
 
 #: Below this average number of hits per block, a query per block costs more than listing all hits.
 _BLOCK_HITS_MIN: Final = 2_048

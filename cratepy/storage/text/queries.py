@@ -25,10 +25,17 @@ import tantivy
 
 from cratepy import limits
 from cratepy.errors import BadRequest, StaleRouting
-from cratepy.functions.analysis.catalog import find_analyzer
+from cratepy.functions.analysis.analyzers import find_analyzer
 from cratepy.functions.analysis.match_options import BOOST_MAX, MatchOptions, match_options, minimum_count
 from cratepy.functions.analysis.tokenizers import TOKEN_CHARS_MAX, Token
-from cratepy.model.search import AnalyzerDefinition, IndexedSource, MatchQuery, PrefixQuery, TermsQuery, TextQuery
+from cratepy.model.catalog.full_text import (
+    AnalyzerDefinition,
+    IndexedSource,
+    MatchQuery,
+    PrefixQuery,
+    TermsQuery,
+    TextQuery,
+)
 from cratepy.records import dataclass
 from cratepy.storage.text.analyzers import TERM_BYTES_MAX, Analyzer, get_analyzer
 

@@ -23,7 +23,7 @@ from pathlib import Path
 from typing import Final
 
 from cratepy import limits
-from cratepy.storage.filesystem import FileSystem
+from cratepy.storage.io.filesystem import FileSystem
 
 _MEMORY: Final = Path("/dev/shm")
 _PREFIX: Final = "cratepy-text-"

@@ -12,16 +12,16 @@ import numpy as np
 import pyarrow as pa
 import tantivy
 
-from cratepy.model.search import MatchQuery
+from cratepy.model.catalog.full_text import MatchQuery
 from cratepy.records import dataclass
-from cratepy.storage.blocks import Layout
 from cratepy.storage.operations import SearchRequest
+from cratepy.storage.segment.blocks import Layout
+from cratepy.storage.text.fetching import ColumnFetcher
 from cratepy.storage.text.fields import text_fields
-from cratepy.storage.text.gathering import ColumnFetcher
 from cratepy.storage.text.hits import BestHit, Hits, matching_rows, scored_rows, top_k_rows
 from cratepy.storage.text.matches import Matches
 from cratepy.storage.text.queries import EVERYTHING, NOTHING, Always, BuiltQuery, QueryBuilder
-from cratepy.storage.text.usual import SCORE
+from cratepy.storage.text.top_k import SCORE
 from cratepy.storage.text.view import SearchableGroup, TextView
 
 MATCH_PREFIX: Final = "_match_"

@@ -19,13 +19,13 @@ import msgspec
 import pyarrow as pa
 
 from cratepy import limits
-from cratepy.model.search import TextQuery
-from cratepy.storage.blocks import DEFAULT_CODEC, Layout
-from cratepy.storage.filesystem import FileSystem
-from cratepy.storage.merging import LiveSegment
+from cratepy.model.catalog.full_text import TextQuery
+from cratepy.storage.io.filesystem import FileSystem
+from cratepy.storage.maintenance.merge_policy import LiveSegment
 from cratepy.storage.operations import SearchRequest
-from cratepy.storage.segment import Segment, segment_name
-from cratepy.storage.stored import SegmentDamaged
+from cratepy.storage.segment.blocks import DEFAULT_CODEC, Layout
+from cratepy.storage.segment.segment import Segment, segment_name
+from cratepy.storage.segment.stored_blocks import SegmentDamaged
 from cratepy.storage.text.building import build_text_index
 from cratepy.storage.text.failures import TextIndexFailed, translate_error, translating_errors
 from cratepy.storage.text.fields import text_fields
@@ -34,7 +34,7 @@ from cratepy.storage.text.matches import Matches
 from cratepy.storage.text.queries import UNKNOWN_COST
 from cratepy.storage.text.scratch import remove_left_overs
 from cratepy.storage.text.searching import QueryBuilders, find_matches, query_builders, search_segments, top_k_values
-from cratepy.storage.text.usual import CorruptionHandler, ShortSearch, read_hit_values, top_k_hits, top_k_query
+from cratepy.storage.text.top_k import CorruptionHandler, ShortSearch, read_hit_values, top_k_hits, top_k_query
 from cratepy.storage.text.view import TextView, ViewMaker, has_text_index
 
 _searches: Final = itertools.count(1)

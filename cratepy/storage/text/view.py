@@ -27,10 +27,10 @@ import google_crc32c
 import tantivy
 
 from cratepy.records import dataclass
-from cratepy.storage.filesystem import FileSystem
-from cratepy.storage.merging import LiveSegment
-from cratepy.storage.segment import segment_name
-from cratepy.storage.stored import SegmentDamaged
+from cratepy.storage.io.filesystem import FileSystem
+from cratepy.storage.maintenance.merge_policy import LiveSegment
+from cratepy.storage.segment.segment import segment_name
+from cratepy.storage.segment.stored_blocks import SegmentDamaged
 from cratepy.storage.text.analyzers import get_analyzer
 from cratepy.storage.text.failures import TextIndexFailed, translating_errors
 from cratepy.storage.text.formats import (

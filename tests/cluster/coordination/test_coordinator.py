@@ -2,7 +2,7 @@
 
 from __future__ import annotations
 
-from cratepy.cluster.coordination.kernel import choose_voting_config
+from cratepy.cluster.coordination.coordination_state import choose_voting_config
 from cratepy.cluster.coordination.messages import (
     Connected,
     Disconnected,
@@ -14,8 +14,8 @@ from cratepy.cluster.coordination.messages import (
     StepDown,
 )
 from cratepy.limits import STARTED_SHARDS_GATHER_S
-from cratepy.model.commands import Command, CreateTable, ShardsStarted, StartedCopy
-from cratepy.model.state import ClusterState
+from cratepy.model.cluster.commands import Command, CreateTable, ShardsStarted, StartedCopy
+from cratepy.model.cluster.state import ClusterState
 from tests.cluster.states import definition
 from tests.simulation.cluster import SimulatedCluster
 

@@ -10,10 +10,10 @@ import trio.testing
 
 from cratepy.errors import JobKilled
 from cratepy.execution.distributed.pg_sleep import Sleeps
-from cratepy.model.expressions import Call, Column, Expression, Literal, Parameter
-from cratepy.model.plan import Phase, QueryPlan
-from cratepy.model.relations import Filter, Item, Project, Values, output_columns
-from cratepy.model.types import BIGINT, BOOLEAN, DOUBLE
+from cratepy.model.plan.expressions import Call, Column, Expression, Literal, Parameter
+from cratepy.model.plan.plans import Phase, QueryPlan
+from cratepy.model.plan.relations import Filter, Item, Project, Values, output_columns
+from cratepy.types.data_types import BIGINT, BOOLEAN, DOUBLE
 from tests.execution.fakes import Node, nodes, scan, statement, wait_until
 
 

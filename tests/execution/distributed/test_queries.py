@@ -21,14 +21,14 @@ from cratepy.errors import (
     StaleRouting,
     StatementTimeout,
 )
-from cratepy.execution import running
+from cratepy.execution import local_operators
 from cratepy.execution.distributed.messages import RunPlan
-from cratepy.execution.distributed.runs import QueryContext
+from cratepy.execution.distributed.query_context import QueryContext
 from cratepy.execution.distributed.unroutable import Unroutable
-from cratepy.model.expressions import Column, Literal, SortKey
-from cratepy.model.plan import Broadcast, Gather, HashPartition, Phase, QueryPlan, SubPlan
-from cratepy.model.relations import ExchangeInput, Item, Limit, Project, ScanColumn, Sort, SystemScan
-from cratepy.model.types import BIGINT
+from cratepy.model.plan.expressions import Column, Literal, SortKey
+from cratepy.model.plan.plans import Broadcast, Gather, HashPartition, Phase, QueryPlan, SubPlan
+from cratepy.model.plan.relations import ExchangeInput, Item, Limit, Project, ScanColumn, Sort, SystemScan
+from cratepy.types.data_types import BIGINT
 from tests.execution import fakes
 from tests.execution.fakes import COLUMN, TABLE, TABLE_UUID, FakeShard, Node, drain, gathered, local, nodes, wait_until
 
@@ -288,7 +288,7 @@ def test_a_reader_cancelled_while_it_waits_for_rows_ends_the_statement(tmp_path:
 
 def test_a_short_query_in_the_callers_task_can_be_killed_too(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
     # Disable the Python executor, which would finish these few rows before they can be killed.
-    monkeypatch.setattr(running, "try_run_in_python", lambda *_, **__: None)
+    monkeypatch.setattr(local_operators, "try_run_in_python", lambda *_, **__: None)
 
     async def test(made: list[Node]) -> None:
         outcome: list[BaseException] = []

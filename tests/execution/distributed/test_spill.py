@@ -10,8 +10,8 @@ import trio
 
 from cratepy import limits
 from cratepy.errors import CircuitBreaking, DiskFull
-from cratepy.execution.cpu import Workers
 from cratepy.execution.distributed.spill import BatchBuffer
+from cratepy.shards.lifecycle.workers import Workers
 
 
 def batch(start: int) -> pa.RecordBatch:

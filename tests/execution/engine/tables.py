@@ -9,10 +9,9 @@ import trio
 
 from cratepy.execution.engine.engine import Engine
 from cratepy.execution.engine.inputs import FragmentInput, rows_input
-from cratepy.model.arrow import from_arrow
-from cratepy.model.expressions import Aggregate, Call, Cast, Column, Expression, Literal
-from cratepy.model.plan import StatementContext
-from cratepy.model.relations import (
+from cratepy.model.plan.expressions import Aggregate, Call, Cast, Column, Expression, Literal
+from cratepy.model.plan.plans import StatementContext
+from cratepy.model.plan.relations import (
     ExchangeInput,
     Item,
     OutputColumn,
@@ -22,7 +21,8 @@ from cratepy.model.relations import (
     children,
     output_columns,
 )
-from cratepy.model.types import BIGINT, BOOLEAN, INTEGER, TEXT, DataType
+from cratepy.types.arrow import from_arrow
+from cratepy.types.data_types import BIGINT, BOOLEAN, INTEGER, TEXT, DataType
 
 CONTEXT = StatementContext(
     job_id="job",

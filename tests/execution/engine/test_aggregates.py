@@ -19,10 +19,8 @@ from hypothesis import strategies as st
 
 from cratepy import errors
 from cratepy.execution.engine.engine import Engine
-from cratepy.functions.collectors import make_collector
-from cratepy.functions.values import numeric_text, order_key
-from cratepy.model.arrow import json_text
-from cratepy.model.expressions import (
+from cratepy.functions.aggregate.collectors import make_collector
+from cratepy.model.plan.expressions import (
     Aggregate,
     Call,
     Column,
@@ -33,8 +31,9 @@ from cratepy.model.expressions import (
     Window,
     WindowFrame,
 )
-from cratepy.model.relations import Aggregation, Item, Relation, WindowCalculation
-from cratepy.model.types import (
+from cratepy.model.plan.relations import Aggregation, Item, Relation, WindowCalculation
+from cratepy.types.arrow import json_text
+from cratepy.types.data_types import (
     BIGINT,
     BOOLEAN,
     BYTE,
@@ -55,6 +54,7 @@ from cratepy.model.types import (
     bounded_numeric,
     numeric,
 )
+from cratepy.types.values import numeric_text, order_key
 from tests.execution.engine.tables import TABLES, Table, rows
 from tests.execution.engine.test_functions import MONEY, values_of
 

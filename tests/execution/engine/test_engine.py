@@ -14,8 +14,8 @@ from cratepy import errors
 from cratepy.execution.engine.engine import Engine
 from cratepy.execution.engine.inputs import FragmentInput, rows_input
 from cratepy.execution.engine.partitioning import Partitioning, partition_batch
-from cratepy.model.arrow import arrow_schema, from_arrow
-from cratepy.model.expressions import (
+from cratepy.model.catalog.names import RelationName
+from cratepy.model.plan.expressions import (
     Branch,
     Case,
     Cast,
@@ -29,8 +29,7 @@ from cratepy.model.expressions import (
     Window,
     WindowFrame,
 )
-from cratepy.model.names import RelationName
-from cratepy.model.relations import (
+from cratepy.model.plan.relations import (
     Aggregation,
     ExchangeInput,
     Filter,
@@ -52,7 +51,8 @@ from cratepy.model.relations import (
     WindowCalculation,
     output_columns,
 )
-from cratepy.model.types import (
+from cratepy.types.arrow import arrow_schema, from_arrow
+from cratepy.types.data_types import (
     BIGINT,
     BOOLEAN,
     DOUBLE,

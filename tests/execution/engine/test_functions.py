@@ -18,16 +18,16 @@ import trio
 from cratepy.errors import CrateError
 from cratepy.execution.engine.engine import Engine
 from cratepy.execution.engine.inputs import FragmentInput, rows_input
-from cratepy.functions.conversions import can_cast
-from cratepy.functions.engine_casts import native_cast
 from cratepy.functions.evaluate import evaluate_expression
 from cratepy.functions.registry import SCALARS, resolve
+from cratepy.functions.scalar.engine_casts import native_cast
 from cratepy.functions.signatures import CONSTRUCTED, Declaration
-from cratepy.model.arrow import from_arrow
-from cratepy.model.expressions import Call, Cast, Column, Expression, Literal
-from cratepy.model.plan import StatementContext
-from cratepy.model.relations import ExchangeInput, Item, OutputColumn, Project
-from cratepy.model.types import (
+from cratepy.model.plan.expressions import Call, Cast, Column, Expression, Literal
+from cratepy.model.plan.plans import StatementContext
+from cratepy.model.plan.relations import ExchangeInput, Item, OutputColumn, Project
+from cratepy.types.arrow import from_arrow
+from cratepy.types.cast_rules import can_cast
+from cratepy.types.data_types import (
     BIGINT,
     BOOLEAN,
     BYTE,

@@ -6,10 +6,10 @@ import pytest
 import trio
 
 from cratepy.execution.engine.inputs import rows_input
-from cratepy.functions.formatting import _MYSQL, _POSTGRES
-from cratepy.model.expressions import Call, Column, Literal
-from cratepy.model.relations import OutputColumn
-from cratepy.model.types import INTERVAL, TEXT, TIMESTAMP, TIMESTAMPTZ
+from cratepy.functions.scalar.text.date_format import _MYSQL, _POSTGRES
+from cratepy.model.plan.expressions import Call, Column, Literal
+from cratepy.model.plan.relations import OutputColumn
+from cratepy.types.data_types import INTERVAL, TEXT, TIMESTAMP, TIMESTAMPTZ
 from tests.execution.engine.test_functions import computed, expected
 
 CHANCE = random.Random(1)

@@ -11,10 +11,10 @@ import trio
 
 from cratepy.execution.engine.engine import Engine
 from cratepy.execution.engine.partitioning import Partitioning
-from cratepy.model.access_paths import CLOSED_PATHS, AccessPath
-from cratepy.model.expressions import Expression, SortKey
-from cratepy.model.relations import Aggregation, Join, Limit, Sort
-from cratepy.model.types import BIGINT, DOUBLE, INTEGER, array_of
+from cratepy.model.plan.expressions import Expression, SortKey
+from cratepy.model.plan.relations import Aggregation, Join, Limit, Sort
+from cratepy.model.settings.access_paths import CLOSED_PATHS, AccessPath
+from cratepy.types.data_types import BIGINT, DOUBLE, INTEGER, array_of
 from tests.execution.engine.tables import CONTEXT, Table, aggregate, call, item, lit
 
 ROWS = 50_000

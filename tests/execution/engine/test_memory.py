@@ -15,9 +15,9 @@ from cratepy.errors import CircuitBreaking
 from cratepy.execution.engine.constants import compute_constants, fold
 from cratepy.execution.engine.engine import Engine, _TypedStream
 from cratepy.execution.engine.inputs import FragmentInput, rows_input
-from cratepy.model.expressions import Column, Expression
-from cratepy.model.relations import Aggregation, ExchangeInput, OutputColumn, Project, Relation
-from cratepy.model.types import INTEGER, TEXT, array_of
+from cratepy.model.plan.expressions import Column, Expression
+from cratepy.model.plan.relations import Aggregation, ExchangeInput, OutputColumn, Project, Relation
+from cratepy.types.data_types import INTEGER, TEXT, array_of
 from tests.execution.engine.tables import CONTEXT, aggregate, call, item, lit
 
 COLUMNS = (OutputColumn(1, "n", INTEGER),)

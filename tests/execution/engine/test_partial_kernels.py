@@ -11,11 +11,11 @@ import pytest
 import trio
 
 from cratepy.execution.engine.inputs import rows_input
-from cratepy.execution.engine.measures import PROFILED_DATA_FRAMES
+from cratepy.execution.engine.operator_metrics import PROFILED_DATA_FRAMES
 from cratepy.functions.registry import resolve
-from cratepy.model.expressions import Call, Cast, Column, Literal
-from cratepy.model.relations import OutputColumn
-from cratepy.model.types import (
+from cratepy.model.plan.expressions import Call, Cast, Column, Literal
+from cratepy.model.plan.relations import OutputColumn
+from cratepy.types.data_types import (
     BIGINT,
     BOOLEAN,
     BYTE,

@@ -14,11 +14,11 @@ import pytest
 
 from cratepy.execution.engine.engine import Engine
 from cratepy.functions.evaluate import evaluate_expression
-from cratepy.model.arrow import from_arrow, to_arrow
-from cratepy.model.expressions import Branch, Call, Case, Column, Expression, InList, Literal
-from cratepy.model.plan import StatementContext
-from cratepy.model.relations import Item
-from cratepy.model.types import BIGINT, BOOLEAN, TEXT, DataType
+from cratepy.model.plan.expressions import Branch, Call, Case, Column, Expression, InList, Literal
+from cratepy.model.plan.plans import StatementContext
+from cratepy.model.plan.relations import Item
+from cratepy.types.arrow import from_arrow, to_arrow
+from cratepy.types.data_types import BIGINT, BOOLEAN, TEXT, DataType
 
 CONTEXT = StatementContext(job_id="job", handler_id="node", user="crate", text="", now_ms=1_700_000_000_000)
 VALUES = {BIGINT: [None, 0, 1, 2, 3], TEXT: [None, "", "a", "b"], BOOLEAN: [None, False, True]}

@@ -13,11 +13,20 @@ from cratepy.execution.engine.engine import Engine
 from cratepy.execution.engine.inputs import FragmentInput
 from cratepy.execution.rows.executor import try_run_in_python
 from cratepy.limits import MIB
-from cratepy.model.arrow import arrow_schema, from_arrow, to_arrow
-from cratepy.model.expressions import TRUE, Aggregate, Call, Column, Expression, InList, Literal, Parameter, SortKey
-from cratepy.model.names import RelationName
-from cratepy.model.plan import StatementContext
-from cratepy.model.relations import (
+from cratepy.model.catalog.names import RelationName
+from cratepy.model.plan.expressions import (
+    TRUE,
+    Aggregate,
+    Call,
+    Column,
+    Expression,
+    InList,
+    Literal,
+    Parameter,
+    SortKey,
+)
+from cratepy.model.plan.plans import StatementContext
+from cratepy.model.plan.relations import (
     Aggregation,
     ExchangeInput,
     Filter,
@@ -32,7 +41,8 @@ from cratepy.model.relations import (
     SystemScan,
     output_columns,
 )
-from cratepy.model.types import BIGINT, BOOLEAN, DOUBLE, REAL, TEXT, TIMESTAMPTZ, array_of, numeric
+from cratepy.types.arrow import arrow_schema, from_arrow, to_arrow
+from cratepy.types.data_types import BIGINT, BOOLEAN, DOUBLE, REAL, TEXT, TIMESTAMPTZ, array_of, numeric
 
 COLUMNS = (
     ScanColumn(1, "n", BIGINT, "c1"),

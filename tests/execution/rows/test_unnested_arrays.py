@@ -10,9 +10,9 @@ from typing import Any
 import pytest
 
 from cratepy.execution.rows.unnested_arrays import as_unnested_arrays
-from cratepy.model.expressions import Call, Cast, Column, Expression, Literal, Parameter
-from cratepy.model.relations import Item, OutputColumn, Project, ProjectSet, Relation, TableFunction, Values
-from cratepy.model.types import BIGINT, INTEGER, SMALLINT, TEXT, array_of
+from cratepy.model.plan.expressions import Call, Cast, Column, Expression, Literal, Parameter
+from cratepy.model.plan.relations import Item, OutputColumn, Project, ProjectSet, Relation, TableFunction, Values
+from cratepy.types.data_types import BIGINT, INTEGER, SMALLINT, TEXT, array_of
 from tests.execution.fakes import statement
 
 NUMBERS = Parameter(0, array_of(INTEGER))

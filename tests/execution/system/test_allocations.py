@@ -7,10 +7,11 @@ from typing import Any
 
 import pytest
 
-from cratepy.cluster.commands import apply
+from cratepy.cluster.metadata.commands import apply
 from cratepy.execution.system.allocations import allocations
 from cratepy.execution.system.view import SystemView
-from cratepy.model.commands import (
+from cratepy.model.catalog.names import RelationName
+from cratepy.model.cluster.commands import (
     AlterTableSettings,
     CopiesFound,
     DiskFilled,
@@ -18,10 +19,9 @@ from cratepy.model.commands import (
     MoveCopies,
     SetClusterSettings,
 )
-from cratepy.model.names import RelationName
-from cratepy.model.state import ClusterState
+from cratepy.model.cluster.state import ClusterState
+from tests.cluster.allocation.test_balance import _finish_recoveries, _replicas, next_moves
 from tests.cluster.states import created, next_version, node, with_nodes
-from tests.cluster.test_balance import _finish_recoveries, _replicas, next_moves
 from tests.execution.system.test_tables import LOCAL
 
 TWO = with_nodes(ClusterState(), node("a"), node("b"))

@@ -6,12 +6,12 @@ import msgspec
 import pytest
 
 from cratepy import limits
-from cratepy.cluster.commands import apply
+from cratepy.cluster.metadata.commands import apply
 from cratepy.execution.system import checks
 from cratepy.execution.system.checks import cluster_checks, node_checks
-from cratepy.model.commands import CreatePartitions, CreateTable, NewPartition, SetClusterSettings
-from cratepy.model.state import ClusterState, Coordination
-from cratepy.model.watermarks import is_above
+from cratepy.model.cluster.commands import CreatePartitions, CreateTable, NewPartition, SetClusterSettings
+from cratepy.model.cluster.state import ClusterState, Coordination
+from cratepy.model.cluster.watermarks import is_above
 from tests.cluster.states import THREE, created, definition, node, with_nodes
 
 replace = msgspec.structs.replace

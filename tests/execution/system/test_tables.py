@@ -12,15 +12,21 @@ import pytest
 from cratepy.execution.local_view import JobEntry, JobLogEntry, LocalView, OperationEntry, SessionEntry
 from cratepy.execution.system.tables import PROVIDERS, SystemTables
 from cratepy.execution.system.view import SystemView
-from cratepy.model.arrow import from_arrow
-from cratepy.model.names import RelationName
-from cratepy.model.plan import StatementContext
-from cratepy.model.relations import ScanColumn
-from cratepy.model.schema import CheckConstraint, ColumnDefinition, SettingValue, TableDefinition, ViewDefinition
-from cratepy.model.search import AnalyzerDefinition
-from cratepy.model.state import ClusterState, Coordination, NodeInfo, ShardCopy, ShardRouting, TableState
-from cratepy.model.system_tables import required_system_columns, system_tables
-from cratepy.model.types import BIGINT, INTEGER, TEXT, DataType, Field, numeric, object_of, varchar
+from cratepy.model.catalog.full_text import AnalyzerDefinition
+from cratepy.model.catalog.names import RelationName
+from cratepy.model.catalog.schema import (
+    CheckConstraint,
+    ColumnDefinition,
+    SettingValue,
+    TableDefinition,
+    ViewDefinition,
+)
+from cratepy.model.catalog.system_tables import required_system_columns, system_tables
+from cratepy.model.cluster.state import ClusterState, Coordination, NodeInfo, ShardCopy, ShardRouting, TableState
+from cratepy.model.plan.plans import StatementContext
+from cratepy.model.plan.relations import ScanColumn
+from cratepy.types.arrow import from_arrow
+from cratepy.types.data_types import BIGINT, INTEGER, TEXT, DataType, Field, numeric, object_of, varchar
 
 TABLE = TableDefinition(
     name=RelationName("doc", "t"),

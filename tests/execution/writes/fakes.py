@@ -18,27 +18,27 @@ import pyarrow as pa
 import trio
 
 from cratepy.clock import FakeClock
-from cratepy.cluster.commands import apply
-from cratepy.cluster.pending_reply import PendingReply
+from cratepy.cluster.metadata.commands import apply
+from cratepy.cluster.transport.pending_reply import PendingReply
 from cratepy.errors import Condition, CrateError, PeerUnavailable, RequestTimeout, RowDivisionByZero
-from cratepy.execution.access.key_reads import KeyReads
-from cratepy.execution.access.table_counts import TableCounts
-from cratepy.execution.cpu import Workers
 from cratepy.execution.results import Result
+from cratepy.execution.scan.key_reads import KeyReads
+from cratepy.execution.scan.table_counts import TableCounts
 from cratepy.execution.writes.write_service import WriteService
-from cratepy.model.arrow import from_arrow, to_arrow
-from cratepy.model.commands import AddColumns
-from cratepy.model.expressions import Call, Cast, Column, Expression, Literal, Parameter
-from cratepy.model.names import RelationName
-from cratepy.model.plan import StatementContext
-from cratepy.model.relations import Item
-from cratepy.model.schema import CheckConstraint, ColumnDefinition, TableDefinition
-from cratepy.model.state import ClusterState, NodeInfo, ShardCopy, ShardRouting, TableState
-from cratepy.model.types import BIGINT, BOOLEAN, INTEGER, TEXT, DataType
+from cratepy.model.catalog.names import RelationName
+from cratepy.model.catalog.schema import CheckConstraint, ColumnDefinition, TableDefinition
+from cratepy.model.cluster.commands import AddColumns
+from cratepy.model.cluster.state import ClusterState, NodeInfo, ShardCopy, ShardRouting, TableState
+from cratepy.model.plan.expressions import Call, Cast, Column, Expression, Literal, Parameter
+from cratepy.model.plan.plans import StatementContext
+from cratepy.model.plan.relations import Item
 from cratepy.protocols.node.messages import MESSAGES
-from cratepy.storage.filesystem import FileSystem
+from cratepy.shards.lifecycle.workers import Workers
+from cratepy.storage.io.filesystem import FileSystem
 from cratepy.storage.shard import Shard
 from cratepy.storage.store import ShardStore
+from cratepy.types.arrow import from_arrow, to_arrow
+from cratepy.types.data_types import BIGINT, BOOLEAN, INTEGER, TEXT, DataType
 
 NAME = RelationName("doc", "t")
 
@@ -377,7 +377,7 @@ def values_plan(
     rows: Sequence[Sequence[Any]], definition: TableDefinition, targets: Sequence[str] | None = None, **more: Any
 ) -> Any:
     """Return the plan of an INSERT … VALUES with literals of the targets' types."""
-    from cratepy.model.plan import InsertPlan
+    from cratepy.model.plan.plans import InsertPlan
 
     names = tuple(targets or (c.name for c in definition.columns[: len(rows[0])]))
     types = []
@@ -396,7 +396,7 @@ def values_plan(
 
 def parameters_plan(definition: TableDefinition, targets: Sequence[str], **more: Any) -> Any:
     """Return the plan of an INSERT … VALUES ($1, $2, …)."""
-    from cratepy.model.plan import InsertPlan
+    from cratepy.model.plan.plans import InsertPlan
 
     row = []
     for i, name in enumerate(targets):

@@ -11,12 +11,12 @@ import trio
 
 from cratepy import limits
 from cratepy.errors import BadRequest, ColumnUnknown, ConversionError, CrateError, InvalidColumnName, SQLParseError
-from cratepy.execution.writes.objects import guess_type
-from cratepy.model.expressions import Column, Literal, Parameter
-from cratepy.model.plan import ConflictAction, InsertPlan
-from cratepy.model.relations import Item
-from cratepy.model.schema import NEW_COLUMN_IDS, TableDefinition
-from cratepy.model.types import (
+from cratepy.execution.writes.rows.objects import guess_type
+from cratepy.model.catalog.schema import NEW_COLUMN_IDS, TableDefinition
+from cratepy.model.plan.expressions import Column, Literal, Parameter
+from cratepy.model.plan.plans import ConflictAction, InsertPlan
+from cratepy.model.plan.relations import Item
+from cratepy.types.data_types import (
     BIGINT,
     DOUBLE,
     INTEGER,

@@ -19,12 +19,12 @@ from cratepy.errors import (
     NotNullViolation,
     SQLParseError,
 )
-from cratepy.model.expressions import Column, Literal, Parameter
-from cratepy.model.plan import ConflictAction, InsertPlan, QueryPlan
-from cratepy.model.relations import Item, OutputColumn
-from cratepy.model.routing import shard_of
-from cratepy.model.schema import CheckConstraint
-from cratepy.model.types import (
+from cratepy.model.catalog.schema import CheckConstraint
+from cratepy.model.cluster.routing import shard_of
+from cratepy.model.plan.expressions import Column, Literal, Parameter
+from cratepy.model.plan.plans import ConflictAction, InsertPlan, QueryPlan
+from cratepy.model.plan.relations import Item, OutputColumn
+from cratepy.types.data_types import (
     BIGINT,
     DOUBLE,
     INTEGER,
@@ -640,7 +640,7 @@ def test_bulk_with_several_rows_per_item_counts_per_item(tmp_path: Path) -> None
 
 
 def test_bulk_parameters_become_columns_with_valid_engine_ids() -> None:
-    from cratepy.execution.writes.row_expressions import with_columns_for_parameters
+    from cratepy.execution.writes.rows.row_expressions import with_columns_for_parameters
 
     column_of = with_columns_for_parameters(Parameter(0, BIGINT))
     assert isinstance(column_of, Column)

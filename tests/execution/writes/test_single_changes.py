@@ -10,10 +10,11 @@ import trio
 
 from cratepy.errors import CrateError
 from cratepy.execution.writes.single_changes import SingleRowChanges
-from cratepy.model.expressions import Column, Parameter
-from cratepy.model.plan import ConflictAction, StatementContext
-from cratepy.model.relations import Item
-from cratepy.model.types import (
+from cratepy.model.plan.expressions import Column, Parameter
+from cratepy.model.plan.plans import ConflictAction, StatementContext
+from cratepy.model.plan.relations import Item
+from cratepy.storage.shard import Shard
+from cratepy.types.data_types import (
     BIGINT,
     BOOLEAN,
     DATE,
@@ -26,7 +27,6 @@ from cratepy.model.types import (
     DataType,
     array_of,
 )
-from cratepy.storage.shard import Shard
 from tests.execution.writes.fakes import (
     ID,
     Cluster,
@@ -39,8 +39,8 @@ from tests.execution.writes.fakes import (
     table,
     values_plan,
 )
-from tests.execution.writes.test_changes import by_key, delete, fill, update
-from tests.execution.writes.test_primary import OutcomeCollector
+from tests.execution.writes.test_update_delete import by_key, delete, fill, update
+from tests.shards.primary.test_writer import OutcomeCollector
 
 SHORT_TEXT = DataType("text", length=5)
 TYPES: dict[str, DataType] = {

@@ -5,7 +5,7 @@ from __future__ import annotations
 import pytest
 
 from cratepy.errors import BadRequest, CrateError, SQLParseError, UnsupportedFeature
-from cratepy.functions.analysis.catalog import (
+from cratepy.functions.analysis.analyzers import (
     BUILTIN_ANALYZERS,
     analyzer_of_column,
     check_analyzer,
@@ -14,7 +14,7 @@ from cratepy.functions.analysis.catalog import (
 )
 from cratepy.functions.analysis.filters import NativeFilter, build_char_filter, build_token_filter
 from cratepy.functions.analysis.tokenizers import TOKENIZERS, Token, split_standard
-from cratepy.model.search import AnalyzerDefinition
+from cratepy.model.catalog.full_text import AnalyzerDefinition
 
 
 @pytest.mark.parametrize(

@@ -8,7 +8,9 @@ from typing import Any
 import pytest
 
 from cratepy.errors import ConversionError, CrateError, SQLParseError
-from cratepy.model.types import (
+from cratepy.protocols.http.statements import column_type, has_query_flag, parse_body, value_type
+from cratepy.server.http.arguments import BulkArguments, coerce, convert_arguments
+from cratepy.types.data_types import (
     BIGINT,
     BOOLEAN,
     DOUBLE,
@@ -22,8 +24,6 @@ from cratepy.model.types import (
     array_of,
     bounded_numeric,
 )
-from cratepy.protocols.http.statements import column_type, has_query_flag, parse_body, value_type
-from cratepy.server.http_arguments import BulkArguments, coerce, convert_arguments
 
 
 def test_args_and_bulk_args_are_parsed_and_validated() -> None:

@@ -7,9 +7,11 @@ from typing import Any
 import pyarrow as pa
 import pytest
 
-from cratepy.model.arrow import arrow_schema, to_arrow
-from cratepy.model.relations import OutputColumn
-from cratepy.model.types import (
+from cratepy.model.plan.relations import OutputColumn
+from cratepy.protocols.postgres.batches import encode_batch
+from cratepy.protocols.postgres.rows import RowEncoder
+from cratepy.types.arrow import arrow_schema, to_arrow
+from cratepy.types.data_types import (
     BIGINT,
     BOOLEAN,
     BYTE,
@@ -33,8 +35,6 @@ from cratepy.model.types import (
     array_of,
     numeric,
 )
-from cratepy.protocols.postgres.batches import encode_batch
-from cratepy.protocols.postgres.rows import RowEncoder
 
 COLUMNS: list[tuple[DataType, list[Any]]] = [
     (INTEGER, [1, None, -5]),

@@ -12,8 +12,14 @@ from hypothesis import given, settings
 from hypothesis import strategies as st
 
 from cratepy.errors import ConversionError, CrateError, TypeUnknown
-from cratepy.model.parameter_columns import values_of_column
-from cratepy.model.types import (
+from cratepy.model.plan.parameter_columns import values_of_column
+from cratepy.protocols.postgres.binary import binary_encoder
+from cratepy.protocols.postgres.oids import parameter_type
+from cratepy.protocols.postgres.parameters import column_decoder, parameter_decoder
+from cratepy.protocols.postgres.repeated_binds import RepeatedColumn
+from cratepy.protocols.postgres.text import text_encoder
+from cratepy.types.client_format import double_text, real_text
+from cratepy.types.data_types import (
     BIGINT,
     BOOLEAN,
     BYTE,
@@ -39,12 +45,6 @@ from cratepy.model.types import (
     array_of,
     type_oid,
 )
-from cratepy.protocols.postgres.binary import binary_encoder
-from cratepy.protocols.postgres.oids import parameter_type
-from cratepy.protocols.postgres.parameters import column_decoder, parameter_decoder
-from cratepy.protocols.postgres.repeats import RepeatedColumn
-from cratepy.protocols.postgres.text import text_encoder
-from cratepy.protocols.values import double_text, real_text
 
 BIT4 = DataType("bit", length=4)
 PAIR = DataType("record", fields=(Field("a", TEXT), Field("b", INTEGER)))

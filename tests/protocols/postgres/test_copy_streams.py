@@ -11,13 +11,13 @@ from hypothesis import given
 from hypothesis import strategies as st
 
 from cratepy.errors import BadCopyData
-from cratepy.model.arrow import to_arrow
-from cratepy.model.copy_format import CopyFormat
-from cratepy.model.relations import OutputColumn
-from cratepy.model.types import BIGINT, DOUBLE, TEXT, TIMESTAMPTZ
+from cratepy.model.plan.copy_format import CopyFormat
+from cratepy.model.plan.relations import OutputColumn
 from cratepy.protocols.postgres.copy_input import copy_input
 from cratepy.protocols.postgres.copy_output import copy_output
 from cratepy.protocols.postgres.parameters import column_decoder, parameter_decoder
+from cratepy.types.arrow import to_arrow
+from cratepy.types.data_types import BIGINT, DOUBLE, TEXT, TIMESTAMPTZ
 
 CSV = {"name": "csv", "delimiter": ",", "null": ""}
 FORMATS = {

@@ -3,10 +3,10 @@
 from __future__ import annotations
 
 from cratepy.errors import DuplicateKey, ParsingError
-from cratepy.model.relations import OutputColumn
-from cratepy.model.types import INTEGER, TEXT, DataType, array_of
+from cratepy.model.plan.relations import OutputColumn
 from cratepy.protocols.postgres import encoder
 from cratepy.protocols.postgres.rows import RowEncoder
+from cratepy.types.data_types import INTEGER, TEXT, DataType, array_of
 
 
 def test_row_description_golden() -> None:

@@ -8,7 +8,7 @@ from typing import Any, Final
 import trio
 
 from cratepy.errors import CrateError, DuplicateKey
-from cratepy.model.types import INTEGER, TEXT
+from cratepy.types.data_types import INTEGER, TEXT
 from tests.simulation.nodes.ledger import Ledger, Violation
 from tests.simulation.nodes.node import ConnectionLost, Process
 from tests.simulation.nodes.world import World

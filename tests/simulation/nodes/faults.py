@@ -7,7 +7,7 @@ from random import Random
 import trio
 
 from cratepy.errors import CrateError
-from cratepy.model.names import RelationName
+from cratepy.model.catalog.names import RelationName
 from tests.simulation.nodes.node import ConnectionLost
 from tests.simulation.nodes.world import World
 

@@ -10,7 +10,7 @@ from typing import Any, Final
 import trio
 
 from cratepy.clock import FakeClock
-from cratepy.model.state import ClusterState
+from cratepy.model.cluster.state import ClusterState
 from cratepy.storage.store import ShardStore
 from tests.crash.disk import SimulatedDisk
 from tests.simulation.nodes.clients import Client, create_table

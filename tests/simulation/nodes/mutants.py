@@ -7,15 +7,15 @@ from collections.abc import Callable, Iterator
 from typing import Any, Final
 from unittest import mock
 
-from cratepy.cluster.pending_reply import PendingReply
 from cratepy.cluster.service import ClusterService
-from cratepy.execution.replication.replica_messages import ReplicaId
-from cratepy.execution.replication.replicas import ReplicaHost
-from cratepy.execution.writes.remote import RemoteWrites
-from cratepy.storage.confirmation import GlobalCheckpoint
-from cratepy.storage.done import RequestDeduplicator
-from cratepy.storage.follower import ShardFollower
-from cratepy.storage.lineage import TermHistory
+from cratepy.cluster.transport.pending_reply import PendingReply
+from cratepy.shards.primary.remote_writes import RemoteWrites
+from cratepy.shards.replication.replica_messages import ReplicaId
+from cratepy.shards.replication.replicas import ReplicaHost
+from cratepy.storage.replica.deduplication import RequestDeduplicator
+from cratepy.storage.replica.follower import ShardFollower
+from cratepy.storage.replica.global_checkpoint import GlobalCheckpoint
+from cratepy.storage.replica.term_history import TermHistory
 from cratepy.storage.shard import Shard
 from tests.crash.disk import Faults
 from tests.simulation.replication_mutants import RULE_MUTANTS

@@ -21,11 +21,11 @@ from cratepy.cluster.options import ClusterOptions
 from cratepy.cluster.service import ClusterService
 from cratepy.errors import CrateError
 from cratepy.execution.pending_jobs import Answer, Unanswered
-from cratepy.execution.snapshots.places import RepositoryLocations
-from cratepy.model.plan import DeletePlan, InsertPlan, UpdatePlan
-from cratepy.model.types import DataType
-from cratepy.server.session import Session
+from cratepy.model.plan.plans import DeletePlan, InsertPlan, UpdatePlan
+from cratepy.server.session.session import Session
 from cratepy.server.statement_services import StatementServices
+from cratepy.shards.snapshots.locations import RepositoryLocations
+from cratepy.types.data_types import DataType
 from tests.crash.disk import FIRST_DRAWN, KILLED, Image, SimulatedDisk
 from tests.simulation.nodes.sockets import HostNetwork
 

@@ -6,8 +6,8 @@ from collections.abc import Awaitable, Callable
 
 import trio
 
-from cratepy.model.names import RelationName
-from cratepy.model.state import TableState
+from cratepy.model.catalog.names import RelationName
+from cratepy.model.cluster.state import TableState
 from tests.simulation.nodes.node import Process
 from tests.simulation.nodes.world import World
 

@@ -14,11 +14,11 @@ from cratepy import limits
 from cratepy.clock import SystemClock
 from cratepy.cluster.options import ClusterOptions
 from cratepy.cluster.service import ClusterService
-from cratepy.execution.chains import collect_rows
-from cratepy.execution.snapshots.places import RepositoryLocations
-from cratepy.model.state import ClusterState
-from cratepy.server.session import Session
+from cratepy.execution.multi_step import collect_rows
+from cratepy.model.cluster.state import ClusterState
+from cratepy.server.session.session import Session
 from cratepy.server.statement_services import StatementServices
+from cratepy.shards.snapshots.locations import RepositoryLocations
 from tests.simulation.nodes.node import Process
 from tests.simulation.nodes.world import World
 

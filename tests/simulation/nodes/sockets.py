@@ -1,4 +1,4 @@
-"""Implements the transport's network interface (:mod:`cratepy.cluster.network`) on simulated time.
+"""Implements the transport's network interface (:mod:`cratepy.cluster.transport.network`) on simulated time.
 
 Bytes arrive in order and with a delay, or not at all while the link is cut, which may be in one direction only. As in
 TCP, bytes sent into a cut are retransmitted when it ends, and a connection whose bytes stay unacknowledged breaks. A

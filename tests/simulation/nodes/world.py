@@ -19,10 +19,10 @@ import trio.testing
 from trio._core import _run
 
 from cratepy import limits, machine
-from cratepy.execution.snapshots.access import Repositories
-from cratepy.model.state import ClusterState, ShardRouting
+from cratepy.model.cluster.state import ClusterState, ShardRouting
+from cratepy.shards.snapshots.repositories import Repositories
 from cratepy.storage.repository.directories import DirectoryStore
-from cratepy.storage.repository.objects import StoredObject
+from cratepy.storage.repository.object_store import StoredObject
 from tests.crash.disk import DIRECTORY, Faults, Image, SimulatedDisk
 from tests.simulation.loop import RandomStreams
 from tests.simulation.nodes.ledger import Violation

@@ -7,10 +7,11 @@ from collections.abc import Sequence
 
 import msgspec
 
-from cratepy.cluster.commands import apply
+from cratepy.cluster.metadata.commands import apply
 from cratepy.errors import CrateError
-from cratepy.model.commands import CreateTable
-from cratepy.model.expressions import (
+from cratepy.model.cluster.commands import CreateTable
+from cratepy.model.cluster.state import ClusterState, NodeInfo
+from cratepy.model.plan.expressions import (
     Aggregate,
     Call,
     Case,
@@ -25,8 +26,8 @@ from cratepy.model.expressions import (
     SubqueryValue,
     Window,
 )
-from cratepy.model.plan import CommandPlan
-from cratepy.model.relations import (
+from cratepy.model.plan.plans import CommandPlan
+from cratepy.model.plan.relations import (
     Aggregation,
     Apply,
     Filter,
@@ -46,13 +47,12 @@ from cratepy.model.relations import (
     WindowCalculation,
     children,
 )
-from cratepy.model.state import ClusterState, NodeInfo
-from cratepy.model.types import DataType
 from cratepy.sql.analyze.analyzer import analyze
 from cratepy.sql.analyze.catalog import CatalogView
 from cratepy.sql.analyze.statements import Analysis, AnalyzedDirect, AnalyzedQuery
 from cratepy.sql.parse.parser import parse
 from cratepy.sql.session_view import SessionView
+from cratepy.types.data_types import DataType
 
 _NODE = NodeInfo(
     id="n1", name="n1", ephemeral_id="e1", host="127.0.0.1", transport_port=4300, http_port=4200, psql_port=5432

@@ -9,9 +9,14 @@ from pathlib import Path
 import pytest
 
 from cratepy import config
-from cratepy.model.cluster_settings import CLUSTER_SETTINGS
-from cratepy.model.setting_readers import CLUSTER_READERS, TABLE_DEFAULTS, TABLE_READERS, find_no_effect_warnings
-from cratepy.sql.analyze.settings import TABLE_SETTINGS
+from cratepy.model.settings.cluster_settings import CLUSTER_SETTINGS
+from cratepy.model.settings.setting_readers import (
+    CLUSTER_READERS,
+    TABLE_DEFAULTS,
+    TABLE_READERS,
+    find_no_effect_warnings,
+)
+from cratepy.sql.analyze.admin.settings import TABLE_SETTINGS
 
 
 def test_every_table_setting_has_a_reader_or_a_warning() -> None:
@@ -26,7 +31,7 @@ def test_the_module_that_reads_a_setting_mentions_its_name(name: str, module: st
 
 
 def test_every_setting_of_a_node_is_read() -> None:
-    source = "".join(path.read_text() for path in (Path(config.__file__).parent / "server").glob("*.py"))
+    source = "".join(path.read_text() for path in (Path(config.__file__).parent / "server").rglob("*.py"))
     fields = {target for target, _ in config._READERS.values()}
     unread = sorted(field for field in fields if f"config.{field}" not in source)
     assert unread == []

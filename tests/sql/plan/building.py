@@ -9,9 +9,11 @@ from collections.abc import Sequence
 from itertools import count
 from typing import Any
 
-from cratepy.model.expressions import Aggregate, Call, Column, Expression, Literal, Parameter, SortKey
-from cratepy.model.names import RelationName
-from cratepy.model.relations import (
+from cratepy.model.catalog.names import RelationName
+from cratepy.model.catalog.schema import ColumnDefinition, TableDefinition
+from cratepy.model.cluster.state import ClusterState, NodeInfo, ShardCopy, ShardRouting, TableState
+from cratepy.model.plan.expressions import Aggregate, Call, Column, Expression, Literal, Parameter, SortKey
+from cratepy.model.plan.relations import (
     Aggregation,
     Filter,
     Item,
@@ -24,10 +26,8 @@ from cratepy.model.relations import (
     Sort,
     output_columns,
 )
-from cratepy.model.schema import ColumnDefinition, TableDefinition
-from cratepy.model.state import ClusterState, NodeInfo, ShardCopy, ShardRouting, TableState
-from cratepy.model.types import BIGINT, BOOLEAN, DOUBLE, INTEGER, TEXT, DataType
 from cratepy.sql.plan.walk import conjunction
+from cratepy.types.data_types import BIGINT, BOOLEAN, DOUBLE, INTEGER, TEXT, DataType
 
 TABLES: dict[str, tuple[tuple[str, DataType], ...]] = {
     "ta": (("id", INTEGER), ("g", INTEGER), ("a", INTEGER), ("b", TEXT), ("x", DOUBLE)),

@@ -4,8 +4,8 @@ from __future__ import annotations
 
 import random
 
-from cratepy.model.expressions import Column, Expression, InList, OuterColumn, SortKey, Window
-from cratepy.model.relations import (
+from cratepy.model.plan.expressions import Column, Expression, InList, OuterColumn, SortKey, Window
+from cratepy.model.plan.relations import (
     Aggregation,
     Apply,
     Filter,
@@ -19,8 +19,8 @@ from cratepy.model.relations import (
     WindowCalculation,
     output_columns,
 )
-from cratepy.model.types import BIGINT, BOOLEAN, INTEGER
 from cratepy.sql.plan.walk import transform
+from cratepy.types.data_types import BIGINT, BOOLEAN, INTEGER
 from tests.sql.plan.building import Builder, aggregate, both, call, count_all, either, eq, gt, lit, negated
 
 

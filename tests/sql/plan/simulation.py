@@ -12,7 +12,7 @@ from typing import Any
 
 import duckdb
 
-from cratepy.model.expressions import (
+from cratepy.model.plan.expressions import (
     Aggregate,
     Call,
     Case,
@@ -27,8 +27,8 @@ from cratepy.model.expressions import (
     SubqueryValue,
     Window,
 )
-from cratepy.model.plan import Broadcast, Gather, HashPartition, Phase, QueryPlan
-from cratepy.model.relations import (
+from cratepy.model.plan.plans import Broadcast, Gather, HashPartition, Phase, QueryPlan
+from cratepy.model.plan.relations import (
     Aggregation,
     Apply,
     ExchangeInput,
@@ -51,7 +51,7 @@ from cratepy.model.relations import (
     WindowCalculation,
     output_columns,
 )
-from cratepy.model.types import DataType
+from cratepy.types.data_types import DataType
 from tests.sql.plan.building import TABLES
 
 Row = tuple[Any, ...]

@@ -9,8 +9,8 @@ import random
 
 import pytest
 
-from cratepy.model.plan import direct_leaf
-from cratepy.model.relations import Relation, Scan, SystemScan
+from cratepy.model.plan.plans import direct_leaf
+from cratepy.model.plan.relations import Relation, Scan, SystemScan
 from cratepy.sql.plan.direct_reads import as_key_read, as_row_count
 from cratepy.sql.plan.walk import operators
 from tests.sql.plan import test_physical

@@ -6,15 +6,15 @@ import msgspec
 import pytest
 
 from cratepy.execution.engine.constants import fold
-from cratepy.model.plan import DeletePlan, ExplainPlan, Plan, QueryPlan, direct_leaf
-from cratepy.model.relations import Scan
-from cratepy.model.schema import ColumnDefinition, TableDefinition
-from cratepy.model.search import IndexDefinition
-from cratepy.model.state import ClusterState
-from cratepy.model.types import INTEGER, TEXT
+from cratepy.model.catalog.full_text import IndexDefinition
+from cratepy.model.catalog.schema import ColumnDefinition, TableDefinition
+from cratepy.model.cluster.state import ClusterState
+from cratepy.model.plan.plans import DeletePlan, ExplainPlan, Plan, QueryPlan, direct_leaf
+from cratepy.model.plan.relations import Scan
 from cratepy.sql.compiler import compile_text
 from cratepy.sql.plan.walk import operators
 from cratepy.sql.session_view import SessionView
+from cratepy.types.data_types import INTEGER, TEXT
 from tests.sql.plan.building import state
 
 

@@ -9,10 +9,11 @@ import msgspec
 import pytest
 
 from cratepy.errors import ShardUnavailable
-from cratepy.model.expressions import Call, Column, Expression, OuterColumn, SortKey, Window
-from cratepy.model.names import RelationName
-from cratepy.model.plan import QueryPlan
-from cratepy.model.relations import (
+from cratepy.model.catalog.names import RelationName
+from cratepy.model.cluster.state import ClusterState
+from cratepy.model.plan.expressions import Call, Column, Expression, OuterColumn, SortKey, Window
+from cratepy.model.plan.plans import QueryPlan
+from cratepy.model.plan.relations import (
     Aggregation,
     Apply,
     ExchangeInput,
@@ -28,13 +29,12 @@ from cratepy.model.relations import (
     WindowCalculation,
     output_columns,
 )
-from cratepy.model.state import ClusterState
-from cratepy.model.types import BIGINT, DOUBLE, INTEGER, TEXT, array_of
 from cratepy.sql.analyze.statements import AnalyzedQuery
-from cratepy.sql.plan.estimates import Estimates
+from cratepy.sql.plan.cost.estimates import Estimates
 from cratepy.sql.plan.explain import logical_text, phases_text
 from cratepy.sql.plan.planner import PlannedQuery, PlannerContext, plan_analyzed_query
 from cratepy.sql.plan.walk import operators
+from cratepy.types.data_types import BIGINT, DOUBLE, INTEGER, TEXT, array_of
 from tests.sql.plan.building import (
     Builder,
     aggregate,

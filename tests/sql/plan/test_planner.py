@@ -6,8 +6,8 @@ import msgspec
 import pytest
 
 from cratepy.errors import CrateError, NoMaster, ShardUnavailable, UnsupportedFeature
-from cratepy.model.names import RelationName
-from cratepy.model.plan import (
+from cratepy.model.catalog.names import RelationName
+from cratepy.model.plan.plans import (
     DeclarePlan,
     DeletePlan,
     ExplainPlan,
@@ -17,8 +17,7 @@ from cratepy.model.plan import (
     UpdatePlan,
     key_read,
 )
-from cratepy.model.relations import Item, OutputColumn, Relation, output_columns
-from cratepy.model.types import INTEGER
+from cratepy.model.plan.relations import Item, OutputColumn, Relation, output_columns
 from cratepy.sql.analyze.statements import (
     AnalyzedDeclare,
     AnalyzedDelete,
@@ -29,8 +28,9 @@ from cratepy.sql.analyze.statements import (
     AnalyzedStatement,
     AnalyzedUpdate,
 )
-from cratepy.sql.plan.estimates import Estimates
+from cratepy.sql.plan.cost.estimates import Estimates
 from cratepy.sql.plan.planner import PlannedStatement, PlannerContext, plan_statement
+from cratepy.types.data_types import INTEGER
 from tests.sql.plan.building import Builder, both, eq, gt, lit, parameter, state, where
 from tests.sql.plan.test_physical import unfolded
 

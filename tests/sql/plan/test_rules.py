@@ -6,8 +6,8 @@ from collections.abc import Callable
 
 import pytest
 
-from cratepy.model.expressions import Aggregate, Branch, Case, Column, Literal, SortKey, Window
-from cratepy.model.relations import (
+from cratepy.model.plan.expressions import Aggregate, Branch, Case, Column, Literal, SortKey, Window
+from cratepy.model.plan.relations import (
     Aggregation,
     Apply,
     Filter,
@@ -20,15 +20,15 @@ from cratepy.model.relations import (
     WindowCalculation,
     output_columns,
 )
-from cratepy.model.types import BIGINT, BOOLEAN, INTEGER, TEXT
 from cratepy.sql.plan.explain import tree_text
 from cratepy.sql.plan.optimizer import RULES, Rule, apply_rules
 from cratepy.sql.plan.rules.aggregates import group_distinct_unions, split_distinct_aggregates
 from cratepy.sql.plan.rules.columns import merge_projects, prune_columns, remove_redundant_projects
 from cratepy.sql.plan.rules.constants import count_rows, simplify_booleans
 from cratepy.sql.plan.rules.filters import drop_constant_filters, narrow_outer_joins, push_filters_down
-from cratepy.sql.plan.rules.joins import order_joins
+from cratepy.sql.plan.rules.join_order import order_joins
 from cratepy.sql.plan.rules.limits import push_limits_down, push_sorts_down
+from cratepy.types.data_types import BIGINT, BOOLEAN, INTEGER, TEXT
 from tests.sql.plan.building import (
     Builder,
     aggregate,

@@ -2,12 +2,12 @@
 
 from __future__ import annotations
 
-from cratepy.model.expressions import Column, Expression, OuterColumn, SubqueryValue
-from cratepy.model.relations import Apply, Join, Limit, Relation, children
-from cratepy.model.types import BIGINT, INTEGER
+from cratepy.model.plan.expressions import Column, Expression, OuterColumn, SubqueryValue
+from cratepy.model.plan.relations import Apply, Join, Limit, Relation, children
 from cratepy.sql.plan.explain import tree_text
 from cratepy.sql.plan.optimizer import Optimized, optimize
 from cratepy.sql.plan.walk import expressions_of, nodes, operators
+from cratepy.types.data_types import BIGINT, INTEGER
 from tests.sql.plan.building import (
     Builder,
     aggregate,

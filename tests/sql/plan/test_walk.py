@@ -4,10 +4,9 @@ from __future__ import annotations
 
 import sys
 
-from cratepy.model.expressions import TRUE, Expression, InList, OuterColumn, conjuncts, disjuncts
-from cratepy.model.plan import key_read
-from cratepy.model.relations import Apply
-from cratepy.model.types import INTEGER
+from cratepy.model.plan.expressions import TRUE, Expression, InList, OuterColumn, conjuncts, disjuncts
+from cratepy.model.plan.plans import key_read
+from cratepy.model.plan.relations import Apply
 from cratepy.sql.plan.walk import (
     balance_chains,
     columns_of,
@@ -16,6 +15,7 @@ from cratepy.sql.plan.walk import (
     substitute,
     transform,
 )
+from cratepy.types.data_types import INTEGER
 from tests.sql.plan.building import Builder, both, call, either, eq, gt, lit, where
 from tests.sql.plan.test_physical import planned, state
 

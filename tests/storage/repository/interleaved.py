@@ -15,7 +15,7 @@ from typing import Any
 from cratepy import limits
 from cratepy.clock import FakeClock
 from cratepy.errors import CrateError, RepositoryFailed
-from cratepy.storage.repository.objects import ObjectMissing, StoredObject
+from cratepy.storage.repository.object_store import ObjectMissing, StoredObject
 
 #: How long a request can be in flight.
 PATIENCE_S = limits.REPOSITORY_RETRY_S + limits.REPOSITORY_REQUEST_S

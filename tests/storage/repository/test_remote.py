@@ -10,9 +10,9 @@ from cryptography.hazmat.primitives.asymmetric import rsa
 
 from cratepy import limits
 from cratepy.errors import RepositoryFailed
-from cratepy.model.repositories import Repository
-from cratepy.storage.repository.objects import ObjectMissing
-from tests.execution.test_outside import open_store
+from cratepy.model.cluster.repositories import Repository
+from cratepy.storage.repository.object_store import ObjectMissing
+from tests.execution.external.test_access_policy import open_store
 from tests.storage.repository.s3_server import ACCESS_KEY, BUCKET, SECRET_KEY, S3Server
 
 

@@ -8,11 +8,11 @@ from pathlib import Path
 import pytest
 
 from cratepy.errors import RepositoryFailed, ShardFailed
-from cratepy.storage.filesystem import RealFileSystem
-from cratepy.storage.incoming import IncomingCopy
+from cratepy.storage.io.filesystem import RealFileSystem
+from cratepy.storage.replica.incoming import IncomingCopy
 from cratepy.storage.repository.directories import DirectoryStore
 from cratepy.storage.repository.layout import SnapshotContents, SnapshotLibrary, head_key, object_name, snapshot_name_of
-from cratepy.storage.repository.objects import ObjectDamaged
+from cratepy.storage.repository.object_store import ObjectDamaged
 from cratepy.storage.repository.transfer import (
     fetch_file,
     missing_files,

@@ -11,7 +11,7 @@ import pytest
 import tantivy
 
 from cratepy.errors import DiskFull, ShardFailed
-from cratepy.storage.segment import segment_name
+from cratepy.storage.segment.segment import segment_name
 from cratepy.storage.shard import Shard
 from cratepy.storage.text import building, formats, scratch, view
 from cratepy.storage.text.failures import TextIndexFailed, translating_errors

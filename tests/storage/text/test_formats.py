@@ -10,7 +10,7 @@ import tantivy
 from pyroaring import BitMap
 
 from cratepy.errors import ShardFailed
-from cratepy.model.search import AnalyzerDefinition
+from cratepy.model.catalog.full_text import AnalyzerDefinition
 from cratepy.storage.text.formats import (
     EXTENSIONS,
     FieldMeta,

@@ -11,7 +11,7 @@ import pyarrow as pa
 import pytest
 
 from cratepy.errors import BadRequest, StaleRouting
-from cratepy.model.search import (
+from cratepy.model.catalog.full_text import (
     AnalyzerDefinition,
     IndexDefinition,
     IndexedSource,
@@ -19,11 +19,11 @@ from cratepy.model.search import (
     PrefixQuery,
     TermsQuery,
 )
-from cratepy.model.types import OBJECT, TEXT, DataType
 from cratepy.storage.operations import ColumnRange, SearchRequest, WriteBatch
 from cratepy.storage.shard import Shard
 from cratepy.storage.text.searching import top_k_values
-from cratepy.storage.text.usual import top_k_query
+from cratepy.storage.text.top_k import top_k_query
+from cratepy.types.data_types import OBJECT, TEXT, DataType
 from tests.storage.shards import delete, insert, open_shard, scanned
 from tests.storage.text.texts import bm25, found, fulltext, match, words
 

@@ -10,8 +10,8 @@ from typing import Any
 import msgspec
 
 from cratepy.functions.analysis.tokenizers import split_standard
-from cratepy.model.schema import TableDefinition
-from cratepy.model.search import AnalyzerDefinition, IndexDefinition, IndexedSource, MatchQuery, TextQuery
+from cratepy.model.catalog.full_text import AnalyzerDefinition, IndexDefinition, IndexedSource, MatchQuery, TextQuery
+from cratepy.model.catalog.schema import TableDefinition
 from cratepy.storage.operations import SearchRequest
 from cratepy.storage.shard import Shard
 from tests.storage.shards import table

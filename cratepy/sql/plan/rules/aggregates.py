@@ -19,9 +19,9 @@ from typing import Final
 
 import msgspec
 
-from cratepy.functions.distinct import rewrite_as_count_distinct
-from cratepy.model.expressions import Aggregate, Call, Cast, Column, Expression, Literal, SortKey
-from cratepy.model.relations import (
+from cratepy.functions.aggregate.distinct_count import rewrite_as_count_distinct
+from cratepy.model.plan.expressions import Aggregate, Call, Cast, Column, Expression, Literal, SortKey
+from cratepy.model.plan.relations import (
     Aggregation,
     Filter,
     Item,
@@ -32,8 +32,8 @@ from cratepy.model.relations import (
     Sort,
     output_columns,
 )
-from cratepy.model.types import BIGINT
 from cratepy.sql.plan.walk import all_ids, map_relations, pass_through
+from cratepy.types.data_types import BIGINT
 
 #: Aggregates whose result is not affected by duplicate values.
 DUPLICATE_INSENSITIVE: Final = frozenset({"min", "max", "bool_and", "bool_or", "bit_and", "bit_or", "any_value"})

@@ -16,8 +16,8 @@ from typing import TypeVar
 import msgspec
 
 from cratepy import limits
-from cratepy.model.expressions import Column, Literal, Parameter, SubqueryValue
-from cratepy.model.relations import (
+from cratepy.model.plan.expressions import Column, Literal, Parameter, SubqueryValue
+from cratepy.model.plan.relations import (
     MATCH_SOURCE_PREFIX,
     Aggregation,
     Apply,
@@ -45,7 +45,6 @@ from cratepy.model.relations import (
     output_columns,
     with_children,
 )
-from cratepy.model.types import DataType
 from cratepy.sql.plan.volatility import is_volatile
 from cratepy.sql.plan.walk import (
     columns_of,
@@ -58,6 +57,7 @@ from cratepy.sql.plan.walk import (
     substitute,
     with_output,
 )
+from cratepy.types.data_types import DataType
 
 Ids = frozenset[int]
 AnyColumn = TypeVar("AnyColumn", ScanColumn, OutputColumn)

@@ -18,7 +18,7 @@ import msgspec
 
 from cratepy.errors import CrateError
 from cratepy.functions.registry import declaration_of
-from cratepy.model.expressions import (
+from cratepy.model.plan.expressions import (
     FALSE,
     TRUE,
     Aggregate,
@@ -32,10 +32,10 @@ from cratepy.model.expressions import (
     Literal,
     operands,
 )
-from cratepy.model.relations import Aggregation, ProjectSet, Relation, TableFunction
-from cratepy.model.types import BOOLEAN
+from cratepy.model.plan.relations import Aggregation, ProjectSet, Relation, TableFunction
 from cratepy.sql.plan.volatility import is_foldable_function, is_volatile
 from cratepy.sql.plan.walk import map_child_expressions, map_expressions, map_relations, nodes, transform
+from cratepy.types.data_types import BOOLEAN
 
 #: A function that evaluates deterministic calls and casts of constants. It returns a literal or the unchanged
 #: expression.

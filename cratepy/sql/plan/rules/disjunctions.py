@@ -13,12 +13,12 @@ import functools
 from collections.abc import Sequence
 
 from cratepy import limits
-from cratepy.functions.failing import may_fail
-from cratepy.model.expressions import TRUE, Call, Expression, conjuncts, disjuncts
-from cratepy.model.relations import Filter, Join, Relation, Scan
-from cratepy.model.types import BOOLEAN
+from cratepy.functions.can_raise import may_fail
+from cratepy.model.plan.expressions import TRUE, Call, Expression, conjuncts, disjuncts
+from cratepy.model.plan.relations import Filter, Join, Relation, Scan
 from cratepy.sql.plan.volatility import is_volatile
 from cratepy.sql.plan.walk import columns_of, conjunction, map_expressions, map_relations, operators, output_ids
+from cratepy.types.data_types import BOOLEAN
 
 
 def split_disjunctions(relation: Relation) -> Relation:

@@ -13,8 +13,8 @@ from typing import Final
 import msgspec
 
 from cratepy import limits
-from cratepy.functions.failing import may_fail
-from cratepy.model.expressions import (
+from cratepy.functions.can_raise import may_fail
+from cratepy.model.plan.expressions import (
     TRUE,
     Call,
     Cast,
@@ -25,7 +25,7 @@ from cratepy.model.expressions import (
     Window,
     conjuncts,
 )
-from cratepy.model.relations import (
+from cratepy.model.plan.relations import (
     Aggregation,
     Apply,
     Filter,

@@ -13,11 +13,11 @@ from typing import Final
 
 import msgspec
 
-from cratepy.model.expressions import Column, Expression
-from cratepy.model.relations import Aggregation, Item, Project, Relation, output_columns
-from cratepy.model.types import IDENTICAL_KINDS
+from cratepy.model.plan.expressions import Column, Expression
+from cratepy.model.plan.relations import Aggregation, Item, Project, Relation, output_columns
 from cratepy.sql.plan.volatility import is_volatile
 from cratepy.sql.plan.walk import columns_of, map_child_expressions, map_relations, pass_through
+from cratepy.types.data_types import IDENTICAL_KINDS
 
 #: The rule is skipped for more keys than this, because each key is compared with all the others.
 _KEYS_MAX: Final = 64

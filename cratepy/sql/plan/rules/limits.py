@@ -12,8 +12,8 @@ from typing import Final
 
 import msgspec
 
-from cratepy.model.expressions import Call, Cast, Column, Expression, Literal
-from cratepy.model.relations import (
+from cratepy.model.plan.expressions import Call, Cast, Column, Expression, Literal
+from cratepy.model.plan.relations import (
     ExternalScan,
     Limit,
     Project,
@@ -23,9 +23,9 @@ from cratepy.model.relations import (
     Sort,
     output_columns,
 )
-from cratepy.model.types import BIGINT
 from cratepy.sql.plan.rules.filters import empty_relation
 from cratepy.sql.plan.walk import map_keys, map_relations, reference, substitute
+from cratepy.types.data_types import BIGINT
 
 _BIGINT_MAX: Final = 2**63 - 1
 

@@ -10,8 +10,8 @@ from collections.abc import Mapping, Sequence
 
 import msgspec
 
-from cratepy.model.expressions import Column, Expression, SortKey, conjuncts, disjuncts
-from cratepy.model.relations import NEAREST, Limit, Relation, Scan, Sort, TopKLimit
+from cratepy.model.plan.expressions import Column, Expression, SortKey, conjuncts, disjuncts
+from cratepy.model.plan.relations import NEAREST, Limit, Relation, Scan, Sort, TopKLimit
 from cratepy.sql.plan.rules.limits import max_input_rows
 from cratepy.sql.plan.walk import conjunction, map_relations
 

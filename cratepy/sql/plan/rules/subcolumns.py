@@ -3,7 +3,7 @@
 ``o['a']['b']`` above a scan of ``o`` becomes a scan column with the source ``c5['a']['b']``. Filters, groups and sorts
 on object fields then never decode JSON, and block statistics apply to them. The whole object is still read where it is
 needed. A subscript is pushed down as far as its object is passed through unchanged; elsewhere (above a GROUP BY of the
-object, or a set operation) it stays a subscript. ``model.subcolumns`` decides which subscripts have a sub-column.
+object, or a set operation) it stays a subscript. ``model.catalog.subcolumns`` decides which subscripts have a sub-column.
 """
 
 from __future__ import annotations
@@ -12,8 +12,10 @@ from itertools import count
 
 import msgspec
 
-from cratepy.model.expressions import Call, Column, Expression, Literal
-from cratepy.model.relations import (
+from cratepy.model.catalog.full_text import subcolumn_path
+from cratepy.model.catalog.subcolumns import Subcolumn, subcolumn_at
+from cratepy.model.plan.expressions import Call, Column, Expression, Literal
+from cratepy.model.plan.relations import (
     Aggregation,
     Apply,
     ExchangeInput,
@@ -40,8 +42,6 @@ from cratepy.model.relations import (
     output_columns,
     with_children,
 )
-from cratepy.model.search import subcolumn_path
-from cratepy.model.subcolumns import Subcolumn, subcolumn_at
 from cratepy.sql.plan.walk import (
     all_ids,
     expressions_of,

@@ -1,0 +1,96 @@
+"""Blocks writes to tables that have shards on a nearly full disk, and unblocks them when there is space again.
+
+Nodes report which disk watermark they exceed. New copies avoid such nodes (:mod:`cratepy.cluster.allocation.deciders`), and
+existing copies move off them (:mod:`cratepy.cluster.allocation.balance`). This module is the last resort: it sets and releases
+CrateDB's ``blocks.read_only_allow_delete``.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Iterable
+from typing import Final
+
+import msgspec
+
+from cratepy.model.catalog.schema import FULL_DISK_BLOCK, SettingValue
+from cratepy.model.cluster.state import ClusterState, TableState
+
+replace = msgspec.structs.replace
+_FLOOD: Final = "flood_stage"
+
+
+def record_disk_level(state: ClusterState, node_id: str, level: str) -> ClusterState:
+    """Record the watermark that the node's disk exceeds (``level`` is empty for none), and set or release table blocks
+    to match.
+    """
+    before = state.full_disks.get(node_id, "")
+    if node_id not in state.nodes or level == before:
+        return state
+    others = {known: at for known, at in state.full_disks.items() if known != node_id}
+    disks = dict(sorted({**others, node_id: level}.items())) if level else others
+    state = replace(state, full_disks=disks)
+    return _block_tables_on_node(state, node_id) if level == _FLOOD else _unblock_tables(state, state.tables)
+
+
+def forget_former_members(state: ClusterState) -> ClusterState:
+    """Forget the disk levels of nodes that have left, and release the table blocks they caused.
+
+    A returning node reports its level again.
+    """
+    disks = {node_id: level for node_id, level in state.full_disks.items() if node_id in state.nodes}
+    if len(disks) == len(state.full_disks):
+        return state
+    return _unblock_tables(replace(state, full_disks=disks), state.tables)
+
+
+def unblock_relocated_tables(before: ClusterState, after: ClusterState) -> ClusterState:
+    """Release the block of each table whose last copy has moved off the full disks between the two states."""
+    if not after.full_disks or after.tables is before.tables:
+        return after
+    moved = [
+        uuid
+        for uuid, table in after.tables.items()
+        if _is_blocked(table) and uuid in before.tables and _is_on_full_disk(before, before.tables[uuid])
+    ]
+    return _unblock_tables(after, moved)
+
+
+def _block_tables_on_node(state: ClusterState, node_id: str) -> ClusterState:
+    """Set the full-disk block on every table that has a shard copy on the node."""
+    blocked = {
+        uuid: _replace_settings(table, {**table.definition.settings, FULL_DISK_BLOCK: True})
+        for uuid, table in state.tables.items()
+        if not _is_blocked(table) and node_id in _nodes_of(table)
+    }
+    return replace(state, tables={**state.tables, **blocked}) if blocked else state
+
+
+def _unblock_tables(state: ClusterState, uuids: Iterable[str]) -> ClusterState:
+    """Release the full-disk block of each of these tables whose nodes all have enough disk space."""
+    released = {
+        uuid: _replace_settings(table, {k: v for k, v in table.definition.settings.items() if k != FULL_DISK_BLOCK})
+        for uuid in uuids
+        if _is_blocked(table := state.tables[uuid]) and not _is_on_full_disk(state, table)
+    }
+    return replace(state, tables={**state.tables, **released}) if released else state
+
+
+def _is_on_full_disk(state: ClusterState, table: TableState) -> bool:
+    """Return True if a copy of the table is on a node whose disk is above the high watermark."""
+    return any(state.full_disks.get(node_id) in ("high", _FLOOD) for node_id in _nodes_of(table))
+
+
+def _is_blocked(table: TableState) -> bool:
+    return table.definition.settings.get(FULL_DISK_BLOCK) is True
+
+
+def _nodes_of(table: TableState) -> set[str]:
+    return {copy.node_id for routing in table.routing for copy in routing.copies if copy.node_id is not None}
+
+
+def _replace_settings(table: TableState, settings: dict[str, SettingValue]) -> TableState:
+    """Return the table with these settings and the next definition version."""
+    definition = table.definition
+    return replace(
+        table, definition=replace(definition, settings=dict(sorted(settings.items())), version=definition.version + 1)
+    )

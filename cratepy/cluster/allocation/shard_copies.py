@@ -1,0 +1,394 @@
+"""Decides which copy of a shard is the primary, which replicas exist and on which nodes, as pure functions of its
+routing.
+
+Each function takes a shard's routing, an event, and sometimes a :class:`Placement` that describes the nodes, and
+returns the new routing. The first of ``copies`` is the primary. These rules preserve every acknowledged write:
+
+- ``in_sync`` names the copies that hold all acknowledged writes, and only such a copy can become primary: a started
+  replica immediately, or else one on the disk of its node. Without one the shard stays unassigned; an empty copy never
+  replaces data.
+- Every new primary gets a new ``primary_term``, which fences the previous primary.
+- A copy enters ``in_sync`` when the primary reports that it has caught up. It leaves when the primary continues without
+  it, which only the primary of the current term may request. The loss of its node is not enough.
+
+To relocate a copy, a new one is created on the target node and replaces the source once it is in sync. If the source
+was the primary, the new copy is promoted immediately, and the old one stays in sync until its node reports that it no
+longer serves reads.
+"""
+
+from __future__ import annotations
+
+import base64
+import hashlib
+from collections.abc import Callable, Collection, Mapping, Sequence
+from typing import Any, Final
+
+import msgspec
+
+from cratepy import limits
+from cratepy.cluster.allocation.deciders import TableDeciders
+from cratepy.errors import VersionConflict
+from cratepy.model.cluster.commands import CopyStale, StartedCopy
+from cratepy.model.cluster.state import NodeInfo, ShardCopy, ShardRouting
+from cratepy.records import dataclass
+
+replace = msgspec.structs.replace
+
+#: The reason for an unassigned copy whose node left. Allocation waits for the node, which may return with its data.
+NODE_LEFT: Final = "node left"
+#: The reason for a former primary that is leaving because another copy has replaced it.
+MOVED: Final = "moved"
+#: The reason for an unassigned copy that was missing from the cluster state until its node reported it after the
+#: primary was lost.
+FOUND: Final = "found on disk"
+#: After this many failures on one node, a replica is recreated from scratch, on another node if possible.
+_SAME_NODE_ATTEMPTS: Final = 2
+
+
+@dataclass(frozen=True, slots=True, kw_only=True)
+class Placement:
+    """The nodes and rules for placing the shard copies of one table.
+
+    ``rank`` is a sort key that puts the best node first.
+    """
+
+    table_uuid: str
+    #: The version of the state being built. New allocation ids are derived from it.
+    version: int
+    nodes: Mapping[str, NodeInfo]
+    data_nodes: Sequence[str]
+    rank: Callable[[str], Any]
+    deciders: TableDeciders
+    #: The maximum number of attempts to use a copy on the node that has its data.
+    retries_max: int = limits.ALLOCATION_RETRIES_MAX
+    #: True if the number of replicas follows the number of data nodes, as with ``0-1``.
+    has_replica_range: bool = False
+
+    def has_data_node(self, node_id: str | None) -> bool:
+        """Return True if the node is a data node of the cluster."""
+        node = self.nodes.get(node_id or "")
+        return node is not None and node.is_data
+
+    def choose_node(self, copies: Sequence[ShardCopy], copy: ShardCopy, *, is_moving: bool = False) -> str | None:
+        """Return the best node for ``copy``, one of the shard's ``copies``, or None if no node is allowed.
+
+        The node that last held the copy is chosen only if there is no other.
+        """
+        deciders, moving = self.deciders, copy if is_moving else None
+        if not is_moving and deciders.reason_allocation_disabled(is_primary=copy.is_primary) is not None:
+            return None
+        free = [node_id for node_id in self.data_nodes if deciders.allows(node_id, copies, moving)]
+        last = copy.last_node_id
+        return min(
+            free,
+            key=lambda node_id: (node_id == last, deciders.shares_host(node_id, copies), self.rank(node_id)),
+            default=None,
+        )
+
+    def new_allocation_id(self, routing: ShardRouting) -> str:
+        """Return an unused allocation id for a new copy of the shard. Any master that computes this state gets the same
+        id.
+
+        Several commands can share one state version, so the version alone does not make the id unique.
+        """
+        taken = {*routing.in_sync, *(copy.allocation_id for copy in routing.copies)}
+        prefix = f"{self.table_uuid}/{routing.shard}/{self.version}/{routing.primary_term}"
+        digests = (hashlib.blake2b(f"{prefix}/{n}".encode(), digest_size=15).digest() for n in range(len(taken) + 1))
+        return next(name for digest in digests if (name := base64.urlsafe_b64encode(digest).decode()) not in taken)
+
+
+def unassigned_copy(reason: str, *, is_primary: bool = False) -> ShardCopy:
+    """Return a placeholder for a required shard copy that has no allocation id, node or data yet."""
+    return ShardCopy(allocation_id="", node_id=None, is_primary=is_primary, state="unassigned", reason=reason)
+
+
+def allocate_copies(routing: ShardRouting, replicas: int, place: Placement) -> ShardRouting:
+    """Return the shard's routing with a primary if one is available, ``replicas`` replicas, and nodes for the replicas
+    that can start.
+    """
+    routing = _drop_orphaned_relocations(_assign_primary(_adjust_replica_count(routing, replicas, place), place))
+    return _assign_replicas(routing, place) if routing.copies[0].state == "started" else routing
+
+
+def _adjust_replica_count(routing: ShardRouting, replicas: int, place: Placement) -> ShardRouting:
+    """Return the routing with replicas added or removed so that there are ``replicas`` of them, not counting
+    relocations.
+    """
+    primary, *others = (copy for copy in routing.copies if not copy.is_extra)
+    extra = [copy for copy in routing.copies if copy.is_extra]
+    if len(others) == replicas:
+        return routing
+    if len(others) < replicas:
+        added = [unassigned_copy("replica added")] * (replicas - len(others))
+        return replace(routing, copies=(primary, *others, *added, *extra))
+    # Keep started replicas first, then those that hold data.
+    worth = {"started": 0, "initializing": 1, "unassigned": 2}
+    kept = sorted(others, key=lambda copy: (worth[copy.state], copy.allocation_id not in routing.in_sync))[:replicas]
+    if primary.node_id is None and any(copy.allocation_id for copy in others):
+        return routing  # One of the replicas may have to be promoted first.
+    copies = (primary, *(copy for copy in others if any(copy is one for one in kept)), *extra)
+    if not place.has_replica_range:
+        return replace(routing, copies=copies, in_sync=_filter_existing_ids(routing.in_sync, copies))
+    # A copy that is removed because its node left stays in sync until the primary writes without it: it may be the last
+    # one.
+    removed = {copy.allocation_id for copy in others if copy.node_id is not None and copy not in kept}
+    return replace(routing, copies=copies, in_sync=tuple(name for name in routing.in_sync if name not in removed))
+
+
+def _drop_orphaned_relocations(routing: ShardRouting) -> ShardRouting:
+    """Return the routing without relocation targets whose source copy is no longer started."""
+    started = {copy.allocation_id for copy in routing.copies if copy.state == "started"}
+    copies = tuple(copy for copy in routing.copies if not copy.replaces or copy.replaces in started)
+    return routing if len(copies) == len(routing.copies) else replace(routing, copies=copies)
+
+
+def _filter_existing_ids(in_sync: tuple[str, ...], copies: Sequence[ShardCopy]) -> tuple[str, ...]:
+    """Return the allocation ids of ``in_sync`` that belong to one of the copies."""
+    names = {copy.allocation_id for copy in copies}
+    return tuple(name for name in in_sync if name in names)
+
+
+def _assign_primary(routing: ShardRouting, place: Placement) -> ShardRouting:
+    """Return the routing with an unassigned primary replaced by an in-sync copy if one is available.
+
+    A shard that has never had data gets an empty primary.
+    """
+    primary = routing.copies[0]
+    if primary.node_id is not None:
+        return routing
+    if not routing.in_sync:
+        return _assign_empty_primary(routing, place)
+    complete = [copy for copy in routing.copies if copy.allocation_id in routing.in_sync]
+    for copy in sorted(complete, key=lambda copy: place.rank(copy.node_id or "")):
+        if copy.state == "started" and place.has_data_node(copy.node_id):
+            return _promote(routing, copy, copy)
+    for copy in complete:
+        # The copy may have just begun to recover from the lost primary.
+        node_id = copy.last_node_id if copy.node_id is None else copy.node_id
+        if place.has_data_node(node_id) and copy.failed_attempts < place.retries_max:
+            return _promote(routing, copy, replace(copy, node_id=node_id, state="initializing", last_node_id=None))
+    return routing
+
+
+def _assign_empty_primary(routing: ShardRouting, place: Placement) -> ShardRouting:
+    """Assign a new, empty primary if a node is available.
+
+    The shard must never have acknowledged a write, so nothing is lost.
+    """
+    copy = routing.copies[0]
+    node_id = place.choose_node(routing.copies, copy)
+    if node_id is None or copy.failed_attempts >= place.retries_max:
+        return routing
+    name = place.new_allocation_id(routing)
+    return _promote(
+        routing,
+        copy,
+        replace(copy, allocation_id=name, node_id=node_id, state="initializing", last_node_id=None),
+    )
+
+
+def lacks_primary(routing: ShardRouting) -> bool:
+    """Return True if the shard has had data, and no node has or is opening its primary."""
+    return routing.copies[0].node_id is None and bool(routing.in_sync)
+
+
+def with_found_copy(routing: ShardRouting, allocation_id: str, *, node_id: str) -> ShardRouting:
+    """Return the routing of a shard without a primary, knowing that the node has this copy on its disk.
+
+    The in-sync set does not change. The copy replaces an outdated one on the same node: the node reports its best.
+    """
+    if not lacks_primary(routing):
+        return routing
+    known = next((copy for copy in routing.copies if copy.allocation_id == allocation_id), None)
+    if known is not None and (known.node_id or known.last_node_id):
+        return routing
+    found = replace(known or unassigned_copy(FOUND), allocation_id=allocation_id, last_node_id=node_id)
+    primary, *others = (found if copy is known else copy for copy in routing.copies)
+    kept = [
+        copy
+        for copy in others
+        if copy is found or copy.allocation_id in routing.in_sync or node_id not in (copy.node_id, copy.last_node_id)
+    ]
+    if known is None:
+        vacant = next((index for index, copy in enumerate(kept) if not copy.allocation_id), len(kept))
+        kept[vacant : vacant + 1] = [found]
+    return replace(routing, copies=(primary, *kept))
+
+
+def force_primary(routing: ShardRouting, copy: ShardCopy | None, node_id: str, place: Placement) -> ShardRouting:
+    """Make a possibly stale copy the primary on the node, or a new empty copy if ``copy`` is None.
+
+    This may lose acknowledged writes. An operator requests it as a last resort.
+    """
+    if copy is None:
+        copy = routing.copies[0]
+        name = place.new_allocation_id(routing)
+    else:
+        name = copy.allocation_id
+    new = replace(
+        copy, allocation_id=name, node_id=node_id, state="initializing", last_node_id=None, failed_attempts=0, reason=""
+    )
+    in_sync = (name,) if name == copy.allocation_id else ()
+    return _promote(replace(routing, in_sync=in_sync), copy, new)
+
+
+def _promote(routing: ShardRouting, old: ShardCopy, new: ShardCopy) -> ShardRouting:
+    """Return the routing with the copy ``old`` replaced by ``new``, which becomes the primary under the next term."""
+    others = [
+        replace(copy, is_primary=False) if copy.is_primary else copy for copy in routing.copies if copy is not old
+    ]
+    return replace(routing, primary_term=routing.primary_term + 1, copies=(replace(new, is_primary=True), *others))
+
+
+def _assign_replicas(routing: ShardRouting, place: Placement) -> ShardRouting:
+    """Assign nodes to the unassigned replicas where allowed, preferring the node that still has a replica's data."""
+    if place.deciders.reason_allocation_disabled(is_primary=False) is not None:
+        return routing
+    copies = list(routing.copies)
+    for number, copy in enumerate(copies):
+        if copy.node_id is not None or copy.failed_attempts >= place.retries_max:
+            continue
+        taken = {other.node_id for other in copies}
+        may_return = copy.failed_attempts < _SAME_NODE_ATTEMPTS and copy.last_node_id not in taken
+        if copy.allocation_id and may_return and place.has_data_node(copy.last_node_id):
+            # The node has most of the data, and recovery sends the rest.
+            copies[number] = replace(copy, node_id=copy.last_node_id, state="initializing", last_node_id=None)
+        elif not (
+            copy.reason == NODE_LEFT and copy.last_node_id is not None and not place.has_data_node(copy.last_node_id)
+        ):
+            node_id = place.choose_node(copies, copy)
+            if node_id is not None:
+                name = place.new_allocation_id(replace(routing, copies=tuple(copies)))
+                copies[number] = replace(
+                    copy, allocation_id=name, node_id=node_id, state="initializing", last_node_id=None
+                )
+    return replace(routing, copies=tuple(copies)) if any(map(_is_other, copies, routing.copies)) else routing
+
+
+def _is_other(one: ShardCopy, other: ShardCopy) -> bool:
+    return one is not other
+
+
+def start_copy(routing: ShardRouting, started: StartedCopy) -> ShardRouting:
+    """Return the routing with the reported copy started and in sync.
+
+    The report is ignored unless the copy is initializing under the reported term.
+    """
+    for index, copy in enumerate(routing.copies):
+        if copy.allocation_id != started.allocation_id:
+            continue
+        if copy.state != "initializing" or routing.primary_term != started.primary_term:
+            return routing
+        if started.attempt not in (None, copy.attempt):
+            return routing  # The copy was marked stale since, and has missed writes.
+        if copy.replaces:
+            return _finish_relocation(routing, copy)
+        changed = replace(copy, state="started", reason="", failed_attempts=0)
+        copies = (*routing.copies[:index], changed, *routing.copies[index + 1 :])
+        if copy.is_primary:
+            # A copy that used up its attempts to become primary can now be rebuilt from this one.
+            copies = tuple(
+                replace(one, failed_attempts=min(one.failed_attempts, _SAME_NODE_ATTEMPTS)) for one in copies
+            )
+        # Ids without a copy belong to nodes that are no longer waited for; enough in-sync copies remain.
+        in_sync = _filter_existing_ids(routing.in_sync, copies)
+        if started.allocation_id not in in_sync:
+            in_sync = (*in_sync, started.allocation_id)
+        return replace(routing, in_sync=in_sync, copies=copies)
+    return routing
+
+
+def _finish_relocation(routing: ShardRouting, new: ShardCopy) -> ShardRouting:
+    """Finish a relocation: start the in-sync target copy ``new`` and let it replace its source."""
+    (old,) = (copy for copy in routing.copies if copy.allocation_id == new.replaces)
+    others = [copy for copy in routing.copies if copy is not new and copy is not old]
+    started = replace(new, state="started", reason="", replaces="")
+    if not old.is_primary:
+        in_sync = (*(name for name in routing.in_sync if name != old.allocation_id), new.allocation_id)
+        return replace(routing, in_sync=in_sync, copies=(*others, started))
+    in_sync = (*routing.in_sync, new.allocation_id)
+    return hand_over_primary(replace(routing, in_sync=in_sync, copies=(old, *others, started)), started)
+
+
+def hand_over_primary(routing: ShardRouting, successor: ShardCopy) -> ShardRouting:
+    """Promote the in-sync replica ``successor`` while the old primary's node is healthy, and mark the old primary as
+    leaving.
+
+    The old primary may still serve reads. Until its node reports that it has stopped, the new primary cannot
+    acknowledge a write that the old one lacks.
+    """
+    old = routing.copies[0]
+    others = [copy for copy in routing.copies[1:] if copy is not successor]
+    leaving = replace(old, is_primary=False, state="leaving", reason=MOVED)
+    return replace(
+        routing,
+        primary_term=routing.primary_term + 1,
+        copies=(replace(successor, is_primary=True), *others, leaving),
+    )
+
+
+def start_relocation(routing: ShardRouting, copy: ShardCopy, node_id: str, place: Placement) -> ShardRouting:
+    """Start a relocation: add an initializing copy on the node, which replaces ``copy`` once it is in sync."""
+    assert copy.state == "started"
+    new = ShardCopy(
+        allocation_id=place.new_allocation_id(routing),
+        node_id=node_id,
+        is_primary=False,
+        state="initializing",
+        replaces=copy.allocation_id,
+    )
+    return replace(routing, copies=(*routing.copies, new))
+
+
+def fail_copy(routing: ShardRouting, allocation_id: str, *, term: int, reason: str) -> ShardRouting:
+    """Return the routing with a failed copy unassigned, or removed if it was an extra copy of a relocation.
+
+    The failure is ignored if ``term`` is not the current primary term.
+    """
+    if routing.primary_term != term:
+        return routing
+    failed = next((copy for copy in routing.copies if copy.allocation_id == allocation_id), None)
+    if failed is None or failed.node_id is None:
+        return routing
+    if failed.is_extra:
+        return replace(routing, copies=tuple(copy for copy in routing.copies if copy is not failed))
+    copies = tuple(_unassign_failed_copy(copy, reason) if copy is failed else copy for copy in routing.copies)
+    return replace(routing, copies=copies)
+
+
+def _unassign_failed_copy(copy: ShardCopy, reason: str) -> ShardCopy:
+    """Return the copy as unassigned, with one more failed attempt recorded."""
+    return replace(
+        copy,
+        node_id=None,
+        state="unassigned",
+        reason=reason,
+        last_node_id=copy.node_id,
+        failed_attempts=copy.failed_attempts + 1,
+        attempt=copy.attempt + 1,
+    )
+
+
+def mark_copy_stale(routing: ShardRouting, stale: CopyStale) -> ShardRouting:
+    """Fail a stale copy and remove it from the in-sync set, so that the primary can acknowledge writes without it.
+
+    Raise VersionConflict if the requester is no longer the primary.
+    """
+    primary = routing.copies[0]
+    if routing.primary_term != stale.primary_term or primary.allocation_id != stale.primary_allocation_id:
+        raise VersionConflict(f"{stale.primary_allocation_id} is no longer the primary of shard {routing.shard}")
+    assert stale.allocation_id != primary.allocation_id
+    in_sync = tuple(name for name in routing.in_sync if name != stale.allocation_id)
+    changed = fail_copy(routing, stale.allocation_id, term=stale.primary_term, reason=stale.reason)
+    return changed if in_sync == routing.in_sync else replace(changed, in_sync=in_sync)
+
+
+def stop_waiting_for_nodes(routing: ShardRouting, node_ids: Collection[str]) -> ShardRouting:
+    """Stop waiting for these nodes to return, so that the shard's replicas on them can be allocated elsewhere."""
+    copies = tuple(
+        replace(copy, last_node_id=None)
+        if not copy.is_primary and copy.node_id is None and copy.last_node_id in node_ids
+        else copy
+        for copy in routing.copies
+    )
+    return replace(routing, copies=copies) if any(map(_is_other, copies, routing.copies)) else routing

@@ -1,0 +1,312 @@
+"""Finds and connects to the other nodes, starting from seed addresses, and computes the first voting configuration.
+
+A node without a master probes its seed hosts, the nodes of its last cluster state and every node it has learned of.
+Each replies with its identity and its peers, and connects back. A full mesh therefore grows from one live address, and
+any member can serve as a seed. The node's own address, dead addresses and those of other clusters are harmless: they do
+not reply, or they refuse the handshake, which is logged once per reason.
+
+Bootstrapping happens once in the life of a cluster. The nodes named in ``cluster.initial_master_nodes`` become the
+first voting configuration as soon as they have found each other. After a while a majority of them is enough, and the
+missing ones are represented by placeholders that cannot vote (CrateDB: ``ClusterBootstrapService``).
+"""
+
+from __future__ import annotations
+
+import logging
+import os
+import socket
+from collections.abc import Callable, Collection, Iterable, Sequence
+from typing import Final
+
+import msgspec
+import trio
+
+from cratepy import limits
+from cratepy.cluster.discovery.seeds import Address, Seeds, parse_address
+from cratepy.cluster.transport.transport import HandshakeRefused, Transport
+from cratepy.errors import CrateError, PeerUnavailable, RequestTimeout
+from cratepy.model.cluster.state import NodeInfo
+
+logger = logging.getLogger(__name__)
+
+PEERS_ACTION: Final = "cluster/peers"
+#: The first interval between two probes of an address. It backs off to ``discovery.find_peers_interval``.
+_FIRST_PROBE_INTERVAL_S: Final = 0.05
+#: How many times a node that already has a master probes a seed that does not reply.
+_PROBES_WITH_MASTER: Final = 5
+#: How long a majority of the initial master nodes waits for the rest.
+BOOTSTRAP_GRACE_S: Final = 1.0
+PLACEHOLDER: Final = "{bootstrap-placeholder}-"
+
+
+class PeersRequest(msgspec.Struct, frozen=True):
+    """A discovery probe. It identifies the sender, so that the receiver can connect back, and the sender's cluster, if
+    it has one.
+    """
+
+    node: NodeInfo
+    cluster_uuid: str = ""
+
+
+class PeersReply(msgspec.Struct, frozen=True):
+    """The reply to a discovery probe: the replying node and all nodes that it is connected to."""
+
+    nodes: tuple[NodeInfo, ...]
+    master_id: str | None
+    cluster_uuid: str = ""
+
+
+def matches_node(entry: str, node: NodeInfo) -> bool:
+    """Return True if an entry of ``cluster.initial_master_nodes`` refers to the node, by name or by
+    transport address.
+    """
+    if entry == node.name:
+        return True
+    try:
+        host, port = parse_address(entry)
+    except ValueError:
+        return False
+    return host == node.host and (port == node.transport_port or entry == node.host)
+
+
+def bootstrap_config(
+    initial: Sequence[str], *, me: NodeInfo, known: Iterable[NodeInfo], wait_for_all: bool
+) -> tuple[str, ...] | None:
+    """Return the first voting configuration, or None if this node must keep waiting or is not itself among ``initial``.
+
+    With ``wait_for_all``, every node named in ``initial`` must be known; otherwise a majority is enough.
+    """
+    nodes = [me, *(node for node in known if node.id != me.id and node.is_master_eligible)]
+    found: dict[str, str] = {}
+    for entry in dict.fromkeys(initial):
+        for node in nodes:
+            if matches_node(entry, node) and node.id not in found.values():
+                found[entry] = node.id
+                break
+    entries = list(dict.fromkeys(initial))
+    if me.id not in found.values() or 2 * len(found) <= len(entries):
+        return None
+    if wait_for_all and len(found) < len(entries):
+        return None
+    return tuple(sorted(found.get(entry, f"{PLACEHOLDER}{entry}") for entry in entries))
+
+
+class Discovery:
+    """Searches for other nodes while there is no master, and stays idle while there is one."""
+
+    def __init__(
+        self,
+        *,
+        transport: Transport,
+        seeds: Seeds,
+        me: NodeInfo,
+        master_id: Callable[[], str | None],
+        cluster_uuid: Callable[[], str],
+        voters: Callable[[], Collection[str]] = tuple,
+        find_interval_s: float = 1.0,
+        request_timeout_s: float = 3.0,
+    ) -> None:
+        self._transport = transport
+        self._seeds = seeds
+        self._me = me
+        self._master_id = master_id
+        self._cluster_uuid = cluster_uuid
+        self._voters = voters
+        self._find_interval_s = find_interval_s
+        self._request_timeout_s = request_timeout_s
+        self._searching = trio.Event()
+        self._probed: set[Address] = set()
+        #: The latest addresses from the seed providers.
+        self._seed_addresses: set[Address] = set()
+        self._refusals: dict[Address, str] = {}
+        #: The reason why each address failed its last probe.
+        self._failures: dict[Address, str] = {}
+        self._nursery: trio.Nursery | None = None
+        #: The discovered nodes, by id.
+        self.known: dict[str, NodeInfo] = {}
+        #: The uuid of the cluster that a probed node belongs to; empty until one is found.
+        self.found_cluster = ""
+        transport.register(PEERS_ACTION, PeersRequest, self._on_peers_request)
+
+    async def run(self, *, task_status: trio.TaskStatus[None] = trio.TASK_STATUS_IGNORED) -> None:
+        """Probe the seeds and known nodes whenever there is no master, until cancelled."""
+        async with trio.open_nursery() as nursery:
+            self._nursery = nursery
+            nursery.start_soon(self._log_while_no_master)
+            task_status.started()
+            while True:
+                # Nodes that were members when this node stopped or lost its master are as good as seeds.
+                for node in self.known.values():
+                    self._start_probing((node.host, node.transport_port))
+                found = await self._seeds.addresses()
+                self._seed_addresses = set(found)
+                for seed in found:
+                    self._start_probing(seed)
+                await trio.sleep(self._find_interval_s)
+                await self._searching.wait()
+
+    async def _log_while_no_master(self) -> None:
+        """Periodically log what discovery has found for as long as no master is known."""
+        while True:
+            await self._searching.wait()
+            await trio.sleep(limits.NO_MASTER_TOLD_S)
+            if self._searching.is_set() and self._master_id() is None:
+                logger.warning("no master is known yet: %s", self._describe_progress())
+
+    def _describe_missing_voters(self) -> str:
+        """Describe the voters that are missing for an election quorum.
+
+        Return an empty string if none are needed or known.
+        """
+        voters = sorted(self._voters())
+        there = [voter for voter in voters if voter == self._me.id or self._transport.is_connected(voter)]
+        needed = len(voters) // 2 + 1
+        if not voters or len(there) >= needed:
+            return ""
+        names = sorted(
+            self.known[voter].name if voter in self.known else voter for voter in voters if voter not in there
+        )
+        return f"a master needs {needed} of the {len(voters)} voters of the last cluster state, {len(there)} are here; away: {', '.join(names)}"
+
+    def _describe_progress(self) -> str:
+        """Describe the connected nodes, the failed addresses and the missing voters, for the log."""
+        there = sorted(node.name for node in self.known.values() if self._transport.is_connected(node.id))
+        failed = [f"{host}:{port} ({reason})" for (host, port), reason in sorted(self._failures.items())]
+        if len(failed) > limits.NO_MASTER_TOLD_MAX:
+            failed[limits.NO_MASTER_TOLD_MAX :] = [f"{len(failed) - limits.NO_MASTER_TOLD_MAX} more"]
+        parts = [
+            f"connected to {', '.join(there)}" if there else "connected to no other node",
+            f"no answer from {', '.join(failed)}" if failed else "",
+            "" if self._probed else "no seed addresses are known",
+            self._describe_missing_voters(),
+        ]
+        return "; ".join(part for part in parts if part)
+
+    def set_searching(self, is_searching: bool) -> None:
+        """Start or stop probing for other nodes."""
+        if is_searching:
+            self._searching.set()
+            self._transport.retry_now()
+        elif self._searching.is_set():
+            self._searching = trio.Event()
+
+    def add_node(self, node: NodeInfo) -> None:
+        """Remember a discovered node, keep a connection to it and probe it for further peers."""
+        if node.id == self._me.id:
+            return
+        address = (node.host, node.transport_port)
+        self._transport.add_peer(node.id, address)
+        if self.known.get(node.id) == node:
+            return
+        if node.id in self.known or len(self.known) < limits.DISCOVERY_PEERS_MAX:
+            self.known[node.id] = node
+            self._start_probing(address)
+
+    def update_members(self, members: Iterable[NodeInfo], removed: Iterable[NodeInfo] = ()) -> None:
+        """Reduce the peers to the members of a newly applied state and any other discovered nodes that are connected.
+
+        Connections to the nodes that the state has ``removed`` are closed even if they look healthy. Otherwise requests
+        to a silent node would wait for a long time.
+        """
+        silent = {node.id for node in removed if self._transport.peer_ephemeral_id(node.id) == node.ephemeral_id}
+        nodes = {node.id: node for node in members if node.id != self._me.id}
+        for node in self.known.values():
+            if self._transport.is_connected(node.id) and node.id not in silent:
+                nodes.setdefault(node.id, node)
+        self.known = nodes
+        self._transport.keep_peers({node.id: (node.host, node.transport_port) for node in nodes.values()})
+
+    def _on_peers_request(self, source: str, request: PeersRequest) -> PeersReply:
+        mine = self._cluster_uuid()
+        if request.node.id == source and not (mine and request.cluster_uuid and mine != request.cluster_uuid):
+            self.add_node(request.node)
+        nodes = [node for node in self.known.values() if self._transport.is_connected(node.id)]
+        return PeersReply((self._me, *nodes), self._master_id(), self._cluster_uuid())
+
+    def _start_probing(self, address: Address) -> None:
+        """Start a task that probes the address, unless it has one, is this node's own, or the peer limit is reached."""
+        if self._nursery is not None and address not in self._probed and len(self._probed) < limits.DISCOVERY_PEERS_MAX:
+            if address != (self._me.host, self._me.transport_port):
+                self._probed.add(address)
+                self._nursery.start_soon(self._probe_repeatedly, address)
+
+    async def _probe_repeatedly(self, address: Address) -> None:
+        """Probe the address with back-off while it belongs to a seed or a known node. Pause while there is a master."""
+        wait_s = _FIRST_PROBE_INTERVAL_S
+        # A node that formed its own cluster also probes until it gets a reply: it may have been meant to join another.
+        asks_in_any_case = _PROBES_WITH_MASTER
+        while self._is_wanted(address):
+            is_heard = await self._probe(address)
+            asks_in_any_case = 0 if is_heard else asks_in_any_case - 1
+            await trio.sleep(wait_s)
+            wait_s = min(wait_s * 2, self._find_interval_s)
+            if not self._searching.is_set() and asks_in_any_case <= 0:
+                await self._searching.wait()
+                wait_s = _FIRST_PROBE_INTERVAL_S
+        self._probed.discard(address)
+        self._failures.pop(address, None)
+
+    def _is_wanted(self, address: Address) -> bool:
+        return address in self._seed_addresses or any(
+            address == (node.host, node.transport_port) for node in self.known.values()
+        )
+
+    async def _probe(self, address: Address) -> bool:
+        """Send one discovery probe to the address and record the nodes in the reply.
+
+        Return True if it replied, even with a refusal.
+        """
+        try:
+            node_id = await self._transport.connect(address)
+            reply = await self._transport.request(
+                node_id,
+                PEERS_ACTION,
+                PeersRequest(self._me, self._cluster_uuid()),
+                reply_type=PeersReply,
+                timeout_s=self._request_timeout_s,
+            )
+        except HandshakeRefused as refused:
+            self._failures[address] = str(refused)
+            self._warn_once(address, str(refused))
+            return True
+        except socket.gaierror as error:
+            self._failures[address] = f"cannot resolve the host name: {error.strerror}"
+            self._warn_once(address, self._failures[address])
+            return False
+        except (OSError, PeerUnavailable, RequestTimeout) as error:
+            self._failures[address] = _describe_error(error)
+            return False  # Not up yet; it is probed again soon.
+        except CrateError as error:
+            logger.warning("seed %s:%d: %s", *address, error)
+            return True
+        self._failures.pop(address, None)
+        mine = self._cluster_uuid()
+        if reply.cluster_uuid:
+            self.found_cluster = reply.cluster_uuid
+            if mine and mine != reply.cluster_uuid:
+                self._warn_once(
+                    address,
+                    f"it is a node of cluster {reply.cluster_uuid}, but this node belongs to cluster {mine} and never joins "
+                    "another; to move it, stop it and run `cratepy node detach-cluster`, or give it an empty data directory",
+                )
+                return True
+        for node in reply.nodes:
+            self.add_node(node)
+        return True
+
+    def _warn_once(self, address: Address, reason: str) -> None:
+        """Log a warning about an address, unless the previous warning about it had the same reason."""
+        if self._refusals.get(address) != reason:
+            self._refusals[address] = reason
+            logger.warning("seed %s:%d: %s", *address, reason)
+
+
+def _describe_error(error: Exception) -> str:
+    """Return the operating system's message for a connection error, which trio wraps after trying all addresses of a
+    host.
+    """
+    cause = error.__cause__
+    if isinstance(cause, BaseExceptionGroup) and cause.exceptions:
+        cause = cause.exceptions[0]
+    said = cause if isinstance(cause, OSError) else error
+    return os.strerror(said.errno) if isinstance(said, OSError) and said.errno else str(said) or type(said).__name__

@@ -1,0 +1,225 @@
+"""Supplies the seed addresses for discovery from a list, a file, DNS or EC2.
+
+The providers are queried repeatedly while a node looks for a master, because files and DNS records change. A failing
+provider is logged once per reason and does not affect the others. A remote provider (DNS, EC2) is then retried with
+back-off, and its last result stays in use; an unreadable file yields no addresses.
+
+Names and formats are CrateDB's: ``discovery.seed_hosts``, and ``discovery.seed_providers`` with ``file`` (reads
+``unicast_hosts.txt``), ``srv`` (SRV records by priority and weight) and ``ec2`` (lists instances).
+"""
+
+from __future__ import annotations
+
+import logging
+import math
+import re
+from collections.abc import Awaitable, Callable, Mapping, Sequence
+from dataclasses import field
+from pathlib import Path
+from typing import Any, Final
+
+import trio
+
+from cratepy import limits
+from cratepy.records import dataclass
+
+logger = logging.getLogger(__name__)
+
+Address = tuple[str, int]
+DEFAULT_PORT: Final = 4300
+HOSTS_FILE: Final = "unicast_hosts.txt"
+#: The maximum number of bytes read from the hosts file.
+_HOSTS_FILE_BYTES_MAX: Final = 1024 * 1024
+#: A host that is safe to log and to resolve: no whitespace, no control characters and no URL.
+_HOST: Final = re.compile(r"[^\s\x00-\x20\x7f/]{1,255}")
+
+
+def parse_address(text: str) -> Address:
+    """Parse ``host``, ``host:port``, ``[v6]`` or ``[v6]:port`` into a host and port.
+
+    Raise ValueError if it is malformed.
+    """
+    text = text.strip()
+    if text.startswith("["):
+        host, bracket, rest = text[1:].partition("]")
+        if not bracket or (rest and not rest.startswith(":")):
+            raise ValueError(f"not an address: {text!r}")
+        port_text = rest[1:]
+    elif text.count(":") > 1:
+        host, port_text = text, ""  # an IPv6 address without brackets has no port
+    else:
+        host, _, port_text = text.partition(":")
+    port = int(port_text) if port_text else DEFAULT_PORT
+    if not is_address(host, port):
+        raise ValueError(f"not an address: {text!r}")
+    return host, port
+
+
+def is_address(host: object, port: object) -> bool:
+    """Return True if the untrusted values are a well-formed host and port."""
+    return isinstance(host, str) and isinstance(port, int) and bool(_HOST.fullmatch(host)) and 0 < port < 65_536
+
+
+@dataclass(frozen=True, slots=True, kw_only=True)
+class SeedOptions:
+    """The settings that configure seed discovery."""
+
+    #: discovery.seed_hosts
+    hosts: tuple[str, ...] = ()
+    #: discovery.seed_providers: ``file``, ``srv``, ``ec2``.
+    providers: tuple[str, ...] = ()
+    #: path.conf: the directory of ``unicast_hosts.txt``.
+    config_path: Path | None = None
+    #: discovery.srv.query and discovery.srv.resolver (``host`` or ``host:port``; empty for the system resolver).
+    srv_query: str = ""
+    srv_resolver: str = ""
+    #: discovery.ec2.*, without the prefix.
+    ec2: Mapping[str, Any] = field(default_factory=dict)
+
+    @property
+    def is_empty(self) -> bool:
+        return not (self.hosts or self.providers)
+
+
+class _Provider:
+    """One source of seed addresses, with its cached result and its retry schedule."""
+
+    def __init__(
+        self, ask: Callable[[], Awaitable[Sequence[Address]]], *, is_remote: bool, fresh_s: float = 0.0
+    ) -> None:
+        self._ask = ask
+        self._is_remote = is_remote
+        self._fresh_s = fresh_s
+        self._answer: Sequence[Address] = ()
+        self._ask_at = -math.inf
+        self._pause_s = limits.SEED_RETRY_FIRST_S
+        #: The error from the last query, if any.
+        self.problem: str | None = None
+
+    async def addresses(self) -> Sequence[Address]:
+        """Return the provider's addresses, querying it if a query is due.
+
+        Errors are stored in :attr:`problem` and never raised.
+        """
+        if trio.current_time() < self._ask_at:
+            return self._answer
+        try:
+            with trio.fail_after(limits.SEED_PROVIDER_TIMEOUT_S):
+                answer = await self._ask()
+        except trio.TooSlowError:
+            self._fail(f"no answer within {limits.SEED_PROVIDER_TIMEOUT_S:g} s")
+        except SeedError as error:
+            self._fail(str(error))
+        except Exception as error:
+            # These libraries parse untrusted input, and none documents everything that it raises.
+            self._fail(f"an answer that cannot be read ({type(error).__name__}: {error})")
+        else:
+            self._answer = [address for address in answer if is_address(*address)]
+            wrong = [address for address in answer if not is_address(*address)]
+            self.problem = _describe_invalid_addresses([str(address) for address in wrong])
+            if self._fresh_s:
+                self._ask_at = trio.current_time() + self._fresh_s
+            self._pause_s = limits.SEED_RETRY_FIRST_S
+        return self._answer
+
+    def _fail(self, problem: str) -> None:
+        """Record a failed query. A remote provider backs off and keeps its last result; a local one discards it."""
+        self.problem = problem
+        if self._is_remote:
+            self._ask_at = trio.current_time() + self._pause_s
+            self._pause_s = min(self._pause_s * 2, limits.SEED_RETRY_MAX_S)
+        else:
+            self._answer = ()
+
+
+class Seeds:
+    """Combines the static seed hosts and all seed providers of a node."""
+
+    def __init__(self, options: SeedOptions) -> None:
+        self._options = options
+        self._logged_problems: dict[str, str] = {}
+        known = {
+            "file": _Provider(self._from_file, is_remote=False),
+            "srv": _Provider(self._from_srv, is_remote=True),
+            "ec2": _Provider(self._from_ec2, is_remote=True, fresh_s=limits.SEED_EC2_FRESH_S),
+        }
+        self._providers = {name: known[name] for name in options.providers}
+        #: A thread that hangs is abandoned at its timeout; the limiter keeps a second one from starting meanwhile.
+        self._threads = {name: trio.CapacityLimiter(1) for name in known}
+        self._static = self._parse_addresses("discovery.seed_hosts", options.hosts)
+
+    async def addresses(self) -> list[Address]:
+        """Query the providers and return all current seed addresses without duplicates, at most
+        ``limits.DISCOVERY_PEERS_MAX``.
+        """
+        found: dict[str, Sequence[Address]] = {}
+
+        async def ask(name: str, provider: _Provider) -> None:
+            found[name] = await provider.addresses()
+            self._warn_once(f"discovery.seed_providers: {name}", provider.problem)
+
+        async with trio.open_nursery() as nursery:
+            for name, provider in self._providers.items():
+                nursery.start_soon(ask, name, provider)
+        every = [*self._static]
+        for name in self._providers:  # in the configured order, not the order of replies
+            every.extend(found[name])
+        return list(dict.fromkeys(every))[: limits.DISCOVERY_PEERS_MAX]
+
+    def _warn_once(self, name: str, problem: str | None) -> None:
+        """Log a problem with the named seed source, unless it is the one last logged. None clears it."""
+        if problem is None:
+            self._logged_problems.pop(name, None)
+        elif self._logged_problems.get(name) != problem:
+            self._logged_problems[name] = problem
+            logger.warning("%s: %s", name, problem)
+
+    def _parse_addresses(self, name: str, texts: Sequence[str]) -> list[Address]:
+        """Parse the addresses from the named source, and log and skip the malformed ones."""
+        addresses = []
+        wrong = []
+        for text in texts:
+            try:
+                addresses.append(parse_address(text))
+            except ValueError:
+                wrong.append(text)
+        self._warn_once(name, _describe_invalid_addresses(wrong))
+        return addresses
+
+    async def _from_file(self) -> Sequence[Address]:
+        path = (self._options.config_path or Path("config")) / HOSTS_FILE
+
+        def read() -> str:
+            with path.open(encoding="utf-8") as file:
+                return file.read(_HOSTS_FILE_BYTES_MAX)
+
+        try:
+            text = await trio.to_thread.run_sync(read, abandon_on_cancel=True, limiter=self._threads["file"])
+        except (OSError, UnicodeDecodeError) as error:
+            raise SeedError(f"cannot read {path}: {error}") from error
+        lines = (line.partition("#")[0].strip() for line in text.splitlines())
+        return self._parse_addresses(str(path), [line for line in lines if line])
+
+    async def _from_srv(self) -> Sequence[Address]:
+        from cratepy.cluster.discovery.srv import resolve_srv  # dnspython is needed only for this provider
+
+        return await resolve_srv(self._options.srv_query, self._options.srv_resolver)
+
+    async def _from_ec2(self) -> Sequence[Address]:
+        from cratepy.cluster.discovery.ec2 import list_instance_addresses
+
+        return await trio.to_thread.run_sync(
+            list_instance_addresses, self._options.ec2, abandon_on_cancel=True, limiter=self._threads["ec2"]
+        )
+
+
+def _describe_invalid_addresses(texts: Sequence[str]) -> str | None:
+    """Return a one-line message that lists the invalid addresses, or None if there are none."""
+    if not texts:
+        return None
+    more = f" and {len(texts) - 3} more" if len(texts) > 3 else ""
+    return f"invalid node addresses: {', '.join(repr(text[:100]) for text in texts[:3])}{more}"
+
+
+class SeedError(Exception):
+    """Raised when a seed provider cannot supply addresses. The message gives the reason."""

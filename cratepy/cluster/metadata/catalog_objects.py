@@ -1,0 +1,102 @@
+"""Applies commands that create and drop :mod:`cratepy.model.catalog.catalog_objects` to the cluster state."""
+
+from __future__ import annotations
+
+from collections.abc import Sequence
+
+from msgspec.structs import replace
+
+from cratepy import limits
+from cratepy.cluster.metadata.roles import forget_relations
+from cratepy.cluster.metadata.table_commands import relation_exists, with_definitions
+from cratepy.errors import (
+    DuplicateObject,
+    ObjectInUse,
+    RelationAlreadyExists,
+    ServerAlreadyExists,
+    SQLParseError,
+)
+from cratepy.model.catalog.catalog_objects import (
+    CatalogObject,
+    ForeignServer,
+    ForeignTable,
+    UserMapping,
+    UserType,
+    user_types_in,
+)
+from cratepy.model.cluster.dependencies import find_dependents
+from cratepy.model.cluster.state import ClusterState
+from cratepy.types.data_types import DataType, Field, array_of
+
+
+def put_objects(state: ClusterState, objects: Sequence[CatalogObject], if_exists: str) -> ClusterState:
+    """Return the state with the catalog objects added, and with the labels of enum types updated wherever the types are
+    used.
+
+    ``if_exists`` says what happens to an object that already exists: "fail" raises, "replace" overwrites it, and
+    anything else keeps it.
+    """
+    made = dict(state.objects)
+    for new in objects:
+        if isinstance(new, UserMapping | ForeignTable):
+            state.server(new.server)
+        if isinstance(new, ForeignTable) and relation_exists(state, new.name):
+            if if_exists == "fail":
+                raise RelationAlreadyExists(f"Relation '{new.name}' already exists.")
+            continue
+        if new.key in made and if_exists == "fail":
+            raise (ServerAlreadyExists if isinstance(new, ForeignServer) else DuplicateObject)(
+                f"The {new.key} already exists"
+            )
+        if new.key not in made or if_exists == "replace":
+            made[new.key] = new
+    if len(made) > limits.CATALOG_OBJECTS_MAX:
+        raise SQLParseError(f"A cluster has at most {limits.CATALOG_OBJECTS_MAX} types, functions and foreign objects")
+    labels = _collect_enum_labels(state, objects)
+    for key, known in made.items():
+        if isinstance(known, UserType):
+            made[key] = replace(known, type=_replace_enum_labels(known.type, labels))
+    for table in state.tables.values() if labels else ():
+        columns = tuple(replace(c, type=_replace_enum_labels(c.type, labels)) for c in table.definition.columns)
+        if columns != table.definition.columns:
+            state = with_definitions(state, (replace(table.definition, columns=columns),))
+    return state if made == state.objects else replace(state, objects=made)
+
+
+def _collect_enum_labels(state: ClusterState, new: Sequence[CatalogObject]) -> dict[int, tuple[str, ...]]:
+    """Return, by type oid, every label that any embedded copy of an enum type has, because rows may hold any of them.
+
+    The copy with the most labels determines their order.
+    """
+    used = [kind for known in (*new, *state.objects.values()) for kind in known.types]
+    used += [column.type for table in state.tables.values() for column in table.definition.columns]
+    copies = dict.fromkeys(kind.named for outer in used for kind in user_types_in(outer) if kind.named)
+    found: dict[int, tuple[str, ...]] = {}
+    for named in sorted(copies, key=lambda named: -len(named.labels)):
+        found[named.oid] = tuple(dict.fromkeys(found.get(named.oid, ()) + named.labels))
+    return found
+
+
+def _replace_enum_labels(data_type: DataType, labels: dict[int, tuple[str, ...]]) -> DataType:
+    """Return the type with the labels of every enum inside it replaced by those in ``labels``, which
+    is keyed by oid.
+    """
+    if data_type.element is not None:
+        return array_of(_replace_enum_labels(data_type.element, labels))
+    named = data_type.named
+    if named is None or named.oid not in labels:
+        return data_type
+    attributes = tuple(Field(field.name, _replace_enum_labels(field.type, labels)) for field in named.attributes)
+    return replace(data_type, named=replace(named, labels=labels[named.oid], attributes=attributes))
+
+
+def drop_objects(state: ClusterState, objects: Sequence[CatalogObject]) -> ClusterState:
+    """Return the state without the catalog objects. Raise ObjectInUse if anything else depends on one of them."""
+    keys = {known.key for known in objects}
+    if not keys.isdisjoint(state.objects):
+        state = replace(state, objects={key: known for key, known in state.objects.items() if key not in keys})
+    for dropped in objects:
+        for _, dependent in find_dependents(state, dropped):
+            raise ObjectInUse(f"Cannot drop {dropped.key}. It is in use by {dependent}")
+    tables = [dropped.name for dropped in objects if isinstance(dropped, ForeignTable)]
+    return replace(state, roles=forget_relations(state.roles, tables)) if tables else state

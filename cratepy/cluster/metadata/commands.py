@@ -1,0 +1,315 @@
+"""Applies a command to the cluster state. Apart from membership changes, this is the only way the state changes.
+
+:func:`apply` takes the state and one command of :mod:`cratepy.model.cluster.commands`. It returns the new state (the same
+object if nothing changed) or raises a CrateError with CrateDB's message. It is pure: timestamps and random values
+arrive in the command.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Collection
+from typing import Final, TypeVar, assert_never
+
+import msgspec
+
+from cratepy.cluster.allocation import allocation, full_disks, rerouting
+from cratepy.cluster.metadata import resizes, restores, roles, snapshots, table_commands
+from cratepy.cluster.metadata.catalog_objects import drop_objects, put_objects
+from cratepy.cluster.metadata.publications import change_publications, publish_new_tables
+from cratepy.cluster.metadata.sequences import change_sequences
+from cratepy.cluster.metadata.subscriptions import change_subscriptions
+from cratepy.errors import (
+    AnalyzerUnknown,
+    DependentObjects,
+    RelationAlreadyExists,
+    RelationUnknown,
+    SchemaAlreadyExists,
+    SchemaUnknown,
+    SQLParseError,
+)
+from cratepy.model.catalog.catalog_objects import UserMapping
+from cratepy.model.catalog.full_text import IndexDefinition
+from cratepy.model.catalog.names import DEFAULT_SCHEMA, SYSTEM_SCHEMAS
+from cratepy.model.catalog.schema import ColumnDefinition
+from cratepy.model.catalog.table_blocks import check_replication
+from cratepy.model.cluster.commands import (
+    AbortSnapshot,
+    AddColumns,
+    AdvanceResize,
+    AllocateDelayed,
+    AlterPublication,
+    AlterRole,
+    AlterTableSettings,
+    BeginResize,
+    BeginRestore,
+    BeginSnapshot,
+    ChangePrivileges,
+    ChangeTable,
+    Command,
+    CopiesFound,
+    CopyStale,
+    CreateAnalyzer,
+    CreatePartitions,
+    CreatePublication,
+    CreateRole,
+    CreateSchema,
+    CreateSequence,
+    CreateSubscription,
+    CreateTable,
+    CreateView,
+    DiskFilled,
+    DropAnalyzer,
+    DropObjects,
+    DropPartitions,
+    DropPublication,
+    DropRepository,
+    DropRole,
+    DropSchema,
+    DropSequences,
+    DropSubscription,
+    DropTable,
+    DropView,
+    EnableSubscription,
+    EndRestore,
+    EndSnapshot,
+    GrantRoles,
+    MoveCopies,
+    PutObjects,
+    PutRepository,
+    RenameTable,
+    ReportMirrors,
+    RerouteShard,
+    ReserveNumbers,
+    RetireNodes,
+    RetryFailedShards,
+    SetClusterSettings,
+    SetCounter,
+    ShardFailed,
+    ShardsStarted,
+    SwapTables,
+    SyncSubscription,
+)
+from cratepy.model.cluster.state import ClusterState
+
+replace = msgspec.structs.replace
+Numbered = TypeVar("Numbered", ColumnDefinition, IndexDefinition)
+_RESERVED_SCHEMAS: Final = SYSTEM_SCHEMAS | {DEFAULT_SCHEMA}
+
+
+def apply(state: ClusterState, command: Command, avoided: Collection[str] = ()) -> ClusterState:
+    """Return the state after the command, with shards rerouted. Raise the CrateError for the client if the command is
+    rejected.
+
+    ``avoided`` lists nodes that have stopped responding to the master. They get new shards only if no other node can.
+    """
+    changed = allocation.reroute_after_change(state, _dispatch(state, command, avoided), avoided)
+    return full_disks.unblock_relocated_tables(state, changed)
+
+
+def _dispatch(state: ClusterState, command: Command, avoided: Collection[str]) -> ClusterState:
+    """Run the handler for the command's type and return the resulting state."""
+    match command:
+        case CreateTable():
+            return publish_new_tables(table_commands.create_table(state, command, avoided))
+        case DropTable():
+            return table_commands.drop_table(state, command)
+        case CreatePartitions():
+            return table_commands.create_partitions(state, command, avoided)
+        case DropPartitions():
+            return table_commands.drop_partitions(state, command)
+        case AddColumns():
+            return table_commands.add_columns(state, command)
+        case ChangeTable():
+            return table_commands.change_table(state, command)
+        case CreateView():
+            return _create_view(state, command)
+        case DropView():
+            return _drop_view(state, command)
+        case CreateSchema():
+            return _create_schema(state, command)
+        case DropSchema():
+            return _drop_schema(state, command)
+        case AlterTableSettings():
+            return table_commands.alter_settings(state, command)
+        case RenameTable():
+            return table_commands.rename_table(state, command)
+        case SwapTables():
+            return table_commands.swap_tables(state, command)
+        case CreateAnalyzer():
+            return _create_analyzer(state, command)
+        case DropAnalyzer():
+            return _drop_analyzer(state, command)
+        case SetClusterSettings():
+            return _set_cluster_settings(state, command)
+        case ShardsStarted(copies):
+            return allocation.start_shards(state, copies)
+        case RetireNodes(node_ids):
+            return _retire_nodes(state, node_ids)
+        case RetryFailedShards():
+            return allocation.retry_failed(state)
+        case CopyStale():
+            return allocation.mark_stale(state, command)
+        case AllocateDelayed(node_ids, tables):
+            return allocation.allocate_delayed(state, node_ids, tables or state.tables)
+        case CopiesFound():
+            return allocation.add_found_copies(state, command)
+        case MoveCopies(moves):
+            return rerouting.move_copies(state, moves)
+        case RerouteShard():
+            return rerouting.reroute_shard(state, command)
+        case CreateRole() | AlterRole() | DropRole() | ChangePrivileges() | GrantRoles():
+            if isinstance(command, DropRole):
+                _check_owns_nothing(state, command.name)
+            changed = roles.change_roles(state.roles, command)
+            return state if changed is state.roles else replace(state, roles=changed)
+        case PutRepository() | DropRepository() | BeginSnapshot() | AbortSnapshot() | EndSnapshot():
+            return snapshots.change_snapshots(state, command)
+        case BeginRestore():
+            return publish_new_tables(restores.begin_restore(state, command, avoided))
+        case EndRestore(id=restore_id, reason=reason):
+            return restores.end_restore(state, restore_id, reason)
+        case BeginResize():
+            return resizes.begin_resize(state, command, avoided)
+        case AdvanceResize():
+            return resizes.advance_resize(state, command)
+        case ReportMirrors(reports):
+            return resizes.record_mirror_checkpoints(state, reports)
+        case CreatePublication() | AlterPublication() | DropPublication():
+            return change_publications(state, command)
+        case CreateSubscription() | EnableSubscription() | SyncSubscription() | DropSubscription():
+            return publish_new_tables(change_subscriptions(state, command, avoided))
+        case CreateSequence() | DropSequences() | ReserveNumbers() | SetCounter():
+            return change_sequences(state, command)
+        case PutObjects():
+            return put_objects(state, command.objects, command.if_exists)
+        case DropObjects():
+            return drop_objects(state, command.objects)
+        case DiskFilled(node_id, level):
+            noted = full_disks.record_disk_level(state, node_id, level)
+            # Copies that failed for lack of space get new attempts when there is space again.
+            has_space_again = noted is not state and node_id in state.full_disks and level in ("", "low")
+            return allocation.retry_failed(noted, node_id=node_id) if has_space_again else noted
+        case ShardFailed():
+            return allocation.fail_shard(
+                state,
+                table_uuid=command.table_uuid,
+                shard=command.shard,
+                allocation_id=command.allocation_id,
+                term=command.primary_term,
+                reason=command.reason,
+            )
+        case _:
+            assert_never(command)
+
+
+def _check_owns_nothing(state: ClusterState, user: str) -> None:
+    """Raise DependentObjects if the user owns a publication, a subscription or a user mapping."""
+    owned = [f"Publication '{one.name}'" for one in state.publications.values() if one.owner == user]
+    owned += [f"Subscription '{one.name}'" for one in state.subscriptions.values() if one.owner == user]
+    owned += [f"The {one.key}" for one in state.objects_of_kind(UserMapping) if one.name.name == user]
+    if owned:
+        raise DependentObjects(f"User '{user}' cannot be dropped. {owned[0]} needs to be dropped first.")
+
+
+def _retire_nodes(state: ClusterState, node_ids: tuple[str, ...]) -> ClusterState:
+    """Return the state in which exactly these nodes are marked as being decommissioned."""
+    retired = tuple(sorted(set(node_ids)))
+    if retired == state.coordination.retired:
+        return state
+    return replace(state, coordination=replace(state.coordination, retired=retired))
+
+
+# --- views, schemas, settings ----------------------------------------------------------------------------------------
+
+
+def _create_view(state: ClusterState, command: CreateView) -> ClusterState:
+    view = command.view
+    key = str(view.name)
+    existing = state.views.get(key)
+    if state.table(view.name) is not None or (existing is not None and not command.or_replace):
+        raise RelationAlreadyExists(f"Relation '{view.name}' already exists.")
+    if existing is not None:
+        view = replace(view, oid=existing.oid)
+        return state if view == existing else replace(state, views={**state.views, key: view})
+    view = replace(view, oid=state.next_oid)
+    return replace(state, views={**state.views, key: view}, next_oid=state.next_oid + 1)
+
+
+def _drop_view(state: ClusterState, command: DropView) -> ClusterState:
+    missing = [str(name) for name in command.names if str(name) not in state.views]
+    if missing and not command.if_exists:
+        raise RelationUnknown(f"Relations not found: {', '.join(missing)}")
+    dropped = {str(name) for name in command.names} - set(missing)
+    return _without_views(state, dropped) if dropped else state
+
+
+def _without_views(state: ClusterState, dropped: Collection[str]) -> ClusterState:
+    return replace(
+        state,
+        views={key: view for key, view in state.views.items() if key not in dropped},
+        roles=roles.forget_relations(state.roles, (state.views[key].name for key in dropped)),
+    )
+
+
+def _create_schema(state: ClusterState, command: CreateSchema) -> ClusterState:
+    if command.name in _RESERVED_SCHEMAS:
+        raise SQLParseError(f"Schema '{command.name}' is reserved")
+    if command.name in state.schemas:
+        if command.if_not_exists:
+            return state
+        raise SchemaAlreadyExists(f"Schema '{command.name}' already exists")
+    return replace(state, schemas=tuple(sorted((*state.schemas, command.name))))
+
+
+def _drop_schema(state: ClusterState, command: DropSchema) -> ClusterState:
+    for name in command.names:
+        state = _drop_one_schema(state, name, command)
+    return state
+
+
+def _drop_one_schema(state: ClusterState, name: str, command: DropSchema) -> ClusterState:
+    if name in _RESERVED_SCHEMAS:
+        raise SQLParseError(f"Cannot drop reserved schema '{name}'")
+    tables = {uuid for uuid, table in state.tables.items() if table.definition.name.schema == name}
+    views = {key for key, view in state.views.items() if view.name.schema == name}
+    sequences = tuple(key for key, sequence in state.sequences.items() if sequence.name.schema == name)
+    objects = [known for known in state.objects.values() if known.name.schema == name]
+    if name not in state.schemas and not (tables or views or sequences or objects):
+        if command.if_exists:
+            return state
+        raise SchemaUnknown(f"Schema '{name}' unknown")
+    if (tables or views or sequences or objects) and not command.cascade:
+        raise DependentObjects(f'Cannot drop schema "{name}" because other objects depend on it')
+    for uuid in sorted(tables):
+        check_replication(state.tables[uuid].definition, "DROP")
+    state = change_sequences(state, DropSequences(keys=sequences, cascade=True))
+    return replace(
+        drop_objects(_without_views(table_commands.drop_tables(state, tables), views), objects),
+        schemas=tuple(known for known in state.schemas if known != name),
+    )
+
+
+def _create_analyzer(state: ClusterState, command: CreateAnalyzer) -> ClusterState:
+    analyzer = command.analyzer
+    if state.analyzers.get(analyzer.name) == analyzer:
+        return state
+    return replace(state, analyzers={**state.analyzers, analyzer.name: analyzer})
+
+
+def _drop_analyzer(state: ClusterState, command: DropAnalyzer) -> ClusterState:
+    if command.name not in state.analyzers:
+        raise AnalyzerUnknown(f"Analyzer '{command.name}' unknown")
+    return replace(state, analyzers={name: a for name, a in state.analyzers.items() if name != command.name})
+
+
+def _set_cluster_settings(state: ClusterState, command: SetClusterSettings) -> ClusterState:
+    if command.is_persistent:
+        persistent = table_commands.merge_settings(state.settings_persistent, command.settings)
+        return state if persistent == state.settings_persistent else replace(state, settings_persistent=persistent)
+    resets = {name: None for name, value in command.settings.items() if value is None}
+    # A reset applies to the setting as a whole: it removes both the persistent and the transient value.
+    persistent = table_commands.merge_settings(state.settings_persistent, dict(resets))
+    transient = table_commands.merge_settings(state.settings_transient, command.settings)
+    if (persistent, transient) == (state.settings_persistent, state.settings_transient):
+        return state
+    return replace(state, settings_persistent=persistent, settings_transient=transient)

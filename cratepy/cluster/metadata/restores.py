@@ -1,0 +1,196 @@
+"""Applies RESTORE SNAPSHOT to the cluster state. The tables are added in one change, and dropped in one if the restore
+fails.
+
+The first primaries of the new tables fetch their rows from the repository themselves
+(``TableDefinition.restored_from``). An existing table is left as it is, except that restored partitions may be added to
+it.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Collection
+
+import msgspec
+
+from cratepy import limits
+from cratepy.cluster.allocation import allocation
+from cratepy.cluster.metadata import table_commands
+from cratepy.cluster.metadata.catalog_objects import put_objects
+from cratepy.cluster.metadata.restored_partitions import check_partition_fits
+from cratepy.cluster.metadata.snapshots import get_repository, trim_finished
+from cratepy.errors import PartitionAlreadyExists, RelationAlreadyExists
+from cratepy.model.catalog.schema import TableDefinition
+from cratepy.model.catalog.table_blocks import check_replication
+from cratepy.model.cluster.commands import BeginRestore, RestoredTable
+from cratepy.model.cluster.partitions import partition_ident, partitions_of
+from cratepy.model.cluster.snapshots import RunningRestore
+from cratepy.model.cluster.state import ClusterState, ShardRouting, TableState
+
+replace = msgspec.structs.replace
+
+
+def begin_restore(state: ClusterState, command: BeginRestore, avoided: Collection[str]) -> ClusterState:
+    """Add a running restore and all its tables, views and other metadata to the state.
+
+    Raise a CrateError if any of it conflicts.
+    """
+    restore = command.restore
+    if restore.id in state.restores:
+        return state
+    get_repository(state, restore.repository)
+    state, restore = _add_restored_tables(state, restore, command.tables, avoided)
+    for view in command.views:
+        if state.table(view.name) is not None:
+            raise RelationAlreadyExists(f"Relation '{view.name}' already exists.")
+        known = state.views.get(str(view.name))
+        oid = state.next_oid if known is None else known.oid
+        next_oid = max(state.next_oid, oid + 1)
+        state = replace(state, views={**state.views, str(view.name): replace(view, oid=oid)}, next_oid=next_oid)
+    state = put_objects(state, command.objects, "replace")
+    if not restore.entries:
+        restore = replace(restore, state="SUCCESS")
+    return replace(
+        state,
+        roles={**state.roles, **{role.name: role for role in command.roles}} if command.roles else state.roles,
+        analyzers={**state.analyzers, **{one.name: one for one in command.analyzers}}
+        if command.analyzers
+        else state.analyzers,
+        settings_persistent={**state.settings_persistent, **command.settings}
+        if command.settings
+        else state.settings_persistent,
+        restores=trim_finished({**state.restores, restore.id: restore}),
+    )
+
+
+def _add_restored_tables(
+    state: ClusterState, restore: RunningRestore, tables: tuple[RestoredTable, ...], avoided: Collection[str]
+) -> tuple[ClusterState, RunningRestore]:
+    """Add and allocate the restored tables and partitions.
+
+    Return the new state and the restore with its new relations listed.
+    """
+    #: Maps the uuid that the restore gave a table to the uuid of the existing table that receives its partitions.
+    joined: dict[str, str] = {}
+    made: dict[str, TableDefinition] = {}
+    names = set[str]()
+    for table in tables:
+        definition = replace(table.definition, oid=state.next_oid + len(made))
+        if definition.partition is not None:
+            parent = joined.get(definition.partition.table_uuid)
+            if parent is not None:
+                definition = _attach_partition(state, definition, parent)
+        else:
+            existing = state.table(definition.name)
+            if existing is not None and table.may_join and existing.definition.partitioned_by:
+                check_replication(existing.definition, "RESTORE SNAPSHOT")
+                is_same_table = table.saved_uuid == existing.definition.uuid
+                check_partition_fits(definition, existing.definition, is_same_table=is_same_table)
+                state = _reserve_column_oids(state, existing, definition)
+                joined[definition.uuid] = existing.definition.uuid
+                continue
+            if existing is not None or str(definition.name) in state.views or str(definition.name) in names:
+                raise RelationAlreadyExists(f"Relation '{definition.name}' already exists.")
+            names.add(str(definition.name))
+        made[definition.uuid] = definition
+    table_commands.check_shard_limit(state, sum(len(table.primary_terms) for table in tables))
+    terms = {table.definition.uuid: table.primary_terms for table in tables}
+    placed = allocation.allocate_new_tables(state, made.values(), avoided, terms=terms)
+    state = replace(
+        state,
+        tables={**state.tables, **{table.definition.uuid: table for table in placed}},
+        next_oid=state.next_oid + len(made),
+    )
+    relations = tuple(uuid for uuid, definition in made.items() if definition.partition is None)
+    return state, replace(restore, relations=relations)
+
+
+def _attach_partition(state: ClusterState, partition: TableDefinition, table_uuid: str) -> TableDefinition:
+    """Return the partition's definition attached to an existing table.
+
+    Raise PartitionAlreadyExists if the table has that partition.
+    """
+    assert partition.partition is not None
+    values = partition.partition.values
+    if values in partitions_of(state, table_uuid).by_values:
+        raise PartitionAlreadyExists(
+            f"Partition '{partition_ident(values)}' of relation '{partition.name}' already exists"
+        )
+    return replace(partition, partition=replace(partition.partition, table_uuid=table_uuid))
+
+
+def _reserve_column_oids(state: ClusterState, existing: TableState, restored: TableDefinition) -> ClusterState:
+    """Keep the existing table from giving a new column an oid that the restored files use."""
+    known = existing.definition
+    next_oid = max(known.next_column_oid, restored.next_column_oid)
+    if next_oid == known.next_column_oid:
+        return state
+    changed = replace(existing, definition=replace(known, next_column_oid=next_oid, version=known.version + 1))
+    return replace(state, tables={**state.tables, known.uuid: changed})
+
+
+def end_restore(state: ClusterState, restore_id: str, reason: str) -> ClusterState:
+    """End a restore as successful or, if there is a ``reason``, as failed. A failed restore's tables are dropped.
+
+    That loses no acknowledged write, because the primaries accept no writes until their restore has ended. A
+    partitioned table is kept if inserts or another restore have added other partitions to it meanwhile.
+    """
+    restore = state.restores.get(restore_id)
+    if restore is None or not restore.is_running:
+        return state
+    there = [uuid for uuid in (*restore.relations, *restore.entries) if uuid in state.tables]
+    if reason:
+        own = set(restore.entries)
+        dropped = [uuid for uuid in there if own.issuperset(partitions_of(state, uuid).by_oid.values())]
+        state = table_commands.drop_tables(state, dict.fromkeys(dropped))
+        ended = replace(restore, state="FAILURE", reason=reason)
+    else:
+        if restore_outcome(state, restore) != "":
+            return state  # No longer complete: a node was lost, and its copy is being restored again.
+        tables = {uuid: state.tables[uuid] for uuid in there}
+        done = {
+            uuid: replace(
+                table, definition=replace(table.definition, restored_from=None, version=table.definition.version + 1)
+            )
+            for uuid, table in tables.items()
+            if table.definition.restored_from is not None
+        }
+        state = replace(state, tables={**state.tables, **done})
+        ended = replace(restore, state="SUCCESS")
+    others = {key: known for key, known in state.restores.items() if key != restore_id}
+    return replace(state, restores=trim_finished({**others, restore_id: ended}))
+
+
+def restore_outcome(state: ClusterState, restore: RunningRestore) -> str | None:
+    """Return None while the restore is in progress, an empty string if all its shards are restored, or else why it
+    failed.
+    """
+    there = [state.tables[uuid] for uuid in restore.entries if uuid in state.tables]
+    if not there:
+        return "its tables were dropped"
+    is_complete = True
+    for table in there:
+        retries = table.definition.settings.get("allocation.max_retries", limits.ALLOCATION_RETRIES_MAX)
+        for routing in table.routing:
+            if routing.in_sync:
+                continue
+            is_complete = False
+            if _has_exhausted_retries(routing, int(retries or 0)):
+                return f"[{table.definition.name}][{routing.shard}]: {routing.copies[0].reason}"
+    return "" if is_complete else None
+
+
+def find_unassigned_shard(state: ClusterState, restore: RunningRestore) -> str | None:
+    """Return the name of a shard of the restore whose primary is unrestored and has no node, or None."""
+    for uuid in restore.entries:
+        table = state.tables.get(uuid)
+        for routing in () if table is None else table.routing:
+            if not routing.in_sync and routing.copies[0].node_id is None:
+                assert table is not None
+                return f"[{table.definition.name}][{routing.shard}]"
+    return None
+
+
+def _has_exhausted_retries(routing: ShardRouting, retries_max: int) -> bool:
+    """Return True if the shard's primary is unassigned and has used up its allocation retries."""
+    primary = routing.copies[0]
+    return primary.node_id is None and 0 < retries_max <= primary.failed_attempts

@@ -1,0 +1,179 @@
+"""Applies commands about users, roles and privileges to the roles of a cluster state.
+
+The functions return the new roles (the same object if nothing changed) or raise a CrateError with CrateDB's message.
+Privileges refer to relations by name, so they are updated when a relation is renamed or dropped.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Callable, Iterable
+from typing import assert_never
+
+import msgspec
+
+from cratepy.errors import (
+    BadRequest,
+    DependentObjects,
+    RoleAlreadyExists,
+    RoleUnknown,
+    SQLParseError,
+    UnsupportedFeature,
+)
+from cratepy.model.catalog.names import SUPERUSER, RelationName
+from cratepy.model.catalog.roles import Access, GrantedRole, Privilege, Role, Securable
+from cratepy.model.cluster.commands import AlterRole, ChangePrivileges, CreateRole, DropRole, GrantRoles
+
+replace = msgspec.structs.replace
+Roles = dict[str, Role]
+Change = Callable[[Role], Iterable[Privilege]]
+
+
+def change_roles(roles: Roles, command: CreateRole | AlterRole | DropRole | ChangePrivileges | GrantRoles) -> Roles:
+    """Apply a command about users, roles or privileges, and return the new roles."""
+    match command:
+        case CreateRole():
+            return _create_role(roles, command)
+        case AlterRole():
+            return _alter_role(roles, command)
+        case DropRole():
+            return _drop_role(roles, command)
+        case ChangePrivileges():
+            return _change_privileges(roles, command)
+        case GrantRoles():
+            return _grant_roles(roles, command)
+        case _:
+            assert_never(command)
+
+
+def _create_role(roles: Roles, command: CreateRole) -> Roles:
+    name = command.role.name
+    if not name:
+        raise BadRequest("The name of a role cannot be empty")
+    if name in roles or name == SUPERUSER:
+        raise RoleAlreadyExists(f"Role '{name}' already exists")
+    return {**roles, name: command.role}
+
+
+def _alter_role(roles: Roles, command: AlterRole) -> Roles:
+    role = _get_role(roles, command.name)
+    if command.password and not role.is_user:
+        raise UnsupportedFeature("Setting a password to a ROLE is not allowed")
+    settings = {} if command.resets_settings else dict(role.settings)
+    for name, value in command.settings.items():
+        if value is None:
+            settings.pop(name, None)
+        else:
+            settings[name] = value
+    password, jwt = role.password, role.jwt
+    if command.password is not None:
+        password = command.password or None
+    if command.jwt is not None or command.drops_jwt:
+        jwt = command.jwt
+    changed = replace(role, password=password, jwt=jwt, settings=settings)
+    return roles if changed == role else {**roles, role.name: changed}
+
+
+def _drop_role(roles: Roles, command: DropRole) -> Roles:
+    if command.name == SUPERUSER:
+        raise UnsupportedFeature(f"Cannot drop a superuser '{SUPERUSER}'")
+    if command.name not in roles:
+        if command.if_exists:
+            return roles
+        raise _unknown_role_error(command.name)
+    for role in roles.values():
+        if any(granted.name == command.name for granted in role.granted):
+            raise DependentObjects(f"Cannot drop ROLE: {command.name} as it is granted on role: {role.name}")
+    return {name: role for name, role in roles.items() if name != command.name}
+
+
+def _change_privileges(roles: Roles, command: ChangePrivileges) -> Roles:
+    changed = dict(roles)
+    for name in command.roles:
+        _refuse_superuser(name, "privileges")
+        role = _get_role(roles, name)
+        known = {privilege.key: privilege for privilege in role.privileges}
+        for privilege in command.privileges:
+            if not command.is_revoked:
+                before = known.get(privilege.key)
+                if before is None or before.is_denied != privilege.is_denied:
+                    known[privilege.key] = privilege
+            else:
+                known.pop(privilege.key, None)
+        changed[name] = _with_privileges(role, known.values())
+    return roles if changed == roles else changed
+
+
+def _grant_roles(roles: Roles, command: GrantRoles) -> Roles:
+    changed = dict(roles)
+    for granted in command.granted:
+        if granted == SUPERUSER or _get_role(roles, granted).is_user:
+            raise SQLParseError("Cannot GRANT a USER to a ROLE")
+    for name in command.roles:
+        _refuse_superuser(name, "roles")
+        role = _get_role(roles, name)
+        if command.is_revoked:
+            kept = tuple(granted for granted in role.granted if granted.name not in command.granted)
+        else:
+            _refuse_cycles(roles, name, command.granted)
+            there = {granted.name for granted in role.granted}
+            new = dict.fromkeys(granted for granted in command.granted if granted not in there)
+            kept = (*role.granted, *(GrantedRole(granted, command.grantor) for granted in new))
+        changed[name] = role if kept == role.granted else replace(role, granted=kept)
+    return roles if changed == roles else changed
+
+
+def rename_relation(roles: Roles, old: RelationName, new: RelationName) -> Roles:
+    """Return the roles with their privileges on the relation ``old`` transferred to its new name."""
+
+    def renamed(privilege: Privilege) -> Privilege:
+        if (privilege.on.schema, privilege.on.relation) != (old.schema, old.name):
+            return privilege
+        return replace(privilege, on=Securable(new.schema, new.name, privilege.on.is_view))
+
+    return _map_privileges(roles, lambda role: map(renamed, role.privileges))
+
+
+def forget_relations(roles: Roles, names: Iterable[RelationName]) -> Roles:
+    """Remove all privileges on the dropped relations, so that a new relation with the same name starts without any."""
+    gone = {(name.schema, name.name) for name in names}
+    return _map_privileges(roles, lambda role: (p for p in role.privileges if (p.on.schema, p.on.relation) not in gone))
+
+
+def _map_privileges(roles: Roles, change: Change) -> Roles:
+    """Return the roles with the privileges of each replaced by ``change(role)``."""
+    if not roles:
+        return roles
+    changed = {name: _with_privileges(role, change(role)) for name, role in roles.items()}
+    return roles if changed == roles else changed
+
+
+def _with_privileges(role: Role, privileges: Iterable[Privilege]) -> Role:
+    kept = tuple(sorted(privileges, key=lambda privilege: privilege.key))
+    return role if kept == role.privileges else replace(role, privileges=kept)
+
+
+def _get_role(roles: Roles, name: str) -> Role:
+    role = roles.get(name)
+    if role is None:
+        raise _unknown_role_error(name)
+    return role
+
+
+def _unknown_role_error(name: str) -> RoleUnknown:
+    return RoleUnknown(f"Role '{name}' does not exist")
+
+
+def _refuse_superuser(name: str, what: str) -> None:
+    if name == SUPERUSER:
+        raise UnsupportedFeature(f"Cannot alter {what} for superuser '{SUPERUSER}'")
+
+
+def _refuse_cycles(roles: Roles, name: str, granted: Iterable[str]) -> None:
+    """Raise SQLParseError if granting these roles to the role ``name`` would create a cycle."""
+    for other in granted:
+        if other == name:
+            raise SQLParseError(f"Cannot grant role {name} to itself as a cycle will be created")
+        if name in Access(roles, other).roles():
+            raise SQLParseError(
+                f"Cannot grant role {other} to {name}, {name} is a parent role of {other} and a cycle will be created"
+            )

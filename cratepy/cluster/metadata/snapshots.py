@@ -1,0 +1,141 @@
+"""Applies commands about repositories and running snapshots to the cluster state.
+
+The functions return the next state or raise a CrateError with CrateDB's message. They never access a repository; the
+node that submits the command has already done that.
+"""
+
+from __future__ import annotations
+
+from typing import TypeVar, assert_never
+
+import msgspec
+
+from cratepy import limits
+from cratepy.errors import (
+    RepositoryAlreadyExists,
+    RepositoryFailed,
+    RepositoryInUse,
+    RepositoryUnknown,
+    SnapshotAlreadyExists,
+    VersionConflict,
+)
+from cratepy.model.cluster.commands import AbortSnapshot, BeginSnapshot, DropRepository, EndSnapshot, PutRepository
+from cratepy.model.cluster.partitions import tables_with_shards
+from cratepy.model.cluster.repositories import Repository
+from cratepy.model.cluster.snapshots import RunningRestore, RunningSnapshot
+from cratepy.model.cluster.state import ClusterState
+
+replace = msgspec.structs.replace
+SnapshotOperation = TypeVar("SnapshotOperation", RunningSnapshot, RunningRestore)
+
+
+def change_snapshots(
+    state: ClusterState, command: PutRepository | DropRepository | BeginSnapshot | AbortSnapshot | EndSnapshot
+) -> ClusterState:
+    """Apply a command about a repository or a snapshot, and return the new state."""
+    match command:
+        case PutRepository():
+            return _put_repository(state, command)
+        case DropRepository(name):
+            get_repository(state, name)
+            _check_unused(state, name)
+            return replace(state, repositories={key: r for key, r in state.repositories.items() if key != name})
+        case BeginSnapshot(snapshot, whole_tables):
+            return _begin_snapshot(state, snapshot, whole_tables)
+        case AbortSnapshot(snapshot_id):
+            running = state.snapshots.get(snapshot_id)
+            if running is None or running.state != "IN_PROGRESS":
+                return state
+            return replace(state, snapshots={**state.snapshots, snapshot_id: replace(running, state="ABORTED")})
+        case EndSnapshot():
+            return _end_snapshot(state, command)
+        case _:
+            assert_never(command)
+
+
+def get_repository(state: ClusterState, name: str) -> Repository:
+    """Return the repository with this name. Raise RepositoryUnknown if there is none."""
+    repository = state.repositories.get(name)
+    if repository is None:
+        raise RepositoryUnknown(f"[{name}] missing")
+    return repository
+
+
+def _put_repository(state: ClusterState, command: PutRepository) -> ClusterState:
+    name = command.repository.name
+    known = state.repositories.get(name)
+    if command.replaced is None:
+        if known is not None:
+            raise RepositoryAlreadyExists(f"Repository '{name}' already exists")
+    else:
+        if get_repository(state, name) != command.replaced:
+            raise VersionConflict(f"Repository '{name}' was changed by another statement at the same time")
+        _check_unused(state, name)
+    return replace(state, repositories={**state.repositories, name: command.repository})
+
+
+def _check_unused(state: ClusterState, name: str) -> None:
+    """Raise RepositoryInUse if a running snapshot or restore uses the repository."""
+    used = [
+        f"{what} [{running}]"
+        for what, repository, running, is_running in (
+            *(("snapshot", s.repository, s.name, s.is_running) for s in state.snapshots.values()),
+            *(("restore of snapshot", r.repository, r.snapshot, r.is_running) for r in state.restores.values()),
+        )
+        if repository == name and is_running
+    ]
+    if used:
+        raise RepositoryInUse(
+            f"trying to modify or unregister repository [{name}] that is currently used ({', '.join(used)})"
+        )
+
+
+def _begin_snapshot(state: ClusterState, snapshot: RunningSnapshot, whole_tables: tuple[str, ...]) -> ClusterState:
+    if snapshot.id in state.snapshots:
+        return state
+    if get_repository(state, snapshot.repository).is_read_only:
+        raise RepositoryFailed(f"[{snapshot.repository}] cannot create snapshot in a readonly repository")
+    if running_snapshot(state, snapshot.repository, snapshot.name) is not None:
+        raise SnapshotAlreadyExists(
+            f"[{snapshot.repository}:{snapshot.name}] Invalid snapshot name [{snapshot.name}], snapshot with the same name is "
+            "already in-progress"
+        )
+    return replace(state, snapshots={**state.snapshots, snapshot.id: _resolve_tables(state, snapshot, whole_tables)})
+
+
+def _resolve_tables(state: ClusterState, snapshot: RunningSnapshot, whole_tables: tuple[str, ...]) -> RunningSnapshot:
+    """List the tables and partitions as the master knows them; the state of the statement's node may be older."""
+    if snapshot.has_global_state:
+        relations = tuple(uuid for uuid, table in state.tables.items() if table.definition.is_permanent)
+        whole_tables, entries = relations, []
+    else:
+        relations = tuple(map(state.current_uuid, snapshot.relations))
+        entries = [state.current_uuid(uuid) for uuid in snapshot.entries]
+    entries += [entry for uuid in whole_tables for entry in tables_with_shards(state, state.current_uuid(uuid))]
+    return replace(snapshot, entries=tuple(dict.fromkeys(entries)), relations=relations)
+
+
+def running_snapshot(state: ClusterState, repository: str, name: str) -> RunningSnapshot | None:
+    """Return the running snapshot with this name in the repository, or None."""
+    for snapshot in state.snapshots.values():
+        if (snapshot.repository, snapshot.name) == (repository, name) and snapshot.is_running:
+            return snapshot
+    return None
+
+
+def _end_snapshot(state: ClusterState, command: EndSnapshot) -> ClusterState:
+    snapshot = state.snapshots.get(command.id)
+    if snapshot is None:
+        return state
+    others = {key: known for key, known in state.snapshots.items() if key != command.id}
+    if command.state == "ABORTED":
+        return replace(state, snapshots=others)
+    ended = replace(snapshot, state=command.state, ended_ms=command.ended_ms, reason=command.reason)
+    return replace(state, snapshots=trim_finished({**others, command.id: ended}))
+
+
+def trim_finished(operations: dict[str, SnapshotOperation]) -> dict[str, SnapshotOperation]:
+    """Return the running snapshots or restores and the most recent finished ones, dropping the rest."""
+    ended = [key for key, operation in operations.items() if not operation.is_running]
+    forgotten = set(ended[: -limits.SNAPSHOTS_REMEMBERED])
+    return {key: operation for key, operation in operations.items() if key not in forgotten}

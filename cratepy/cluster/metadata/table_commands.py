@@ -1,0 +1,466 @@
+"""Applies commands about tables and partitions to the cluster state.
+
+The functions return the next state or raise a CrateError with CrateDB's message. A partition has its own entry in the
+state, with its own shards, replicas and settings. Changing a table's columns leaves its partitions untouched; renaming,
+dropping or closing the table changes them too.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Collection, Iterable, Set
+from typing import TypeVar
+
+import msgspec
+
+from cratepy import limits
+from cratepy.cluster.allocation import allocation
+from cratepy.cluster.metadata import roles
+from cratepy.errors import (
+    BadRequest,
+    ColumnValidation,
+    PartitionUnknown,
+    RelationAlreadyExists,
+    RelationUnknown,
+    ShardUnavailable,
+    SQLParseError,
+    VersionConflict,
+)
+from cratepy.model.catalog.catalog_objects import ForeignTable
+from cratepy.model.catalog.full_text import IndexDefinition, subcolumn_path
+from cratepy.model.catalog.guessed_types import (
+    find_widening_obstacle,
+    is_guessed_at,
+    is_widening,
+    mark_as_guessed,
+    types_by_keys,
+)
+from cratepy.model.catalog.names import RelationName
+from cratepy.model.catalog.retention import retention_policy
+from cratepy.model.catalog.schema import (
+    ColumnDefinition,
+    Keys,
+    Partition,
+    SettingValue,
+    TableDefinition,
+    check_total_columns,
+    column_paths,
+)
+from cratepy.model.cluster.commands import (
+    AddColumns,
+    AlterTableSettings,
+    ChangeTable,
+    CreatePartitions,
+    CreateTable,
+    DropPartitions,
+    DropTable,
+    RenameTable,
+    SwapTables,
+)
+from cratepy.model.cluster.partitions import partitions_of, tables_with_shards
+from cratepy.model.cluster.routing import routing_shards_of
+from cratepy.model.cluster.state import ClusterState, TableState
+from cratepy.types.data_types import DataType, Field, array_of, innermost, is_undetermined
+
+replace = msgspec.structs.replace
+Numbered = TypeVar("Numbered", ColumnDefinition, IndexDefinition)
+
+
+def create_table(state: ClusterState, command: CreateTable, avoided: Collection[str]) -> ClusterState:
+    definition = command.definition
+    if definition.uuid in state.tables:
+        return state
+    if relation_exists(state, definition.name):
+        if command.if_not_exists:
+            return state
+        raise RelationAlreadyExists(f"Relation '{definition.name}' already exists.")
+    retention_policy(definition)
+    if not definition.partitioned_by:
+        check_shard_limit(state, definition.shards)
+    columns, next_oid = _assign_oids(definition.columns, max(definition.next_column_oid, 1))
+    indexes, next_oid = _assign_oids(definition.indexes, next_oid)
+    definition = replace(definition, oid=state.next_oid, columns=columns, indexes=indexes, next_column_oid=next_oid)
+    (table,) = allocation.allocate_new_tables(state, (definition,), avoided)
+    return replace(state, tables={**state.tables, definition.uuid: table}, next_oid=state.next_oid + 1)
+
+
+def check_shard_limit(state: ClusterState, added: int) -> None:
+    """Raise BadRequest if ``added`` more shards would exceed the limit set by ``cluster.max_shards_per_node``."""
+    setting = state.setting("cluster.max_shards_per_node")
+    data_nodes = sum(1 for node in state.nodes.values() if node.is_data)
+    total = sum(len(table.routing) for table in state.tables.values())
+    # Assume one data node until the first has joined.
+    allowed = int(setting or limits.SHARDS_PER_NODE_MAX) * max(data_nodes, 1)
+    if total + added > allowed:
+        raise BadRequest(
+            f"Validation Failed: 1: this action would add [{added}] total shards, but this cluster currently has "
+            f"[{total}]/[{allowed}] maximum shards open;"
+        )
+
+
+def _assign_oids(columns: tuple[Numbered, ...], next_oid: int) -> tuple[tuple[Numbered, ...], int]:
+    """Number the columns or indexes with consecutive oids from ``next_oid``. Return them and the next free oid."""
+    result = tuple(replace(column, oid=next_oid + index) for index, column in enumerate(columns))
+    return result, next_oid + len(columns)
+
+
+def drop_table(state: ClusterState, command: DropTable) -> ClusterState:
+    table = state.table(command.name)
+    if table is None:
+        if command.if_exists:
+            return state
+        raise RelationUnknown(f"Relation '{command.name}' unknown")
+    return drop_tables(state, {table.definition.uuid})
+
+
+def drop_tables(state: ClusterState, uuids: Collection[str]) -> ClusterState:
+    """Drop these tables or partitions, together with their partitions, resize mirrors, privileges and identity
+    counters.
+    """
+    definitions = [state.tables[uuid].definition for uuid in uuids]
+    uuids = {*uuids, *(part for uuid in uuids for part in partitions_of(state, uuid).by_oid.values())}
+    uuids = {
+        *uuids,
+        *(mirror.uuid for mirror in _find_resize_mirrors(state, (state.tables[uuid].definition for uuid in uuids))),
+    }
+    dropped = (*state.dropped, *(uuid for uuid in state.tables if uuid in uuids))
+    names = [definition.name for definition in definitions if definition.is_relation]
+    owners = tuple(f"{definition.oid}." for definition in definitions if definition.is_relation)
+    return replace(
+        state,
+        roles=roles.forget_relations(state.roles, names) if names else state.roles,
+        tables={uuid: table for uuid, table in state.tables.items() if uuid not in uuids},
+        counters={key: counter for key, counter in state.counters.items() if not key.startswith(owners)},
+        dropped=dropped[-limits.DROPPED_TABLES_MAX :],
+    )
+
+
+def add_columns(state: ClusterState, command: AddColumns) -> ClusterState:
+    """Merge the command's columns, sub-columns, indexes and constraints into the table's definition, and return the new
+    state.
+    """
+    table = state.current(command.table_uuid)
+    if table is None:
+        raise RelationUnknown(f"Relation '{command.table_uuid}' unknown")
+    definition = table.definition
+    columns = list(definition.columns)
+    position = {column.name: index for index, column in enumerate(columns)}
+    added: list[ColumnDefinition] = []
+    for column in command.columns:
+        known = position.get(column.name)
+        if known is None:
+            position[column.name] = len(columns) + len(added)
+            added.append(_with_large_integers(mark_as_guessed(column), command) if command.is_guessed else column)
+        elif known < len(columns):
+            columns[known] = _extend_column(definition, columns[known], column.type, command)
+    for column in command.object_fields:
+        known = position.get(column.name)
+        if known is None or known >= len(columns):
+            raise ColumnValidation(f"Validation failed for {column.name}: the object column does not exist")
+        columns[known] = _extend_column(definition, columns[known], column.type, command)
+    first_oid = definition.next_column_oid or max((column.oid for column in columns), default=0) + 1
+    with_oids, next_oid = _assign_oids(tuple(added), first_oid)
+    known_indexes = {index.name for index in definition.indexes}
+    indexes, next_oid = _assign_oids(tuple(i for i in command.indexes if i.name not in known_indexes), next_oid)
+    all_columns = (*columns, *with_oids)
+    known_checks = {check.name for check in definition.checks}
+    checks = tuple(check for check in command.checks if check.name not in known_checks)
+    if all_columns == definition.columns and not indexes and not checks:
+        return state
+    known_analyzers = {analyzer.name for analyzer in definition.analyzers}
+    definition = replace(
+        definition,
+        columns=all_columns,
+        next_column_oid=next_oid,
+        indexes=(*definition.indexes, *indexes),
+        analyzers=(*definition.analyzers, *(a for a in command.analyzers if a.name not in known_analyzers)),
+        checks=(*definition.checks, *checks),
+    )
+    definition = _extend_ordinals(table.definition, definition)
+    check_total_columns(definition)
+    return _with_definition(state, definition)
+
+
+def _extend_ordinals(before: TableDefinition, after: TableDefinition) -> TableDefinition:
+    """Return ``after`` with ordinals that put its new columns and sub-columns last.
+
+    The ordinals are empty if that is the default order.
+    """
+    paths = column_paths(after.columns)
+    known = before.ordinals or tuple(column_paths(before.columns))
+    seen = set(known)
+    order = (*known, *(path for path in paths if path not in seen))
+    return replace(after, ordinals=() if list(order) == paths else order)
+
+
+def _extend_column(
+    definition: TableDefinition, column: ColumnDefinition, new: DataType, command: AddColumns
+) -> ColumnDefinition:
+    """Return the column with the sub-columns, widened types and type inference flags that the command adds."""
+    widened = {
+        keys
+        for name, keys in command.widened
+        if name == column.name and is_guessed_at(column, keys) and not find_widening_obstacle(definition, column, keys)
+    }
+    grown = replace(column, type=_merge_types(column, (), column.type, new, widened))
+    if not command.is_guessed:
+        return grown
+    known = {keys for keys, data_type in types_by_keys(column.type) if not is_undetermined(data_type)}
+    known.update(column.guessed_keys)
+    added = tuple(keys for keys, _ in types_by_keys(grown.type) if keys and keys not in known)
+    grown = replace(
+        grown, is_guessed=column.is_guessed or is_undetermined(column.type), guessed_keys=(*column.guessed_keys, *added)
+    )
+    return _with_large_integers(grown, command)
+
+
+def _with_large_integers(column: ColumnDefinition, command: AddColumns) -> ColumnDefinition:
+    """Record the large integers of the command, except where another writer has widened the type meanwhile."""
+    wanted = {keys for name, keys in command.large_integers if name == column.name} - set(column.large_integers)
+    if not wanted:
+        return column
+    added = (keys for keys, kind in types_by_keys(column.type) if keys in wanted and innermost(kind).is_integer)
+    return replace(column, large_integers=(*column.large_integers, *added))
+
+
+def _merge_types(column: ColumnDefinition, keys: Keys, known: DataType, new: DataType, widened: Set[Keys]) -> DataType:
+    """Merge the ``known`` type at ``keys`` of a column with the ``new`` type that a writer inferred, and return the
+    result.
+
+    The sub-columns of objects are united. Other types must agree or be listed in ``widened``, or ColumnValidation is
+    raised. An undefined type (of a key that was only NULL, or of the elements of ``[]``) yields to the other type.
+    """
+    if known == new or new.kind == "undefined":
+        return known
+    if known.kind == "undefined" or (keys in widened and is_widening(known, new)):
+        return new
+    if is_widening(new, known) and is_guessed_at(column, keys):
+        # The writer has not seen the widening yet. It converts its rows again to the type that it gets back.
+        return known
+    if known.kind == "array" and new.kind == "array":
+        assert known.element is not None
+        assert new.element is not None
+        return array_of(_merge_types(column, keys, known.element, new.element, widened))
+    if known.kind != "object" or new.kind != "object":
+        raise ColumnValidation(
+            f"Validation failed for {subcolumn_path(column.name, *keys)}: column exists with type {known.name} and cannot "
+            f"become {new.name}"
+        )
+    wanted = {field.name: field.type for field in new.fields}
+    fields = [
+        Field(field.name, _merge_types(column, (*keys, field.name), field.type, wanted.pop(field.name), widened))
+        if field.name in wanted
+        else field
+        for field in known.fields
+    ]
+    fields += [Field(field_name, field_type) for field_name, field_type in wanted.items()]
+    return replace(known, fields=tuple(fields))
+
+
+def _with_definition(state: ClusterState, definition: TableDefinition) -> ClusterState:
+    return with_definitions(state, (definition,))
+
+
+def with_definitions(state: ClusterState, definitions: Iterable[TableDefinition]) -> ClusterState:
+    """Replace the table definitions that have the same uuids, and increment their versions.
+
+    Raise SQLParseError if a retention policy is not valid for its new definition.
+    """
+    changed = {
+        new.uuid: replace(state.tables[new.uuid], definition=replace(new, version=new.version + 1))
+        for new in definitions
+    }
+    for table in changed.values():
+        retention_policy(table.definition)
+    return replace(state, tables={**state.tables, **changed})
+
+
+def _partitions(state: ClusterState, table: TableState) -> list[TableDefinition]:
+    uuids = partitions_of(state, table.definition.uuid).by_oid.values()
+    return [state.tables[uuid].definition for uuid in uuids]
+
+
+def _find_resize_mirrors(state: ClusterState, definitions: Iterable[TableDefinition]) -> list[TableDefinition]:
+    """Return the hidden mirror tables of those definitions that are being resized."""
+    resizes = (definition.running_resize for definition in definitions)
+    return [state.tables[resize.mirror_uuid].definition for resize in resizes if resize is not None]
+
+
+def change_table(state: ClusterState, command: ChangeTable) -> ClusterState:
+    """Replace a table's definition. Raise VersionConflict if the table has changed since the command was prepared."""
+    definition = command.definition
+    table = state.current(definition.uuid)
+    if table is None:
+        raise RelationUnknown(f"Relation '{definition.name}' unknown")
+    known = table.definition
+    if known == replace(definition, version=known.version):
+        # Already applied, by an earlier attempt of this command whose reply was lost, or by an equivalent command.
+        return state
+    if known.version != definition.version:
+        raise VersionConflict(f"Relation '{known.name}' was changed by another statement at the same time")
+    if known.is_closed is definition.is_closed:
+        return _with_definition(state, definition)
+    partitions = [replace(part, is_closed=definition.is_closed) for part in _partitions(state, table)]
+    return with_definitions(state, (definition, *partitions))
+
+
+def alter_settings(state: ClusterState, command: AlterTableSettings) -> ClusterState:
+    table = state.table(command.name)
+    if table is None:
+        raise RelationUnknown(f"Relation '{command.name}' unknown")
+    if command.partition:
+        partition = state.current(command.partition)
+        if partition is None:
+            raise PartitionUnknown(f"The partition of table '{command.name}' was dropped at the same time")
+        before = [partition.definition]
+    else:
+        before = [table.definition, *(() if command.is_for_new else _partitions(state, table))]
+    after = [_with_settings(definition, command.settings) for definition in before]
+    different = [new for old, new in zip(before, after, strict=True) if new != old]
+    # The target of a running resize has to be allocated by the same rules as the table that it will replace.
+    rules = {name: value for name, value in command.settings.items() if name.startswith(("routing.", "allocation."))}
+    different += [new for old in _find_resize_mirrors(state, before) if (new := _with_settings(old, rules)) != old]
+    return with_definitions(state, different) if different else state
+
+
+def _with_settings(definition: TableDefinition, given: dict[str, SettingValue]) -> TableDefinition:
+    settings = dict(given)
+    if "number_of_replicas" in settings:
+        replicas = settings.pop("number_of_replicas")
+        definition = replace(definition, replicas="0-1" if replicas is None else str(replicas))
+    if "column_policy" in settings:
+        policy = settings.pop("column_policy")
+        if definition.partition is None:
+            definition = replace(definition, column_policy="strict" if policy is None else str(policy))
+    if "number_of_shards" in settings:
+        shards = settings.pop("number_of_shards")
+        if definition.partitioned_by:
+            assert isinstance(shards, int)
+            definition = replace(definition, shards=shards, routing_shards=routing_shards_of(shards))
+    return replace(definition, settings=merge_settings(definition.settings, settings))
+
+
+def merge_settings(settings: dict[str, SettingValue], changes: dict[str, SettingValue]) -> dict[str, SettingValue]:
+    """Return the settings with the changes applied, sorted by name. A value of None removes a setting."""
+    merged = {**settings, **changes}
+    return {name: value for name, value in sorted(merged.items()) if value is not None}
+
+
+def rename_table(state: ClusterState, command: RenameTable) -> ClusterState:
+    table, view = state.table(command.name), state.views.get(str(command.name))
+    if table is None and view is None:
+        raise RelationUnknown(f"Relation '{command.name}' unknown")
+    target = RelationName(command.name.schema, command.new_name)
+    if target == command.name:
+        return state
+    if relation_exists(state, target):
+        kind = "view" if str(target) in state.views else "table"
+        raise SQLParseError(f"Cannot rename table {command.name} to {target}, {kind} {target} already exists")
+    if table is None:
+        assert view is not None
+        others = {key: known for key, known in state.views.items() if key != str(command.name)}
+        return replace(
+            state,
+            views={**others, str(target): replace(view, name=target)},
+            roles=roles.rename_relation(state.roles, command.name, target),
+        )
+    renamed = with_definitions(state, _rename_definitions(state, table, target))
+    return replace(renamed, roles=roles.rename_relation(state.roles, command.name, target))
+
+
+def _rename_definitions(state: ClusterState, table: TableState, name: RelationName) -> list[TableDefinition]:
+    """Return the definitions of a table, its partitions and their resize mirrors under the new name."""
+    entries = (table.definition, *_partitions(state, table))
+    return [replace(definition, name=name) for definition in (*entries, *_find_resize_mirrors(state, entries))]
+
+
+def swap_tables(state: ClusterState, command: SwapTables) -> ClusterState:
+    found = []
+    for name in (command.source, command.target):
+        table = state.table(name)
+        if table is None:
+            raise RelationUnknown(f"Relation '{name}' unknown")
+        found.append(table)
+    for table in found:
+        for uuid in tables_with_shards(state, table.definition.uuid):
+            _check_primaries(state.tables[uuid])
+    source, target = found
+    if source is not target:
+        swapped = (
+            *_rename_definitions(state, source, command.target),
+            *_rename_definitions(state, target, command.source),
+        )
+        state = with_definitions(state, swapped)
+    return drop_tables(state, {target.definition.uuid}) if command.drops_source else state
+
+
+def _check_primaries(table: TableState) -> None:
+    """Raise ShardUnavailable if the table is being restored or lacks a primary.
+
+    A swap must not put unreadable rows in place of others, or drop them unnoticed.
+    """
+    if table.definition.restored_from is not None:
+        # The restore may still fail, and then drops the table.
+        raise ShardUnavailable(f"Cannot swap table {table.definition.name}: it is being restored")
+    missing = [str(routing.shard) for routing in table.routing if routing.primary is None]
+    if missing:
+        raise ShardUnavailable(
+            f"Cannot swap table {table.definition.name}: primary shards [{', '.join(missing)}] are missing"
+        )
+
+
+def relation_exists(state: ClusterState, name: RelationName) -> bool:
+    return (
+        str(name) in state.views
+        or state.table(name) is not None
+        or any(known.name == name for known in state.sequences.values())
+        or any(known.name == name for known in state.objects_of_kind(ForeignTable))
+    )
+
+
+# --- partitions ------------------------------------------------------------------------------------------------------
+
+
+def create_partitions(state: ClusterState, command: CreatePartitions, avoided: Collection[str]) -> ClusterState:
+    """Create all missing partitions in one state change.
+
+    Raise BadRequest, and create none, if that would exceed a limit.
+    """
+    table = state.tables.get(command.table_uuid)
+    if table is None:
+        raise RelationUnknown(f"Relation '{command.table_uuid}' unknown")
+    definition, known = table.definition, partitions_of(state, command.table_uuid).by_values
+    new = {partition.values: partition.uuid for partition in command.partitions if partition.values not in known}
+    if not new:
+        return state
+    allowed = int(state.setting("cluster.max_partitions_per_table") or limits.TABLE_PARTITIONS_MAX)
+    if len(known) + len(new) > allowed:
+        raise BadRequest(
+            f"Table '{definition.name}' has [{len(known)}] partitions, and [{len(new)}] more would exceed the limit of "
+            f"[{allowed}] (cluster.max_partitions_per_table). Partition by a coarser value, or drop old partitions"
+        )
+    check_shard_limit(state, len(new) * definition.shards)
+    partitions = [
+        TableDefinition(
+            name=definition.name,
+            uuid=uuid,
+            oid=state.next_oid + index,
+            columns=(),
+            shards=definition.shards,
+            routing_shards=definition.routing_shards,
+            replicas=definition.replicas,
+            settings=definition.settings,
+            partition=Partition(definition.uuid, values),
+        )
+        for index, (values, uuid) in enumerate(new.items())
+    ]
+    made = allocation.allocate_new_tables(state, partitions, avoided)
+    return replace(
+        state,
+        tables={**state.tables, **{one.definition.uuid: one for one in made}},
+        next_oid=state.next_oid + len(new),
+    )
+
+
+def drop_partitions(state: ClusterState, command: DropPartitions) -> ClusterState:
+    uuids = set(map(state.current_uuid, command.partitions)) & state.tables.keys()
+    return drop_tables(state, uuids) if uuids else state

@@ -1,0 +1,238 @@
+"""Computes and applies the diffs between cluster states that publications send and the state log appends.
+
+``diff(old, new)`` is small when the change is small, whatever the size of the state. It holds new or changed nodes,
+definitions and individual shard routings, and the names of what was removed. ``patch(old, diff)`` rebuilds ``new``. It
+rejects any state other than the diff's base, in which case the full state is sent instead.
+
+Successive states share their unchanged parts, so those are recognized by identity without being compared.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Mapping
+from typing import Any, TypeVar
+
+import msgspec
+
+from cratepy.model.catalog.catalog_objects import CatalogObject
+from cratepy.model.catalog.full_text import AnalyzerDefinition
+from cratepy.model.catalog.roles import Role
+from cratepy.model.catalog.schema import SettingValue, TableDefinition, ViewDefinition
+from cratepy.model.catalog.sequences import Counter, SequenceDefinition
+from cratepy.model.cluster.publications import Publication, Subscription
+from cratepy.model.cluster.repositories import Repository
+from cratepy.model.cluster.snapshots import RunningRestore, RunningSnapshot
+from cratepy.model.cluster.state import AppliedChange, ClusterState, Coordination, NodeInfo, ShardRouting, TableState
+
+replace = msgspec.structs.replace
+T = TypeVar("T")
+
+
+class TableDiff(msgspec.Struct, frozen=True, omit_defaults=True):
+    """The changes to one table: its definition if that changed, and the routing of each shard that changed."""
+
+    definition: TableDefinition | None = None
+    routing: tuple[ShardRouting, ...] = ()
+
+
+class StateDiff(msgspec.Struct, frozen=True, kw_only=True, omit_defaults=True):
+    """The changes that turn the state ``base`` (term, version) into the next state. Absent fields are unchanged."""
+
+    base: tuple[int, int]
+    cluster_name: str
+    version: int
+    coordination: Coordination
+    master_id: str | None = None
+    next_oid: int
+    nodes: dict[str, NodeInfo] = {}
+    removed_nodes: tuple[str, ...] = ()
+    new_tables: dict[str, TableState] = {}
+    changed_tables: dict[str, TableDiff] = {}
+    removed_tables: tuple[str, ...] = ()
+    views: dict[str, ViewDefinition] = {}
+    removed_views: tuple[str, ...] = ()
+    schemas: tuple[str, ...] | None = None
+    settings_persistent: dict[str, SettingValue] | None = None
+    settings_transient: dict[str, SettingValue] | None = None
+    analyzers: dict[str, AnalyzerDefinition] = {}
+    removed_analyzers: tuple[str, ...] = ()
+    #: The number of trailing entries of the old ``dropped`` list that are kept, and the entries appended to them.
+    dropped_kept: int = 0
+    dropped: tuple[str, ...] = ()
+    #: The same for ``done``, the list of recently applied changes.
+    done_kept: int = 0
+    done: tuple[AppliedChange, ...] = ()
+    full_disks: dict[str, str] | None = None
+    roles: dict[str, Role] = {}
+    removed_roles: tuple[str, ...] = ()
+    repositories: dict[str, Repository] = {}
+    removed_repositories: tuple[str, ...] = ()
+    snapshots: dict[str, RunningSnapshot] = {}
+    removed_snapshots: tuple[str, ...] = ()
+    restores: dict[str, RunningRestore] = {}
+    removed_restores: tuple[str, ...] = ()
+    publications: dict[str, Publication] = {}
+    removed_publications: tuple[str, ...] = ()
+    subscriptions: dict[str, Subscription] = {}
+    removed_subscriptions: tuple[str, ...] = ()
+    objects: dict[str, CatalogObject] = {}
+    removed_objects: tuple[str, ...] = ()
+    sequences: dict[str, SequenceDefinition] = {}
+    removed_sequences: tuple[str, ...] = ()
+    counters: dict[str, Counter] = {}
+    removed_counters: tuple[str, ...] = ()
+
+
+class BaseMismatch(Exception):
+    """Raised when a diff is applied to a state other than the one it was computed from."""
+
+
+def diff(old: ClusterState, new: ClusterState) -> StateDiff:
+    """Return the diff that turns the state ``old`` into ``new``."""
+    new_tables: dict[str, TableState] = {}
+    changed_tables: dict[str, TableDiff] = {}
+    if new.tables is not old.tables:
+        for uuid, table in new.tables.items():
+            known = old.tables.get(uuid)
+            if known is None or len(known.routing) != len(table.routing):
+                new_tables[uuid] = table
+            elif known is not table:
+                changed_tables[uuid] = _table_diff(known, table)
+    dropped_kept, done_kept = _overlap_length(old.dropped, new.dropped), _overlap_length(old.done, new.done)
+    return StateDiff(
+        base=(old.coordination.term, old.version),
+        cluster_name=new.cluster_name,
+        version=new.version,
+        coordination=new.coordination,
+        master_id=new.master_id,
+        next_oid=new.next_oid,
+        nodes=_changed_entries(old.nodes, new.nodes),
+        removed_nodes=_removed_keys(old.nodes, new.nodes),
+        new_tables=new_tables,
+        changed_tables=changed_tables,
+        removed_tables=_removed_keys(old.tables, new.tables),
+        views=_changed_entries(old.views, new.views),
+        removed_views=_removed_keys(old.views, new.views),
+        schemas=_if_changed(old.schemas, new.schemas),
+        settings_persistent=_if_changed(old.settings_persistent, new.settings_persistent),
+        settings_transient=_if_changed(old.settings_transient, new.settings_transient),
+        analyzers=_changed_entries(old.analyzers, new.analyzers),
+        removed_analyzers=_removed_keys(old.analyzers, new.analyzers),
+        dropped_kept=dropped_kept,
+        dropped=new.dropped[dropped_kept:],
+        done_kept=done_kept,
+        done=new.done[done_kept:],
+        full_disks=_if_changed(old.full_disks, new.full_disks),
+        roles=_changed_entries(old.roles, new.roles),
+        removed_roles=_removed_keys(old.roles, new.roles),
+        repositories=_changed_entries(old.repositories, new.repositories),
+        removed_repositories=_removed_keys(old.repositories, new.repositories),
+        snapshots=_changed_entries(old.snapshots, new.snapshots),
+        removed_snapshots=_removed_keys(old.snapshots, new.snapshots),
+        restores=_changed_entries(old.restores, new.restores),
+        removed_restores=_removed_keys(old.restores, new.restores),
+        publications=_changed_entries(old.publications, new.publications),
+        removed_publications=_removed_keys(old.publications, new.publications),
+        subscriptions=_changed_entries(old.subscriptions, new.subscriptions),
+        removed_subscriptions=_removed_keys(old.subscriptions, new.subscriptions),
+        objects=_changed_entries(old.objects, new.objects),
+        removed_objects=_removed_keys(old.objects, new.objects),
+        sequences=_changed_entries(old.sequences, new.sequences),
+        removed_sequences=_removed_keys(old.sequences, new.sequences),
+        counters=_changed_entries(old.counters, new.counters),
+        removed_counters=_removed_keys(old.counters, new.counters),
+    )
+
+
+def patch(old: ClusterState, change: StateDiff) -> ClusterState:
+    """Apply a diff to a state and return the new state.
+
+    Raise BaseMismatch if the diff was computed from another state.
+    """
+    base = (old.coordination.term, old.version)
+    if base != change.base:
+        raise BaseMismatch(f"the change is from term and version {change.base}, this state is {base}")
+    return ClusterState(
+        cluster_name=change.cluster_name,
+        version=change.version,
+        coordination=change.coordination,
+        master_id=change.master_id,
+        nodes=_sort_nodes(_patch_dict(old.nodes, change.nodes, change.removed_nodes)),
+        tables=_patch_tables(old.tables, change),
+        views=_patch_dict(old.views, change.views, change.removed_views),
+        schemas=old.schemas if change.schemas is None else change.schemas,
+        settings_persistent=(
+            old.settings_persistent if change.settings_persistent is None else change.settings_persistent
+        ),
+        settings_transient=old.settings_transient if change.settings_transient is None else change.settings_transient,
+        analyzers=_patch_dict(old.analyzers, change.analyzers, change.removed_analyzers),
+        dropped=old.dropped[len(old.dropped) - change.dropped_kept :] + change.dropped,
+        done=old.done[len(old.done) - change.done_kept :] + change.done,
+        full_disks=old.full_disks if change.full_disks is None else change.full_disks,
+        roles=_patch_dict(old.roles, change.roles, change.removed_roles),
+        repositories=_patch_dict(old.repositories, change.repositories, change.removed_repositories),
+        snapshots=_patch_dict(old.snapshots, change.snapshots, change.removed_snapshots),
+        restores=_patch_dict(old.restores, change.restores, change.removed_restores),
+        publications=_patch_dict(old.publications, change.publications, change.removed_publications),
+        subscriptions=_patch_dict(old.subscriptions, change.subscriptions, change.removed_subscriptions),
+        objects=_patch_dict(old.objects, change.objects, change.removed_objects),
+        sequences=_patch_dict(old.sequences, change.sequences, change.removed_sequences),
+        counters=_patch_dict(old.counters, change.counters, change.removed_counters),
+        next_oid=change.next_oid,
+    )
+
+
+def _overlap_length(old: tuple[T, ...], new: tuple[T, ...]) -> int:
+    """Return the length of the suffix of ``old`` that is also a prefix of ``new``, or 0 if they do not overlap."""
+    if old is new:
+        return len(old)
+    # Search from the end: few entries are new, and none occurs twice.
+    kept = next((end for end in range(len(new), 0, -1) if new[end - 1] == old[-1]), 0) if old else 0
+    return kept if old[len(old) - kept :] == new[:kept] else 0
+
+
+def _table_diff(old: TableState, new: TableState) -> TableDiff:
+    routing = tuple(b for a, b in zip(old.routing, new.routing, strict=True) if a is not b and a != b)
+    return TableDiff(_if_changed(old.definition, new.definition), routing)
+
+
+def _patch_tables(old: dict[str, TableState], change: StateDiff) -> dict[str, TableState]:
+    if not (change.new_tables or change.changed_tables or change.removed_tables):
+        return old
+    # Always copy: the old state stays visible on this node until the new one is committed.
+    tables = dict(_patch_dict(old, change.new_tables, change.removed_tables))
+    for uuid, table_diff in change.changed_tables.items():
+        table = tables[uuid]
+        routing = list(table.routing)
+        for changed in table_diff.routing:
+            routing[changed.shard] = changed
+        tables[uuid] = TableState(table_diff.definition or table.definition, tuple(routing))
+    return tables
+
+
+def _changed_entries(old: Mapping[str, T], new: Mapping[str, T]) -> dict[str, T]:
+    """Return the entries of ``new`` that are missing from ``old`` or have a different value there."""
+    if old is new:
+        return {}
+    return {key: value for key, value in new.items() if old.get(key) is not value and old.get(key) != value}
+
+
+def _removed_keys(old: Mapping[str, Any], new: Mapping[str, Any]) -> tuple[str, ...]:
+    return () if old is new else tuple(key for key in old if key not in new)
+
+
+def _sort_nodes(nodes: dict[str, NodeInfo]) -> dict[str, NodeInfo]:
+    """Return the nodes ordered by id, so that every node has them in the same order as the master."""
+    return {node_id: nodes[node_id] for node_id in sorted(nodes)}
+
+
+def _if_changed(old: T, new: T) -> T | None:
+    """Return ``new`` if it differs from ``old``, otherwise None."""
+    return None if old is new or old == new else new
+
+
+def _patch_dict(old: dict[str, T], changed: dict[str, T], removed: tuple[str, ...]) -> dict[str, T]:
+    if not changed and not removed:
+        return old
+    gone = set(removed)
+    return {**{key: value for key, value in old.items() if key not in gone}, **changed}

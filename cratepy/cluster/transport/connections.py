@@ -1,0 +1,487 @@
+"""Implements the two ends of a connection between nodes. Requests and streams go from the opening node to the accepting
+one.
+
+:class:`OutgoingConnection` numbers requests and streams, waits for replies and credits, and fails everything in flight
+as soon as the connection breaks. :class:`IncomingConnection` runs request handlers, sends their replies and receives
+streams. Choosing peers and reconnecting is left to :mod:`cratepy.cluster.transport.transport`.
+
+A request handler may be a synchronous function, which needs no task. Its reply is sent before the next frame is read
+or, if it returns a :class:`~cratepy.cluster.transport.pending_reply.PendingReply`, when that completes. A coroutine handler runs
+in a task, which is cancelled when the request's deadline passes, the requester stops waiting or the connection breaks.
+At most ``limits.TRANSPORT_HANDLERS_MAX`` handlers of both kinds may be in progress per connection.
+"""
+
+from __future__ import annotations
+
+import inspect
+import logging
+from collections.abc import Awaitable, Callable
+from typing import Any, Final
+
+import msgspec
+import outcome
+import pyarrow as pa
+import trio
+
+from cratepy import limits
+from cratepy.cluster.transport.pending_reply import PendingReply
+from cratepy.cluster.transport.streams import Batch, StreamReceiver, StreamRegistry, StreamSender
+from cratepy.cluster.transport.wire import Wire, WireBroken
+from cratepy.errors import (
+    Condition,
+    CrateError,
+    InternalError,
+    NodeUnavailable,
+    PeerUnavailable,
+    RequestTimeout,
+    StaleRouting,
+    error_from_wire,
+    error_to_wire,
+)
+from cratepy.protocols.node.frames import Frame, FrameError, Kind
+from cratepy.protocols.node.messages import (
+    StreamEnd,
+    StreamOpen,
+    WireError,
+    decode_body,
+    decode_request,
+    encode_request,
+)
+from cratepy.records import dataclass
+
+logger = logging.getLogger(__name__)
+
+#: Conditions that a handler may raise and that are re-raised on the requesting node.
+_REMOTE_CONDITIONS: Final[dict[str, type[Condition]]] = {
+    "StaleRouting": StaleRouting,
+    "RequestTimeout": RequestTimeout,
+}
+_encode = msgspec.msgpack.Encoder().encode
+Handler = Callable[[str, Any], Awaitable[Any] | Any]
+
+
+@dataclass(frozen=True, slots=True)
+class Action:
+    """A registered transport action: its name, the decoder of its requests and its handler."""
+
+    name: str
+    decoder: msgspec.msgpack.Decoder[Any]
+    handler: Handler
+
+
+def encode_error(error: CrateError | Condition) -> bytes:
+    """Encode an error as the body of an ERROR frame.
+
+    PeerUnavailable is sent as NodeUnavailable, because the unreachable node is not the requester's own peer.
+    """
+    if isinstance(error, CrateError):
+        return _encode(WireError(*error_to_wire(error)))
+    if isinstance(error, PeerUnavailable):
+        return _encode(WireError(NodeUnavailable.__name__, str(error)))
+    return _encode(WireError(type(error).__name__, str(error)))
+
+
+def decode_error(body: bytes) -> CrateError | Condition:
+    """Decode the body of an ERROR frame into the exception to raise."""
+    wire_error = decode_body(body, WireError)
+    condition = _REMOTE_CONDITIONS.get(wire_error.name)
+    return condition(wire_error.message) if condition else error_from_wire(wire_error.name, wire_error.message)
+
+
+def report_bug(action: str, error: Exception) -> InternalError:
+    """Log an unexpected exception from a request handler, and return the InternalError to reply with."""
+    logger.error("handler of %s failed", action, exc_info=error)
+    return InternalError(f"internal error in {action}; see the log of the node")
+
+
+@dataclass(frozen=True, slots=True)
+class _PendingRequest:
+    """An in-flight request that completes a `PendingReply` instead of waking a task."""
+
+    action: str
+    reply: PendingReply
+    decode: Callable[[bytes], Any]
+    deadline: float
+
+
+class OutgoingConnection:
+    """The local end of a connection that this node opened. It sends requests and streams to the peer."""
+
+    def __init__(
+        self, wire: Wire, *, peer_id: str, ephemeral_id: str, is_legacy: bool = False, messages: int = 1
+    ) -> None:
+        self.peer_id = peer_id
+        self.ephemeral_id = ephemeral_id
+        #: True if the peer knows only the transport key of earlier versions.
+        self.is_legacy = is_legacy
+        #: The message set version that the peer supports; see :data:`~cratepy.protocols.node.messages.MESSAGES`.
+        self.messages = messages
+        self.wire = wire
+        self._next_number = 0
+        self._unanswered_pings = 0
+        self._waiting: dict[int, trio.lowlevel.Task | _PendingRequest] = {}
+        self._streams: dict[int, StreamSender] = {}
+
+    async def request(self, action: str, payload: bytes, *, timeout_s: float) -> bytes:
+        """Send a request and return the encoded reply.
+
+        Raise PeerUnavailable, RequestTimeout or the handler's error. Cancelling this call cancels the remote handler.
+        """
+        if len(self._waiting) >= limits.TRANSPORT_IN_FLIGHT_MAX:
+            raise PeerUnavailable(self.peer_id, sent=False)
+        if self.wire.is_congested:
+            with trio.move_on_after(timeout_s):
+                await self._wait_until_drained()
+        self._next_number += 1
+        number = self._next_number
+        try:
+            self.wire.send(Kind.REQUEST, number, encode_request(action, round(timeout_s * 1000), payload))
+        except WireBroken as error:
+            raise PeerUnavailable(self.peer_id, sent=True) from error
+        with trio.move_on_after(timeout_s):
+            return await self._wait_for_reply(number)
+        raise RequestTimeout(f"{action} was not answered by node {self.peer_id} within {timeout_s:g} s")
+
+    def request_nowait(
+        self, action: str, payload: bytes, *, decode: Callable[[bytes], Any], timeout_s: float
+    ) -> PendingReply | None:
+        """Send a request without waiting, and return a `PendingReply` for the decoded reply or the error.
+
+        Return None, without sending, if the connection is congested, broken or at its in-flight limit. Timeouts are
+        detected by :meth:`expire`.
+        """
+        if self.wire.is_congested or self.wire.is_broken or len(self._waiting) >= limits.TRANSPORT_IN_FLIGHT_MAX:
+            return None
+        self._next_number += 1
+        reply = PendingReply()
+        try:
+            self.wire.send(Kind.REQUEST, self._next_number, encode_request(action, round(timeout_s * 1000), payload))
+        except WireBroken:
+            reply.fail(PeerUnavailable(self.peer_id, sent=True))
+        else:
+            deadline = trio.current_time() + timeout_s
+            self._waiting[self._next_number] = _PendingRequest(action, reply, decode, deadline)
+        return reply
+
+    def expire(self) -> None:
+        """Fail the requests sent by :meth:`request_nowait` whose deadline has passed."""
+        now = trio.current_time()
+        for number, waiting in list(self._waiting.items()):
+            if isinstance(waiting, _PendingRequest) and waiting.deadline <= now:
+                del self._waiting[number]
+                waiting.reply.fail(RequestTimeout(f"{waiting.action} was not answered by node {self.peer_id} in time"))
+
+    async def _wait_for_reply(self, number: int) -> bytes:
+        """Wait for the reply to the numbered request. If cancelled, send a CANCEL frame to the peer."""
+
+        def abort(_: Callable[[], None]) -> trio.lowlevel.Abort:
+            del self._waiting[number]
+            self._send_quietly(Kind.CANCEL, number)
+            return trio.lowlevel.Abort.SUCCEEDED
+
+        self._waiting[number] = trio.lowlevel.current_task()
+        answer: bytes = await trio.lowlevel.wait_task_rescheduled(abort)
+        return answer
+
+    async def _wait_until_drained(self) -> None:
+        try:
+            await self.wire.wait_drained()
+        except WireBroken as error:
+            raise PeerUnavailable(self.peer_id, sent=False) from error
+
+    def notify(self, action: str, payload: bytes) -> bool:
+        """Send a one-way request, which gets no reply. Return False if the connection is broken."""
+        return self._send_quietly(Kind.NOTICE, 0, encode_request(action, 0, payload))
+
+    def ping(self) -> int:
+        """Send a ping, and return the number of earlier pings sent since the last frame from the peer."""
+        self._send_quietly(Kind.PING, 0)
+        self._unanswered_pings += 1
+        return self._unanswered_pings - 1
+
+    def open_stream(self, key: str) -> StreamSender:
+        """Open a stream to the peer and return its sending end. The peer accepts or refuses it later."""
+        self._next_number += 1
+        number = self._next_number
+        schema: pa.Schema | None = None
+
+        def push(batch: Batch) -> None:
+            nonlocal schema
+            its_schema, message = batch if isinstance(batch, tuple) else (batch.schema, batch.serialize())
+            if schema is None or (its_schema is not schema and its_schema != schema):
+                self._send_quietly(Kind.STREAM_SCHEMA, number, its_schema.serialize())
+            schema = its_schema
+            self._send_quietly(Kind.STREAM_DATA, number, message)
+
+        def end(error: tuple[str, str] | None) -> None:
+            self._streams.pop(number, None)
+            self._send_quietly(Kind.STREAM_END, number, _encode(StreamEnd(WireError(*error) if error else None)))
+
+        sender = StreamSender(push=push, end=end)
+        if len(self._streams) >= limits.TRANSPORT_STREAMS_MAX or not self._send_quietly(
+            Kind.STREAM_OPEN, number, _encode(StreamOpen(key))
+        ):
+            raise PeerUnavailable(self.peer_id, sent=False)
+        self._streams[number] = sender
+        return sender
+
+    def _send_quietly(self, kind: Kind, number: int, body: bytes | pa.Buffer = b"") -> bool:
+        """Send a frame, and return False if the connection is broken.
+
+        The reader task then fails all pending requests.
+        """
+        try:
+            self.wire.send(kind, number, body)
+        except WireBroken:
+            return False
+        return True
+
+    async def run(self) -> None:
+        """Read replies until the connection breaks, then fail all requests and streams in flight."""
+        try:
+            async with trio.open_nursery() as nursery:
+                nursery.start_soon(self.wire.run_writer)
+                await self.wire.run_reader(self._on_frame)
+                nursery.cancel_scope.cancel()
+        finally:
+            self.wire.close("this node is stopping")
+            waiting, self._waiting = self._waiting, {}
+            for one in waiting.values():
+                self._deliver(one, outcome.Error(PeerUnavailable(self.peer_id, sent=True)))
+            for sender in list(self._streams.values()):
+                sender.on_lost(self.peer_id)
+            self._streams.clear()
+
+    def _on_frame(self, frame: Frame) -> None:
+        self._unanswered_pings = 0
+        match frame.kind:
+            case Kind.REPLY | Kind.ERROR:
+                waiting = self._waiting.pop(frame.number, None)
+                if waiting is not None:  # None if the requester has stopped waiting
+                    is_reply = frame.kind is Kind.REPLY
+                    self._deliver(
+                        waiting, outcome.Value(frame.body) if is_reply else outcome.Error(decode_error(frame.body))
+                    )
+            case Kind.STREAM_CREDIT:
+                if (sender := self._streams.get(frame.number)) is not None:
+                    sender.on_credit(1)
+            case Kind.STREAM_CLOSE:
+                if (sender := self._streams.pop(frame.number, None)) is not None:
+                    sender.on_close()
+            case Kind.PING:
+                self._send_quietly(Kind.PONG, frame.number)
+            case Kind.PONG:
+                pass
+            case _:
+                raise FrameError(f"unexpected {frame.kind.name} frame from the node that accepted the connection")
+
+    @staticmethod
+    def _deliver(waiting: trio.lowlevel.Task | _PendingRequest, answer: outcome.Value[bytes] | outcome.Error) -> None:
+        """Deliver a reply or an error to the task or the pending request that waits for it."""
+        if not isinstance(waiting, _PendingRequest):
+            trio.lowlevel.reschedule(waiting, answer)
+        elif isinstance(answer, outcome.Error):
+            waiting.reply.fail(answer.error)
+        else:
+            try:
+                decoded = waiting.decode(answer.value)
+            except msgspec.MsgspecError as error:
+                waiting.reply.fail(InternalError(f"the answer to {waiting.action} cannot be read: {error}"))
+            else:
+                waiting.reply.complete(decoded)
+
+
+class IncomingConnection:
+    """The local end of a connection that a peer opened. It handles the peer's requests and receives its streams."""
+
+    def __init__(
+        self, wire: Wire, *, peer_id: str, actions: dict[str, Action], streams: StreamRegistry, now: Callable[[], float]
+    ) -> None:
+        self.peer_id = peer_id
+        self.wire = wire
+        self._actions = actions
+        self._registry = streams
+        self._now = now
+        self._running: dict[int, trio.CancelScope | PendingReply] = {}
+        # One-way requests have no number, so their running handlers are keyed by negative numbers.
+        self._last_notice = 0
+        self._handlers_free = trio.Event()
+        self._streams: dict[int, StreamReceiver] = {}
+        self._schemas: dict[int, pa.Schema] = {}
+
+    async def run(self) -> None:
+        """Serve the peer's requests and streams until the connection breaks."""
+        try:
+            async with trio.open_nursery() as nursery:
+                nursery.start_soon(self.wire.run_writer)
+                await self._serve(nursery)
+                nursery.cancel_scope.cancel()
+        finally:
+            self.wire.close("this node is stopping")
+            for receiver in self._streams.values():
+                receiver.on_lost(self.peer_id)
+            self._streams.clear()
+
+    async def _serve(self, nursery: trio.Nursery) -> None:
+        try:
+            while True:
+                for frame in await self.wire.read():
+                    if frame.kind is Kind.REQUEST or frame.kind is Kind.NOTICE:
+                        self._on_request(frame, nursery)
+                        if len(self._running) >= limits.TRANSPORT_HANDLERS_MAX:
+                            self._handlers_free = trio.Event()
+                            await self._handlers_free.wait()
+                    else:
+                        self._on_frame(frame)
+                if self.wire.is_congested:
+                    await self.wire.wait_drained()
+        except FrameError as error:
+            logger.warning("closing the connection from node %s: %s", self.peer_id, error)
+            self.wire.close(str(error))
+        except WireBroken:
+            return
+
+    def _on_request(self, frame: Frame, nursery: trio.Nursery) -> None:
+        name, timeout_ms, payload = decode_request(frame.body)
+        is_notice = frame.kind is Kind.NOTICE
+        number = frame.number
+        if is_notice:
+            self._last_notice -= 1
+            number = self._last_notice
+        action = self._actions.get(name)
+        if action is None:
+            self._reply_error(number, InternalError(f"node has no action {name}"))
+            return
+        try:
+            request = action.decoder.decode(payload)
+        except msgspec.MsgspecError as error:
+            raise FrameError(f"request {name} cannot be read: {error}") from error
+        try:
+            answer = action.handler(self.peer_id, request)
+        except Exception as error:  # any error from a handler becomes the reply
+            self._reply_error(number, error, name)
+            return
+        if inspect.iscoroutine(answer):
+            scope = trio.CancelScope()
+            self._running[number] = scope
+            nursery.start_soon(self._run_handler, number, name, answer, scope, timeout_ms / 1000)
+        elif isinstance(answer, PendingReply):
+            self._running[number] = answer
+            answer.when_complete(lambda given, error: self._complete(number, name, given, error))
+        else:
+            self._reply(number, answer)
+
+    def _complete(self, number: int, name: str, answer: Any, error: BaseException | None) -> None:
+        """Send the result of a completed `PendingReply` and release its handler slot."""
+        if error is None:
+            self._reply(number, answer)
+        else:
+            self._reply_error(number, error, name)
+        self._release_handler(number)
+
+    def _release_handler(self, number: int) -> None:
+        """Release the handler slot of a finished request, so that reading resumes if it was paused at the limit."""
+        del self._running[number]
+        self._handlers_free.set()
+
+    async def _run_handler(
+        self, number: int, name: str, handler: Awaitable[Any], scope: trio.CancelScope, timeout_s: float
+    ) -> None:
+        try:
+            with scope:
+                scope.deadline = trio.current_time() + (timeout_s or limits.REQUEST_TIMEOUT_S)
+                self._reply(number, await handler)
+        except (CrateError, Condition) as error:
+            self._reply_error(number, error, name)
+        except Exception as error:  # a bug in a handler fails this request, not the connection
+            self._reply_error(number, error, name)
+        finally:
+            self._release_handler(number)
+
+    def _reply(self, number: int, answer: Any) -> None:
+        if number > 0:
+            self._send_quietly(Kind.REPLY, number, b"" if answer is None else _encode(answer))
+
+    def _reply_error(self, number: int, error: BaseException, action: str = "") -> None:
+        if isinstance(error, ExceptionGroup):
+            error = first_cause(error)
+        if not isinstance(error, (CrateError, Condition)):
+            assert isinstance(error, Exception)
+            error = report_bug(action, error)
+        if number > 0:
+            self._send_quietly(Kind.ERROR, number, encode_error(error))
+
+    def _send_quietly(self, kind: Kind, number: int, body: bytes | pa.Buffer = b"") -> None:
+        """Send a frame and ignore a broken connection, which the reader task detects."""
+        try:
+            self.wire.send(kind, number, body)
+        except WireBroken:
+            return
+
+    def _on_frame(self, frame: Frame) -> None:
+        number = frame.number
+        match frame.kind:
+            case Kind.CANCEL:
+                if (scope := self._running.get(number)) is not None:
+                    scope.cancel()
+            case Kind.STREAM_OPEN:
+                self._open_stream(number, decode_body(frame.body, StreamOpen).key)
+            case Kind.STREAM_SCHEMA:
+                if number in self._streams:
+                    self._schemas[number] = _read_schema(frame.body)
+            case Kind.STREAM_DATA:
+                if (receiver := self._streams.get(number)) is not None:
+                    schema = self._schemas.get(number)
+                    if schema is None:
+                        raise FrameError("received a stream batch before its schema")
+                    receiver.on_batch((schema, pa.py_buffer(frame.body)))
+            case Kind.STREAM_END:
+                end = decode_body(frame.body, StreamEnd)
+                self._schemas.pop(number, None)
+                if (receiver := self._streams.pop(number, None)) is not None:
+                    receiver.on_end((end.error.name, end.error.message) if end.error else None)
+            case Kind.PING:
+                self._send_quietly(Kind.PONG, number)
+            case Kind.PONG:
+                pass
+            case _:
+                raise FrameError(f"unexpected {frame.kind.name} frame from the node that opened the connection")
+
+    def _open_stream(self, number: int, key: str) -> None:
+        receiver = None
+        if len(self._streams) < limits.TRANSPORT_STREAMS_MAX:
+            receiver = self._registry.open(key, now=self._now())
+        if receiver is None:
+            self._send_quietly(Kind.STREAM_CLOSE, number)
+            return
+
+        def give_credit(_: int) -> None:
+            self._send_quietly(Kind.STREAM_CREDIT, number)
+
+        def refuse() -> None:
+            self._schemas.pop(number, None)
+            if self._streams.pop(number, None) is not None:
+                self._send_quietly(Kind.STREAM_CLOSE, number)
+
+        self._streams[number] = receiver
+        receiver.attach(give_credit=give_credit, refuse=refuse)
+
+
+def first_cause(group: BaseExceptionGroup[BaseException]) -> BaseException:
+    """Return the first CrateError or Condition in a nested exception group, or else its first exception."""
+    leaves: list[BaseException] = []
+    pending: list[BaseException] = [group]
+    while pending:
+        error = pending.pop(0)
+        if isinstance(error, BaseExceptionGroup):
+            pending[:0] = error.exceptions
+        else:
+            leaves.append(error)
+    return next((leaf for leaf in leaves if isinstance(leaf, (CrateError, Condition))), leaves[0])
+
+
+def _read_schema(body: bytes) -> pa.Schema:
+    try:
+        return pa.ipc.read_schema(pa.py_buffer(body))
+    except pa.ArrowInvalid as error:
+        raise FrameError(f"a stream's schema cannot be read: {error}") from error

@@ -1,0 +1,142 @@
+"""Defines the network interface under all connections between nodes, and its TCP implementation.
+
+Tests replace it with a simulated network. A TCP stream's ``send``, ``sendmsg`` and ``recv`` are the socket's own bound
+methods, without a wrapper, because they are called for every message.
+"""
+
+from __future__ import annotations
+
+import errno
+import socket
+from collections.abc import Sequence
+from functools import partial
+from typing import Protocol
+
+import trio
+
+from cratepy.cluster.transport.acceptor import Acceptor
+
+Address = tuple[str, int]
+
+
+class ByteStream(Protocol):
+    """A non-blocking connection. Only the two ``wait_`` methods block, and closing the stream wakes their callers."""
+
+    def send(self, data: memoryview, /) -> int:
+        """Write as much as the kernel accepts and return the byte count.
+
+        Raise BlockingIOError if it accepts nothing, or OSError if the connection is broken.
+        """
+
+    def sendmsg(self, buffers: list[memoryview], /) -> int:
+        """Write several buffers in order, like :meth:`send`, and return the byte count."""
+
+    def recv(self, size: int, /) -> bytes:
+        """Return up to ``size`` received bytes, or no bytes once the peer has closed.
+
+        Raise the same errors as :meth:`send`.
+        """
+
+    async def wait_readable(self) -> None: ...
+
+    async def wait_writable(self) -> None: ...
+
+    def detect_silence(self, timeout_s: float) -> None:
+        """Make the connection fail if sent bytes stay unacknowledged for ``timeout_s`` seconds."""
+
+    def close(self) -> None: ...
+
+
+class Listener(Protocol):
+    """A listening port that accepts connections."""
+
+    @property
+    def port(self) -> int: ...
+
+    async def accept(self) -> ByteStream:
+        """Wait for the next connection and return it. Connections that fail to be accepted are skipped."""
+
+    def close(self) -> None: ...
+
+
+class Network(Protocol):
+    """Opens outgoing connections and listens for incoming ones."""
+
+    def listen(self, host: str, ports: Sequence[int]) -> Listener:
+        """Listen on the first free port of ``ports``. Raise OSError on failure."""
+
+    async def connect(self, address: Address) -> ByteStream:
+        """Open a connection to the address. Raise OSError on failure."""
+
+
+class TcpStream:
+    """A `ByteStream` over a connected socket, which it owns."""
+
+    __slots__ = ("_socket", "recv", "send", "sendmsg", "wait_readable", "wait_writable")
+
+    def __init__(self, sock: socket.socket) -> None:
+        sock.setblocking(False)
+        if _is_tcp(sock):
+            sock.setsockopt(socket.IPPROTO_TCP, socket.TCP_NODELAY, 1)
+        self._socket = sock
+        self.send = sock.send
+        self.sendmsg = sock.sendmsg
+        self.recv = sock.recv
+        self.wait_readable = partial(trio.lowlevel.wait_readable, sock)
+        self.wait_writable = partial(trio.lowlevel.wait_writable, sock)
+
+    def detect_silence(self, timeout_s: float) -> None:
+        if _is_tcp(self._socket):
+            self._socket.setsockopt(socket.IPPROTO_TCP, socket.TCP_USER_TIMEOUT, round(timeout_s * 1000))
+            self._socket.setsockopt(socket.SOL_SOCKET, socket.SO_KEEPALIVE, 1)
+
+    def close(self) -> None:
+        trio.lowlevel.notify_closing(self._socket)
+        self._socket.close()
+
+
+class TcpListener:
+    """A `Listener` over a listening TCP socket."""
+
+    def __init__(self, listener: socket.socket) -> None:
+        self._listener = listener
+        self._acceptor = Acceptor(listener)
+        self.port: int = listener.getsockname()[1]
+
+    async def accept(self) -> TcpStream:
+        return TcpStream(await self._acceptor.accept())
+
+    def close(self) -> None:
+        self._listener.close()
+
+
+class TcpNetwork:
+    """The `Network` that uses the operating system's TCP sockets."""
+
+    def listen(self, host: str, ports: Sequence[int]) -> TcpListener:
+        family = socket.AF_INET6 if ":" in host else socket.AF_INET
+        for port in ports:
+            listener = socket.socket(family, socket.SOCK_STREAM)
+            listener.setblocking(False)
+            listener.setsockopt(socket.SOL_SOCKET, socket.SO_REUSEADDR, 1)
+            try:
+                listener.bind((host, port))
+                listener.listen(512)
+            except OSError as error:
+                listener.close()
+                if error.errno != errno.EADDRINUSE:
+                    raise
+                continue
+            return TcpListener(listener)
+        raise OSError(errno.EADDRINUSE, f"no free transport port on {host} in {ports}")
+
+    async def connect(self, address: Address) -> TcpStream:
+        try:
+            stream = await trio.open_tcp_stream(*address)
+        except ValueError as error:  # a malformed host name, such as a..b
+            raise socket.gaierror(socket.EAI_NONAME, f"not a host name: {error}") from error
+        return TcpStream(socket.socket(fileno=stream.socket.detach()))
+
+
+def _is_tcp(sock: socket.socket) -> bool:
+    return sock.family in (socket.AF_INET, socket.AF_INET6)

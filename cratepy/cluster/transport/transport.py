@@ -1,0 +1,547 @@
+"""Sends requests and streams from this node to any other node, addressed by node id.
+
+Each node opens one connection to every other node and accepts one from it. A node's requests and their replies use the
+connection that it opened. So its requests never queue behind a peer's, and its own connection shows whether it can
+reach the peer (CrateDB: TransportService, ConnectionManager). A request fails immediately when the peer is gone.
+
+A connection starts with a handshake (protocol version, cluster name, node ids), and both sides log the reason for a
+refusal. With a :class:`TransportSecurity`, TLS comes first, so an unauthenticated peer can send nothing else. Lost
+connections to peers are reopened with bounded back-off. A request to the local node calls the handler directly.
+"""
+
+from __future__ import annotations
+
+import errno
+import inspect
+import logging
+from collections.abc import Callable, Mapping, Sequence
+from types import NoneType
+from typing import Any
+
+import msgspec
+import trio
+
+from cratepy import limits
+from cratepy.clock import Clock
+from cratepy.cluster.transport.cluster_secret import LegacyNodeTracker
+from cratepy.cluster.transport.connections import Action, Handler, IncomingConnection, OutgoingConnection, report_bug
+from cratepy.cluster.transport.network import Address, Listener, Network, TcpNetwork
+from cratepy.cluster.transport.pending_reply import PendingReply
+from cratepy.cluster.transport.security import SecureChannel, TransportSecurity
+from cratepy.cluster.transport.streams import StreamReceiver as StreamReceiver
+from cratepy.cluster.transport.streams import StreamRegistry, local_stream, refused_stream
+from cratepy.cluster.transport.streams import StreamSender as StreamSender
+from cratepy.cluster.transport.unauthenticated import UnauthenticatedConnections
+from cratepy.cluster.transport.wire import Wire, WireBroken
+from cratepy.errors import Condition, CrateError, PeerUnavailable, RequestTimeout
+from cratepy.protocols.node.frames import FrameError, Kind
+from cratepy.protocols.node.messages import MESSAGES, Hello, Refused, Welcome, decode_body, rejection_reason
+
+logger = logging.getLogger(__name__)
+_encode = msgspec.msgpack.Encoder().encode
+#: The polling interval while waiting for a peer to connect.
+_CONNECTED_POLL_S = 0.01
+#: The interval between checks for expired streams, expired requests and legacy nodes.
+_SWEEP_S = 5.0
+
+
+class HandshakeRefused(Condition):
+    """Raised when either side refuses a connection during the handshake. The message gives the reason."""
+
+
+class _Peer:
+    """A node that the transport keeps a connection to."""
+
+    def __init__(self, node_id: str, address: Address) -> None:
+        self.node_id = node_id
+        self.address = address
+        self.connection: OutgoingConnection | None = None
+        self.scope = trio.CancelScope()
+        self.retry_now = trio.Event()
+        #: Set once the first connection attempt has succeeded or failed. Until then, requests wait for it.
+        self.was_tried = trio.Event()
+        #: The last logged reason for which the peer refused a connection.
+        self.refusal = ""
+
+
+class Transport:
+    """Manages the connections to other nodes, and sends and serves requests and streams over them.
+
+    Start ``run`` first, and call all other methods from the same event loop.
+    """
+
+    def __init__(
+        self,
+        *,
+        node_id: str,
+        cluster_name: str,
+        clock: Clock,
+        bind_host: str = "127.0.0.1",
+        bind_ports: Sequence[int] = range(4300, 4400),
+        ephemeral_id: str = "",
+        security: TransportSecurity | None = None,
+        cluster_uuid: Callable[[], str] = lambda: "",
+        network: Network | None = None,
+    ) -> None:
+        self.node_id = node_id
+        self.cluster_name = cluster_name
+        self.ephemeral_id = ephemeral_id or clock.new_id()
+        #: The listening port, once ``run`` has started.
+        self.port = 0
+        self._network = TcpNetwork() if network is None else network
+        self._bind_host = bind_host
+        self._security = security
+        self._legacy_nodes = LegacyNodeTracker(clock)
+        #: Nodes of another cluster are refused, so that their votes and states cannot affect this one.
+        self._cluster_uuid = cluster_uuid
+        #: Connections that have not finished their handshake.
+        self._unauthenticated = UnauthenticatedConnections()
+        self._handshakes = trio.Semaphore(limits.TRANSPORT_HANDSHAKES_AT_ONCE)
+        self._bind_ports = bind_ports
+        self._clock = clock
+        self._actions: dict[str, Action] = {}
+        self._decoders: dict[type, msgspec.msgpack.Decoder[Any]] = {}
+        self._peers: dict[str, _Peer] = {}
+        self._streams = StreamRegistry()
+        self._on_connect: list[Callable[[str], None]] = []
+        self._on_disconnect: list[Callable[[str], None]] = []
+        self._nursery: trio.Nursery | None = None
+
+    # --- setting up --------------------------------------------------------------------------------------------------
+
+    def register(self, action: str, request_type: type, handler: Handler) -> None:
+        """Register the handler for requests named ``action``. ``handler(source node id, request)`` returns a Struct or
+        None.
+
+        A synchronous handler must return within microseconds, possibly with a PendingReply; a coroutine handler may
+        wait. A CrateError or StaleRouting that it raises is re-raised on the requester. Any other exception is a bug:
+        it is logged and reported as InternalError.
+        """
+        assert action not in self._actions, f"action {action} is registered twice"
+        self._actions[action] = Action(action, msgspec.msgpack.Decoder(request_type), handler)
+
+    def on_connect(self, callback: Callable[[str], None]) -> None:
+        """Register a callback that gets the node id whenever a connection to a peer has been opened."""
+        self._on_connect.append(callback)
+
+    def on_disconnect(self, callback: Callable[[str], None]) -> None:
+        """Register a callback that gets the node id whenever the connection to a peer has broken.
+
+        Requests in flight have failed by then.
+        """
+        self._on_disconnect.append(callback)
+
+    async def run(self, *, task_status: trio.TaskStatus[int] = trio.TASK_STATUS_IGNORED) -> None:
+        """Accept connections and keep peers connected until cancelled.
+
+        The listening port is reported through ``task_status``.
+        """
+        listener = self._network.listen(self._bind_host, self._bind_ports)
+        try:
+            async with trio.open_nursery() as nursery:
+                self._nursery = nursery
+                self.port = listener.port
+                for peer in self._peers.values():
+                    nursery.start_soon(self._keep_connected, peer)
+                nursery.start_soon(self._sweep)
+                task_status.started(self.port)
+                await self._accept(listener, nursery)
+        finally:
+            self._nursery = None
+            listener.close()
+
+    # --- requests ----------------------------------------------------------------------------------------------------
+
+    async def request(
+        self,
+        node_id: str,
+        action: str,
+        request: msgspec.Struct,
+        *,
+        reply_type: type = NoneType,
+        timeout_s: float = limits.REQUEST_TIMEOUT_S,
+    ) -> Any:
+        """Send a request to a node and return its decoded reply.
+
+        Raise PeerUnavailable as soon as the connection breaks, RequestTimeout, or the handler's CrateError.
+        """
+        if node_id == self.node_id:
+            return await self._request_local(action, request, timeout_s)
+        peer = self._peers.get(node_id)
+        connection = peer.connection if peer is not None else None
+        if connection is None:
+            connection = await self._get_connection(node_id)
+        answer = await connection.request(action, _encode(request), timeout_s=timeout_s)
+        return None if reply_type is NoneType else self._decoder(reply_type).decode(answer)
+
+    def request_nowait(
+        self,
+        node_id: str,
+        action: str,
+        request: msgspec.Struct,
+        *,
+        reply_type: type,
+        timeout_s: float = limits.REQUEST_TIMEOUT_S,
+    ) -> PendingReply | None:
+        """Send a request to another node without waiting, and return a `PendingReply` for the reply or the error.
+
+        Return None, without sending, if the node is not connected or the connection is congested; use :meth:`request`
+        then. A timeout is detected up to ``_SWEEP_S`` late.
+        """
+        peer = self._peers.get(node_id)
+        if peer is None or peer.connection is None:
+            return None
+        return peer.connection.request_nowait(
+            action, _encode(request), decode=self._decoder(reply_type).decode, timeout_s=timeout_s
+        )
+
+    def _decoder(self, reply_type: type) -> msgspec.msgpack.Decoder[Any]:
+        decoder = self._decoders.get(reply_type)
+        if decoder is None:
+            decoder = self._decoders[reply_type] = msgspec.msgpack.Decoder(reply_type)
+        return decoder
+
+    async def _request_local(self, name: str, request: msgspec.Struct, timeout_s: float) -> Any:
+        handler = self._actions[name].handler
+        with trio.move_on_after(timeout_s):
+            try:
+                answer = handler(self.node_id, request)
+                if isinstance(answer, PendingReply):
+                    return await answer.wait()
+                return await answer if inspect.iscoroutine(answer) else answer
+            except (CrateError, Condition):
+                raise
+            except Exception as error:  # treat a bug in the handler as a remote node would
+                raise report_bug(name, error) from error
+        raise RequestTimeout(f"{name} was not answered by this node within {timeout_s:g} s")
+
+    def notify(self, node_id: str, action: str, request: msgspec.Struct) -> bool:
+        """Send a one-way request without blocking. Return False if the node is not connected.
+
+        One-way requests to a node arrive in the order they were sent, or are lost with the connection.
+        """
+        assert node_id != self.node_id
+        peer = self._peers.get(node_id)
+        if peer is None or peer.connection is None:
+            return False
+        return peer.connection.notify(action, _encode(request))
+
+    async def _get_connection(self, node_id: str) -> OutgoingConnection:
+        """Return the connection to a peer, waiting for the first attempt if the peer is new.
+
+        Raise PeerUnavailable if there is none.
+        """
+        peer = self._peers.get(node_id)
+        if peer is not None:
+            with trio.move_on_after(limits.TRANSPORT_CONNECT_TIMEOUT_S):
+                await peer.was_tried.wait()
+        if peer is None or peer.connection is None:
+            raise PeerUnavailable(node_id, sent=False)
+        return peer.connection
+
+    # --- streams -----------------------------------------------------------------------------------------------------
+
+    async def open_stream(self, node_id: str, key: str) -> StreamSender:
+        """Open a stream to the receiver for ``key`` on the node, and return its sending end.
+
+        Raise PeerUnavailable if it is unreachable.
+        """
+        if node_id == self.node_id:
+            receiver = self._streams.open(key, now=self._clock.monotonic())
+            return refused_stream() if receiver is None else local_stream(receiver)
+        return (await self._get_connection(node_id)).open_stream(key)
+
+    def accept_stream(self, key: str) -> StreamReceiver:
+        """Return the receiving end of the stream ``key``, whether or not the sender has opened it yet.
+
+        The caller must close it.
+        """
+        return self._streams.claim(key)
+
+    async def _sweep(self) -> None:
+        """Periodically expire unclaimed streams and overdue requests, and record whether a legacy node is connected."""
+        while True:
+            await trio.sleep(_SWEEP_S)
+            self._streams.expire(now=self._clock.monotonic())
+            if any(peer.connection is not None and peer.connection.is_legacy for peer in self._peers.values()):
+                self._legacy_nodes.record_sighting(None)
+            for peer in self._peers.values():
+                if peer.connection is not None:
+                    peer.connection.expire()
+
+    # --- peers -------------------------------------------------------------------------------------------------------
+
+    def is_connected(self, node_id: str) -> bool:
+        """Return True if the node is this one or has an open connection."""
+        peer = self._peers.get(node_id)
+        return node_id == self.node_id or (peer is not None and peer.connection is not None)
+
+    def ping(self, node_id: str) -> int:
+        """Ping a peer. Return how many earlier pings it has left unanswered; 0 if it is not connected."""
+        peer = self._peers.get(node_id)
+        return 0 if peer is None or peer.connection is None else peer.connection.ping()
+
+    def disconnect(self, node_id: str, reason: str) -> None:
+        """Close the connection to a peer, failing everything in flight on it. The transport then reconnects."""
+        peer = self._peers.get(node_id)
+        if peer is not None and peer.connection is not None:
+            peer.connection.wire.close(reason)
+
+    def message_version(self, node_id: str) -> int:
+        """Return the message set version that the node supports, or 1 if it is not connected.
+
+        See :data:`~cratepy.protocols.node.messages.MESSAGES`.
+        """
+        peer = self._peers.get(node_id)
+        if node_id == self.node_id:
+            return MESSAGES
+        return 1 if peer is None or peer.connection is None else peer.connection.messages
+
+    async def wait_connected(self, node_id: str, *, timeout_s: float) -> bool:
+        """Wait up to ``timeout_s`` for a connection to the node, and return True if there is one.
+
+        A new node takes a moment to connect.
+        """
+        if self.is_connected(node_id):
+            return True
+        with trio.move_on_after(timeout_s):
+            while not self.is_connected(node_id):
+                self.retry_now()
+                await trio.sleep(_CONNECTED_POLL_S)
+        return self.is_connected(node_id)
+
+    def peer_ephemeral_id(self, node_id: str) -> str | None:
+        """Return the ephemeral id of the connected process that has this node id, or None if it is not connected."""
+        peer = self._peers.get(node_id)
+        return peer.connection.ephemeral_id if peer is not None and peer.connection is not None else None
+
+    @property
+    def peers(self) -> dict[str, Address]:
+        """The addresses of the peers that the transport keeps connections to, by node id."""
+        return {node_id: peer.address for node_id, peer in self._peers.items()}
+
+    def keep_peers(self, addresses: Mapping[str, Address]) -> None:
+        """Make exactly these nodes the peers: connect to new ones and disconnect from all others."""
+        for node_id in [known for known in self._peers if known not in addresses]:
+            self.forget_peer(node_id)
+        for node_id, address in addresses.items():
+            self.add_peer(node_id, address)
+
+    def add_peer(self, node_id: str, address: Address) -> None:
+        """Keep a connection to the node from now on.
+
+        If its address has changed, the next connection uses the new one.
+        """
+        if node_id == self.node_id:
+            return
+        peer = self._peers.get(node_id)
+        if peer is not None:
+            if peer.address == address:
+                return
+            if peer.connection is not None:
+                # The connection works; only the next one goes to the new address.
+                peer.address = address
+                return
+            self.forget_peer(node_id)
+        self._start_peer(_Peer(node_id, address), None)
+
+    def forget_peer(self, node_id: str) -> None:
+        """Close the connection to a peer and stop reconnecting to it."""
+        peer = self._peers.pop(node_id, None)
+        if peer is not None:
+            peer.scope.cancel()
+
+    async def connect(self, address: Address) -> str:
+        """Connect to the node at the address, keep it as a peer and return its id.
+
+        Raise HandshakeRefused or OSError on failure.
+        """
+        for known in self._peers.values():
+            if known.address == address and known.connection is not None:
+                return known.node_id
+        connection = await self._open(address, target_id="")
+        peer_id = connection.peer_id
+        peer = self._peers.get(peer_id)
+        if peer is not None:
+            if peer.connection is not None:
+                connection.wire.close("already connected")
+                return peer_id
+            self.forget_peer(peer_id)
+        self._start_peer(_Peer(peer_id, address), connection)
+        return peer_id
+
+    def retry_now(self) -> None:
+        """Retry all missing connections immediately, skipping their back-off."""
+        for peer in self._peers.values():
+            peer.retry_now.set()
+
+    def _start_peer(self, peer: _Peer, connection: OutgoingConnection | None) -> None:
+        """Register a peer and start the task that keeps it connected, beginning with ``connection`` if there is one."""
+        self._peers[peer.node_id] = peer
+        if self._nursery is not None:
+            self._nursery.start_soon(self._keep_connected, peer, connection)
+
+    async def _keep_connected(self, peer: _Peer, connection: OutgoingConnection | None = None) -> None:
+        """Keep a connection to the peer open, reconnecting with back-off, until the peer is removed."""
+        with peer.scope:
+            backoff_s = limits.RECONNECT_FIRST_S
+            while True:
+                if connection is None:
+                    connection = await self._try_open(peer)
+                if connection is not None:
+                    backoff_s = limits.RECONNECT_FIRST_S
+                    await self._serve(peer, connection)
+                    connection = None
+                peer.retry_now = trio.Event()
+                with trio.move_on_after(backoff_s * (0.5 + self._clock.random())):
+                    await peer.retry_now.wait()
+                backoff_s = min(backoff_s * 2, limits.RECONNECT_MAX_S)
+        if connection is not None:
+            connection.wire.close("the peer was removed")
+
+    async def _serve(self, peer: _Peer, connection: OutgoingConnection) -> None:
+        """Run an outgoing connection until it breaks, and call the connect and disconnect callbacks."""
+        if self._peers.get(peer.node_id) is not peer:
+            # The peer was removed while connecting, perhaps because a concurrent attempt succeeded.
+            connection.wire.close("the peer was removed")
+            return
+        peer.connection = connection
+        peer.was_tried.set()
+        self._run_callbacks(self._on_connect, peer.node_id)
+        try:
+            await connection.run()
+        finally:
+            peer.connection = None
+            logger.info("connection to node %s ended: %s", peer.node_id, connection.wire.reason)
+            self._run_callbacks(self._on_disconnect, peer.node_id)
+            if self.is_connected(peer.node_id):
+                # A new connection opened before this disconnect was reported. The last callback must reflect that.
+                self._run_callbacks(self._on_connect, peer.node_id)
+
+    @staticmethod
+    def _run_callbacks(callbacks: Sequence[Callable[[str], None]], node_id: str) -> None:
+        for callback in callbacks:
+            callback(node_id)
+
+    async def _try_open(self, peer: _Peer) -> OutgoingConnection | None:
+        try:
+            connection = await self._open(peer.address, target_id=peer.node_id)
+        except OSError:
+            peer.was_tried.set()
+            return None
+        except HandshakeRefused as refused:
+            if str(refused) != peer.refusal:  # log each reason once, since the attempt is repeated
+                logger.warning("node %s at %s:%d: %s", peer.node_id, *peer.address, refused)
+            peer.refusal = str(refused)
+            peer.was_tried.set()
+            return None
+        peer.refusal = ""
+        return connection
+
+    # --- handshakes --------------------------------------------------------------------------------------------------
+
+    async def _open(self, address: Address, *, target_id: str) -> OutgoingConnection:
+        """Open a connection to the address and perform the handshake. Raise OSError or HandshakeRefused on failure."""
+        with trio.move_on_after(limits.TRANSPORT_CONNECT_TIMEOUT_S):
+            wire = Wire(await self._network.connect(address))
+            try:
+                async with self._handshakes:
+                    if self._security is not None:
+                        await wire.start_tls(SecureChannel(self._security.client, is_server=False))
+                    welcome = await self._initiate_handshake(wire, target_id)
+            except (WireBroken, FrameError) as error:
+                wire.close(str(error))
+                hint = "" if self._security else "; if there is a node with a [cluster.secret], this one needs the same"
+                raise HandshakeRefused(f"no cratepy transport answers there: {error}{hint}") from error
+            except BaseException:
+                wire.close("handshake failed")
+                raise
+            age_s = welcome.earlier_node_age_s
+            self._legacy_nodes.record_sighting(age_s)
+            return OutgoingConnection(
+                wire,
+                peer_id=welcome.node_id,
+                ephemeral_id=welcome.ephemeral_id,
+                is_legacy=age_s is None,
+                messages=welcome.messages,
+            )
+        raise TimeoutError(errno.ETIMEDOUT, f"no connection to {address[0]}:{address[1]} in time")
+
+    async def _initiate_handshake(self, wire: Wire, target_id: str) -> Welcome:
+        """Perform the opening side of the handshake and return the peer's Welcome.
+
+        Raise HandshakeRefused if it refuses.
+        """
+        hello = Hello(
+            cluster_name=self.cluster_name,
+            node_id=self.node_id,
+            ephemeral_id=self.ephemeral_id,
+            target_id=target_id,
+            cluster_uuid=self._cluster_uuid(),
+            earlier_node_age_s=self._legacy_nodes.age_s,
+        )
+        wire.send(Kind.HELLO, 0, _encode(hello))
+        frames = await wire.read()
+        if frames[0].kind is Kind.REFUSED:
+            raise HandshakeRefused(f"refused: {decode_body(frames[0].body, Refused).reason}")
+        if len(frames) != 1 or frames[0].kind is not Kind.WELCOME:
+            raise FrameError(f"unexpected {frames[0].kind.name} frame in reply to the handshake")
+        welcome = decode_body(frames[0].body, Welcome)
+        wire.decoder.body_bytes_max = limits.TRANSPORT_FRAME_BYTES_MAX
+        wire.detect_silence(limits.TRANSPORT_SILENCE_S)
+        return welcome
+
+    async def _accept(self, listener: Listener, nursery: trio.Nursery) -> None:
+        while True:
+            nursery.start_soon(self._serve_incoming, Wire(await listener.accept()))
+
+    async def _serve_incoming(self, wire: Wire) -> None:
+        hello: Hello | None = None
+        with trio.move_on_after(limits.TRANSPORT_HANDSHAKE_TIMEOUT_S) as scope:
+            forget = self._unauthenticated.add(scope, at_most=limits.TRANSPORT_STRANGERS_MAX)
+            try:
+                if self._security is not None:
+                    context = self._security.select_server_context(allow_legacy=self._legacy_nodes.are_expected)
+                    await wire.start_tls(SecureChannel(context, is_server=True))
+                hello = await self._accept_handshake(wire)
+            except (WireBroken, FrameError) as error:
+                logger.debug("a connection ended in the handshake: %s", error)
+            finally:
+                forget()
+                if hello is None:
+                    wire.close("no handshake")
+        if hello is not None:
+            incoming = IncomingConnection(
+                wire, peer_id=hello.node_id, actions=self._actions, streams=self._streams, now=self._clock.monotonic
+            )
+            await incoming.run()
+
+    async def _accept_handshake(self, wire: Wire) -> Hello | None:
+        """Perform the accepting side of the handshake. Return the peer's Hello, or None after refusing the peer.
+
+        Raise WireBroken or FrameError on failure.
+        """
+        frames = await wire.read()
+        if len(frames) != 1 or frames[0].kind is not Kind.HELLO:
+            raise FrameError(f"expected a HELLO frame, got {frames[0].kind.name}")
+        hello = decode_body(frames[0].body, Hello)
+        reason = rejection_reason(
+            hello, cluster_name=self.cluster_name, node_id=self.node_id, cluster_uuid=self._cluster_uuid()
+        )
+        if reason is not None:
+            level = logging.DEBUG if hello.ephemeral_id == self.ephemeral_id else logging.WARNING
+            logger.log(level, "refused a connection from node %s: %s", hello.node_id, reason)
+            wire.send(Kind.REFUSED, 0, _encode(Refused(reason)))
+            return None
+        wire.decoder.body_bytes_max = limits.TRANSPORT_FRAME_BYTES_MAX
+        wire.detect_silence(limits.TRANSPORT_SILENCE_S)
+        self._legacy_nodes.record_sighting(hello.earlier_node_age_s)
+        welcome = Welcome(
+            cluster_name=self.cluster_name,
+            node_id=self.node_id,
+            ephemeral_id=self.ephemeral_id,
+            earlier_node_age_s=self._legacy_nodes.age_s,
+            messages=MESSAGES,
+        )
+        wire.send(Kind.WELCOME, 0, _encode(welcome))
+        return hello

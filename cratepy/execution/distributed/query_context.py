@@ -1,0 +1,152 @@
+"""Holds one node's state for each execution of a query plan (a "run"), and the registry of those executions.
+
+The state includes the plan, the local shards it reads, a cancel scope and the first error. The handler node has such a
+state too. On other nodes the query is stopped by a message from the handler node, or when that node is lost.
+
+A query that has ended leaves a tombstone, so that a start request that arrives after its cancellation does nothing. The
+oldest tombstones are dropped beyond ``limits.JOB_TOMBSTONES_MAX``.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Callable, Mapping
+from dataclasses import field
+from typing import TYPE_CHECKING
+
+import trio
+
+from cratepy import limits
+from cratepy.errors import CrateError
+from cratepy.execution.distributed.messages import RunPlan
+from cratepy.execution.distributed.unroutable import node_lost_error
+from cratepy.execution.engine.inputs import FragmentInput
+from cratepy.execution.scan.materialized_rows import MaterializedRows
+from cratepy.execution.scan.sources import Shards
+from cratepy.model.plan.plans import Phase
+from cratepy.records import dataclass
+
+if TYPE_CHECKING:
+    from cratepy.storage.shard import Shard
+
+
+@dataclass(slots=True, kw_only=True)
+class QueryContext:
+    """One node's state for one execution of a query plan. ``error`` and ``is_stopped`` change as it runs."""
+
+    id: str
+    handler_id: str
+    plan: RunPlan
+    shards: Shards
+    #: The rows of the statement's materialized WITH queries; only the handler node has them.
+    materialized: Mapping[int, MaterializedRows] = field(default_factory=dict)
+    #: The inputs of the only phase, if they have already been read.
+    ready_inputs: list[FragmentInput] | None = None
+    scope: trio.CancelScope = field(default_factory=trio.CancelScope)
+    error: CrateError | None = None
+    is_stopped: bool = False
+    #: True once the last phase has read all its inputs to the end, so that no other node has work left.
+    is_drained: bool = False
+
+    @property
+    def job_id(self) -> str:
+        return self.plan.context.job_id
+
+    @property
+    def node_ids(self) -> frozenset[str]:
+        return frozenset(node for phase in self.plan.phases for node in phase.nodes)
+
+    @property
+    def table_uuids(self) -> frozenset[str]:
+        return frozenset(uuid for uuid, _ in self.shards)
+
+    def phase(self, phase_id: int) -> Phase:
+        for phase in self.plan.phases:
+            if phase.id == phase_id:
+                return phase
+        raise AssertionError(f"run {self.id} has no phase {phase_id}")
+
+    def mark_complete(self) -> None:
+        """Mark the result as complete, so that later failures are ignored."""
+        self.is_stopped = True
+
+    def fail(self, error: CrateError) -> None:
+        """Stop the query with this error, unless it has already been stopped."""
+        if not self.is_stopped:
+            self.error = error
+        self.stop()
+
+    def stop(self) -> None:
+        """Stop the query without an error, because its rows are no longer wanted."""
+        self.is_stopped = True
+        self.scope.cancel()
+
+
+class QueryRegistry:
+    """The queries running on this node by run id, and tombstones for those that have ended."""
+
+    def __init__(self) -> None:
+        self._runs: dict[str, QueryContext] = {}
+        #: The error of each ended query, or None if it did not fail.
+        self._tombstones: dict[str, CrateError | None] = {}
+        self._one_ended = trio.Event()
+
+    def add(self, run: QueryContext) -> None:
+        assert run.id not in self._runs, f"run {run.id} was started twice"
+        self._runs[run.id] = run
+
+    def end(self, run: QueryContext) -> None:
+        self._runs.pop(run.id, None)
+        self._add_tombstone(run.id, run.error)
+        self._one_ended.set()
+        self._one_ended = trio.Event()
+
+    def get(self, run_id: str) -> QueryContext | None:
+        return self._runs.get(run_id)
+
+    def has_ended(self, run_id: str) -> bool:
+        """Return True if the query has ended, or was cancelled before it started."""
+        return run_id in self._tombstones
+
+    def stop(self, run_id: str) -> None:
+        """Stop the query, or prevent it from starting if it has not started yet."""
+        run = self._runs.get(run_id)
+        if run is None:
+            self._add_tombstone(run_id, None)
+        else:
+            run.stop()
+
+    def on_node_lost(self, node_id: str, *, own_id: str, name_of: Callable[[str], str]) -> None:
+        """Fail the queries that the lost node handled, and those handled here that still need it."""
+        for run in list(self._runs.values()):
+            if run.handler_id == node_id:
+                run.fail(node_lost_error(name_of(node_id)))  # Reported to the other nodes too.
+            elif run.handler_id == own_id and node_id in run.node_ids and not run.is_drained:
+                run.fail(node_lost_error(name_of(node_id)))
+
+    async def wait_table_released(self, table_uuid: str) -> None:
+        """Wait until no query reads this table's shards on this node."""
+        while any(table_uuid in run.table_uuids for run in self._runs.values()):
+            await self._one_ended.wait()
+
+    async def wait_ended(self) -> None:
+        """Wait until the queries that are running now have ended."""
+        running = list(self._runs)
+        while any(run_id in self._runs for run_id in running):
+            await self._one_ended.wait()
+
+    async def wait_released(self, copy: Shard) -> None:
+        """Wait until no query reads this shard copy."""
+        while any(run.shards.get((copy.table_uuid, copy.shard)) is copy for run in self._runs.values()):
+            await self._one_ended.wait()
+
+    def __len__(self) -> int:
+        return len(self._runs)
+
+    def failure(self, run_id: str) -> CrateError | None:
+        """Return the error of a query that has ended, or None if it did not fail or is unknown."""
+        return self._tombstones.get(run_id)
+
+    def _add_tombstone(self, run_id: str, error: CrateError | None) -> None:
+        self._tombstones[run_id] = error
+        if len(self._tombstones) > limits.JOB_TOMBSTONES_MAX:
+            del self._tombstones[next(iter(self._tombstones))]

@@ -1,0 +1,112 @@
+"""Runs this node's phases of queries that other nodes handle, and reports failures to the handler node."""
+
+from __future__ import annotations
+
+import logging
+from typing import TYPE_CHECKING
+
+import trio
+
+from cratepy import limits
+from cratepy.errors import NodeUnavailable, RequestTimeout, StaleRouting, error_to_wire
+from cratepy.execution.distributed import messages
+from cratepy.execution.distributed.messages import CancelRun, RunFailed, RunOutcome, RunStatus, Started, StartRun
+from cratepy.execution.distributed.phases import NodeServices, run_phases
+from cratepy.execution.distributed.query_context import QueryContext, QueryRegistry
+from cratepy.execution.distributed.unroutable import node_stopping_error
+from cratepy.execution.scan.sources import resolve_shards
+from cratepy.shards.lifecycle.searchable_copies import SearchableCopies
+
+if TYPE_CHECKING:
+    from cratepy.cluster.service import ClusterService
+
+logger = logging.getLogger(__name__)
+
+
+class RemoteExecution:
+    """Serves other nodes' requests to start, cancel and check the phases of their queries on this node."""
+
+    def __init__(
+        self, *, cluster: ClusterService, copies: SearchableCopies, services: NodeServices, runs: QueryRegistry
+    ) -> None:
+        self._cluster = cluster
+        self._transport = cluster.transport
+        self._copies = copies
+        self._services = services
+        self._runs = runs
+        self._nursery: trio.Nursery | None = None
+
+    def start(self, nursery: trio.Nursery) -> None:
+        """Register the request handlers. Phases run as tasks in ``nursery``."""
+        self._nursery = nursery
+        self._transport.register(messages.START, StartRun, self._on_start)
+        self._transport.register(messages.CANCEL, CancelRun, self._on_cancel)
+        self._transport.register(messages.STATUS, RunStatus, self._on_status)
+        self._transport.on_disconnect(self._on_disconnect)
+
+    def stop(self) -> None:
+        """Refuse new queries. This node's tasks end before the other nodes have all learned that it is stopping."""
+        self._nursery = None
+
+    async def _on_start(self, source: str, request: StartRun) -> Started:
+        """Start this node's phases of another node's query, or reply with the shards that are missing here."""
+        try:
+            await self._cluster.wait_for(
+                lambda state: state.version >= request.state_version, timeout_s=limits.ROUTING_WAIT_S
+            )
+        except RequestTimeout:
+            # This node is cut off from the master. Whether it holds the shards is checked below.
+            logger.warning(
+                "timed out waiting for cluster state version %d, which a query from another node was planned with",
+                request.state_version,
+            )
+        if not await self._transport.wait_connected(source, timeout_s=limits.JOB_MESSAGE_TIMEOUT_S):
+            raise NodeUnavailable(
+                f"node [{self._services.name_of(self._services.node_id)}] cannot reach the node that handles the statement"
+            )
+        plan = messages.decode_plan(request.plan)
+        shards, missing = resolve_shards(self._copies, plan.phases, self._services.node_id)
+        if not missing:
+            try:
+                await self._copies.wait_until_replicated(shards.values())
+            except StaleRouting:
+                missing = [f"{uuid}/{number}" for uuid, number in shards]
+        if self._runs.has_ended(request.run_id):
+            return Started()
+        if self._nursery is None:
+            raise StaleRouting("the node is stopping")
+        if missing:
+            return Started(tuple(missing))
+        run = QueryContext(id=request.run_id, handler_id=source, plan=plan, shards=shards)
+        self._runs.add(run)
+        self._nursery.start_soon(self._run_local_phases, run)
+        return Started()
+
+    async def _run_local_phases(self, run: QueryContext) -> None:
+        """Run this node's phases of a query, and notify the handler node if they fail."""
+        has_ended = False
+        try:
+            with run.scope:
+                await run_phases(run, self._services, None)
+            has_ended = True
+        finally:
+            if not has_ended:
+                run.fail(node_stopping_error(self._services.name_of(self._services.node_id)))
+            self._runs.end(run)
+            if run.error is not None:
+                name, message = error_to_wire(run.error)
+                # If this node has no connection to the handler node, the handler may still have one to it and polls
+                # with RunStatus.
+                self._transport.notify(
+                    run.handler_id, messages.FAILED, RunFailed(run_id=run.id, name=name, message=message)
+                )
+
+    def _on_cancel(self, source: str, request: CancelRun) -> None:
+        self._runs.stop(request.run_id)
+
+    def _on_disconnect(self, node_id: str) -> None:
+        self._runs.on_node_lost(node_id, own_id=self._services.node_id, name_of=self._services.name_of)
+
+    def _on_status(self, _: str, request: RunStatus) -> RunOutcome:
+        error = self._runs.failure(request.run_id)
+        return RunOutcome(None if error is None else error_to_wire(error))

@@ -1,0 +1,111 @@
+"""Registers a fragment's inputs as the tables ``i0``, ``i1`` … of a DataFusion session."""
+
+from __future__ import annotations
+
+from collections.abc import Sequence
+from typing import TYPE_CHECKING
+
+import pyarrow as pa
+
+from cratepy.execution.engine.inputs import ROW_MARKER, EngineInput, FragmentInput, ParquetFiles, Series, unread_bytes
+from cratepy.execution.engine.kernels import FragmentStatus
+from cratepy.execution.engine.layout import BATCH_ROWS, LONG_BATCH_ROWS, NARROW_BATCH_ROWS, ONE_PARTITION_ROWS_MAX
+from cratepy.execution.engine.parquet import register_parquet
+from cratepy.execution.engine.rendering.expressions import opaque
+from cratepy.execution.engine.sessions import ExecutionMode, SessionOptions
+from cratepy.types.arrow import arrow_schema
+
+if TYPE_CHECKING:
+    from datafusion import SessionContext
+
+
+def register_inputs(
+    session: SessionContext,
+    inputs: Sequence[EngineInput],
+    kind: SessionOptions,
+    status: FragmentStatus,
+    *,
+    eager_bytes_max: int,
+    series_check: str,
+) -> bool:
+    """Register the inputs as tables of the session. Scans are read now while they fit in ``eager_bytes_max``; others
+    are streamed.
+
+    Return True if all inputs became in-memory tables, which can be deregistered so that the session can be reused.
+    """
+    are_in_memory = True
+    for number, one in enumerate(inputs):
+        name = f"i{number}"
+        if isinstance(one, Series):
+            session.sql(f"CREATE VIEW {name} AS {_series_sql(one, series_check)}")
+        elif isinstance(one.files, ParquetFiles):
+            register_parquet(session, name, one.columns, one.files)
+        elif (one.unread and unread_bytes(one) > eager_bytes_max) or (
+            (kind.mode is ExecutionMode.MERGING or one.is_streamed or one.files) and one.columns
+        ):
+            from cratepy.execution.engine.streamed_inputs import register_streamed
+
+            may_spill = kind.mode is not ExecutionMode.PARALLEL
+            rows = kind.batch_rows if kind.batch_rows < BATCH_ROWS or may_spill else LONG_BATCH_ROWS
+            register_streamed(
+                session, name, one, status, partitions=kind.scan_partitions, batch_rows=rows, compacts=may_spill
+            )
+        else:
+            eager_bytes_max -= unread_bytes(one)
+            read = FragmentInput(
+                one.columns, [*one.partitions, [status.call_checked(part.read) for part in one.unread]]
+            )
+            session.register_record_batches(
+                name, _distribute_batches(read, kind.scan_partitions, NARROW_BATCH_ROWS.get(kind.mode))
+            )
+            continue
+        are_in_memory = False
+    return are_in_memory
+
+
+def _distribute_batches(given: FragmentInput, partitions: int, batch_rows: int | None) -> list[list[pa.RecordBatch]]:
+    """Distribute an input's batches over up to ``partitions`` lists, splitting them if there are too few.
+
+    The result is never empty.
+    """
+    batches = [batch for partition in given.partitions for batch in partition if batch.num_rows]
+    if batch_rows is not None:
+        batches = [piece for batch in batches for piece in _slices(batch, batch_rows)]
+    schema = arrow_schema(given.columns)
+    if not given.columns:
+        batches = [pa.record_batch({ROW_MARKER: pa.nulls(b.num_rows, pa.int8())}) for b in batches]
+        schema = pa.schema([pa.field(ROW_MARKER, pa.int8())])
+    if not batches:
+        return [[pa.RecordBatch.from_arrays([pa.nulls(0, f.type) for f in schema], schema=schema)]]
+    if sum(batch.num_rows for batch in batches) <= ONE_PARTITION_ROWS_MAX:
+        return [batches]
+    if len(batches) < partitions:
+        batches = [piece for batch in batches for piece in _split_evenly(batch, partitions)]
+    return [batches[i::partitions] for i in range(min(partitions, len(batches)))]
+
+
+def _split_evenly(batch: pa.RecordBatch, count: int) -> list[pa.RecordBatch]:
+    """Split a batch into at most ``count`` slices, but not into slices shorter than BATCH_ROWS."""
+    return _slices(batch, max(BATCH_ROWS, -(-batch.num_rows // count)))
+
+
+def _slices(batch: pa.RecordBatch, size: int) -> list[pa.RecordBatch]:
+    return [batch.slice(start, size) for start in range(0, batch.num_rows, size)]
+
+
+def _series_sql(series: Series, check: str) -> str:
+    """Render a query that generates the series with the engine's ``generate_series``.
+
+    That function never yields, so ``check`` is called to allow cancellation. It also overflows when stepping past the
+    largest integer.
+    """
+    column = series.columns[0]
+    kind = "Int32" if column.type.kind == "integer" else "Int64"
+    is_safe = max(abs(series.first), abs(series.last)) + abs(series.step) < 2**63
+    last = series.last if is_safe else series.last - series.step
+    rows = f"SELECT value FROM generate_series({series.first}, {last}, {series.step}) AS s(value)"
+    if not is_safe:
+        rows += f" UNION ALL SELECT CAST('{series.last}' AS BIGINT)"
+    # The engine knows the order of its series, and must not exploit it: see ``render``.
+    value = opaque(f"arrow_cast(value, '{kind}')")
+    return f"SELECT {value} AS c{column.id} FROM ({rows}) AS s(value) WHERE {check}(value)"

@@ -1,0 +1,574 @@
+"""Renders aggregates and window functions as SQL for the engine.
+
+There are three implementations of an aggregate. The first that has the right semantics is used:
+
+- The engine's own aggregate: a template from :mod:`cratepy.functions.aggregate.aggregates`, or one of ``_CUSTOM_RENDERERS`` where
+  more than the arguments has to be rendered (an inner ORDER BY, an extra condition).
+- Each group's values are collected into a list, and a kernel processes the lists of all groups at once
+  (:mod:`cratepy.functions.aggregate.array_collectors`). Constant arguments are not collected.
+- The same lists are passed to Python (:mod:`cratepy.functions.aggregate.collectors`), a few groups at a time. Python objects take
+  much more memory than the engine has accounted for, so input that would exceed its limit is refused.
+"""
+
+from __future__ import annotations
+
+import decimal
+import math
+import sys
+from collections.abc import Callable, Iterable, Iterator, Sequence
+from typing import Any, Final
+
+import msgspec
+import numpy as np
+import pyarrow as pa
+
+from cratepy.errors import SQLParseError
+from cratepy.execution.engine.batch_sizes import check_batch
+from cratepy.execution.engine.failures import out_of_memory_error
+from cratepy.execution.engine.kernels import Stopped, encode_values
+from cratepy.execution.engine.rendering.expressions import (
+    SORTED_BY,
+    RenderContext,
+    check_copy,
+    render,
+    render_direction,
+    render_sort_keys,
+)
+from cratepy.execution.engine.rendering.short_circuit import guard_arguments
+from cratepy.execution.engine.rendering.string_copies import TextCopy
+from cratepy.execution.engine.rewrite.float_keys import key_order
+from cratepy.execution.engine.window.window_evaluators import make_window_udf
+from cratepy.execution.engine.window.window_groups import ends_before_current_value
+from cratepy.execution.engine.window.window_stages import EVALUATOR_PREFIX, GATHERING_PREFIX
+from cratepy.functions.aggregate.aggregates import NATIVE_EQUALITY, NATIVE_ORDER, SUM_AS_DECIMAL, SUM_OF_HALVES
+from cratepy.functions.aggregate.array_collectors import ArrayCollector, drop_repeated_zeros, find_array_collector
+from cratepy.functions.aggregate.collectors import Collector, make_collector
+from cratepy.functions.aggregate.distinct_count import rewrite_as_count_distinct
+from cratepy.functions.aggregate.frame_aggregates import aggregate_frames
+from cratepy.functions.evaluate import NO_COLUMNS, evaluate_expression, has_columns, is_volatile
+from cratepy.functions.kernel_utils import to_numbers
+from cratepy.functions.registry import aggregate_of, window_of
+from cratepy.functions.result_sizes import check_result
+from cratepy.functions.scalar.arithmetic import decimal_quotient
+from cratepy.functions.scalar.comparison_keys import FLOAT_KINDS, canonicalize_nan, comparison_key, may_hold_floats
+from cratepy.functions.scalar.engine_casts import arrow_cast, arrow_name
+from cratepy.functions.size_prediction import aggregate_growth_bytes
+from cratepy.model.plan.expressions import Aggregate, Expression, FrameBound, Literal, SortKey, Window, WindowFrame
+from cratepy.types import lazy_compute as pc
+from cratepy.types.arrow import arrow_type, from_arrow, is_text
+from cratepy.types.data_types import INTERVAL, NUMERIC, DataType, array_of, decimal_digits
+from cratepy.types.numeric_bounds import bounded_result
+from cratepy.types.values import decimal_of, numeric_text, order_key
+
+#: The memory of one value as a Python object, including its list slot but not the bytes of a string.
+_OBJECT_BYTES: Final = 64
+#: The list itself, plus the kernel's copy of it.
+_LIST_COPIES: Final = 2
+#: How many values of several groups are converted to Python objects at a time. A single group may have more.
+_CHUNK_VALUES: Final = 16_384
+
+
+def render_aggregate(expression: Aggregate, ctx: RenderContext, over: str = "", *, is_grouped: bool = False) -> str:
+    """Render an aggregate as SQL. ``over`` is its OVER clause if it is used as a window function."""
+    expression = guard_arguments(_rewrite_hyperloglog(expression, ctx), ctx.may_fail)
+    if is_grouped and expression.function in _FLOAT_EXTREMES and expression.type.kind in FLOAT_KINDS:
+        return arrow_cast(_FLOAT_EXTREMES[expression.function](expression, ctx), expression.type)
+    renderer = _CUSTOM_RENDERERS.get(expression.function)
+    if renderer is not None:
+        sql = renderer(expression, ctx, over)
+        if sql is not None:
+            return arrow_cast(sql, expression.type)
+    types = tuple(argument.type for argument in expression.arguments)
+    declaration = aggregate_of(expression.function)
+    template = declaration.sql if isinstance(declaration.sql, str | None) else declaration.sql(types, expression.type)
+    if template is None:
+        return _render_collected(expression, types, ctx, over)
+    arguments = [
+        render(argument, ctx) if has_columns(argument) else ctx.disguise_constant(render(argument, ctx))
+        for argument in _native_arguments(expression)
+    ]
+    if template == SUM_OF_HALVES and (expression.is_distinct or _is_constant(expression.arguments[0])):
+        template = SUM_AS_DECIMAL
+    filled = template.format(
+        *arguments,
+        args=", ".join(arguments),
+        distinct="DISTINCT " if expression.is_distinct else "",
+        order=_render_order(expression.order_by, ctx),
+        filter=f"{_render_filter(expression, ctx)}{over}",
+    )
+    return filled if _has_wanted_type(expression) else arrow_cast(filled, expression.type)
+
+
+def _native_arguments(expression: Aggregate) -> Iterable[Expression]:
+    """Return the arguments for an aggregate of the engine, in a form in which it compares floats as SQL does."""
+    if expression.function in _FLOAT_EXTREMES:
+        return map(canonicalize_nan, expression.arguments)
+    return map(comparison_key, expression.arguments) if expression.is_distinct else expression.arguments
+
+
+def _has_wanted_type(expression: Aggregate) -> bool:
+    """Return True if the engine's result certainly has the declared type, so that no cast is needed.
+
+    Each cast adds 0.1 ms of planning.
+    """
+    match expression.function:
+        case "count":
+            return True
+        case "avg" | "geometric_mean":
+            return expression.type.kind == "double precision"
+        case "sum":
+            return expression.arguments[0].type.kind in ("byte", "smallint", "integer", "double precision")
+    return False
+
+
+def _render_filter(expression: Aggregate, ctx: RenderContext, *more: str) -> str:
+    """Render the aggregate's FILTER clause combined with the conditions in ``more``, or an empty string if there are
+    none.
+    """
+    conditions = [*more, *([render(expression.filter, ctx)] if expression.filter is not None else [])]
+    return f" FILTER (WHERE {' AND '.join(conditions)})" if conditions else ""
+
+
+def _render_order(keys: Sequence[SortKey], ctx: RenderContext) -> str:
+    return " ORDER BY " + render_sort_keys(key_order(keys), ctx) if keys else ""
+
+
+# --- custom renderers ---
+
+
+def _rewrite_hyperloglog(expression: Aggregate, ctx: RenderContext) -> Aggregate:
+    """Rewrite ``hyperloglog_distinct`` as an exact distinct count, evaluating its precision, which may be a parameter.
+
+    Other aggregates are returned unchanged.
+    """
+    if expression.function != "hyperloglog_distinct":
+        return expression
+    first, *rest = expression.arguments
+    if any(not _is_constant(argument) for argument in rest):
+        return expression
+    known = (Literal(evaluate_expression(argument, NO_COLUMNS, ctx.context), argument.type) for argument in rest)
+    return rewrite_as_count_distinct(msgspec.structs.replace(expression, arguments=(first, *known)))
+
+
+def _render_any_value(expression: Aggregate, ctx: RenderContext, over: str) -> str | None:
+    """Render ``any_value`` as the first non-NULL value, for types that the engine cannot order.
+
+    Return None for windows and for other types. Those use the minimum, which is much faster when grouping.
+    """
+    if over or expression.arguments[0].type.kind in NATIVE_EQUALITY:
+        return None
+    value = render(expression.arguments[0], ctx)
+    order = _render_order(expression.order_by, ctx)
+    return f"first_value({value}{order}){_render_filter(expression, ctx, f'({value} IS NOT NULL)')}"
+
+
+def _render_float_min(expression: Aggregate, ctx: RenderContext) -> str:
+    """Render a grouped ``min`` of floats that handles infinity and NaN correctly.
+
+    The engine's grouped ``min`` starts from the largest finite number and treats NaN as less than any number.
+    """
+    value, infinite = render(expression.arguments[0], ctx), arrow_cast("'inf'", expression.type)
+    least = f"min({value}){_render_filter(expression, ctx, f'({value} >= -{infinite} AND {value} < {infinite})')}"
+    # If no number is below infinity, the result is infinity if present, NaN if there are only NaNs, or else NULL.
+    is_infinite = f"bool_or({value} = {infinite}){_render_filter(expression, ctx)}"
+    not_a_number = arrow_cast("'NaN'", expression.type)
+    return f"coalesce({least}, CASE {is_infinite} WHEN TRUE THEN {infinite} WHEN FALSE THEN {not_a_number} END)"
+
+
+def _render_float_max(expression: Aggregate, ctx: RenderContext) -> str:
+    """Render a grouped ``max`` of floats that handles negative infinity correctly and treats NaN as the
+    largest value.
+    """
+    value, infinite = render(expression.arguments[0], ctx), arrow_cast("'inf'", expression.type)
+    largest = f"max({value}){_render_filter(expression, ctx, f'({value} > -{infinite} AND {value} <= {infinite})')}"
+    lowest = f"CASE WHEN bool_or({value} = -{infinite}){_render_filter(expression, ctx)} THEN -{infinite} END"
+    has_nan = f"bool_or(isnan({value})){_render_filter(expression, ctx)}"
+    not_a_number = arrow_cast("'NaN'", expression.type)
+    return f"CASE WHEN {has_nan} THEN {not_a_number} ELSE coalesce({largest}, {lowest}) END"
+
+
+_FLOAT_EXTREMES: Final = {"min": _render_float_min, "any_value": _render_float_min, "max": _render_float_max}
+
+
+def _make_min_max_by(*, is_descending: bool) -> Callable[[Aggregate, RenderContext, str], str | None]:
+    """Return a renderer for ``min_by`` or ``max_by`` as an ordered ``first_value``.
+
+    It returns None where that does not apply.
+    """
+
+    def way(expression: Aggregate, ctx: RenderContext, over: str) -> str | None:
+        # min and max of intervals and IP addresses are min_by and max_by with the value as its own key.
+        value, key = expression.arguments[0], expression.arguments[-1]
+        is_ordered = key.type.kind in NATIVE_ORDER and len(expression.arguments) == 2
+        if over or not (is_ordered or key.type.kind in SORTED_BY):
+            return None
+        order = _render_order((SortKey(key, is_descending), *expression.order_by), ctx)
+        condition = _render_filter(expression, ctx, f"({render(key, ctx)} IS NOT NULL)")
+        return f"first_value({render(value, ctx)}{order}){condition}"
+
+    return way
+
+
+def _render_numeric_average(expression: Aggregate, ctx: RenderContext, over: str) -> str | None:
+    """Render ``avg`` of a numeric as its exact sum divided by the count. Return None for other types."""
+    (argument,) = expression.arguments
+    digits = decimal_digits(argument.type)
+    if argument.type.kind != "numeric" or digits is None:
+        return None
+    total = bounded_result("sum", (argument.type,), NUMERIC)
+    if total.bounds is None:
+        return None
+    exact = render_aggregate(
+        Aggregate("sum", expression.arguments, total, expression.is_distinct, expression.filter), ctx, over
+    )
+
+    def quotients(sums: Any, counts: Any) -> Any:
+        pairs = zip(sums.to_pylist(), counts.to_pylist(), strict=True)
+        found = [numeric_text(decimal_quotient(one, decimal.Decimal(count))) if count else None for one, count in pairs]
+        return encode_values(found, expression.type)
+
+    key = ("quotient", total, expression.type)
+    inputs = [arrow_type(total), pa.int64()]
+    name = ctx.add_kernel(key, lambda: quotients, inputs, arrow_type(expression.type))
+    what = "DISTINCT " if expression.is_distinct else ""
+    count = f"count({what}{render(argument, ctx)}){_render_filter(expression, ctx)}{over}"
+    return f"{name}({exact}, {count})"
+
+
+_CUSTOM_RENDERERS: Final[dict[str, Callable[[Aggregate, RenderContext, str], str | None]]] = {
+    "any_value": _render_any_value,
+    "min": _make_min_max_by(is_descending=False),
+    "max": _make_min_max_by(is_descending=True),
+    "min_by": _make_min_max_by(is_descending=False),
+    "max_by": _make_min_max_by(is_descending=True),
+    "avg": _render_numeric_average,
+}
+
+
+# --- lists -----------------------------------------------------------------------------------------------------------
+
+
+def _render_collected(expression: Aggregate, types: tuple[DataType, ...], ctx: RenderContext, over: str) -> str:
+    """Render an aggregate by collecting each group's values into arrays and passing those to a kernel or a Python
+    function.
+    """
+    first, *rest = expression.arguments
+    constants: tuple[Any, ...] | None = None
+    engine_deduplicates = not expression.is_distinct or _is_distinct_in_engine(expression)
+    if engine_deduplicates and all(_is_constant(argument) for argument in rest):
+        constants = tuple(evaluate_expression(argument, NO_COLUMNS, ctx.context) for argument in rest)
+    collected = expression.arguments if constants is None else (first,)
+    values = [_render_accounted(canonicalize_nan(one) if expression.is_distinct else one, ctx) for one in collected]
+    distinct, inside = "", _render_order(expression.order_by, ctx)
+    if expression.is_distinct and engine_deduplicates:
+        # With DISTINCT the engine can order only by the value itself, and it recognizes the value by its SQL text.
+        keys = (key for key in expression.order_by if key.expression == first)
+        distinct, inside = "DISTINCT ", "".join(f" ORDER BY {values[0]}{render_direction(k)}" for k in [*keys][:1])
+    tail = f"{_render_filter(expression, ctx)}{over}"
+    arrays = [f"array_agg({distinct}{value}{inside}){tail}" for value in values]
+    lists = [DataType("array", element=argument.type) for argument in collected]
+    if distinct and first.type.kind in FLOAT_KINDS:
+        kind = arrow_type(lists[0])
+        arrays[0] = f"{ctx.add_kernel(('zeros', kind), lambda: drop_repeated_zeros, [kind], kind)}({arrays[0]})"
+
+    def make() -> Callable[..., Any]:
+        fast = (
+            None if constants is None else find_array_collector(expression.function, types, expression.type, constants)
+        )
+        if fast is not None:
+            return _with_growth_check(
+                _with_memory_check(fast, arrow_type(expression.type), ctx), expression.function, constants
+            )
+        compute = make_collector(expression.function, types, expression.type)
+        if not engine_deduplicates:
+            compute = _with_distinct_rows(compute, types)
+        if constants is None:
+            return _python_kernel(compute, lists, expression.type, ctx)
+        given = [[constant] for constant in constants]
+        kernel = _python_kernel(lambda values: compute(values, *given), lists, expression.type, ctx)
+        return _with_growth_check(kernel, expression.function, constants)
+
+    key = ("aggregate", expression.function, types, expression.type, repr(constants), engine_deduplicates)
+    inputs = [pa.list_(pa.large_string()) if is_text(a.type) else arrow_type(array_of(a.type)) for a in collected]
+    name = ctx.add_kernel(key, make, inputs, arrow_type(expression.type))
+    return f"{name}({', '.join(arrays)})"
+
+
+def _is_distinct_in_engine(expression: Aggregate) -> bool:
+    """Return True if the engine can apply the aggregate's DISTINCT: only the first argument varies, and any ORDER BY is
+    on that argument.
+    """
+    first, *rest = expression.arguments
+    keys = [key.expression for key in expression.order_by if has_columns(key.expression)]
+    is_in_order = not keys or (first.type.kind not in SORTED_BY and all(key == first for key in keys))
+    has_nested_floats = may_hold_floats(first.type) and first.type.kind not in FLOAT_KINDS
+    return is_in_order and not has_nested_floats and all(map(_is_constant, rest))
+
+
+def _with_distinct_rows(compute: Collector, types: Sequence[DataType]) -> Collector:
+    """Wrap a collector so that it sees only the first occurrence of each distinct row."""
+
+    def known(row: tuple[Any, ...]) -> str:
+        return repr([None if v is None else order_key(v, kind) for v, kind in zip(row, types, strict=True)])
+
+    def once(*columns: list[Any]) -> Any:
+        found: dict[str, tuple[Any, ...]] = {}
+        for row in zip(*columns, strict=True):
+            found.setdefault(known(row), row)
+        return compute(*([row[place] for row in found.values()] for place in range(len(types))))
+
+    return once
+
+
+def _render_accounted(argument: Expression, ctx: RenderContext) -> str:
+    """Render an argument of ``array_agg``, copying string views so that the engine's memory pool accounts for them.
+
+    The pool does not see the bytes that collected views refer to: one query used 17 GB with a pool of 5 GB.
+    """
+    value = render(argument, ctx)
+    return (
+        f"arrow_cast({check_copy(value, 'array_agg', TextCopy(1, 0), ctx)}, 'LargeUtf8')"
+        if is_text(argument.type)
+        else value
+    )
+
+
+def _is_constant(expression: Expression) -> bool:
+    return not has_columns(expression) and not is_volatile(expression)
+
+
+def _with_growth_check(kernel: ArrayCollector, name: str, constants: tuple[Any, ...] | None) -> ArrayCollector:
+    """Wrap a kernel to check first how much the constants add to its result, such as the separators of
+    ``string_agg``.
+    """
+
+    def checked(lists: Any) -> Any:
+        size = aggregate_growth_bytes(name, constants or (), groups=len(lists), values=len(lists.flatten()))
+        if len(lists) == 1:
+            check_result(name, size)
+        else:
+            check_batch(size)
+        return kernel(lists)
+
+    return checked
+
+
+def _with_memory_check(fast: ArrayCollector, result: Any, ctx: RenderContext) -> ArrayCollector:
+    """Wrap a kernel to refuse lists whose copies would exceed the engine's memory limit.
+
+    The pool has accounted only for the values.
+    """
+
+    def kernel(lists: Any) -> Any:
+        if _LIST_COPIES * _value_bytes(lists) > ctx.memory_bytes:
+            raise out_of_memory_error(ctx.context.job_id, ctx.memory_bytes)
+        found = fast(lists)
+        return found if found.type == result else found.cast(result)
+
+    return kernel
+
+
+def _python_kernel(
+    compute: Collector, lists: Sequence[DataType], result: DataType, ctx: RenderContext
+) -> Callable[..., Any]:
+    """Turn a Python function of one group's values into a kernel over list arrays, converting a bounded number of
+    values at a time.
+    """
+
+    def kernel(*arrays: Any) -> Any:
+        found: list[Any] = []
+        for start, stop, values in _chunks(arrays):
+            if ctx.status.is_stopped:
+                raise Stopped
+            pieces = [array.slice(start, stop - start) for array in arrays]
+            if values * _OBJECT_BYTES + sum(map(_text_bytes, pieces)) > ctx.memory_bytes:
+                raise out_of_memory_error(ctx.context.job_id, ctx.memory_bytes)
+            columns = [from_arrow(piece, kind) for piece, kind in zip(pieces, lists, strict=True)]
+            found.extend(compute(*(group or [] for group in row)) for row in zip(*columns, strict=True))
+        return encode_values(found, result)
+
+    return kernel
+
+
+def _chunks(arrays: Sequence[Any]) -> Iterator[tuple[int, int, int]]:
+    """Split the groups into chunks of bounded size, and yield (start, stop, number of values in all arguments) for
+    each.
+    """
+    lengths = pc.fill_null(pc.list_value_length(arrays[0]), 0).to_numpy(zero_copy_only=False)
+    ends = np.cumsum(lengths, dtype=np.int64) * len(arrays)
+    start = before = 0
+    while start < len(ends):
+        stop = max(int(np.searchsorted(ends, before + _CHUNK_VALUES, side="right")), start + 1)
+        yield start, stop, int(ends[stop - 1]) - before
+        start, before = stop, int(ends[stop - 1])
+
+
+def _text_bytes(lists: Any) -> int:
+    """Return the bytes of the strings in the lists, which Python objects need in addition to their fixed overhead."""
+    return _value_bytes(lists) if pa.types.is_large_string(lists.type.value_type) else 0
+
+
+def _value_bytes(lists: Any) -> int:
+    return int(lists.flatten().nbytes)
+
+
+# --- windows ---------------------------------------------------------------------------------------------------------
+
+
+def render_window(expression: Window, ctx: RenderContext) -> str:
+    """Render a window function, or an aggregate with OVER, as SQL."""
+    if expression.function.startswith(EVALUATOR_PREFIX):
+        return _render_evaluator_call(expression, ctx)
+    if not ends_before_current_value(expression):
+        return _render_over_frame(expression, ctx)
+    # The frame of a NULL, NaN or infinite key includes its peers, but the engine does not wait for peers in later
+    # batches.
+    assert expression.frame is not None
+    with_peers = msgspec.structs.replace(expression.frame, end=FrameBound("current_row"))
+    order = expression.order_by[0].expression
+    key = render(order, ctx)
+    is_special = f"{key} IS NULL" + (f" OR isnan({key} - {key})" if order.type.kind in FLOAT_KINDS else "")
+    special = _render_over_frame(msgspec.structs.replace(expression, frame=with_peers), ctx)
+    return f"CASE WHEN {is_special} THEN {special} ELSE {_render_over_frame(expression, ctx)} END"
+
+
+def _render_over_frame(expression: Window, ctx: RenderContext) -> str:
+    """Render a window function with its OVER clause for the engine's own window operator."""
+    parts: list[str] = []
+    if expression.partition_by:
+        parts.append("PARTITION BY " + ", ".join(render(part, ctx) for part in expression.partition_by))
+    if expression.order_by:
+        parts.append("ORDER BY " + render_sort_keys(expression.order_by, ctx))
+    if expression.frame is not None:
+        _check_range_offset_types(expression.frame, expression.order_by)
+        parts.append(_render_frame(expression.frame, expression.order_by, ctx))
+    over = f" OVER ({' '.join(parts)})"
+    if expression.function.startswith(GATHERING_PREFIX):
+        return _render_moving_aggregate(expression, ctx, over)
+    declaration = window_of(expression.function)
+    if declaration is None:
+        plain = Aggregate(expression.function, expression.arguments, expression.type, filter=expression.filter)
+        return render_aggregate(plain, ctx, over)
+    template = declaration.sql
+    assert isinstance(template, str)
+    arguments = [_render_offset(a, ctx) if i == 1 else render(a, ctx) for i, a in enumerate(expression.arguments)]
+    filled = template.format(*arguments, args=", ".join(arguments))
+    nulls = " IGNORE NULLS" if expression.ignores_nulls else ""
+    return f"arrow_cast({filled}{nulls}{over}, '{arrow_name(expression.type)}')"
+
+
+def _render_evaluator_call(expression: Window, ctx: RenderContext) -> str:
+    """Render a second-stage window function that our own evaluator computes.
+
+    The evaluator gets the frame, so the OVER clause has only the order.
+    """
+    name, frame = f"w{len(ctx.window_functions) + 1}", expression.frame
+    assert frame is not None
+    ctx.window_functions.append(
+        make_window_udf(
+            name,
+            expression.function.removeprefix(EVALUATOR_PREFIX),
+            [arrow_type(argument.type) for argument in expression.arguments],
+            arrow_type(expression.type),
+            ctx.status,
+            offsets=(_row_offset(frame.start, ctx), _row_offset(frame.end, ctx)) if frame.unit == "rows" else None,
+            ignores_nulls=expression.ignores_nulls,
+        )
+    )
+    arguments = ", ".join(render(argument, ctx) for argument in expression.arguments)
+    return f"{name}({arguments}) OVER (ORDER BY {render_sort_keys(expression.order_by, ctx)})"
+
+
+def _row_offset(bound: FrameBound, ctx: RenderContext) -> int:
+    """Return the offset of a ROWS frame bound from the current row, negative for preceding rows."""
+    if bound.kind == "current_row":
+        return 0
+    rows = sys.maxsize if bound.offset is None else int(_frame_distance(bound.offset, ctx))
+    return -rows if bound.kind.endswith("preceding") else rows
+
+
+def _render_moving_aggregate(expression: Window, ctx: RenderContext, over: str) -> str:
+    """Render a moving aggregate as a kernel over the list of each frame's values."""
+    function, arguments = expression.function.removeprefix(GATHERING_PREFIX), expression.arguments[:-1]
+    result = arrow_type(expression.type)
+
+    def kernel(*lists: Any) -> Any:
+        sizes: np.ndarray = to_numbers(pc.list_value_length(lists[0])).astype(np.int64)
+        values, ends = [one.flatten() for one in lists], sizes.cumsum()
+        return aggregate_frames(function, values, ends - sizes, ends, lambda: None).cast(result, safe=False)
+
+    inputs = [arrow_type(array_of(argument.type)) for argument in arguments]
+    name = ctx.add_kernel((expression.function, *inputs, result), lambda: kernel, inputs, result)
+    return f"{name}({', '.join(f'array_agg({render(argument, ctx)}){over}' for argument in arguments)})"
+
+
+def _render_offset(expression: Expression, ctx: RenderContext) -> str:
+    """Render the offset of ``lag``, ``lead`` or ``nth_value`` as the bare integer that the engine requires."""
+    return str(int(evaluate_expression(expression, NO_COLUMNS, ctx.context)))
+
+
+_TIMES: Final = frozenset({"timestamp with time zone", "timestamp without time zone", "date", "interval"})
+
+
+def _check_range_offset_types(frame: WindowFrame, keys: Sequence[SortKey]) -> None:
+    """Raise SQLParseError if a RANGE offset does not suit the ORDER BY key: times need an interval, and numbers need a
+    number.
+    """
+    if frame.unit.lower() != "range":
+        return
+    for bound in (frame.start, frame.end):
+        if bound.offset is None or not keys:
+            continue
+        key = keys[0].expression.type
+        if (bound.offset.type.kind == "interval") != (key.kind in _TIMES):
+            offset = bound.offset.type.name
+            raise SQLParseError(f"RANGE with an offset of type `{offset}` is not possible for an order by `{key.name}`")
+
+
+def _render_frame(frame: WindowFrame, keys: Sequence[SortKey], ctx: RenderContext) -> str:
+    if _starts_after_its_end(frame, ctx):
+        if frame.unit == "range":
+            raise SQLParseError("Frame start cannot be after frame end")
+        # The engine fails on such a frame, so it gets another one that is always empty.
+        return f"ROWS BETWEEN {sys.maxsize} PRECEDING AND {sys.maxsize} PRECEDING"
+    has_fractions = frame.unit == "range" and any(key.expression.type.kind in _FRACTIONAL for key in keys)
+    start, end = (_render_frame_bound(bound, ctx, has_fractions=has_fractions) for bound in (frame.start, frame.end))
+    return f"{frame.unit.upper()} BETWEEN {start} AND {end}"
+
+
+def _starts_after_its_end(frame: WindowFrame, ctx: RenderContext) -> bool:
+    if frame.start.kind != frame.end.kind or frame.start.offset is None or frame.end.offset is None:
+        return False
+    start, end = (_frame_distance(offset, ctx) for offset in (frame.start.offset, frame.end.offset))
+    if isinstance(start, list):
+        start, end = order_key(start, INTERVAL), order_key(end, INTERVAL)
+    return bool(start < end if frame.start.kind == "preceding" else start > end)
+
+
+_FRACTIONAL: Final = FLOAT_KINDS | {"numeric"}
+
+
+def _render_frame_bound(bound: FrameBound, ctx: RenderContext, *, has_fractions: bool) -> str:
+    kind = bound.kind.replace("_", " ").upper()
+    if bound.offset is None:
+        return kind
+    distance = _frame_distance(bound.offset, ctx)
+    if isinstance(distance, list):
+        months, days, milliseconds = distance
+        return f"INTERVAL '{months} months {days} days {milliseconds / 1000:.3f} seconds' {kind}"
+    return f"{format(distance, 'f') if has_fractions else int(distance)} {kind}"
+
+
+def _frame_distance(offset: Expression, ctx: RenderContext) -> Any:
+    """Evaluate a frame offset as a decimal, or as the fields of an interval.
+
+    Raise SQLParseError if it is NULL, negative or infinite.
+    """
+    value = evaluate_expression(offset, NO_COLUMNS, ctx.context)
+    if value is None:
+        raise SQLParseError("Frame offset must not be null")
+    if isinstance(value, list):
+        return value
+    if not 0 <= float(value) < math.inf:
+        raise SQLParseError("Frame offset must be finite and must not be negative")
+    return decimal_of(value).copy_abs()

@@ -1,0 +1,600 @@
+"""Renders a relation tree as one SQL query for the engine: nested SELECTs whose columns are named ``c<id>``.
+
+The tree must have no OuterColumns (``decorrelate`` removes them), and its leaves must be numbered inputs. What the SQL
+refers to is collected in a :class:`~cratepy.execution.engine.rendering.expressions.RenderContext`. SQL text is our interface to DataFusion
+because it is readable in EXPLAIN and is DataFusion's best-tested interface.
+
+The engine discards the order of a subquery, so a sort is carried outwards (see :class:`_Select`) until an operator
+above it makes the order meaningless. The engine also draws wrong conclusions from the orders that it knows of, and
+those rules cannot be switched off. No operator may therefore see the order of its input: limits, windows and merge
+joins pass their columns through ``opaque`` (docs/decisions/0033-engine-rules.md). ::
+
+  Limit 3 ← Sort [#5 DESC] ← Aggregation [#4] [#5 count(*)] ← Filter ← Scan
+  SELECT * FROM (SELECT greatest(c4) AS c4, count(*) AS c5 FROM i0 WHERE … GROUP BY c4) AS r1
+  ORDER BY c5 DESC NULLS FIRST LIMIT 3
+"""
+
+from __future__ import annotations
+
+import itertools
+import re
+from collections.abc import Container, Iterable, Iterator
+from dataclasses import field, replace
+from typing import Final, assert_never
+
+import msgspec
+
+from cratepy.errors import BadRequest
+from cratepy.execution.engine.rendering.aggregates import render_aggregate, render_window
+from cratepy.execution.engine.rendering.cancellation import JoinGuard
+from cratepy.execution.engine.rendering.expressions import (
+    RenderContext,
+    check_unnested,
+    join_conditions,
+    opaque,
+    render,
+    render_conditions,
+    render_item,
+    render_set_call,
+    render_sort_keys,
+)
+from cratepy.execution.engine.rendering.short_circuit import guard_join_conditions
+from cratepy.execution.engine.rewrite.float_keys import split_off_nan
+from cratepy.execution.engine.trees import (
+    column_ids,
+    column_of,
+    identity_items,
+    key_columns,
+    largest_id,
+    nodes,
+    with_key_columns,
+    with_order_columns,
+)
+from cratepy.execution.engine.window.window_groups import group_by_sort, sort_expressions
+from cratepy.execution.engine.window.window_memory import render_window_memory_check
+from cratepy.functions.evaluate import NO_COLUMNS, evaluate_expression
+from cratepy.functions.scalar.engine_casts import arrow_cast
+from cratepy.model.plan.expressions import Aggregate, Column, Expression, SortKey, operands
+from cratepy.model.plan.relations import (
+    Aggregation,
+    Apply,
+    ExchangeInput,
+    Filter,
+    Item,
+    Join,
+    KeyRead,
+    Limit,
+    OutputColumn,
+    Project,
+    ProjectSet,
+    RecursiveQuery,
+    RecursiveReference,
+    Relation,
+    RowCount,
+    Scan,
+    SetOperation,
+    Sort,
+    SystemScan,
+    TableFunction,
+    Values,
+    WindowCalculation,
+    output_columns,
+)
+from cratepy.records import dataclass
+
+_JOINS = {
+    "inner": "JOIN",
+    "left": "LEFT JOIN",
+    "right": "RIGHT JOIN",
+    "full": "FULL JOIN",
+    "semi": "LEFT SEMI JOIN",
+    "anti": "LEFT ANTI JOIN",
+}
+#: The join keywords for swapped sides. The engine builds its hash table from the left side.
+_MIRRORED_JOINS = _JOINS | {
+    "left": "RIGHT JOIN",
+    "right": "LEFT JOIN",
+    "semi": "RIGHT SEMI JOIN",
+    "anti": "RIGHT ANTI JOIN",
+}
+#: A LIMIT that is never reached.
+_ALL_ROWS: Final = 2**63 - 1
+_SET_WORDS = {"union_all": "UNION ALL", "union": "UNION", "intersect": "INTERSECT", "except": "EXCEPT"}
+
+
+@dataclass(slots=True, kw_only=True)
+class _Select:
+    """One SELECT block, built from the inside out. If ``items`` is None, it outputs all columns of the source."""
+
+    source: str
+    columns: tuple[OutputColumn, ...]
+    conditions: list[Expression] = field(default_factory=list)
+    #: Conditions that are already SQL, such as a join's cancellation checks.
+    checks: list[str] = field(default_factory=list)
+    items: tuple[Item, ...] | None = None
+    order: tuple[SortKey, ...] = ()
+    count: int | None = None
+    offset: int = 0
+    #: The SQL of the source, if that is a SELECT that outputs exactly these columns and can be used without wrapping.
+    source_sql: str = ""
+    #: True if the engine can see a limit or an order in the source, which must be hidden from the next operator.
+    exposes_order: bool = False
+
+    @property
+    def is_filtered(self) -> bool:
+        return bool(self.conditions or self.checks)
+
+    @property
+    def is_limited(self) -> bool:
+        return self.count is not None or self.offset > 0
+
+    @property
+    def is_bare(self) -> bool:
+        """Return True if the block has no select list, order or limit of its own. It may have a filter."""
+        return self.items is None and not self.order and not self.is_limited
+
+
+class Renderer:
+    """Renders one fragment as SQL. Its leaves are numbered inputs: input 3 is the table ``i3``.
+
+    ``guard`` decides where the cancellation checks of joins go.
+    """
+
+    def __init__(self, ctx: RenderContext, guard: JoinGuard, *, gathers_sides: bool, has_partitions: bool) -> None:
+        """Create a renderer for one fragment.
+
+        ``gathers_sides`` brings each side of a join into one partition, by means of a limit. ``has_partitions`` says
+        that the fragment runs in more than one partition.
+        """
+        self._has_partitions = has_partitions
+        self._gathers_sides = gathers_sides
+        self._ctx = ctx
+        self._guard = guard
+        self._aliases = 0
+        self._column_ids: Iterator[int] = iter(())
+        #: The sort and grouping columns, for which the engine's plan depends on whether they are constant. Computed
+        #: only if there is an outer join.
+        self._key_columns: set[int] = set()
+        self._recursive: dict[str, tuple[str, tuple[OutputColumn, ...]]] = {}
+
+    def render_query(self, relation: Relation) -> str:
+        """Render the relation tree as one SQL query."""
+        self._column_ids = _unused_ids(relation)
+        if any(isinstance(node, Join) and _padded_sides(node) for node in nodes(relation)):
+            self._key_columns = key_columns(relation, merges_joins=self._gathers_sides)
+        select, wanted = self._build_select(relation), output_columns(relation)
+        if select.source_sql and select.is_bare and not select.is_filtered and select.columns == wanted:
+            return select.source_sql
+        return self._to_sql(select, wanted)
+
+    # --- SELECT blocks ---
+
+    def _new_alias(self) -> str:
+        self._aliases += 1
+        return f"r{self._aliases}"
+
+    def _to_sql(self, select: _Select, wanted: tuple[OutputColumn, ...]) -> str:
+        """Render a SELECT block as SQL. ``wanted`` are its output columns if it has no select list."""
+        ctx = self._ctx
+        if select.items is None:
+            shown = ", ".join(f"c{column.id}" for column in wanted)
+        else:
+            shown = ", ".join(render_item(item, ctx) for item in select.items)
+        parts = [f"SELECT {shown or '1 AS none'} FROM {select.source}"]
+        parts.extend(self._where(select))
+        if select.order:
+            parts.append("ORDER BY " + render_sort_keys(select.order, ctx))
+        if select.count is not None:
+            parts.append(f"LIMIT {select.count}")
+        if select.offset:
+            parts.append(f"OFFSET {select.offset}")
+        return " ".join(parts)
+
+    def _where(self, select: _Select) -> list[str]:
+        conditions = [render_conditions(select.conditions, self._ctx)] if select.conditions else []
+        return [f"WHERE {' AND '.join([*conditions, *select.checks])}"] if select.is_filtered else []
+
+    def _as_from_item(self, select: _Select) -> str:
+        """Render a SELECT block as a FROM item for an enclosing SELECT."""
+        if select.order and select.offset and select.count is None:
+            select = self._skip_by_row_number(select)
+        if select.is_bare and not select.is_filtered:
+            return select.source
+        return f"({self._to_sql(select, select.columns)}) AS {self._new_alias()}"
+
+    def _wrap(self, select: _Select) -> _Select:
+        """Return a new SELECT block that reads the given one and keeps its order."""
+        if replace(select, order=()).is_bare and not select.is_filtered:
+            if all(isinstance(key.expression, Column) for key in select.order):
+                # The source already has all columns, and the sort keys keep their ids.
+                return replace(select, source_sql="")
+        inner = self._select_sort_keys(select)
+        source = self._as_from_item(inner if inner.is_limited else replace(inner, order=()))
+        exposes_order = select.exposes_order or select.is_limited
+        return _Select(source=source, columns=select.columns, order=inner.order, exposes_order=exposes_order)
+
+    def _hide_order(self, select: _Select) -> _Select:
+        """Return a SELECT block with the same rows, in which the engine sees no order and into which it cannot push a
+        sort.
+        """
+        return self._make_opaque(select, set()) if select.exposes_order or select.is_limited else select
+
+    def _make_opaque(self, select: _Select, keys: set[int]) -> _Select:
+        """Pass all columns of a SELECT block through ``opaque``.
+
+        For the columns in ``keys``, also hide whether they are constant.
+        """
+        select = self._wrap(select)
+        source = f"(SELECT {', '.join(_opaque_columns(select, keys)) or '1 AS none'} FROM {select.source}) AS {self._new_alias()}"
+        return replace(select, source=source, exposes_order=False)
+
+    def _drop_order(self, select: _Select) -> _Select:
+        """Prepare a SELECT block as the input of an operator that does not preserve order.
+
+        The result has no limit of its own.
+        """
+        return replace(self._hide_order(select if select.is_limited else replace(select, order=())), order=())
+
+    def _select_sort_keys(self, select: _Select) -> _Select:
+        """Add the block's sort keys to its output columns, so that an enclosing block can sort by them."""
+        shown = {column.id for column in select.columns}
+        if all(isinstance(key.expression, Column) and key.expression.id in shown for key in select.order):
+            return select
+        added = tuple(Item(next(self._column_ids), "", key.expression) for key in select.order)
+        columns = tuple(OutputColumn(item.id, "", item.expression.type) for item in added)
+        order = tuple(
+            msgspec.structs.replace(key, expression=column_of(column))
+            for key, column in zip(select.order, columns, strict=True)
+        )
+        items = identity_items(select.columns) if select.items is None else select.items
+        return replace(select, items=items + added, columns=select.columns + columns, order=order)
+
+    def _skip_by_row_number(self, select: _Select) -> _Select:
+        """Replace an ORDER BY with OFFSET but no LIMIT by a filter on row numbers.
+
+        The engine drops the sort of a subquery unless it has a LIMIT or an operator requires it, as a window does. A
+        huge LIMIT would keep it too, but the engine cannot spill a sort with a limit.
+        """
+        rows = self._wrap(replace(select, offset=0))
+        rows = self._make_opaque(rows, column_ids(key.expression for key in rows.order))
+        number = f"c{next(self._column_ids)}"
+        shown = _opaque_columns(rows)
+        shown.append(f"row_number() OVER (ORDER BY {render_sort_keys(rows.order, self._ctx)}) AS {number}")
+        source = f"(SELECT {', '.join(shown)} FROM {rows.source}) AS {self._new_alias()}"
+        # The limit keeps the conditions of enclosing blocks from being evaluated on the skipped rows.
+        return _Select(source=source, columns=select.columns, checks=[f"{number} > {select.offset}"], count=_ALL_ROWS)
+
+    def _table(self, name: str, columns: tuple[OutputColumn, ...]) -> _Select:
+        return _Select(source=name, columns=columns)
+
+    # --- operators ---
+
+    def _build_select(self, relation: Relation) -> _Select:
+        """Build the SELECT block for an operator and everything below it."""
+        match relation:
+            case ExchangeInput():
+                return self._table(f"i{relation.phase}", relation.columns)
+            case RecursiveReference():
+                return self._render_recursive_reference(relation)
+            case Filter():
+                return self._add_filter(self._filter_input(relation), relation.predicate)
+            case Project():
+                return self._add_projection(self._build_select(relation.child), relation.items)
+            case ProjectSet():
+                return self._render_project_set(relation)
+            case Aggregation():
+                return self._render_aggregation(relation)
+            case WindowCalculation():
+                return self._render_windows(relation)
+            case Join():
+                return self._render_join(relation)
+            case Sort():
+                return self._add_sort(self._sort_input(relation.child, relation.keys), relation.keys)
+            case Limit():
+                return self._add_limit(self._build_select(relation.child), relation)
+            case SetOperation():
+                return self._render_set_operation(relation)
+            case RecursiveQuery():
+                return self._render_recursive_query(relation)
+            case Apply() | Scan() | KeyRead() | RowCount() | SystemScan() | Values() | TableFunction():
+                raise AssertionError(f"{type(relation).__name__} was left in the tree")
+            case _:
+                assert_never(relation)
+
+    def _sort_input(self, relation: Relation, keys: Iterable[SortKey]) -> _Select:
+        """Build the SELECT block for the input of a sort, without an order of its own.
+
+        The engine would push the sort into joins and unions, drop it where a key is constant, and then reject its own
+        plan for merging the partitions. A single partition needs no merge, so small queries skip this workaround and
+        save a millisecond of planning.
+        """
+        select = self._build_select(relation)
+        if not select.is_limited:
+            select.order = ()
+        while isinstance(relation, Filter | Project | ProjectSet | Sort):
+            relation = relation.child
+        if self._has_partitions and not isinstance(relation, ExchangeInput | Aggregation):
+            select = self._make_opaque(select, column_ids(key.expression for key in keys))
+        return self._drop_order(select)
+
+    def _add_filter(self, select: _Select, predicate: Expression) -> _Select:
+        select = self._hide_order(select)
+        if select.items is not None:
+            select = self._wrap(select)
+        select.conditions.extend(operands(predicate, "op_and"))
+        return select
+
+    def _filter_input(self, relation: Filter) -> _Select:
+        """Build the SELECT block for a filter's input, blocking the pushdown of a predicate that can fail below an anti
+        join.
+
+        The engine would evaluate the predicate before joining, and so also on the rows that have a match. It never
+        pushes a filter below a limit.
+        """
+        select = self._build_select(relation.child)
+        if (
+            isinstance(relation.child, Join)
+            and relation.child.kind == "anti"
+            and self._ctx.may_fail(relation.predicate)
+        ):
+            select.count = _ALL_ROWS
+        return select
+
+    def _add_projection(self, select: _Select, items: tuple[Item, ...]) -> _Select:
+        # An expression that can fail is computed only for the rows within the limit.
+        if select.items is not None or (select.is_limited and any(self._ctx.may_fail(i.expression) for i in items)):
+            select = self._wrap(select)
+        columns = tuple(OutputColumn(item.id, item.name, item.expression.type) for item in items)
+        return replace(select, items=items, columns=columns)
+
+    def _add_sort(self, select: _Select, keys: tuple[SortKey, ...]) -> _Select:
+        if select.items is not None:
+            select = self._wrap(select)
+        select.order = keys
+        return select
+
+    def _add_limit(self, select: _Select, relation: Limit) -> _Select:
+        select = self._hide_order(select)
+        select.count = self._evaluate_limit(relation.count, "LIMIT")
+        select.offset = self._evaluate_limit(relation.offset, "OFFSET") or 0
+        if select.count is not None and select.count + select.offset >= _ALL_ROWS:
+            select.count = None
+        return select
+
+    def _evaluate_limit(self, expression: Expression | None, word: str) -> int | None:
+        """Evaluate a LIMIT or OFFSET, or return None if it is absent or NULL. Raise BadRequest if it is negative."""
+        if expression is None:
+            return None
+        value = evaluate_expression(expression, NO_COLUMNS, self._ctx.context)
+        if value is None:
+            return None
+        if value < 0:
+            raise BadRequest(f"invalid {word}: value must be >= 0; got: {value}")
+        return int(value)
+
+    def _render_aggregation(self, relation: Aggregation) -> _Select:
+        relation = with_order_columns(relation, self._column_ids)
+        order = [
+            key for i in relation.aggregates if isinstance(i.expression, Aggregate) for key in i.expression.order_by
+        ]
+        child = (
+            self._sort_input(relation.child, order) if order else self._drop_order(self._build_select(relation.child))
+        )
+        if child.items is not None:
+            child = self._wrap(child)
+        if not relation.keys and any(isinstance(n, Aggregation) and not n.keys for n in nodes(relation.child)):
+            # To answer an aggregate from statistics, the engine looks down through single-input operators and may find
+            # the inner aggregate instead. A cross join stops it.
+            child = replace(child, source=f"{child.source} CROSS JOIN (SELECT 1 AS one) AS {self._new_alias()}")
+        computed = tuple(key for key in relation.keys if not isinstance(key.expression, Column))
+        if computed:
+            passed = tuple(Item(c.id, c.name, Column(c.id, c.name, c.type)) for c in output_columns(relation.child))
+            child = self._wrap(self._add_projection(child, passed + computed))
+        keys = [f"c{k.id}" if k in computed else render(k.expression, self._ctx) for k in relation.keys]
+        values: list[str] = []
+        for item in relation.aggregates:
+            assert isinstance(item.expression, Aggregate)
+            values.append(f"{render_aggregate(item.expression, self._ctx, is_grouped=bool(keys))} AS c{item.id}")
+        grouping = [f"GROUP BY {', '.join(dict.fromkeys(keys))}"] if keys else []
+        rows = " ".join([f"FROM {child.source}", *self._where(child), *grouping])
+
+        def select(shown: Iterable[str]) -> str:
+            named = [f"{sql} AS c{key.id}" for sql, key in zip(shown, relation.keys, strict=True)]
+            return f"SELECT {', '.join(named + values) or '1 AS none'} {rows}"
+
+        # When unique keys are joined and grouped again, the engine wrongly assumes that they determine all other
+        # columns. Without keys there is one row, whatever the enclosing WHERE says; the limit keeps the engine from
+        # pushing that filter down.
+        source = select(map(opaque, keys)) if keys else f"{select(())} LIMIT 1"
+        return replace(
+            self._table(f"({source}) AS {self._new_alias()}", output_columns(relation)), source_sql=select(keys)
+        )
+
+    def _render_windows(self, relation: WindowCalculation) -> _Select:
+        """Build the SELECT block for window functions, with one nested SELECT for each sort that they need."""
+        columns = output_columns(relation)
+        relation = with_key_columns(relation, self._column_ids)
+        rows = self._wrap(self._build_select(relation.child))
+        groups = group_by_sort(relation.items, rows.order)
+        rows = self._make_opaque(rows, column_ids(key for group in groups for key in sort_expressions(group)))
+        source, shown = rows.source, _opaque_columns(rows)
+        if check := render_window_memory_check(relation, self._guard.rows_max(relation.child), self._ctx):
+            # Without the limit the check would be pushed down, and count rows that filters and joins drop.
+            limited = f"(SELECT * FROM {source} LIMIT {_ALL_ROWS}) AS {self._new_alias()}"
+            source = f"(SELECT {', '.join(shown) or '1 AS none'} FROM {limited} WHERE {check}) AS {self._new_alias()}"
+        for group in groups:
+            values = [f"{opaque(render_window(call, self._ctx))} AS c{ids[0]}" for call, ids in group]
+            source = f"(SELECT {', '.join(shown + values)} FROM {source}) AS {self._new_alias()}"
+            if any(len(ids) > 1 for _, ids in group):
+                # The engine refuses to compute the same window function twice.
+                copies = [f"c{ids[0]} AS c{copy}" for _, ids in group for copy in ids[1:]]
+                source = f"(SELECT *, {', '.join(copies)} FROM {source}) AS {self._new_alias()}"
+            shown += [f"{opaque(f'c{one}')} AS c{one}" for _, ids in group for one in ids]
+        return self._table(source, columns)
+
+    def _render_project_set(self, relation: ProjectSet) -> _Select:
+        source = self._as_from_item(self._drop_order(self._build_select(relation.child)))
+        passed = [f"c{column.id}" for column in output_columns(relation.child)]
+        arrays = {item.id: render_set_call(item.expression, self._ctx) for item in relation.items}
+        if any(column.type.kind == "array" for column in output_columns(relation.child)):
+            # Unnest copies an array into each row that it outputs. The engine drops the check of an unused column.
+            made = [f"{array} AS s{number}" for number, array in arrays.items()]
+            arrays = {number: f"s{number}" for number in arrays}
+            checked = [check_unnested(column, relation.items, self._ctx) for column in output_columns(relation.child)]
+            source = f"(SELECT {', '.join(passed + made)} FROM {source}) AS {self._new_alias()}"
+            source = f"(SELECT {', '.join([*checked, *arrays.values()])} FROM {source}) AS {self._new_alias()}"
+        sets = [f"unnest({array}) AS c{number}" for number, array in arrays.items()]
+        sql = f"SELECT {', '.join(passed + sets)} FROM {source}"
+        return self._table(f"({sql}) AS {self._new_alias()}", output_columns(relation))
+
+    def _render_join(self, relation: Join) -> _Select:
+        checks = self._guard.checks(relation)
+        left = self._render_side(relation.left, checks.left, hides_computed=relation.kind in ("right", "full"))
+        right = self._render_side(relation.right, checks.right, hides_computed=relation.kind in ("left", "full"))
+        columns = output_columns(relation)
+        conditions = [check for check in (checks.pairs,) if check is not None]
+        if relation.condition is not None:
+            left_ids = frozenset(column.id for column in output_columns(relation.left))
+            written = guard_join_conditions(operands(relation.condition, "op_and"), left_ids, self._ctx.may_fail)
+            if self._gathers_sides and relation.kind in ("semi", "anti"):
+                written = [part for condition in written for part in split_off_nan(condition)]
+            conditions.extend(render(condition, self._ctx) for condition in written)
+        words = _JOINS
+        if relation.builds_right:
+            left, right, words = right, left, _MIRRORED_JOINS
+        if conditions:
+            kind = "inner" if relation.kind == "cross" else relation.kind
+            source = f"{left} {words[kind]} {right} ON {join_conditions(conditions)}"
+        else:
+            source = f"{left} CROSS JOIN {right}"
+        shown = ", ".join(f"c{column.id}" for column in columns) or "1 AS none"
+        joined_rows = f"SELECT {shown} FROM {source}"
+        if self._gathers_sides and conditions and relation.kind not in ("semi", "anti"):
+            # If a column is projected away directly above a merge join, the join condition reads the wrong columns. A
+            # filter that mentions the condition's columns keeps them.
+            named = set(re.findall(r"\bc\d+\b", " ".join(conditions))).intersection(
+                f"c{column.id}" for column in columns
+            )
+            always = join_conditions(
+                ["random() >= 0", *(f"(CASE WHEN random() < 0 THEN {name} END) IS NULL" for name in sorted(named))],
+                "OR",
+            )
+            joined_rows = f"SELECT {shown} FROM ({joined_rows} LIMIT {_ALL_ROWS}) AS {self._new_alias()} WHERE {always}"
+        # The engine assumes that a constant column of one side is still constant after an outer join has added NULLs.
+        padded = {column.id for side in _padded_sides(relation) for column in output_columns(side)}
+        if hidden := padded & self._key_columns:
+            joined_rows = f"SELECT {_hide_constants(columns, hidden)} FROM ({joined_rows}) AS {self._new_alias()}"
+        return _Select(
+            source=f"({joined_rows}) AS {self._new_alias()}", columns=columns, exposes_order=self._gathers_sides
+        )
+
+    def _render_side(self, relation: Relation, check: str | None = None, *, hides_computed: bool = False) -> str:
+        """Render one side of a join or set operation as an unordered FROM item, filtered by ``check``
+        if one is given.
+        """
+        select = self._drop_order(self._build_select(relation))
+        if check is not None:
+            if not select.is_bare:
+                select = self._wrap(select)
+            select.checks.append(check)
+        if self._gathers_sides:
+            select.count = _ALL_ROWS
+        source = self._as_from_item(select)
+        if not (hides_computed and self._gathers_sides):
+            return source
+        # A merge join with an additional condition fails on NULLs in a column that was not nullable before the join,
+        # such as a count.
+        read = {column.id for node in nodes(relation) if isinstance(node, ExchangeInput) for column in node.columns}
+        columns = output_columns(relation)
+        hidden = {column.id for column in columns} - read
+        return f"(SELECT {_hide_constants(columns, hidden)} FROM {source}) AS {self._new_alias()}" if hidden else source
+
+    def _render_set_operation(self, relation: SetOperation) -> _Select:
+        # A merge join on constant keys is planned without their order, and then rejected for lacking it.
+        is_merged = relation.kind in ("intersect", "except")
+        parts = [self._render_branch(child, relation.columns, hides_computed=is_merged) for child in relation.children]
+        word = f" {_SET_WORDS[relation.kind]} "
+        # INTERSECT binds tighter than the other operators, so parentheses make the order explicit.
+        if relation.kind == "except":
+            sql = parts[0]
+            for part in parts[1:]:
+                sql = f"({sql}){word}({part})"
+        else:
+            # The other operators are associative. Nest them in pairs, because the engine's parser allows only 400
+            # levels.
+            while len(parts) > 1:
+                pairs = itertools.zip_longest(parts[::2], parts[1::2])
+                parts = [left if right is None else f"({left}){word}({right})" for left, right in pairs]
+            sql = parts[0]
+        if relation.kind != "union_all":
+            # Distinct rows are unique keys too: see _render_aggregation.
+            shown = ", ".join(f"{opaque(f'c{column.id}')} AS c{column.id}" for column in relation.columns)
+            sql = f"SELECT {shown or '1 AS none'} FROM ({sql}) AS {self._new_alias()}"
+        return self._table(f"({sql}) AS {self._new_alias()}", relation.columns)
+
+    def _render_branch(
+        self, relation: Relation, columns: tuple[OutputColumn, ...], *, hides_computed: bool = False
+    ) -> str:
+        """Render a branch of a set operation as a SELECT whose columns have the ids and types of ``columns``."""
+        source = self._render_side(relation, hides_computed=hides_computed)
+        pairs = list(zip(output_columns(relation), columns, strict=True))
+        for old, new in pairs:
+            self._ctx.repetition.record_alias(old.id, new.id)
+        # If the branches of a union are sorted by one column and constant in another, the engine wrongly assumes that
+        # the union is sorted by both.
+        shown = ", ".join(f"{opaque(self._as_type(old, new))} AS c{new.id}" for old, new in pairs) or "1 AS none"
+        return f"SELECT {shown} FROM {source}"
+
+    def _as_type(self, old: OutputColumn, new: OutputColumn) -> str:
+        return f"c{old.id}" if old.type == new.type else arrow_cast(f"c{old.id}", new.type)
+
+    def _render_recursive_query(self, relation: RecursiveQuery) -> _Select:
+        name = f"w{self._new_alias()}"
+        base = self._render_branch(relation.base, relation.columns)
+        self._recursive[relation.name] = (name, relation.columns)
+        step = self._render_branch(relation.step, relation.columns)
+        word = "UNION" if relation.is_distinct else "UNION ALL"
+        shown = ", ".join(f"c{column.id}" for column in relation.columns)
+        sql = f"WITH RECURSIVE {name} AS ({base} {word} {step}) SELECT {shown} FROM {name}"
+        return self._table(f"({sql}) AS {self._new_alias()}", relation.columns)
+
+    def _render_recursive_reference(self, relation: RecursiveReference) -> _Select:
+        name, columns = self._recursive[relation.name]
+        pairs = zip(columns, relation.columns, strict=True)
+        shown = ", ".join(f"c{old.id} AS c{new.id}" for old, new in pairs)
+        return self._table(f"(SELECT {shown} FROM {name}) AS {self._new_alias()}", relation.columns)
+
+
+def _padded_sides(join: Join) -> tuple[Relation, ...]:
+    """Return the sides whose columns an outer join pads with NULLs for unmatched rows."""
+    return {"left": (join.right,), "right": (join.left,), "full": (join.left, join.right)}.get(join.kind, ())
+
+
+def _hide_constant(column: str) -> str:
+    """Wrap a column in no-op SQL that hides from the engine its order, whether it is constant, and whether it is
+    nullable.
+
+    The condition is true before ``random()`` is reached, so this costs less than a nanosecond per row. It takes five
+    times as long to plan as ``opaque``.
+    """
+    return f"CASE WHEN greatest({column}) IS NOT NULL OR least({column}) IS NULL OR random() < 0 THEN {column} END"
+
+
+def _hide_constants(columns: tuple[OutputColumn, ...], hidden: set[int]) -> str:
+    """Render a select list of the columns, in which the engine cannot detect that the ``hidden`` ones are constant."""
+    return ", ".join(f"{_hide_constant(f'c{c.id}')} AS c{c.id}" if c.id in hidden else f"c{c.id}" for c in columns)
+
+
+def _opaque_columns(select: _Select, varying: Container[int] = ()) -> list[str]:
+    """Render a select list that passes a block's columns and sort keys through ``opaque``.
+
+    The keys must be columns of its source.
+    """
+    keys = [key.expression.id for key in select.order if isinstance(key.expression, Column)]
+    ids = dict.fromkeys([*(column.id for column in select.columns), *keys])
+    return [f"{(_hide_constant if one in varying else opaque)(f'c{one}')} AS c{one}" for one in ids]
+
+
+def _unused_ids(relation: Relation) -> Iterator[int]:
+    """Yield column ids that the tree does not use. The tree is walked only when the first id is requested."""
+    yield from itertools.count(largest_id(relation) + 1)

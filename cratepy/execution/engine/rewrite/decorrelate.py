@@ -1,0 +1,339 @@
+"""Rewrites arbitrary subqueries (Apply operators) as joins.
+
+The result is an equivalent tree without Apply and OuterColumn. The planner has already turned the common forms into
+better joins; this module handles the rest.
+
+The method is Neumann and Kemper's ("Unnesting Arbitrary Queries", BTW 2015). The distinct outer values **D** that a
+subquery depends on become a relation that is pushed down into the subquery, so that it is computed once for all of
+them. Its result carries D's columns and is joined back to the left side. ::
+
+  Apply exists (left, right(outer x))      Project [left.*, marker IS NOT NULL]
+                                       ⇒    └ Join left: left.x IS NOT DISTINCT FROM d
+                                               ├ left
+                                               └ right(d), with d = D = SELECT DISTINCT x FROM left
+
+Where a filter says ``column = outer``, the column itself serves as d and D is not needed. Outer columns below a RIGHT
+or FULL JOIN are not supported, and the error says so.
+"""
+
+from __future__ import annotations
+
+import itertools
+from collections.abc import Iterator, Set
+from typing import Final, assert_never
+
+import msgspec
+
+from cratepy import limits
+from cratepy.errors import StatementTooComplex
+from cratepy.execution.engine.rewrite.dependent_join import DependentJoinPushdown
+from cratepy.execution.engine.trees import (
+    column_of,
+    conjunction,
+    identity_items,
+    largest_id,
+    nodes,
+    not_distinct_from,
+    outer_columns,
+)
+from cratepy.functions.scalar.comparison_keys import FLOAT_KINDS, reciprocal
+from cratepy.model.plan.expressions import (
+    FALSE,
+    TRUE,
+    Aggregate,
+    Branch,
+    Call,
+    Case,
+    Column,
+    Expression,
+    Literal,
+    SortKey,
+)
+from cratepy.model.plan.relations import (
+    Aggregation,
+    Apply,
+    ExchangeInput,
+    Filter,
+    Item,
+    Join,
+    KeyRead,
+    Limit,
+    OutputColumn,
+    Project,
+    ProjectSet,
+    RecursiveQuery,
+    RecursiveReference,
+    Relation,
+    RowCount,
+    Scan,
+    SetOperation,
+    Sort,
+    SystemScan,
+    TableFunction,
+    Values,
+    WindowCalculation,
+    output_columns,
+)
+from cratepy.types.data_types import BIGINT, BOOLEAN, array_of
+
+_NEGATED: Final = {"op_=": "op_<>", "op_<>": "op_=", "op_<": "op_>=", "op_<=": "op_>", "op_>": "op_<=", "op_>=": "op_<"}
+_NEGATED_PATTERNS: Final = {
+    "op_like": "op_not_like",
+    "op_ilike": "op_not_ilike",
+    "op_not_like": "op_like",
+    "op_not_ilike": "op_ilike",
+}
+
+
+def decorrelate_subqueries(relation: Relation) -> Relation:
+    """Return an equivalent tree with every subquery (Apply) rewritten as a join.
+
+    Raise UnsupportedFeature for outer columns below a RIGHT or FULL JOIN.
+    """
+    if not any(isinstance(node, Apply) for node in nodes(relation)):
+        return relation
+    written = sum(1 for _ in nodes(relation))
+    operators_max = limits.DECORRELATED_OPERATORS_BASE + limits.DECORRELATED_OPERATORS_FACTOR * written
+    return _Decorrelator(itertools.count(largest_id(relation) + 1), operators_max).rewrite(relation)
+
+
+class _Decorrelator:
+    """Decorrelates one tree, allocating fresh column ids as it goes."""
+
+    def __init__(self, ids: Iterator[int], operators_max: int) -> None:
+        self._ids = ids
+        self._operators_max = operators_max
+        #: The decorrelated left side of each Apply rewritten so far, by the id of the Apply's column.
+        self._left_sides: dict[int, Relation] = {}
+
+    def rewrite(self, relation: Relation) -> Relation:
+        """Return the relation with all its subqueries rewritten as joins."""
+        match relation:
+            case Apply():
+                return self._rewrite_apply(relation)
+            case Join():
+                left = self.rewrite(relation.left)
+                return msgspec.structs.replace(relation, left=left, right=self.rewrite(relation.right))
+            case SetOperation():
+                return msgspec.structs.replace(relation, children=tuple(self.rewrite(c) for c in relation.children))
+            case RecursiveQuery():
+                base = self.rewrite(relation.base)
+                return msgspec.structs.replace(relation, base=base, step=self.rewrite(relation.step))
+            case Filter() | Project() | ProjectSet() | Aggregation() | WindowCalculation() | Sort() | Limit():
+                return msgspec.structs.replace(relation, child=self.rewrite(relation.child))
+            case Scan() | KeyRead() | RowCount() | SystemScan() | TableFunction() | Values():
+                return relation
+            case RecursiveReference() | ExchangeInput():
+                return relation
+            case _:
+                assert_never(relation)
+
+    def _new_item(self, name: str, expression: Expression) -> Item:
+        return Item(next(self._ids), name, expression)
+
+    # --- an Apply as a join ---
+
+    def _rewrite_apply(self, relation: Apply) -> Relation:
+        """Rewrite one Apply as a join that adds the subquery's value as a column of the left side."""
+        left = self.rewrite(relation.left)
+        self._left_sides[relation.id] = left
+        columns = output_columns(left)
+        outer = outer_columns(relation.right, frozenset(column.id for column in columns))
+        right = relation.right
+        keys: dict[int, Column] = {}
+        if outer:
+            wanted = tuple(column for column in columns if column.id in outer)
+            # A subquery can distinguish -0.0 from 0.0 although they are equal, so a float's reciprocal is an additional
+            # outer value.
+            floats = [column_of(column) for column in wanted if column.type.kind in FLOAT_KINDS]
+            source = self._outer_value_source(relation, outer.keys())
+            if signs := tuple(self._new_item("sign", reciprocal(number)) for number in floats):
+                left = Project(left, (*identity_items(columns), *signs))
+                source = Project(source, (*identity_items(wanted), *signs))
+                wanted += output_columns(left)[len(columns) :]
+            pushed = DependentJoinPushdown(source, wanted, self._ids).push(right)
+            right, keys = pushed.relation, pushed.outer_values
+        right = self.rewrite(right)
+        match relation.kind:
+            case "scalar":
+                joined, value = self._rewrite_scalar(relation, left, right, keys)
+            case "exists":
+                joined, value = self._rewrite_exists(left, right, keys)
+            case "array":
+                joined, value = self._rewrite_array(relation, left, right, keys)
+            case "any":
+                joined, value = self._rewrite_any(relation, left, right, keys, str(relation.operator))
+            case "all":
+                negated = {**_NEGATED, **_NEGATED_PATTERNS}[str(relation.operator)]
+                joined, value = self._rewrite_any(relation, left, right, keys, negated)
+                value = Call("op_not", (value,), BOOLEAN)
+            case _:
+                raise AssertionError(relation.kind)
+        if next(itertools.islice(nodes(joined), self._operators_max, None), None) is not None:
+            raise StatementTooComplex(
+                f"Statement is too complex: its correlated subqueries need more than {self._operators_max} operators"
+            )
+        return Project(joined, (*identity_items(columns), Item(relation.id, relation.name, value)))
+
+    def _outer_value_source(self, relation: Apply, outer: Set[int]) -> Relation:
+        """Return the relation to take the outer values from, which is the one below any earlier subqueries if possible.
+
+        An Apply neither adds nor drops rows. Taking the values from above it would repeat it, and so double the plan
+        with each subquery of a select list.
+        """
+        below = relation.left
+        while True:
+            if isinstance(below, Apply) and below.id not in outer:
+                relation, below = below, below.left
+            elif isinstance(below, Project) and _preserves_columns(below, outer):
+                below = below.child
+            else:
+                return self._left_sides[relation.id]
+
+    def _group_by_outer_values(
+        self, right: Relation, keys: dict[int, Column], aggregates: tuple[Item, ...]
+    ) -> tuple[Relation, dict[int, Column]]:
+        """Aggregate the subquery's rows to one row per outer value. Return that relation and its fresh key columns."""
+        items = {outer: self._new_item(column.name, column) for outer, column in keys.items()}
+        grouped = Aggregation(right, tuple(items.values()), aggregates)
+        return grouped, {outer: Column(item.id, item.name, item.expression.type) for outer, item in items.items()}
+
+    def _join_back(self, left: Relation, right: Relation, keys: dict[int, Column]) -> Relation:
+        """Left-join each left row with the right row for its outer values.
+
+        A right side without keys has one row and is cross-joined.
+        """
+        if not keys:
+            return Join("cross", left, right, None)
+        columns = {column.id: column for column in output_columns(left)}
+        return Join(
+            "left",
+            left,
+            right,
+            conjunction([not_distinct_from(column_of(columns[outer]), key) for outer, key in keys.items()]),
+        )
+
+    def _rewrite_scalar(
+        self, relation: Apply, left: Relation, right: Relation, keys: dict[int, Column]
+    ) -> tuple[Relation, Expression]:
+        """Return the join and the value expression for a scalar subquery."""
+        value = column_of(_value_column(relation.right))
+        only = self._new_item("only", Aggregate("_only", (value,), relation.type))
+        grouped, keys = self._group_by_outer_values(right, keys, (only,))
+        return self._join_back(left, grouped, keys), Column(only.id, only.name, relation.type)
+
+    def _rewrite_exists(self, left: Relation, right: Relation, keys: dict[int, Column]) -> tuple[Relation, Expression]:
+        """Return the join and the value expression for an EXISTS subquery."""
+        count = self._new_item("count", Aggregate("count", (), BIGINT))
+        if not keys:
+            right = Limit(right, Literal(1, BIGINT))
+        grouped, keys = self._group_by_outer_values(right, keys, (count,))
+        found = Call("coalesce", (Column(count.id, "count", BIGINT), Literal(0, BIGINT)), BIGINT)
+        return self._join_back(left, grouped, keys), Call("op_>", (found, Literal(0, BIGINT)), BOOLEAN)
+
+    def _rewrite_array(
+        self, relation: Apply, left: Relation, right: Relation, keys: dict[int, Column]
+    ) -> tuple[Relation, Expression]:
+        """Return the join and the value expression for an ARRAY subquery, preserving its order."""
+        value = column_of(_value_column(relation.right))
+        kind = array_of(value.type)
+        right, order = self._expose_sort_keys(right)
+        values = self._new_item("values", Aggregate("array_agg", (value,), kind, order_by=order))
+        grouped, keys = self._group_by_outer_values(right, keys, (values,))
+        column = Column(values.id, values.name, kind)
+        return self._join_back(left, grouped, keys), Call("coalesce", (column, Literal([], kind)), kind)
+
+    def _expose_sort_keys(self, relation: Relation) -> tuple[Relation, tuple[SortKey, ...]]:
+        """Return the relation with its sort keys exposed as output columns, and the sort order over those columns."""
+        match relation:
+            case Sort():
+                items = tuple(self._new_item("key", key.expression) for key in relation.keys)
+                keys = tuple(
+                    SortKey(Column(item.id, item.name, item.expression.type), key.is_descending, key.nulls_first)
+                    for item, key in zip(items, relation.keys, strict=True)
+                )
+                return Sort(Project(relation.child, identity_items(output_columns(relation.child)) + items), keys), keys
+            case Limit() | Filter():
+                below, keys = self._expose_sort_keys(relation.child)
+                return msgspec.structs.replace(relation, child=below), keys
+            case Project():
+                below, keys = self._expose_sort_keys(relation.child)
+                known = {item.id for item in relation.items}
+                extra = [key.expression for key in keys if isinstance(key.expression, Column)]
+                passed = tuple(Item(c.id, c.name, c) for c in extra if c.id not in known)
+                return Project(below, relation.items + passed), keys
+            case _:
+                return relation, ()
+
+    def _rewrite_any(
+        self, relation: Apply, left: Relation, right: Relation, keys: dict[int, Column], operator: str
+    ) -> tuple[Relation, Expression]:
+        """Return the join and the value expression for ``operand <operator> ANY (subquery)``."""
+        assert relation.operand is not None
+        if operator == "op_=":
+            return self._rewrite_equals_any(relation, left, right, keys)
+        value = column_of(_value_column(relation.right))
+        kind = array_of(value.type)
+        values = self._new_item("values", Aggregate("array_agg", (value,), kind))
+        grouped, keys = self._group_by_outer_values(right, keys, (values,))
+        array = Call("coalesce", (Column(values.id, values.name, kind), Literal([], kind)), kind)
+        quantified = Call("op_any_" + operator.removeprefix("op_"), (relation.operand, array), BOOLEAN)
+        return self._join_back(left, grouped, keys), quantified
+
+    def _rewrite_equals_any(
+        self, relation: Apply, left: Relation, right: Relation, keys: dict[int, Column]
+    ) -> tuple[Relation, Expression]:
+        """Return the join and the value expression for ``operand = ANY (subquery)``.
+
+        It joins with the subquery's distinct values, and with row counts that distinguish a NULL result from false.
+        """
+        operand = relation.operand
+        assert operand is not None
+        value = column_of(_value_column(relation.right))
+        rows = self._new_item("rows", Aggregate("count", (), BIGINT))
+        present = self._new_item("present", Aggregate("count", (value,), BIGINT))
+        counts, count_keys = self._group_by_outer_values(right, keys, (rows, present))
+        joined = self._join_back(left, counts, count_keys)
+
+        distinct_value = self._new_item("value", value)
+        distinct_keys = {outer: self._new_item(column.name, column) for outer, column in keys.items()}
+        distinct = Aggregation(right, (*distinct_keys.values(), distinct_value), ())
+        marker = self._new_item("marker", TRUE)
+        marked = Project(distinct, (*identity_items(output_columns(distinct)), marker))
+        columns = {column.id: column for column in output_columns(left)}
+        conditions: list[Expression] = [
+            Call("op_=", (operand, Column(distinct_value.id, "value", value.type)), BOOLEAN)
+        ]
+        for outer, item in distinct_keys.items():
+            conditions.append(
+                not_distinct_from(column_of(columns[outer]), Column(item.id, item.name, item.expression.type))
+            )
+        joined = Join("left", joined, marked, conjunction(conditions))
+
+        zero = Literal(0, BIGINT)
+        row_count = Call("coalesce", (Column(rows.id, "rows", BIGINT), zero), BIGINT)
+        null_found = Call("op_>", (row_count, Column(present.id, "present", BIGINT)), BOOLEAN)
+        operand_is_null = Call("op_isnull", (operand,), BOOLEAN)
+        is_found = Call("op_is_true", (Column(marker.id, "marker", BOOLEAN),), BOOLEAN)
+        unknown = Call("op_or", (operand_is_null, null_found), BOOLEAN)
+        answer = Case(
+            (
+                Branch(is_found, TRUE),
+                Branch(Call("op_=", (row_count, zero), BOOLEAN), FALSE),
+                Branch(unknown, Literal(None, BOOLEAN)),
+            ),
+            FALSE,
+            BOOLEAN,
+        )
+        return joined, answer
+
+
+def _preserves_columns(project: Project, ids: Set[int]) -> bool:
+    """Return True if the projection outputs all these columns unchanged, under the same ids."""
+    return ids <= {
+        item.id for item in project.items if isinstance(item.expression, Column) and item.expression.id == item.id
+    }
+
+
+def _value_column(right: Relation) -> OutputColumn:
+    return output_columns(right)[0]

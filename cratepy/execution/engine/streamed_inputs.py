@@ -1,0 +1,97 @@
+"""Lets the engine pull an input block by block on its own threads, so that a scan needs little memory however large its
+table is.
+
+The only kind of table that DataFusion pulls from Python in several partitions is a pyarrow dataset, so this module
+imitates one. DataFusion calls ``schema``, ``scanner`` and ``get_fragments`` on the dataset, ``scanner`` on a fragment,
+and ``projected_schema`` and ``to_batches`` on a scanner (datafusion-python, dataset_exec.rs).
+"""
+
+from __future__ import annotations
+
+import itertools
+import threading
+from collections.abc import Callable, Iterable, Iterator, Sequence
+from functools import partial
+from typing import Any
+
+import pyarrow as pa
+import pyarrow.dataset
+
+from cratepy.execution.batches import compact
+from cratepy.execution.engine.inputs import FileChunks, FragmentInput
+from cratepy.execution.engine.kernels import FragmentStatus
+from cratepy.execution.engine.rendering.expressions import opaque
+from cratepy.records import dataclass
+from cratepy.types import lazy_compute as pc
+from cratepy.types.arrow import arrow_schema
+
+
+def register_streamed(
+    session: Any,
+    name: str,
+    given: FragmentInput,
+    status: FragmentStatus,
+    *,
+    partitions: int,
+    batch_rows: int,
+    compacts: bool,
+) -> None:
+    """Register an input as the view ``name``, which the engine reads lazily in ``partitions`` partitions.
+
+    With ``compacts``, each batch is copied so that it holds only its own strings. The memory pool charges a batch for
+    all buffers that it refers to.
+    """
+    schema = arrow_schema(given.columns)
+
+    chunks, lock = given.files.chunks() if isinstance(given.files, FileChunks) else None, threading.Lock()
+
+    def next_chunk() -> Callable[[], pa.RecordBatch] | None:
+        with lock:
+            return status.call_checked(next, chunks, None)
+
+    def batches(first: int) -> Iterator[pa.RecordBatch]:
+        reads = [part.read for part in given.unread[first::partitions]] if chunks is None else iter(next_chunk, None)
+        here = [batch for partition in given.partitions for batch in partition][first::partitions]
+        for whole in itertools.chain(here, map(status.call_checked, reads)):
+            for start in range(0, whole.num_rows, batch_rows):
+                batch = whole.slice(start, batch_rows)
+                yield status.call_checked(compact, batch) if compacts else batch
+
+    fragments = [_Reader(partial(batches, first), schema) for first in range(partitions)]
+    session.register_dataset(f"{name}_parts", _Dataset(fragments))
+    # Conditions on bare columns would be pushed into the dataset, and Arrow's comparisons differ from the engine's.
+    shown = ", ".join(f"{opaque(column)} AS {column}" for column in schema.names)
+    session.sql(f"CREATE VIEW {name} AS SELECT {shown} FROM {name}_parts")
+
+
+@dataclass(frozen=True, slots=True)
+class _Reader:
+    """Acts as both a pyarrow dataset fragment and its scanner."""
+
+    batches: Callable[[], Iterable[pa.RecordBatch]]
+    projected_schema: pa.Schema
+
+    def scanner(self, *_: Any, columns: Sequence[str] | None = None, filter: Any = None, **_options: Any) -> _Reader:
+        """Return a scanner for the given columns. A filter that is pushed down this far is always constant."""
+        schema = self.projected_schema
+        has_rows = filter is None or pa.table({"any": [0]}).filter(pc.scalar(True) & filter).num_rows
+        wanted = schema if columns is None else pa.schema(map(schema.field, columns))
+        return _Reader(self.batches if has_rows else list, wanted)
+
+    def to_batches(self) -> Iterator[pa.RecordBatch]:
+        return (batch.select(self.projected_schema.names) for batch in self.batches())
+
+
+class _Dataset(pyarrow.dataset.Dataset):
+    def __init__(self, fragments: list[_Reader]) -> None:
+        self._fragments = fragments
+
+    @property
+    def schema(self) -> pa.Schema:
+        return self._fragments[0].projected_schema
+
+    def scanner(self, **options: Any) -> _Reader:
+        return self._fragments[0].scanner(**options)
+
+    def get_fragments(self, filter: Any = None) -> list[_Reader]:
+        return self._fragments

@@ -1,0 +1,134 @@
+"""Measures the frames of window functions before the engine copies them.
+
+``array_agg(x) OVER ()`` makes a list of all rows for each row, and so do ``string_agg``, ``median`` and the other
+aggregates that gather their values. The engine's pool does not see these lists. A window with the same frame below
+the function therefore computes the bytes of each row's result, and ``window_memory`` checks them.
+"""
+
+from __future__ import annotations
+
+import itertools
+from collections.abc import Iterator
+from typing import Final
+
+import msgspec
+
+from cratepy.execution.engine.trees import identity_items, largest_id
+from cratepy.functions.evaluate import has_columns, is_volatile
+from cratepy.functions.registry import aggregate_of, is_aggregate
+from cratepy.model.plan.expressions import Call, Cast, Expression, Literal, Window
+from cratepy.model.plan.relations import (
+    Item,
+    Project,
+    Relation,
+    WindowCalculation,
+    children,
+    output_columns,
+    with_children,
+)
+from cratepy.types.arrow import is_text
+from cratepy.types.data_types import BIGINT, INTEGER
+
+#: The name of a column with the bytes of a result that is passed on batch by batch.
+STREAMED_BYTES: Final = "_streamed_frame_bytes"
+#: The name of such a column if the engine holds the results of all rows at once.
+HELD_BYTES: Final = "_held_frame_bytes"
+_ELEMENT_BYTES: Final = 8
+#: Functions that copy one value of the frame for each row.
+_PICKING: Final = frozenset({"first_value", "last_value", "nth_value", "min", "max", "any_value"})
+
+
+def with_frame_sizes(relation: Relation, *, has_wide_rows: bool) -> Relation:
+    """Add columns that measure the result size of each window function that copies its frame. The output columns stay
+    the same.
+
+    Functions that pick one value are measured only with ``has_wide_rows``, because measuring is not free.
+    """
+
+    def unused_ids() -> Iterator[int]:
+        yield from itertools.count(largest_id(relation) + 1)
+
+    def rewrite(node: Relation) -> Relation:
+        node = with_children(node, [rewrite(child) for child in children(node)])
+        if not isinstance(node, WindowCalculation):
+            return node
+        windows = (item.expression for item in node.items if isinstance(item.expression, Window))
+        measures = [size for window in windows if (size := _size_window(window, has_wide_rows=has_wide_rows))]
+        sizes = tuple(
+            Item(next(ids), HELD_BYTES if needs_whole_partition(size) else STREAMED_BYTES, size)
+            for size in _add_by_frame(measures)
+        )
+        if not sizes:
+            return node
+        return Project(
+            with_children(node, [WindowCalculation(node.child, sizes)]), identity_items(output_columns(node))
+        )
+
+    ids = unused_ids()
+    return rewrite(relation)
+
+
+def needs_whole_partition(window: Window) -> bool:
+    """Return True if the frame of each row reaches to the end of its partition."""
+    return not window.order_by if window.frame is None else window.frame.end.kind == "unbounded_following"
+
+
+def _add_by_frame(measures: list[Window]) -> Iterator[Window]:
+    """Merge the size windows that have the same frame into one that adds their sizes.
+
+    The engine fails on windows that turn out equal.
+    """
+    by_frame: dict[bytes, list[Window]] = {}
+    for measure in measures:
+        by_frame.setdefault(msgspec.msgpack.encode(msgspec.structs.replace(measure, arguments=())), []).append(measure)
+    for same in by_frame.values():
+        yield msgspec.structs.replace(same[0], arguments=(_add([measure.arguments[0] for measure in same]),))
+
+
+def _add(terms: list[Expression]) -> Expression:
+    if len(terms) == 1:
+        return terms[0]
+    middle = len(terms) // 2
+    return Call("op_+", (_add(terms[:middle]), _add(terms[middle:])), terms[0].type)
+
+
+def _size_window(window: Window, *, has_wide_rows: bool) -> Window | None:
+    """Return a window that computes the size in bytes of each result of ``window``, or None if the
+    results are small.
+    """
+    gathers = _collects_values(window)
+    if not gathers and not (has_wide_rows and window.function in _PICKING):
+        return None
+    size = _value_bytes(window.arguments[0])
+    for argument in filter(has_columns, window.arguments[1:]) if gathers else ():
+        size = Call("op_+", (size, _value_bytes(argument)), INTEGER)
+    if not gathers and isinstance(size, Literal):
+        return None
+    function, argument = ("sum", size) if gathers else ("max", Cast(size, BIGINT, is_implicit=True))
+    return msgspec.structs.replace(window, function=function, arguments=(argument,), type=BIGINT, ignores_nulls=False)
+
+
+def _collects_values(window: Window) -> bool:
+    """Return True if the window is an aggregate that the engine lacks, so that each frame's values are collected into a
+    list.
+    """
+    if not is_aggregate(window.function):
+        return False
+    sql = aggregate_of(window.function).sql
+    types = tuple(argument.type for argument in window.arguments)
+    is_decimal_average = window.function == "avg" and window.type.kind == "numeric" and not is_text(types[0])
+    return (sql(types, window.type) if callable(sql) else sql) is None and not is_decimal_average
+
+
+def _value_bytes(value: Expression) -> Expression:
+    """Return an expression that estimates the size of the value in bytes."""
+    element = Literal(_ELEMENT_BYTES, INTEGER)
+    # The engine holds objects as strings, but a constant is evaluated in Python, where an object is not a string.
+    is_measurable_text = value.type.kind == "text" or (is_text(value.type) and has_columns(value))
+    if is_volatile(value) or not (is_measurable_text or value.type.kind == "array"):
+        return element
+    if is_measurable_text:
+        size = Call("octet_length", (value,), INTEGER)
+    else:
+        size = Call("op_*", (Call("cardinality", (value,), INTEGER), element), INTEGER)
+    return Call("greatest", (size, element), INTEGER)

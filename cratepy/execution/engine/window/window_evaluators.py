@@ -1,0 +1,141 @@
+"""Computes the window functions of the second stage of :mod:`cratepy.execution.engine.window.window_stages` with NumPy.
+
+An evaluator is a user-defined window function of the engine. It is called once, with the rows of all partitions in
+order. After the function's own arguments it gets each row's number in its partition. For RANGE and GROUPS frames it
+also gets the number of rows of the partition up to the end of the frame, and the number of rows in the frame.
+
+The arguments mean what they mean in PostgreSQL: a NULL offset gives NULL, a negative one looks the other way, and ntile
+takes its number from the first row of the partition. As in CrateDB, nth_value is NULL for a number below 1.
+"""
+
+from __future__ import annotations
+
+from functools import partial
+from typing import TYPE_CHECKING, Any
+
+import numpy as np
+import pyarrow as pa
+
+from cratepy.errors import SQLParseError
+from cratepy.execution.engine.kernels import FragmentStatus
+from cratepy.functions.aggregate.frame_aggregates import aggregate_frames
+from cratepy.functions.kernel_utils import to_mask, to_numbers
+
+if TYPE_CHECKING:
+    from datafusion import WindowUDF
+
+#: The offsets from a row to the first and last row of its ROWS frame, or None for other kinds of frame.
+RowOffsets = tuple[int, int] | None
+
+
+def make_window_udf(
+    name: str,
+    function: str,
+    arguments: list[Any],
+    result: Any,
+    status: FragmentStatus,
+    *,
+    offsets: RowOffsets,
+    ignores_nulls: bool,
+) -> WindowUDF:
+    """Return a DataFusion user-defined window function called ``name`` that computes ``function`` with NumPy."""
+    from datafusion.user_defined import WindowEvaluator, udwf  # imported lazily, like the engine's session
+
+    def evaluate(columns: list[Any]) -> Any:
+        given = columns[: -3 if offsets is None else -1]
+        starts, ends = _frame_bounds([to_numbers(column) for column in columns[len(given) :]], offsets)
+        match function:
+            case "lag" | "lead":
+                return _shift(given, starts, ends, 1 if function == "lead" else -1, ignores_nulls=ignores_nulls)
+            case "first_value" | "last_value" | "nth_value":
+                return _pick(given, starts, ends, is_last=function == "last_value", ignores_nulls=ignores_nulls)
+            case "ntile":
+                return _ntile(given[0], starts, ends)
+        return aggregate_frames(function, given, starts, ends, partial(status.wait, 0)).cast(result, safe=False)
+
+    class Evaluator(WindowEvaluator):
+        def evaluate_all(self, values: list[Any], num_rows: int) -> Any:
+            return status.call_checked(evaluate, values)
+
+    return udwf(Evaluator, arguments, result, "immutable", name)
+
+
+def _frame_bounds(measures: list[np.ndarray], offsets: RowOffsets) -> tuple[np.ndarray, np.ndarray]:
+    """Return the position of the first row of each row's frame, and the position after its last row."""
+    row_numbers = measures[0]
+    rows = np.arange(len(row_numbers))
+    partition_starts = rows - row_numbers + 1
+    firsts = np.flatnonzero(row_numbers == 1)
+    sizes = np.diff(firsts, append=len(rows))
+    assert np.array_equal(partition_starts, firsts.repeat(sizes)), "the rows are not in the order of the first stage"
+    if offsets is None:
+        ends = partition_starts + measures[1]
+        return ends - measures[2], ends
+    partition_ends = (firsts + sizes).repeat(sizes)
+    before, after = (max(-len(rows), min(offset, len(rows))) for offset in offsets)
+    starts = (rows + before).clip(partition_starts, partition_ends)
+    return starts, (rows + after + 1).clip(starts, partition_ends)
+
+
+def _shift(arguments: list[Any], starts: np.ndarray, ends: np.ndarray, direction: int, *, ignores_nulls: bool) -> Any:
+    """Compute lag or lead: the value at the given row offset, or the default if the partition has no such row."""
+    values, offsets, *default = arguments
+    rows = np.arange(len(values))
+    steps = direction * to_numbers(offsets).astype(np.int64)
+    positions = rows + steps
+    if ignores_nulls:
+        known, known_before = _non_null_rows(values)
+        ranks = np.where(steps < 0, known_before[:-1], known_before[1:] - 1) + steps
+        positions = np.where(steps == 0, rows, np.where(ranks < 0, -1, known.take(ranks, mode="clip")))
+    is_found = (positions >= starts) & (positions < ends)
+    is_null = to_mask(offsets.is_null())
+    if not default:
+        return _take([values], positions, is_null | ~is_found)
+    return _take([values, *default], np.where(is_found, positions, len(rows) + rows), is_null)
+
+
+def _pick(arguments: list[Any], starts: np.ndarray, ends: np.ndarray, *, is_last: bool, ignores_nulls: bool) -> Any:
+    """Compute first_value, last_value or nth_value."""
+    values, *number = arguments
+    known = np.arange(len(values))
+    if ignores_nulls:
+        known, known_before = _non_null_rows(values)
+        starts, ends = known_before[starts], known_before[ends]
+    ranks = ends - 1 if is_last else starts + to_numbers(number[0]) - 1 if number else starts
+    return _take([values], known.take(ranks, mode="clip"), (ranks < starts) | (ranks >= ends))
+
+
+def _non_null_rows(values: Any) -> tuple[np.ndarray, np.ndarray]:
+    """Return the positions of the non-NULL values, and how many of them come before each position.
+
+    Both arrays also have an entry for the position after the last row.
+    """
+    is_known = to_mask(values.is_valid())
+    return np.append(np.flatnonzero(is_known), len(values)), np.append(0, is_known.cumsum())
+
+
+def _take(arrays: list[Any], positions: np.ndarray, is_null: np.ndarray) -> Any:
+    """Return the values at ``positions`` in the concatenation of the arrays, and NULL where ``is_null`` is set."""
+    plain = _without_string_views(arrays[0].type)
+    values = pa.concat_arrays([array.cast(plain) for array in arrays])
+    return values.take(pa.array(positions, mask=is_null)).cast(arrays[0].type)
+
+
+def _without_string_views(kind: Any) -> Any:
+    """Return the Arrow type with string views replaced by strings. Arrow's take does not support views."""
+    if pa.types.is_list(kind):
+        return pa.list_(_without_string_views(kind.value_type))
+    return pa.string() if kind == pa.string_view() else kind
+
+
+def _ntile(counts: Any, starts: np.ndarray, ends: np.ndarray) -> Any:
+    """Divide each partition into buckets whose sizes differ by at most one, with the larger ones first."""
+    is_null = to_mask(counts.is_null())[starts]
+    buckets = np.where(is_null, 1, to_numbers(counts)[starts])
+    if (buckets <= 0).any():
+        raise SQLParseError("argument of ntile must be greater than zero")
+    size, larger = np.divmod(ends - starts, buckets)
+    rows = np.arange(len(starts)) - starts
+    edge = larger * (size + 1)
+    rest = larger + (rows - edge) // np.maximum(size, 1)
+    return pa.array(np.where(rows < edge, rows // (size + 1), rest) + 1, pa.int32(), mask=is_null)

@@ -1,0 +1,410 @@
+"""Executes COPY FROM. Several chunks of a file are parsed and written while the next ones are read:
+
+  file ──read (thread)──► chunk ──parse, complete (thread)──► rows ──► shards (threads) ──► fsync
+         one at a time            COPY_CHUNKS_AHEAD chunks at a time
+
+Failed rows do not fail the statement. They are counted by message, with line numbers, and without RETURN SUMMARY a
+warning gives their number and the first error. An unreadable or truncated file, or a statement that could not write any
+row, is an error (CrateDB returns a row count) unless RETURN SUMMARY reports it. ``distributed_copy.py`` decides which
+nodes read the files.
+"""
+
+from __future__ import annotations
+
+import zlib
+from collections.abc import Iterator
+from functools import partial
+from typing import Any, Final
+
+import pyarrow as pa
+import trio
+
+from cratepy import limits
+from cratepy.cluster.service import ClusterService
+from cratepy.errors import BadRequest, CrateError, JobKilled
+from cratepy.execution.external.access_policy import ExternalAccessPolicy
+from cratepy.execution.external.files.chunks import Chunk, read_chunks
+from cratepy.execution.external.files.formats.csv_header import match_table_columns
+from cratepy.execution.external.files.formats.csv_rows import CsvParseState, parse_csv
+from cratepy.execution.external.files.formats.json_rows import JsonParseState, make_json_parse_state, parse_json
+from cratepy.execution.external.files.formats.parquet_rows import column_type, parse_parquet
+from cratepy.execution.external.files.formats.parquet_values import ParquetValueStats
+from cratepy.execution.external.files.formats.parsed_block import ParsedBlock, UnknownNames, check_new_columns
+from cratepy.execution.external.files.options import CopyOptions, parse_copy_options
+from cratepy.execution.external.files.path_columns import add_path_columns, read_path_values
+from cratepy.execution.external.files.progress import CopyProgress, FileSummary
+from cratepy.execution.external.files.sources import SourceFile, find_files
+from cratepy.execution.external.files.values.cells import convert_strings
+from cratepy.execution.external.files.values.guessed_columns import undo_parquet_casts
+from cratepy.execution.results import Result
+from cratepy.execution.writes.block_writer import BlockOutcome, BlockWriter
+from cratepy.execution.writes.rows.layout import TableLayout, make_layout
+from cratepy.execution.writes.rows.program import insert_program
+from cratepy.execution.writes.rows.values import evaluate_constants
+from cratepy.execution.writes.schema_evolution import definition_of, submit_inferred_columns
+from cratepy.model.catalog.schema import TableDefinition
+from cratepy.model.plan.plans import CopyFromPlan, StatementContext
+from cratepy.model.plan.relations import OutputColumn
+from cratepy.types.data_types import BIGINT, OBJECT, TEXT, is_undetermined
+
+#: RETURN SUMMARY's columns, as in CrateDB.
+SUMMARY_COLUMNS: Final = (
+    OutputColumn(1, "node", OBJECT),
+    OutputColumn(2, "uri", TEXT),
+    OutputColumn(3, "success_count", BIGINT),
+    OutputColumn(4, "error_count", BIGINT),
+    OutputColumn(5, "errors", OBJECT),
+)
+
+
+class CopyFromExecutor:
+    """Executes COPY FROM on this node and tracks its progress."""
+
+    def __init__(self, *, cluster: ClusterService, blocks: BlockWriter, outside: ExternalAccessPolicy) -> None:
+        self._outside = outside
+        self._cluster = cluster
+        self._blocks = blocks
+        self._threads = trio.CapacityLimiter(limits.WRITE_THREADS_MAX)
+        self._running: dict[str, CopyProgress] = {}
+
+    def progress(self, job_id: str) -> CopyProgress | None:
+        return self._running.get(job_id)
+
+    async def copy_from(self, plan: CopyFromPlan, context: StatementContext) -> Result:
+        """Import this node's share of the plan's files, and return the row count or the RETURN SUMMARY rows.
+
+        Without RETURN SUMMARY, raise an error if a file is unreadable or, unless errors are ignored, if every row
+        failed.
+        """
+        options = parse_copy_options(plan.options, plan.format)
+        uris = _uris(evaluate_constants((plan.uris,), context)[0])
+        files = await trio.to_thread.run_sync(
+            find_files, uris, options, self._outside, limiter=self._threads, abandon_on_cancel=True
+        )
+        number, readers = plan.share or (0, 1)
+        files = [file for file in files if zlib.crc32(file.uri.encode(errors="replace")) % readers == number]
+        if not plan.returns_summary:
+            for file in files:
+                if file.error is not None:
+                    raise type(file.error)(f"COPY FROM: {file.error.message}")
+        progress = CopyProgress(bytes_total=sum(file.size_bytes for file in files))
+        self._running[context.job_id] = progress
+        try:
+            run = _CopyFromState(self._cluster, self._blocks, plan, options, context, progress, self._threads)
+            for file in files:
+                await run.copy_file(file)
+        finally:
+            del self._running[context.job_id]
+        if plan.returns_summary:
+            return Result(columns=SUMMARY_COLUMNS, rows=self._summary(progress), warnings=_data_warnings(progress))
+        _raise_if_unreadable(progress)
+        if not options.ignore_errors:
+            _raise_if_all_rows_failed(progress)
+        return Result(rowcount=progress.rows_written, warnings=_warnings(progress, options))
+
+    def _summary(self, progress: CopyProgress) -> list[tuple[Any, ...]]:
+        node_id = self._cluster.node_id
+        info = self._cluster.state.nodes.get(node_id)
+        node = {"id": node_id, "name": node_id if info is None else info.name}
+        return [(node, file.uri, file.success_count, file.error_count, file.errors()) for file in progress.files]
+
+
+class _CopyFromState:
+    """The state of one COPY FROM that is shared by all its chunks."""
+
+    def __init__(
+        self,
+        cluster: ClusterService,
+        blocks: BlockWriter,
+        plan: CopyFromPlan,
+        options: CopyOptions,
+        context: StatementContext,
+        progress: CopyProgress,
+        threads: trio.CapacityLimiter,
+    ) -> None:
+        self._cluster = cluster
+        self._blocks = blocks
+        self._plan = plan
+        self._options = options
+        self._context = context
+        self._progress = progress
+        self._threads = threads
+        layout = make_layout(self._latest_definition())
+        self._defaults = {item.name: item.expression for item in plan.insert.defaults}
+        self._generated = {item.name for item in plan.insert.generated}
+        self._positional = plan.targets or tuple(c.name for c in layout.columns if c.name not in self._generated)
+        self._has_path_options = bool(options.hive_partitioning or options.filename_column)
+        self._unknown: UnknownNames = "refused"
+        if plan.targets is not None:
+            self._unknown = "ignored"
+        elif layout.definition.column_policy == "dynamic":
+            self._unknown = "added"
+        self._csv = CsvParseState()
+        #: The column values derived from the current file's path, which are added to each of its rows.
+        self._path_values: dict[str, str | None] = {}
+        self._use_layout(layout)
+
+    def _latest_definition(self) -> TableDefinition:
+        return definition_of(self._cluster, self._plan.table_uuid, self._plan.table)
+
+    def _use_layout(self, layout: TableLayout) -> None:
+        """Parse subsequent chunks with this version of the table's layout.
+
+        Chunks already being parsed keep the previous one.
+        """
+        self._layout = layout
+        self._wanted = self._plan.targets or tuple(column.name for column in layout.columns)
+        computed = self._generated | self._defaults.keys() | self._path_values.keys()
+        needs_absent = not computed.isdisjoint(self._wanted)
+        self._json = make_json_parse_state(self._wanted, layout, needs_absent=needs_absent)
+
+    async def copy_file(self, file: SourceFile) -> None:
+        """Import all chunks of one file, and record its summary in the statement's progress."""
+        summary = FileSummary(file.uri)
+        self._progress.files.append(summary)
+        self._progress.file = file.uri
+        if file.error is not None:
+            summary.fail(file.error)
+            return
+        try:
+            self._path_values = self._choose_path_values(file)
+        except CrateError as error:
+            summary.record_read_error(error)
+            return
+        if self._path_values:
+            self._use_layout(self._layout)
+        chunks = read_chunks(file, self._options)
+        gate = trio.Semaphore(limits.COPY_CHUNKS_AHEAD)
+        failures: list[CrateError] = []
+        start_bytes = self._progress.bytes_done
+        async with trio.open_nursery() as nursery:
+            while not failures:
+                await gate.acquire()
+                try:
+                    chunk = await trio.to_thread.run_sync(
+                        next, chunks, None, limiter=self._threads, abandon_on_cancel=True
+                    )
+                    if chunk is not None and isinstance(chunk.data, pa.RecordBatch) and self._unknown == "added":
+                        await self._add_columns(chunk.data)
+                except CrateError as error:
+                    summary.record_read_error(error)
+                    break
+                if chunk is None:
+                    break
+                for notice in chunk.header.notices if chunk.header else ():
+                    self._progress.report.add_note(f"COPY FROM {file.uri}: {notice.replace(' => ', ' = ')}")
+                self._progress.bytes_done = start_bytes + chunk.bytes_done
+                nursery.start_soon(self._copy_chunk, file, chunk, summary, gate, failures)
+        if failures:
+            raise failures[0]
+
+    def _choose_path_values(self, file: SourceFile) -> dict[str, str | None]:
+        """Return the values of the file's path that go into columns. Raises ColumnUnknown, InvalidColumnName.
+
+        Without ``hive_partitioning`` a partition folder only fills a column that the table already has.
+        """
+        found = read_path_values(file, self._options)
+        values = dict(zip(match_table_columns(list(found), self._layout.position_by_name), found.values(), strict=True))
+        asked = values if self._options.hive_partitioning else [self._options.filename_column]
+        new = [name for name in values if name in asked and name not in self._wanted and self._unknown != "ignored"]
+        check_new_columns(new, unknown=self._unknown)
+        return {
+            name: value
+            for name, value in values.items()
+            if (name in self._wanted or name in new) and name not in self._generated
+        }
+
+    async def _add_columns(self, batch: pa.RecordBatch) -> None:
+        """Add the batch's columns that the table lacks, using their Parquet types.
+
+        If a name is invalid, nothing is added; the error is reported later for each row.
+        """
+        definition = self._latest_definition()
+        known = {column.name for column in definition.columns}
+        added = {}
+        for name, array in zip(batch.schema.names, batch.columns, strict=True):
+            if name not in known:
+                seen = ParquetValueStats(narrows_decimals=True)
+                await trio.to_thread.run_sync(seen.observe, array, limiter=self._threads)
+                added[name] = column_type(array.type, seen)
+        added = {name: data_type for name, data_type in added.items() if not is_undetermined(data_type)}
+        try:
+            check_new_columns(tuple(added), unknown="added")
+        except CrateError:
+            return
+        if added:
+            self._use_layout(make_layout(await submit_inferred_columns(self._cluster, definition, added)))
+
+    async def _copy_chunk(
+        self, file: SourceFile, chunk: Chunk, summary: FileSummary, gate: trio.Semaphore, failures: list[CrateError]
+    ) -> None:
+        try:
+            if self._unknown == "added":
+                # Once the first chunk has added its columns, later chunks can use the fast parser.
+                newest = self._latest_definition()
+                if newest.version != self._layout.definition.version:
+                    self._use_layout(make_layout(newest))
+            parse = partial(self._parse, chunk, self._layout, self._wanted, self._json)
+            parsed = await trio.to_thread.run_sync(parse, limiter=self._threads)
+            self._progress.column_warnings |= parsed.warnings
+            for part in _split_block(parsed, limits.WRITE_BATCH_ROWS * limits.WRITE_BATCHES_IN_FLIGHT_MAX):
+                self._record_outcome(part, await self._write(part), summary)
+        except CrateError as error:
+            failures.append(error)
+        finally:
+            gate.release()
+
+    def _parse(self, chunk: Chunk, layout: TableLayout, wanted: tuple[str, ...], memory: JsonParseState) -> ParsedBlock:
+        """Parse a chunk into columns, convert its strings and add the columns from the file's path.
+
+        Runs on a worker thread.
+        """
+        if not isinstance(chunk.data, bytes):
+            parsed = parse_parquet(chunk.data, wanted, layout, chunk.first_line, unknown=self._unknown)
+            undo_parquet_casts(parsed, chunk.data, layout)
+        elif chunk.header is not None:
+            names = match_table_columns(chunk.header.names, layout.position_by_name) or [
+                name for name in self._positional if name not in self._path_values or not self._has_path_options
+            ]
+            if self._unknown == "added":
+                wanted = (*wanted, *(name for name in names if name and name not in wanted))
+            parsed = parse_csv(chunk, names, wanted, layout, self._options, self._csv, unknown=self._unknown)
+        else:
+            parsed = parse_json(chunk, wanted, layout, memory, unknown=self._unknown)
+        convert_strings(parsed, layout, self._options, is_csv=chunk.header is not None, may_widen=True)
+        add_path_columns(parsed, self._path_values, layout, self._options)
+        return parsed
+
+    async def _write(self, parsed: ParsedBlock) -> BlockOutcome:
+        columns = [
+            self._with_defaults(name, values, parsed)
+            for name, values in zip(parsed.targets, parsed.columns, strict=True)
+        ]
+        fixed = dict(self._plan.partition)
+        kept = [
+            (name, values)
+            for name, values in zip(parsed.targets, columns, strict=True)
+            if values is not None and name not in fixed
+        ]
+        kept += [(name, [value] * parsed.count) for name, value in fixed.items()]
+        program = insert_program(
+            self._plan.insert,
+            targets=tuple(name for name, _ in kept),
+            overwrites=self._options.overwrite_duplicates and bool(self._layout.key),
+        )
+        block = await self._blocks.build(
+            program,
+            [values for _, values in kept],
+            parsed.count,
+            self._context,
+            is_raw=True,
+            errors=parsed.errors,
+            absent={name: rows for name, rows in parsed.absent.items() if name not in fixed},
+        )
+        return await self._blocks.write(program, block, self._context)
+
+    def _with_defaults(
+        self, name: str, values: list[Any] | pa.Array, parsed: ParsedBlock
+    ) -> list[Any] | pa.Array | None:
+        """Return a column's values with its default filled in for rows that omit it, or None if every row omits it."""
+        absent = parsed.absent.get(name)
+        if not absent or not isinstance(values, list):
+            return values
+        if len(absent) == parsed.count:
+            return None
+        default = self._defaults.get(name)
+        if default is not None:
+            for row in absent:
+                values[row] = evaluate_constants((default,), self._context)[0]
+        return values
+
+    def _record_outcome(self, parsed: ParsedBlock, outcome: BlockOutcome, summary: FileSummary) -> None:
+        """Record the written and failed rows of a block.
+
+        With ``fail_fast``, raise JobKilled for the first failed row.
+        """
+        summary.success_count = (summary.success_count or 0) + outcome.written
+        self._progress.rows_written += outcome.written
+        self._progress.rows_failed += len(outcome.errors)
+        for row in sorted(outcome.errors):
+            summary.add_error(outcome.errors[row], parsed.line_of(row))
+        if outcome.errors and self._options.ignore_errors:
+            self._progress.report.add_skipped(len(outcome.errors), parsed.describe_errors(summary.uri, outcome.errors))
+        if outcome.errors and self._options.fail_fast:
+            row = min(outcome.errors)
+            error = outcome.errors[row]
+            raise JobKilled(f"{error.message} [URI: {summary.uri}, {parsed.error_location(row)}]")
+
+
+def _split_block(parsed: ParsedBlock, rows_max: int) -> Iterator[ParsedBlock]:
+    """Split a parsed block into blocks of at most ``rows_max`` rows. A chunk of very short rows can exceed that."""
+    if parsed.count <= rows_max:
+        yield parsed
+        return
+    for start in range(0, parsed.count, rows_max):
+        end = min(start + rows_max, parsed.count)
+        yield ParsedBlock(
+            end - start,
+            parsed.targets,
+            [values[start:end] for values in parsed.columns],
+            lambda row, start=start: parsed.line_of(start + row),  # type: ignore[misc]
+            {row - start: error for row, error in parsed.errors.items() if start <= row < end},
+            {name: [row - start for row in rows if start <= row < end] for name, rows in parsed.absent.items()},
+        )
+
+
+def _uris(value: Any) -> list[str]:
+    """Return the value of COPY FROM's source expression as a list of URIs. Raises BadRequest for any other type."""
+    if isinstance(value, str):
+        return [value]
+    if isinstance(value, list) and value and all(isinstance(uri, str) for uri in value):
+        return value
+    raise BadRequest(f"fileUri must be of type STRING or STRING ARRAY. Got {value}")
+
+
+def _raise_if_unreadable(progress: CopyProgress) -> None:
+    """Raise the error of the first file that could not be read to its end, since an unknown number of
+    rows is missing.
+    """
+    for file in progress.files:
+        if file.broken is not None:
+            raise type(file.broken)(
+                f"COPY FROM {file.uri}: {file.broken.message}; {progress.rows_written} rows were written"
+            )
+
+
+def _raise_if_all_rows_failed(progress: CopyProgress) -> None:
+    """Raise an error if rows failed and none was written.
+
+    It quotes the most common message of the first failing file.
+    """
+    if progress.rows_written or not any(file.first for file in progress.files):
+        return
+    file = next(file for file in progress.files if file.first is not None)
+    assert file.first is not None
+    message, count = file.counts.most_common(1)[0]
+    raise type(file.first)(
+        f"COPY FROM {file.uri}: no row could be written, {progress.rows_failed} failed; {count} of them with: {message}"
+    )
+
+
+def _data_warnings(progress: CopyProgress) -> tuple[str, ...]:
+    """Return the warnings about skipped rows, guessed formats and possibly misinterpreted values."""
+    return (*progress.report.list_warnings(), *(f"COPY FROM: {doubt}" for doubt in progress.column_warnings.values()))
+
+
+def _warnings(progress: CopyProgress, options: CopyOptions) -> tuple[str, ...]:
+    """Return the statement's warnings: the number of failed rows with the first error, then those about the imported
+    data.
+    """
+    doubts = _data_warnings(progress)
+    file = next((file for file in progress.files if file.first is not None), None)
+    if file is None or options.ignore_errors:
+        return doubts
+    assert file.first is not None
+    rows = progress.rows_written + progress.rows_failed
+    return (
+        f"{progress.rows_failed} of {rows} rows could not be written; the first is in line {file.first_line} of {file.uri}: "
+        f"{file.first.message}",
+        *doubts,
+    )

@@ -1,0 +1,283 @@
+"""Detects the dialect of a CSV file: its delimiter, comment lines, escape character and title lines.
+
+Explicit options of the statement take precedence. The rest is guessed from the beginning of the file, and each guess
+that drops a line or a character produces a notice that names the overriding option.
+"""
+
+from __future__ import annotations
+
+import re
+from collections import Counter
+from collections.abc import Sequence
+from itertools import islice
+from typing import Final
+
+from cratepy.execution.external.files.encodings import count_line_ends
+from cratepy.execution.external.files.formats.csv_records import Record, parse_records
+from cratepy.execution.external.files.formats.csv_rewriting import CsvRewriter
+from cratepy.execution.external.files.options import CopyOptions
+from cratepy.records import dataclass
+
+_DELIMITERS: Final = ",;\t|"
+#: Excel names the delimiter in a line above the header.
+_DELIMITER_LINE: Final = re.compile('"?sep=([ !#-~\t])"?[,;\t]*(?=[\r\n]|\\Z)')
+_HASH_LINE: Final = re.compile(r"(?<![^\r\n])#[^\r\n]*")
+_SPACED_COMMENT: Final = r"# [^\r\n]*+"
+_NUMBER: Final = re.compile(r"[\d.,:/ -]*\d")
+_FENCE: Final = r"```[a-z]*(?=[\r\n])"
+_TOTAL: Final = re.compile(r'(?i)\n"?(?:grand )?(?:totals?|sum|summe|gesamt):?"?[,;\t|][^\n]*+\s*+\Z')
+#: The delimiter and the header are found from this many records.
+_FIRST_RECORDS: Final = 50
+
+
+@dataclass(frozen=True, slots=True, kw_only=True)
+class CsvDialect:
+    """The delimiter, comment syntax and escape character of a CSV file."""
+
+    delimiter: str
+    #: The lines above the header that belong to no record.
+    lines_above: int
+    #: A regular expression for a comment line.
+    comment: str | None
+    escape: str | None
+    notices: tuple[str, ...]
+
+    def make_rewriter(self) -> CsvRewriter | None:
+        """Return a rewriter that converts the file to RFC 4180, or None if it needs no conversion."""
+        if self.comment is None and self.escape is None:
+            return None
+        return CsvRewriter(self.delimiter, comment=self.comment, escape=self.escape)
+
+
+def detect_dialect(
+    text: str, first_line: int, options: CopyOptions, *, usual_delimiter: str | None, is_whole_file: bool
+) -> CsvDialect:
+    """Return the dialect of a file that begins with ``text``, decoded as Latin-1.
+
+    ``usual_delimiter`` is the delimiter from the options, or the one that the file name suggests.
+    """
+    text = re.sub(r"\r\n?", "\n", text)
+    notices: list[str] = []
+    lines_above = 0
+    delimiter = options.delimiter or (None if options.auto_detect else usual_delimiter)
+    if named := _DELIMITER_LINE.match(text):
+        delimiter, text, lines_above = delimiter or named[1], text[named.end() :], 1
+    comment = None
+    if options.comment:
+        comment = re.escape(options.comment.encode().decode("latin-1")) + r"[^\r\n]*"
+        text = re.sub(f"(?m)^{comment}", "", text)
+    elif options.comment is None and text.startswith("```"):
+        comment, text = _FENCE, re.sub(f"(?m)^{_FENCE}", "", text)
+        notices.append("the backticks of a Markdown code block are skipped; say comment => '' if they are rows")
+    without_hashes = _HASH_LINE.sub("", text) if options.comment is None and comment is None and "#" in text else text
+    if delimiter is None:
+        sample = without_hashes if without_hashes.strip() else text
+        delimiter = _choose_delimiter(sample, usual_delimiter) if options.auto_detect else _header_delimiter(sample)
+    if without_hashes != text:
+        comment, comment_lines = _guess_comments(text, without_hashes, delimiter, options)
+        if comment is not None or comment_lines:
+            notices.append("lines that begin with # are taken for comments; say comment => '' if they are rows")
+            text = "\n" * comment_lines + text.split("\n", comment_lines)[-1]
+            text = _rewrite(text, CsvRewriter(delimiter, comment=comment, escape=None))
+            lines_above = max(lines_above, comment_lines)
+    escape = options.escape if options.escape not in ("", '"') else None
+    if options.escape is None and _needs_backslashes(text, delimiter, is_whole_file=is_whole_file):
+        escape = "\\"
+        notices.append("the backslash is taken for an escape character; say escape => '' if it is ordinary text")
+    if options.auto_detect and options.has_header:
+        if escape is not None:
+            text = _rewrite(text, CsvRewriter(delimiter, comment=None, escape=escape))
+        title_lines, header_notices = _find_titles(_first_rows(text, delimiter, first_line), first_line, options)
+        lines_above, notices = max(lines_above, title_lines), notices + header_notices
+        if is_whole_file and (total := _TOTAL.search(text)):
+            line = first_line + text.count("\n", 0, total.start()) + 1
+            notices.append(f"line {line} looks like a row of totals, and is read as an ordinary row")
+    return CsvDialect(
+        delimiter=delimiter, lines_above=lines_above, comment=comment, escape=escape, notices=tuple(notices)
+    )
+
+
+def _rewrite(text: str, rewriter: CsvRewriter) -> str:
+    return rewriter.rewrite(text.encode("latin-1"), is_last=True).decode("latin-1")
+
+
+def _first_rows(text: str, delimiter: str, first_line: int = 1) -> list[Record]:
+    rows = (row for row in parse_records(text, delimiter, first_line, is_regular=False) if not row.is_blank)
+    return list(islice(rows, _FIRST_RECORDS))
+
+
+# --- the delimiter ---------------------------------------------------------------------------------------------------
+
+
+def _header_delimiter(text: str) -> str:
+    """Return the only known delimiter that occurs outside quotes in the first line, or a comma if there are none or
+    several.
+    """
+    line = text.lstrip("\n").split("\n", 1)[0]
+    line = re.sub('"[^"]*"', "", line)
+    found = [delimiter for delimiter in _DELIMITERS if delimiter in line]
+    return found[0] if len(found) == 1 else ","
+
+
+def _choose_delimiter(text: str, usual: str | None) -> str:
+    """Return the delimiter that splits the most rows into the same number of cells, falling back to ``usual`` or a
+    comma.
+    """
+    present = [delimiter for delimiter in dict.fromkeys((usual or "") + _DELIMITERS) if delimiter in text]
+    scores = {delimiter: _most_common_width(_first_rows(text, delimiter)) for delimiter in present}
+    best = max(scores, key=scores.__getitem__, default=None)
+    return best if best is not None and scores[best] > (0, 0) else usual or ","
+
+
+def _most_common_width(rows: Sequence[Record]) -> tuple[int, int]:
+    """Return how many rows have the most common width greater than one, and that width.
+
+    Return (0, 0) if fewer than half of the rows have it and the first row has a single cell.
+    """
+    widths = Counter(len(row.cells) for row in rows)
+    count, width = max(((count, width) for width, count in widths.items() if width > 1), default=(0, 0))
+    return (count, width) if count and (2 * count >= len(rows) or len(rows[0].cells) > 1) else (0, 0)
+
+
+# --- comments --------------------------------------------------------------------------------------------------------
+
+
+def _guess_comments(text: str, without_hashes: str, delimiter: str, options: CopyOptions) -> tuple[str | None, int]:
+    """Return a pattern for the comment lines among the rows (or None), and the number of comment lines above the
+    header.
+
+    A value, such as a colour, may also begin with #. A line with as many cells as the other rows is therefore a comment
+    only if a space follows the # and there are comments above the header.
+    """
+    rows = _first_rows(without_hashes, delimiter)
+    if not rows:
+        return None, 0
+    width = _most_common_width(rows)[1] or 1
+    above = text.split("\n")[: rows[0].line - 1]
+    header_index = _find_hash_header(above, rows, delimiter, width) if options.has_header else None
+    if options.has_header:
+        above = above[:header_index]
+    comment_lines = len(above) if options.has_header and any(line.startswith("#") for line in above) else 0
+    has_hash_comments = comment_lines > 0 and header_index is None
+    if width == 1 or not (comment_lines or options.auto_detect):
+        return (_SPACED_COMMENT if has_hash_comments else None), comment_lines
+    d = re.escape(delimiter)
+    cell = rf"[^{d}\r\n]*+"
+    pattern = rf'#(?:{cell}|[ #](?!(?:{cell}{d}){{{width - 1}}}{cell}[\r\n])[^"\r\n]*+)(?=[\r\n])'
+    if comment_lines:
+        return (f"(?:{_SPACED_COMMENT}|{pattern})" if has_hash_comments else pattern), comment_lines
+    has_comments = _rewrite(text, CsvRewriter(delimiter, comment=pattern, escape=None)) != text
+    return (pattern if has_comments else None), 0
+
+
+def _find_hash_header(lines: Sequence[str], rows: Sequence[Record], delimiter: str, width: int) -> int | None:
+    """Return the index in ``lines`` of a header that starts with #, such as ``#,name`` or ``# x,y``, or None.
+
+    ``lines`` are the lines that precede ``rows``.
+    """
+    is_first_row_data = _has_numbers(rows[0])
+    has_later_numbers = any(map(_has_numbers, rows[1:]))
+    found = None
+    for index in reversed(range(len(lines))):
+        line = lines[index]
+        if not line.startswith("#"):
+            continue
+        cells = _first_rows(line, delimiter)[0].cells or [line]
+        has_names = sum(bool(cell.strip()) for cell in cells) >= min(2, width)
+        if re.match("#[ #]", line):
+            is_sentence = f"{delimiter} " in line or has_later_numbers or width == 1
+            fits = found is None and len(cells) == width and (is_first_row_data or not is_sentence)
+        else:
+            is_sentence = f"{delimiter} " in line and not any(cell.startswith(" ") for cell in rows[0].cells)
+            fits = (len(cells) == width and not is_sentence) or is_first_row_data or cells[0] == "#"
+        if not (has_names and fits):
+            if found is not None or not is_first_row_data:
+                break
+        else:
+            found = index
+    return found
+
+
+# --- escapes ---------------------------------------------------------------------------------------------------------
+
+
+def _needs_backslashes(text: str, delimiter: str, *, is_whole_file: bool) -> bool:
+    """Return True if the text is malformed as RFC 4180, and well-formed with the backslash as its escape character."""
+    if '\\"' not in text and f"\\{delimiter}" not in text:
+        return False
+    rewritten = _rewrite(text, CsvRewriter(delimiter, comment=None, escape="\\"))
+    return not _is_well_formed(text, delimiter, is_whole_file=is_whole_file) and _is_well_formed(
+        rewritten, delimiter, is_whole_file=is_whole_file
+    )
+
+
+def _is_well_formed(text: str, delimiter: str, *, is_whole_file: bool) -> bool:
+    """Return True if all quotes are closed and all rows have the same width, ignoring leading rows with
+    a single cell.
+    """
+    rows: list[Record] = []
+    for row in parse_records(text, delimiter, 1, is_regular=False):
+        if row.error is not None:
+            # The end of the sample may lie inside a quoted cell.
+            is_cut = not is_whole_file and "never closes" in row.error.message and row.line > count_line_ends(text) // 2
+            if is_cut:
+                break
+            return False
+        if not row.is_blank:
+            rows.append(row)
+    widths = [len(row.cells) for row in rows]
+    first = next((index for index, width in enumerate(widths) if width > 1), 0)
+    return len(set(widths[first:])) <= 1
+
+
+# --- titles ----------------------------------------------------------------------------------------------------------
+
+
+def _find_titles(rows: Sequence[Record], first_line: int, options: CopyOptions) -> tuple[int, list[str]]:
+    """Return the number of title lines above the header, and notices about the header."""
+    header = _first_full_row(rows)
+    if header is None:
+        return 0, []
+    first = rows[0]
+    if "skip" in options.given or (_has_numbers(header) and sum(map(bool, first.cells)) > 1):
+        header = first
+    notices = []
+    if header is not first:
+        notices.append(f"line {header.line} is taken for the header; say skip => 0 if the first one is")
+    if _has_numbers(header) and "header" not in options.given:
+        notices.append(
+            f"line {header.line} has numbers and is taken for the header; say header => false if it is a row"
+        )
+    below = rows[rows.index(header) + 1 :]
+    if _is_second_header(below):
+        notices.append(
+            f"line {below[0].line} has text above a column of numbers, like a second header or a row of units, and is "
+            f"read as an ordinary row; say skip => {below[0].line - 1} if it is the header"
+        )
+    if below and len(header.cells) > 1 and all(cell.startswith(" ") for cell in header.cells[1:]):
+        notices.append("a space follows each delimiter of the header; texts keep such spaces, and trim() removes them")
+    return header.line - first_line, notices
+
+
+def _is_second_header(rows: Sequence[Record]) -> bool:
+    """Return True if the first row has no numbers, but text where all of the other rows have a number."""
+    if len(rows) < 3 or _has_numbers(rows[0]):
+        return False
+    return any(
+        cell.strip() and all(index < len(row.cells) and _NUMBER.fullmatch(row.cells[index]) for row in rows[1:])
+        for index, cell in enumerate(rows[0].cells)
+    )
+
+
+def _first_full_row(rows: Sequence[Record]) -> Record | None:
+    """Return the first row that is not a title line. A title fills only one cell, or a few out of many."""
+    filled = [sum(bool(cell.strip()) for cell in row.cells) for row in rows]
+    most = min(max(filled, default=0), _most_common_width(rows)[1])
+    pairs = zip(rows, filled, strict=True)
+    return next(
+        (row for row, count in pairs if 2 * count > most or (len(row.cells) >= most and row.cells[-1:] != [""])), None
+    )
+
+
+def _has_numbers(row: Record) -> bool:
+    return any(_NUMBER.fullmatch(cell) for cell in row.cells)

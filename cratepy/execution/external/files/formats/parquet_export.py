@@ -1,0 +1,132 @@
+"""Chooses the column types of an exported Parquet file, and converts batches to them.
+
+By default a column keeps its storage type, so objects, uuid, bytea and time are strings. With ``native_types`` they get
+Parquet's own types instead, which requires converting each value.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Callable, Sequence
+from decimal import Decimal
+from functools import partial
+from typing import Any, Final
+from uuid import UUID
+
+import pyarrow as pa
+
+from cratepy.errors import ConversionError, UnsupportedFeature
+from cratepy.execution.writes.rows.values import convert_raw
+from cratepy.model.plan.relations import OutputColumn
+from cratepy.types.arrow import JSON_KINDS, MS_PER_DAY, from_arrow, is_text, stored_type
+from cratepy.types.canonical_strings import bytea_bytes, document_text, time_micros
+from cratepy.types.data_types import JSON_TEXT_KINDS, TIMESTAMPTZ, DataType, innermost
+
+_UTC_TIMESTAMP: Final = pa.timestamp("ms", "UTC")
+#: For each type kind, the function that converts a SQL value to the Python value that Arrow needs for the native type.
+_CONVERTERS: Final[dict[str, Callable[[Any], Any]]] = {
+    "uuid": lambda value: UUID(value).bytes,
+    "bytea": bytea_bytes,
+    "time without time zone": time_micros,
+    "numeric": Decimal,
+    "date": lambda value: value // MS_PER_DAY,
+}
+
+
+class ParquetColumns:
+    """The columns of one exported file. Raises UnsupportedFeature for a type that Parquet cannot hold."""
+
+    def __init__(self, columns: Sequence[OutputColumn], *, has_native_types: bool) -> None:
+        for column in columns:
+            inner = innermost(column.type)
+            if inner.kind == "interval" or (inner.kind == "numeric" and is_text(inner)):
+                raise UnsupportedFeature(
+                    f"Column {column.name} has to be cast: Parquet has no {inner.name} of any size"
+                )
+        self._columns = tuple(columns)
+        self._has_native_types = has_native_types
+        choose = _native_type if has_native_types else _default_type
+        self.schema = pa.schema([(column.name, choose(column.type)) for column in columns])
+
+    def convert(self, batch: pa.RecordBatch) -> pa.RecordBatch:
+        """Convert the exported columns, which come first in the batch, to the file's schema. Raises ConversionError."""
+        arrays = []
+        for column, array, field in zip(self._columns, batch.columns, self.schema, strict=False):
+            if self._has_native_types and _needs_conversion(innermost(column.type)):
+                arrays.append(_native_array(array, column).cast(field.type))
+            else:
+                arrays.append(array.cast(stored_type(column.type)).cast(field.type))
+        return pa.record_batch(arrays, schema=self.schema)
+
+
+def _default_type(data_type: DataType) -> pa.DataType:
+    return _UTC_TIMESTAMP if data_type == TIMESTAMPTZ else stored_type(data_type)
+
+
+def _native_type(data_type: DataType, *, is_storage: bool = False) -> pa.DataType:
+    """Return the Arrow type that a SQL type is exported as with ``native_types``.
+
+    With ``is_storage``, extension types are replaced by their storage types, because Arrow cannot build them from
+    values.
+    """
+    if data_type.element is not None:
+        return pa.list_(_native_type(data_type.element, is_storage=is_storage))
+    if _is_struct(data_type):
+        return pa.struct([(f.name, _native_type(f.type, is_storage=is_storage)) for f in data_type.fields])
+    if data_type.kind in JSON_KINDS | JSON_TEXT_KINDS:
+        return pa.string() if is_storage else pa.json_()
+    match data_type.kind:
+        case "uuid":
+            return pa.binary(16) if is_storage else pa.uuid()
+        case "bytea":
+            return pa.binary()
+        case "time without time zone":
+            return pa.time64("us")
+        case _:
+            return _default_type(data_type)
+
+
+def _is_struct(data_type: DataType) -> bool:
+    """Return True for an object whose keys are all known. Other objects are written as JSON."""
+    return data_type.kind == "object" and data_type.policy in ("dynamic", "strict") and bool(data_type.fields)
+
+
+def _needs_conversion(data_type: DataType) -> bool:
+    return _is_struct(data_type) or data_type.kind in ("uuid", "bytea", "time without time zone")
+
+
+def _native_array(array: pa.Array, column: OutputColumn) -> pa.Array:
+    try:
+        values = list(map(partial(_native_value, data_type=column.type), from_arrow(array, column.type)))
+    except ConversionError as error:
+        raise ConversionError(
+            f"Column {column.name} does not fit its Parquet type: {error.message}. "
+            "Cast the column to JSON, or export without native_types"
+        ) from error
+    return pa.array(values, type=_native_type(column.type, is_storage=True))
+
+
+def _native_value(value: Any, data_type: DataType) -> Any:
+    """Convert a SQL value, or a value inside an object, to the Python value for its native Parquet type.
+
+    Raises ConversionError if the type cannot hold it without loss.
+    """
+    if value is None:
+        return None
+    if data_type.element is not None and isinstance(value, list):
+        return [_native_value(item, data_type.element) for item in value]
+    if _is_struct(data_type) and isinstance(value, dict):
+        parts = {field.name: _native_value(value.get(field.name), field.type) for field in data_type.fields}
+        for key in value:
+            if key not in parts and value[key] is not None:
+                raise ConversionError(f"the key `{key}` has no type")
+        return parts
+    if data_type.kind in JSON_KINDS and not _is_struct(data_type):
+        return document_text(value)
+    if data_type.element is not None or data_type.kind in ("object", "undefined"):
+        raise ConversionError(f"`{document_text(value)}` is not of type `{data_type.name}`")
+    converted = convert_raw(value, data_type)
+    # A value that conflicts with its key's type is stored unchanged in the object. JSON writes NaN as a string.
+    is_same = converted == value and isinstance(converted, bool) == isinstance(value, bool)
+    if not is_same and str(value) not in ("NaN", "Infinity", "-Infinity") and data_type.kind != "numeric":
+        raise ConversionError(f"`{document_text(value)}` is not of type `{data_type.name}`")
+    return _CONVERTERS[data_type.kind](converted) if data_type.kind in _CONVERTERS else converted

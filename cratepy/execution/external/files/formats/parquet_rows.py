@@ -1,0 +1,331 @@
+"""Converts batches of a Parquet file into table columns.
+
+Where Arrow's cast agrees with CrateDB's, a whole column is cast at once. Other columns are converted value by value,
+like JSON. New columns of a dynamic table get the file's types, except that types without an equivalent (times of day,
+durations) become text.
+"""
+
+from __future__ import annotations
+
+import re
+import uuid
+from collections.abc import Callable, Sequence
+from functools import partial
+from typing import Any, Final
+
+import pyarrow as pa
+
+from cratepy.errors import ConversionError, CrateError, InvalidColumnName
+from cratepy.execution.external.files.formats.parquet_values import CONTROL_CHARACTER, ParquetValueStats, is_binary
+from cratepy.execution.external.files.formats.parsed_block import ParsedBlock, UnknownNames, check_new_columns
+from cratepy.execution.writes.rows.layout import TableLayout
+from cratepy.execution.writes.rows.values import to_storage_array
+from cratepy.model.catalog.guessed_types import is_guessed_at
+from cratepy.model.catalog.names import check_key_name
+from cratepy.model.catalog.schema import ColumnDefinition, Keys
+from cratepy.storage.operations import ColumnRange
+from cratepy.types.arrow import MS_PER_DAY, TEXT_KINDS
+from cratepy.types.canonical_strings import bytea_text
+from cratepy.types.data_types import (
+    BIGINT,
+    BOOLEAN,
+    BYTE,
+    BYTEA,
+    DATE,
+    DOUBLE,
+    INTEGER,
+    OBJECT,
+    REAL,
+    SMALLINT,
+    TEXT,
+    TIMESTAMP,
+    TIMESTAMPTZ,
+    UNDEFINED,
+    UUID,
+    DataType,
+    Field,
+    array_of,
+    innermost,
+    is_undetermined,
+    numeric,
+    object_of,
+)
+from cratepy.types.utf8 import is_utf8
+
+_TYPES: Final[dict[pa.DataType, DataType]] = {
+    pa.null(): UNDEFINED, pa.bool_(): BOOLEAN, pa.int8(): BYTE, pa.int16(): SMALLINT, pa.int32(): INTEGER,
+    pa.int64(): BIGINT, pa.uint8(): SMALLINT, pa.uint16(): INTEGER, pa.uint32(): BIGINT, pa.uint64(): numeric(20),
+    pa.float16(): REAL, pa.float32(): REAL, pa.float64(): DOUBLE, pa.date32(): DATE, pa.date64(): DATE, pa.uuid(): UUID,
+}  # fmt: skip
+
+
+def column_type(arrow_type: pa.DataType, seen: ParquetValueStats | None = None) -> DataType:
+    """Return the SQL type for a new column with this Arrow type, or the undefined type if its values
+    can only be NULL.
+    """
+    seen = seen or ParquetValueStats()
+    if is_binary(arrow_type):
+        return BYTEA if seen.has_bytes else TEXT
+    if arrow_type in _TYPES:
+        return _TYPES[arrow_type]
+    if pa.types.is_dictionary(arrow_type):
+        return column_type(arrow_type.value_type, seen)
+    if pa.types.is_timestamp(arrow_type):
+        return TIMESTAMP if arrow_type.tz is None else TIMESTAMPTZ
+    if pa.types.is_decimal(arrow_type):
+        return seen.choose_decimal_type(arrow_type.precision, arrow_type.scale)
+    if _is_list(arrow_type):
+        return array_of(column_type(arrow_type.value_type, seen))
+    if pa.types.is_map(arrow_type):
+        return OBJECT
+    if pa.types.is_struct(arrow_type):
+        parts = [Field(part.name, column_type(part.type, seen)) for part in arrow_type if is_valid_key_name(part.name)]
+        return object_of(tuple(part for part in parts if not is_undetermined(part.type)))
+    return TEXT
+
+
+def may_match(group: Any, schema: pa.Schema, ranges: Sequence[ColumnRange]) -> bool:
+    """Return False if a row group's min/max statistics prove that it has no rows in the ranges, and True otherwise.
+
+    The statistics of floats are not used, because they omit NaN, which sorts highest.
+    """
+    chunks = {chunk.path_in_schema: chunk for chunk in map(group.column, range(group.num_columns if ranges else 0))}
+    for wanted in ranges:
+        known = chunks[wanted.source].statistics if wanted.source in chunks and wanted.source in schema.names else None
+        if known is None or not known.has_min_max:
+            continue
+        of = schema.field(wanted.source).type
+        if pa.types.is_timestamp(of) and known.physical_type == "INT64":
+            least, most = (
+                pa.array([known.min_raw, known.max_raw], of)
+                .cast(pa.timestamp("ms"), safe=False)
+                .cast(pa.int64())
+                .to_pylist()
+            )
+        elif pa.types.is_date32(of):
+            least, most = known.min_raw * MS_PER_DAY, known.max_raw * MS_PER_DAY
+        elif pa.types.is_signed_integer(of) or pa.types.is_string(_canonical_type(of)):
+            least, most = known.min_raw, known.max_raw
+        else:
+            continue
+        bounds: tuple[Any, Any] = wanted.minimum, wanted.maximum
+        low, high = (bound.encode() if isinstance(bound, str) else bound for bound in bounds)
+        if (type(low) is type(most) and most < low) or (type(high) is type(least) and least > high):
+            return False
+    return True
+
+
+def parse_parquet(
+    batch: pa.RecordBatch, wanted: Sequence[str], layout: TableLayout, first_row: int, *, unknown: UnknownNames
+) -> ParsedBlock:
+    """Convert a batch of a Parquet file into a `ParsedBlock`, matching columns by name."""
+    names = batch.schema.names
+    errors: dict[int, CrateError] = {}
+    if unknown != "ignored":
+        new = [name for name in names if name not in layout.position_by_name and name not in wanted]
+        try:
+            check_new_columns(new, unknown=unknown)
+            wanted = (*wanted, *new)
+        except CrateError as error:
+            errors = dict.fromkeys(range(batch.num_rows), error)
+    targets = tuple(name for name in names if name in wanted)
+    columns = [_convert_column(batch.column(names.index(name)), layout.find(name), errors) for name in targets]
+    return ParsedBlock(batch.num_rows, targets, columns, lambda row: first_row + row, errors)
+
+
+def _convert_column(
+    array: pa.Array, column: ColumnDefinition | None, errors: dict[int, CrateError]
+) -> list[Any] | pa.Array:
+    """Convert one Parquet column for a table column, and record the rows that fail in ``errors``.
+
+    The result is an array in the storage representation, an array of strings or integer timestamps for
+    `convert_strings`, or a list of raw values.
+    """
+    data_type = UNDEFINED if column is None else column.type
+    try:
+        array = array.cast(_canonical_type(array.type), safe=False)
+        if pa.types.is_binary(array.type) and data_type.kind not in ("bytea", "uuid"):
+            array = array.cast(pa.string())
+        # Arrow's reader does not validate UTF-8.
+        if is_utf8(array):
+            if pa.types.is_string(array.type) or (pa.types.is_int64(array.type) and data_type.is_timestamp):
+                return array
+            if _is_cast_by_arrow(array.type, data_type):
+                return to_storage_array(array, data_type)
+    except (pa.ArrowInvalid, pa.ArrowNotImplementedError, pa.ArrowTypeError):
+        pass  # Some value does not fit, so convert them one by one.
+    convert = _make_converter(array.type, data_type, column, ())
+    array = array.cast(_map_types(array.type, _time_as_timestamp)).cast(_map_types(array.type, _time_as_integer))
+    values = _python_values(array)
+    for row, value in enumerate(values):
+        try:
+            if isinstance(value, CrateError):
+                raise value
+            values[row] = convert(value)
+        except CrateError as error:
+            errors.setdefault(row, error)
+            values[row] = None
+    return values
+
+
+def _python_values(array: pa.Array) -> list[Any]:
+    """Convert an array to a list of Python values, with a ConversionError in place of each that Python cannot
+    represent.
+    """
+    try:
+        return list(array.to_pylist())
+    except (ValueError, OverflowError) as error:
+        if len(array) == 1:
+            reason = "it is not UTF-8" if isinstance(error, UnicodeDecodeError) else str(error)
+            return [ConversionError(f"Cannot read a value of Parquet type {array.type}: {reason}")]
+    middle = len(array) // 2
+    return _python_values(array[:middle]) + _python_values(array[middle:])
+
+
+def _make_converter(
+    arrow_type: pa.DataType, data_type: DataType, column: ColumnDefinition | None, keys: Keys
+) -> Callable[[Any], Any]:
+    """Return a function that turns a Python value of the Arrow type into a raw value, as JSON would have it."""
+    convert: Callable[[Any], Any]
+    if pa.types.is_map(arrow_type):
+        of_key = _make_converter(arrow_type.key_type, UNDEFINED, None, ())
+        # A map declares no keys. Its binary values were stored as hex strings, so a text key holds hex.
+        by_key = {
+            field.name: _make_converter(arrow_type.item_type, field.type, column, (*keys, field.name))
+            for field in data_type.fields
+            if innermost(field.type).kind != "text"
+        }
+        of_item = _make_converter(arrow_type.item_type, UNDEFINED, None, ())
+
+        def convert(pairs: Any) -> Any:
+            named = {str(of_key(key)): item for key, item in pairs}
+            if len(named) < len(pairs):
+                raise ConversionError("Cannot cast a map to type `object`: it has a key twice")
+            return {key: by_key.get(key, of_item)(item) for key, item in named.items()}
+
+    elif _is_list(arrow_type):
+        of_element = _make_converter(arrow_type.value_type, data_type.element or UNDEFINED, column, keys)
+
+        def convert(elements: Any) -> Any:
+            return list(map(of_element, elements))
+
+    elif pa.types.is_struct(arrow_type):
+        of_parts = {
+            part.name: _make_converter(part.type, data_type.field(part.name) or UNDEFINED, column, (*keys, part.name))
+            for part in arrow_type
+        }
+
+        def convert(parts: Any) -> Any:
+            return {name: of_parts[name](part) for name, part in parts.items()}
+
+    elif is_binary(arrow_type):
+        convert = partial(_convert_bytes, data_type)
+    elif pa.types.is_decimal(arrow_type):
+        # The casts of declared types take the digits as text. The rule for guessed types takes a Decimal.
+        if data_type.is_numeric and column is not None and is_guessed_at(column, keys):
+            return _unchanged
+        convert = "{:f}".format
+    elif pa.types.is_time(arrow_type):
+        convert = _format_time
+    elif pa.types.is_duration(arrow_type) or isinstance(arrow_type, pa.BaseExtensionType):
+        convert = str
+    else:
+        return _unchanged
+    return lambda value: None if value is None else convert(value)
+
+
+def _unchanged(value: Any) -> Any:
+    return value
+
+
+def _format_time(microseconds: int) -> str:
+    seconds, fraction = divmod(microseconds, 1_000_000)
+    return f"{seconds // 3600:02}:{seconds // 60 % 60:02}:{seconds % 60:02}" + (f".{fraction:06}" if fraction else "")
+
+
+def _convert_bytes(data_type: DataType, value: bytes) -> str:
+    if data_type.kind == "bytea":
+        return bytea_text(value)
+    if data_type.kind == "uuid" and len(value) == 16:
+        return str(uuid.UUID(bytes=value))
+    try:
+        text = value.decode()
+    except UnicodeDecodeError:
+        if data_type == UNDEFINED:
+            return bytea_text(value)
+        raise ConversionError(f"Cannot cast a binary value to type `{data_type.name}`: it is not UTF-8") from None
+    return bytea_text(value) if data_type == UNDEFINED and re.search(CONTROL_CHARACTER, text) else text
+
+
+def _canonical_type(arrow_type: pa.DataType) -> pa.DataType:
+    """Return the canonical form of an Arrow type: no dictionaries, views or large variants, and timestamps in
+    milliseconds.
+    """
+    return _map_types(arrow_type, _canonical_scalar_type)
+
+
+def _canonical_scalar_type(arrow_type: pa.DataType) -> pa.DataType:
+    if pa.types.is_timestamp(arrow_type):
+        return pa.timestamp("ms")
+    if pa.types.is_time(arrow_type):
+        return pa.time64("us")
+    if pa.types.is_duration(arrow_type):
+        return pa.duration("ms")
+    if (
+        pa.types.is_large_string(arrow_type)
+        or pa.types.is_string_view(arrow_type)
+        or isinstance(arrow_type, pa.JsonType)
+    ):
+        return pa.string()
+    return pa.binary() if is_binary(arrow_type) else arrow_type
+
+
+def _time_as_timestamp(arrow_type: pa.DataType) -> pa.DataType:
+    return pa.timestamp("ms") if pa.types.is_date(arrow_type) else arrow_type
+
+
+def _time_as_integer(arrow_type: pa.DataType) -> pa.DataType:
+    """Return int64 for a date, time or timestamp type, and any other type unchanged.
+
+    These are read as numbers because Python's dates end with the year 9999 and its times before 24:00.
+    """
+    is_time = pa.types.is_date(arrow_type) or pa.types.is_timestamp(arrow_type) or pa.types.is_time(arrow_type)
+    return pa.int64() if is_time else arrow_type
+
+
+def _map_types(arrow_type: pa.DataType, change: Callable[[pa.DataType], pa.DataType]) -> pa.DataType:
+    """Apply ``change`` to every scalar type nested in an Arrow type, and remove dictionary encoding."""
+    if pa.types.is_dictionary(arrow_type):
+        return _map_types(arrow_type.value_type, change)
+    if _is_list(arrow_type):
+        return pa.list_(_map_types(arrow_type.value_type, change))
+    if pa.types.is_struct(arrow_type):
+        return pa.struct([(part.name, _map_types(part.type, change)) for part in arrow_type])
+    if pa.types.is_map(arrow_type):
+        return pa.map_(_map_types(arrow_type.key_type, change), _map_types(arrow_type.item_type, change))
+    return change(arrow_type)
+
+
+def _is_cast_by_arrow(arrow_type: pa.DataType, data_type: DataType) -> bool:
+    """Return True if Arrow's cast from this Arrow type to the SQL type gives the same result as CrateDB's.
+
+    That is never the case when only one of the two is text.
+    """
+    if data_type.element is not None and _is_list(arrow_type):
+        return _is_cast_by_arrow(arrow_type.value_type, data_type.element)
+    if pa.types.is_string(arrow_type):
+        return data_type.kind == "text"
+    return data_type.kind not in TEXT_KINDS and data_type.kind != "undefined"
+
+
+def _is_list(arrow_type: pa.DataType) -> bool:
+    return pa.types.is_list(arrow_type) or pa.types.is_large_list(arrow_type) or pa.types.is_fixed_size_list(arrow_type)
+
+
+def is_valid_key_name(name: str) -> bool:
+    """Return True if the name is valid as the key of an object column."""
+    try:
+        check_key_name(name)
+    except InvalidColumnName:
+        return False
+    return True

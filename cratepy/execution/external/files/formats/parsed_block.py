@@ -1,0 +1,85 @@
+"""Defines `ParsedBlock`, the output of the CSV, JSON and Parquet parsers, and the helpers that they share.
+
+A parsed block has the target columns (Arrow arrays where a fast parser succeeded, raw values otherwise), errors for
+rows that are malformed or name unknown columns, and line numbers. Parsers run on worker threads and know nothing about
+shards.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Callable, Iterator, Mapping, Sequence
+from dataclasses import field
+from typing import Any, Final, Literal
+
+import pyarrow as pa
+
+from cratepy import limits
+from cratepy.errors import ColumnUnknown, CrateError, InvalidColumnName
+from cratepy.model.catalog.names import check_column_name
+from cratepy.model.catalog.schema import SYSTEM_COLUMNS
+from cratepy.records import dataclass
+from cratepy.types.arrow import stored_type
+from cratepy.types.data_types import DataType
+
+#: The type kinds that Arrow parses from strings exactly as CrateDB does. Others are converted value by value.
+PARSED_KINDS: Final = frozenset(
+    {"boolean", "byte", "smallint", "integer", "bigint", "double precision", "text"}
+    | {"timestamp with time zone", "timestamp without time zone"}
+)
+#: The treatment of column names that the table does not have: added if the table is dynamic, ignored if the statement
+#: lists the columns to import, and otherwise refused.
+UnknownNames = Literal["added", "ignored", "refused"]
+
+
+@dataclass(slots=True)
+class ParsedBlock:
+    """The parsed rows of one chunk.
+
+    ``columns[i]`` has the values for ``targets[i]``, and ``line_of`` maps a row to its line.
+    """
+
+    count: int
+    targets: tuple[str, ...]
+    columns: list[list[Any] | pa.Array]
+    line_of: Callable[[int], int]
+    errors: dict[int, CrateError] = field(default_factory=dict)
+    #: For each target column, the JSON rows that omit it and therefore get its default.
+    absent: dict[str, list[int]] = field(default_factory=dict)
+    #: For each column, a warning that its values may have been misinterpreted.
+    warnings: dict[str, str] = field(default_factory=dict)
+    #: For each failed row, the first column whose value could not be read.
+    failed_columns: dict[int, str] = field(default_factory=dict)
+
+    def error_location(self, row: int) -> str:
+        """Return the location of a row's error for messages: "line N", followed by the column if it is known."""
+        return f"line {self.line_of(row)}" + (
+            f", column {self.failed_columns[row]}" if row in self.failed_columns else ""
+        )
+
+    def describe_errors(self, uri: str, errors: Mapping[int, CrateError]) -> Iterator[tuple[str, int, str]]:
+        """Yield the file, the line and a message for the first few of the rows that have these errors."""
+        for row in sorted(errors)[: limits.FILE_WARNINGS_MAX]:
+            yield uri, self.line_of(row), f"{self.error_location(row)}: {errors[row].message}"
+
+
+def to_stored_array(column: pa.ChunkedArray, data_type: DataType) -> pa.Array:
+    """Combine a parsed column into one array, casting timestamps to the storage type.
+
+    Strings are left for `convert_strings`.
+    """
+    array = column.combine_chunks()
+    if isinstance(array, pa.ChunkedArray):
+        array = pa.concat_arrays(array.chunks) if array.num_chunks else pa.array([], type=array.type)
+    if pa.types.is_timestamp(array.type):
+        return array.cast(stored_type(data_type))
+    return array
+
+
+def check_new_columns(names: Sequence[str], *, unknown: UnknownNames) -> None:
+    """Raise ColumnUnknown or InvalidColumnName unless a row may add columns with these names."""
+    for name in names:
+        if unknown == "refused":
+            raise ColumnUnknown(f"Column {name} unknown")
+        check_column_name(name)
+        if name in SYSTEM_COLUMNS:
+            raise InvalidColumnName(f'"{name}" conflicts with system column')

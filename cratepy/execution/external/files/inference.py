@@ -1,0 +1,330 @@
+"""Infers the format, header, columns and types of files. This blocks, so call it on a worker thread."""
+
+from __future__ import annotations
+
+import contextlib
+import re
+from collections.abc import Collection, Iterator, Mapping, Sequence
+from itertools import islice
+
+import pyarrow as pa
+import trio
+
+from cratepy import limits
+from cratepy.errors import BadCopyFileFormat, ColumnUnknown, CrateError, SQLParseError
+from cratepy.execution.external.access_policy import ExternalAccessPolicy
+from cratepy.execution.external.files.chunks import Chunk, open_parquet, open_source_file, read_beginning, read_chunks
+from cratepy.execution.external.files.encodings import decode_leniently
+from cratepy.execution.external.files.formats.csv_header import number_repeated_names
+from cratepy.execution.external.files.formats.csv_rows import CsvParseState, parse_csv
+from cratepy.execution.external.files.formats.json_rows import decode_json_lines
+from cratepy.execution.external.files.formats.parquet_rows import column_type
+from cratepy.execution.external.files.formats.parquet_values import ParquetValueStats
+from cratepy.execution.external.files.options import CopyOptions, parse_copy_options
+from cratepy.execution.external.files.path_columns import infer_folder_types
+from cratepy.execution.external.files.scans import (
+    csv_names,
+    existing_files,
+    make_file_layout,
+    prefix_errors_with_uri,
+    raise_first_error,
+)
+from cratepy.execution.external.files.sources import SourceFile
+from cratepy.execution.external.files.values.json_types import (
+    finalize_type,
+    group_by_key,
+    infer_type,
+    merge_types,
+    needs_digits,
+    widen_for,
+)
+from cratepy.execution.external.files.values.long_numbers import Digits, has_long_fractions
+from cratepy.execution.external.files.values.text_types import InferredType, StringColumnInference
+from cratepy.model.catalog.guessed_types import types_by_keys
+from cratepy.model.catalog.schema import SYSTEM_COLUMNS, Keys, SettingValue
+from cratepy.model.plan.external import FileCall, FileColumn, FileTable
+from cratepy.types.data_types import (
+    DOUBLE,
+    TEXT,
+    UNDEFINED,
+    DataType,
+    innermost,
+)
+
+
+def infer_file_table(call: FileCall, outside: ExternalAccessPolicy) -> FileTable:
+    """Sample the files of a table function call and return their format, columns and types.
+
+    Raises CrateErrors that name the file and the line.
+    """
+    options: dict[str, SettingValue] = {"empty_string_as_null": True, "auto_detect": True, **dict(call.options)}
+    checked = parse_copy_options(options, None)
+    survey = _SchemaSurvey(options, call.sample_rows)
+    if checked.format in (None, "csv"):
+        files = existing_files(call.uris, checked, outside)
+        first = next((file for file in files if file.size_bytes), files[0])
+        if re.search(r"\.(nd)?jsonl?(\.gz|\.zst)?$", first.uri):
+            options.setdefault("format", "json")
+        with prefix_errors_with_uri(first):
+            options.setdefault("format", _detect_format(decode_leniently(read_beginning(first, checked))))
+    files = existing_files(call.uris, parse_copy_options(options, None), outside)
+    for file in files:
+        with prefix_errors_with_uri(file):
+            survey.sample_file(file)
+    if survey.needs_digits():
+        # Counting the digits of every number in JSON is slow, and few files have a number that needs it.
+        survey = _SchemaSurvey(options, call.sample_rows, notices=survey.notices, counts_digits=True)
+        for file in files:
+            with prefix_errors_with_uri(file):
+                survey.sample_file(file)
+    decisions = survey.decide()
+    if not decisions:
+        raise BadCopyFileFormat(f"{file.uri} is empty: it has no columns")
+    names = _sql_names(list(decisions), normalizes=call.normalizes_names)
+    of_paths = tuple(_path_columns(files, checked, call, {*names, *decisions}))
+    if unknown := {one.name for one in call.types + call.guessed_types} - {*names, *(c.name for c in of_paths)}:
+        raise ColumnUnknown(f"Column {min(unknown)} of types is unknown; {file.uri} has {', '.join(names)}")
+    given, earlier = ({one.name: one.type for one in types} for types in (call.types, call.guessed_types))
+    columns = tuple(
+        survey.make_column(name, source, decision, given=given.get(name), earlier=earlier.get(name))
+        for name, (source, decision) in zip(names, decisions.items(), strict=True)
+    )
+    # The warning is irrelevant if the statement has itself chosen between text and another type.
+    doubts = (
+        f"column {column.name} {decision.warning}"
+        for column, decision in zip(columns, decisions.values(), strict=True)
+        if decision.warning and (column.type != TEXT if decision.type != TEXT else column.type == TEXT)
+        if column.name not in given or decision.type != TEXT
+    )
+    # JSON has its own null, so no string is treated as NULL in a column of an inferred type.
+    nullable = (c for c in columns if c.type.kind != "text" and (options["format"] == "csv" or not c.is_guessed))
+    typed = (survey.texts[c.source] for c in nullable if c.source in survey.texts)
+    return FileTable(
+        uris=call.uris,
+        options=options,
+        columns=columns + of_paths,
+        missing_words=tuple(sorted({word for column in typed for word in column.missing_words})),
+        notices=(*dict.fromkeys(survey.notices), *doubts),
+        rows=None if survey.is_partial else survey.rows,
+        converted=tuple(c.source for c in columns if survey.stored_types.get(c.source) != {c.type}),
+    )
+
+
+class _SchemaSurvey:
+    """Accumulates the columns and types seen in the files sampled so far."""
+
+    def __init__(
+        self,
+        options: dict[str, SettingValue],
+        rows_max: int | None,
+        *,
+        notices: Sequence[str] = (),
+        counts_digits: bool = False,
+    ) -> None:
+        self._digits: dict[Keys, Digits] | None = {} if counts_digits else None
+        self._has_long_fractions = False
+        self._options = options
+        self._rows_max = rows_max
+        self._types: dict[str, DataType] = {}
+        self._unnamed: set[str] = set()
+        #: For each Parquet column: its Arrow types in the order of the files, and statistics of its values.
+        self._arrow_types: dict[str, dict[pa.DataType, None]] = {}
+        self._seen: dict[str, ParquetValueStats] = {}
+        self._first_uri = ""
+        self.texts: dict[str, StringColumnInference] = {}
+        self.stored_types: dict[str, set[DataType]] = {}
+        self.notices = list(notices)
+        self.rows = 0
+        self.is_partial = False
+
+    def sample_file(self, file: SourceFile) -> None:
+        """Add the schema and a sample of the rows of one file to the survey."""
+        trio.from_thread.check_cancelled()
+        if file.format == "parquet":
+            with open_source_file(file) as raw, open_parquet(file, raw) as parquet:
+                self.rows += parquet.metadata.num_rows
+                schema = parquet.schema_arrow
+            fields = dict(zip(number_repeated_names(schema.names), schema.types, strict=True))
+            for name, arrow_type in fields.items():
+                self._merge_type(name, UNDEFINED)
+                self._arrow_types.setdefault(name, {})[arrow_type] = None
+                self._seen.setdefault(name, ParquetValueStats(narrows_decimals=self._rows_max is None))
+            self._sample_parquet_values(file, fields)
+        elif not self.is_partial:
+            with contextlib.closing(read_chunks(file, parse_copy_options(self._options, None))) as chunks:
+                for chunk in chunks:
+                    trio.from_thread.check_cancelled()
+                    self._collect_notices(file, chunk)
+                    wanted = None if self._rows_max is None else self._rows_max - self.rows
+                    self.rows += (
+                        self._sample_json(chunk, wanted) if chunk.header is None else self._sample_csv(chunk, wanted)
+                    )
+                    self.is_partial = self._rows_max is not None and self.rows >= self._rows_max
+                    if self.is_partial:
+                        break
+
+    def _sample_parquet_values(self, file: SourceFile, fields: Mapping[str, pa.DataType]) -> None:
+        """Read a sample of those columns of a Parquet file whose types depend on their values."""
+        names = {name for name, arrow_type in fields.items() if self._seen[name].depends_on_values(arrow_type)}
+        if not names:
+            return
+        with contextlib.closing(read_chunks(file, parse_copy_options(self._options, None), names)) as chunks:
+            for chunk in chunks:
+                trio.from_thread.check_cancelled()
+                assert isinstance(chunk.data, pa.RecordBatch)
+                for name in names:
+                    self._seen[name].observe(chunk.data.column(name))
+                is_enough = self._rows_max is not None and chunk.first_line + len(chunk.data) > self._rows_max
+                if is_enough or not any(self._seen[name].depends_on_values(fields[name]) for name in names):
+                    return
+
+    def _merge_parquet_types(self) -> None:
+        for name, arrow_types in self._arrow_types.items():
+            for arrow_type in arrow_types:
+                self._merge_type(name, column_type(arrow_type, self._seen[name]))
+                self.stored_types.setdefault(name, set()).add(column_type(arrow_type))
+
+    def _collect_notices(self, file: SourceFile, chunk: Chunk) -> None:
+        """Keep the dialect notices of the first file.
+
+        The scan reports those of other files, each with its file name.
+        """
+        self._first_uri = self._first_uri or file.uri
+        if chunk.header is not None and file.uri == self._first_uri:
+            self.notices += (notice for notice in chunk.header.notices if notice not in self.notices)
+
+    def _sample_csv(self, chunk: Chunk, wanted: int | None) -> int:
+        """Sample up to ``wanted`` rows of a CSV chunk, and return the number of rows in the chunk."""
+        assert chunk.header is not None
+        names, options = csv_names(chunk), parse_copy_options(self._options, None)
+        self._unnamed.update(set(names) - set(chunk.header.names or names))
+        for name in names:
+            self._merge_type(name, TEXT)
+        parsed = parse_csv(
+            chunk, names, names, make_file_layout(()), options, CsvParseState("texts"), unknown="ignored"
+        )
+        if not options.ignore_errors:
+            raise_first_error(parsed)
+        for name, values in zip(names, parsed.columns, strict=True):
+            column = self.texts.setdefault(name, StringColumnInference(self._options))
+            column.is_comma_separated |= chunk.header.delimiter == ","
+            column.observe(pa.array(values[:wanted], pa.string()))
+        return parsed.count
+
+    def _sample_json(self, chunk: Chunk, wanted: int | None) -> int:
+        """Sample up to ``wanted`` lines of a JSON chunk, and return the number of rows sampled."""
+        rows = []
+        data, ignores_errors = chunk.data, parse_copy_options(self._options, None).ignore_errors
+        keeps_digits = has_long_fractions(data)
+        self._has_long_fractions |= keeps_digits
+        for line, row in islice(decode_json_lines(data, chunk, keeps_digits=keeps_digits), wanted):
+            if isinstance(row, CrateError):
+                if ignores_errors:
+                    continue
+                raise type(row)(f"line {line}: {row.message}")
+            rows.append(row)
+        for name, values in group_by_key(rows).items():
+            self._merge_type(name, infer_type(values, (name,), self._digits))
+            texts = pa.array(map(str, values if self._types[name] == TEXT else values[:1]), pa.string())
+            self.texts.setdefault(name, StringColumnInference(self._options, is_json=True)).observe(texts)
+        return len(rows)
+
+    def _merge_type(self, name: str, kind: DataType) -> None:
+        """Merge a newly seen type into a column's type. Raises BadCopyFileFormat if there are too many columns."""
+        self._types[name] = merge_types(self._types.get(name, UNDEFINED), kind)
+        if len(self._types) > limits.FILE_COLUMNS_MAX:
+            raise BadCopyFileFormat(f"it has more than {limits.FILE_COLUMNS_MAX} columns")
+
+    def needs_digits(self) -> bool:
+        """Return True if a JSON column has numbers that need a NUMERIC, so that a second pass must
+        count their digits.
+        """
+        return not self._arrow_types and any(map(needs_digits, self._types.values()))
+
+    def decide(self) -> dict[str, InferredType]:
+        """Return the inferred type and options of each column, keyed by its name in the files.
+
+        Columns that have neither a name nor any value are left out.
+        """
+        self._merge_parquet_types()
+        return {
+            name: self.texts[name].decide()
+            if kind == TEXT and name in self.texts
+            else InferredType(finalize_type(kind, (name,), self._digits or {}))
+            for name, kind in self._types.items()
+            if name not in self._unnamed or self.texts[name].example is not None
+        }
+
+    def make_column(
+        self, name: str, source: str, decision: InferredType, *, given: DataType | None, earlier: DataType | None
+    ) -> FileColumn:
+        """Build a file column whose type is the ``given`` one, or else the one inferred from an ``earlier`` file, or
+        else the decision's.
+        """
+        kind = given or decision.type
+        if given is None and earlier is not None:
+            # A single odd value makes the file's column text. Errors should name that value, not the fractions next to
+            # it.
+            has_fractions = kind == TEXT and source in self.texts and self.texts[source].has_fractions
+            kind = widen_for(earlier, DOUBLE if has_fractions else kind)
+        return FileColumn(
+            name,
+            source,
+            kind,
+            is_guessed=given is None,
+            is_verified=not (self.is_partial or self._has_long_fractions) and kind in (decision.type, given, TEXT),
+            takes_strings_only=given is None
+            and self._options["format"] != "csv"
+            and _has_non_strings_at_text_path(kind, decision),
+            decimal_separator=decision.decimal_separator,
+            date_order=decision.date_order,
+        )
+
+
+def _detect_format(beginning: str) -> str:
+    return "parquet" if beginning == "PAR1" else "json" if re.match(r"[\s\x1e\[]*[{\]]", beginning) else "csv"
+
+
+def _path_columns(
+    files: Sequence[SourceFile], options: CopyOptions, call: FileCall, content: Collection[str]
+) -> Iterator[FileColumn]:
+    """Yield the virtual columns for partition folders and the file name. Those that no option requests are hidden.
+
+    ``content`` has the names of the files' own columns, which take precedence.
+    """
+    given, taken = {one.name: one.type for one in call.types}, set(content)
+    folders = infer_folder_types(files, options)
+    for name, source in zip(_sql_names(list(folders), normalizes=call.normalizes_names), folders, strict=True):
+        if taken.isdisjoint((name, source)):
+            taken |= {name, source}
+            kind, is_hidden = given.get(name, folders[source]), not options.hive_partitioning
+            yield FileColumn(name, source, kind, origin="folder", is_hidden=is_hidden)
+    name = options.filename_column or "filename"
+    if name not in taken:
+        yield FileColumn(name, name, TEXT, origin="name", is_hidden=options.filename_column is None)
+    elif options.filename_column is not None:
+        raise SQLParseError(f"The files already have a column {name}; choose another, as in filename => 'source'")
+
+
+def _has_non_strings_at_text_path(kind: DataType, decision: InferredType) -> bool:
+    """Return True if the file has numbers, booleans or objects at some path where ``kind`` has the type text."""
+    texts = {keys for keys, part in types_by_keys(kind) if innermost(part) == TEXT}
+    found = (innermost(part) for keys, part in types_by_keys(decision.type) if keys in texts)
+    return any(part.is_numeric or part.kind in ("boolean", "object") for part in found)
+
+
+def _sql_names(sources: list[str], *, normalizes: bool) -> list[str]:
+    """Convert a file's column names to valid, distinct SQL column names.
+
+    ``normalizes`` also lowercases and simplifies them.
+    """
+    names: dict[str, None] = {}
+    for number, source in enumerate(sources, 1):
+        name = (
+            re.sub(r"\W+", "_", source.lower()).strip("_") if normalizes else re.sub(r"[.\[\]\x00-\x1f]+", "_", source)
+        )
+        name = name.lstrip("_") if name in SYSTEM_COLUMNS else name or f"column{number}"
+        while name in names or (name != source and name in sources):
+            name += f"_{number}"
+        names[name] = None
+    return list(names)

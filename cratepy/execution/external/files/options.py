@@ -1,0 +1,211 @@
+"""Validates the WITH options of COPY FROM and converts them to `CopyOptions`.
+
+CrateDB's options keep their meaning (see the CrateDB docs, "COPY FROM"). ``encoding``, ``decimal_separator``,
+``date_order`` and ``null_string`` are extensions for properties that cannot be detected from a file. ``date_order``
+takes the values of PostgreSQL's DateStyle.
+"""
+
+from __future__ import annotations
+
+import string
+from collections.abc import Mapping
+from dataclasses import field
+from typing import Final
+
+from cratepy import limits
+from cratepy.errors import SQLParseError
+from cratepy.execution.external.files.encodings import codec_name
+from cratepy.execution.external.files.formats.csv_nulls import NULL_MARKER
+from cratepy.model.catalog.schema import SettingValue
+from cratepy.model.plan.external import BUCKET_OPTIONS
+from cratepy.records import dataclass
+
+_OPTIONS: Final = frozenset(
+    {
+        "bulk_size", "fail_fast", "wait_for_completion", "shared", "num_readers", "compression", "overwrite_duplicates",
+        "empty_string_as_null", "delimiter", "format", "header", "skip", "encoding", "decimal_separator", "date_order", "null_string",
+        "comment", "escape", "auto_detect", "ignore_errors", "filename", "hive_partitioning",
+        "unquoted_empty_as_null", "validation", *BUCKET_OPTIONS,
+    }
+)  # fmt: skip
+_FORMATS: Final = ("json", "csv", "parquet")
+_NO_DELIMITERS: Final = frozenset('"\r\n')
+
+
+@dataclass(frozen=True, slots=True, kw_only=True)
+class CopyOptions:
+    """The validated options of COPY FROM or a file scan. None means that the value is detected from each file."""
+
+    format: str | None = None
+    is_gzip: bool | None = None
+    delimiter: str | None = None
+    has_header: bool = True
+    skip_lines: int = 0
+    #: The prefix of comment lines, and the escape character. An empty string means that the file has none.
+    comment: str | None = None
+    escape: str | None = None
+    #: Whether to detect title lines, and to choose the delimiter from the rows rather than from the header alone.
+    auto_detect: bool = False
+    #: Whether rows with errors are skipped and reported.
+    ignore_errors: bool = False
+    #: The column that gets the name of each row's file.
+    filename_column: str | None = None
+    hive_partitioning: bool | None = None
+    #: The names of the options that the statement sets explicitly.
+    given: frozenset[str] = frozenset()
+    #: Python's name of the codec.
+    encoding: str | None = None
+    #: ``.`` or ``,``
+    decimal_separator: str | None = None
+    #: ``ymd``, ``dmy`` or ``mdy``
+    date_order: str | None = None
+    #: Per-column values of those two options, inferred from the column's data where the statement does not set them.
+    inferred_separators: Mapping[str, str] = field(default_factory=dict)
+    inferred_orders: Mapping[str, str] = field(default_factory=dict)
+    #: The strings that mean NULL in CSV files.
+    null_strings: tuple[str, ...] = ()
+    #: Whether an empty cell is NULL unless it is quoted.
+    unquoted_empty_as_null: bool = False
+    #: Further strings that mean NULL, but only in non-text columns.
+    missing_words: tuple[str, ...] = ()
+    bucket: Mapping[str, str] = field(default_factory=dict)
+    #: Whether all nodes see the same files.
+    is_shared: bool | None = None
+    readers_max: int | None = None
+    overwrite_duplicates: bool = False
+    fail_fast: bool = False
+    bulk_rows: int = limits.COPY_BULK_ROWS
+
+    def separator_of(self, column: str) -> str | None:
+        """Return the decimal separator for a column, given its name in the file, or None if it is unknown."""
+        return self.inferred_separators.get(column, self.decimal_separator)
+
+
+def parse_copy_options(options: Mapping[str, SettingValue], format: str | None) -> CopyOptions:
+    """Validate a statement's options and return them as `CopyOptions`.
+
+    Raises SQLParseError for unknown names and bad values.
+    """
+    for name in options:
+        if name not in _OPTIONS:
+            raise SQLParseError(f"Setting '{name}' is not supported")
+    _boolean_option(options, "validation", default=True)  # Rows are always validated.
+    compression = options.get("compression")
+    if compression not in (None, "gzip", "zstd"):
+        raise SQLParseError(f"Invalid value for argument 'compression': {compression}")
+    named = options.get("format", format)
+    if named is not None and str(named).lower() not in _FORMATS:
+        raise SQLParseError(f"Unsupported input format {named}; supported are {', '.join(_FORMATS)}")
+    encoding = options.get("encoding")
+    ignore_errors = _boolean_option(options, "ignore_errors", default=False)
+    fail_fast = _boolean_option(options, "fail_fast", default="ignore_errors" in options and not ignore_errors)
+    if ignore_errors and fail_fast:
+        raise SQLParseError("The options ignore_errors and fail_fast contradict each other")
+    return CopyOptions(
+        format=None if named is None else str(named).lower(),
+        is_gzip=True if compression == "gzip" else None,
+        delimiter=_parse_delimiter(options.get("delimiter")),
+        has_header=_boolean_option(options, "header", default=True),
+        skip_lines=_non_negative_option(options, "skip", 0),
+        comment=_parse_comment(options.get("comment")),
+        escape=_parse_escape(options),
+        auto_detect=_boolean_option(options, "auto_detect", default=False),
+        ignore_errors=ignore_errors,
+        filename_column=_filename_column(options),
+        hive_partitioning=_boolean_option(options, "hive_partitioning", default=False)
+        if "hive_partitioning" in options
+        else None,
+        given=frozenset(options),
+        encoding=None if encoding is None else codec_name(str(encoding)),
+        decimal_separator=_choice_option(options, "decimal_separator", ".", ","),
+        date_order=_choice_option(options, "date_order", "ymd", "dmy", "mdy"),
+        null_strings=_null_strings(options),
+        unquoted_empty_as_null=_boolean_option(options, "unquoted_empty_as_null", default=False),
+        bucket={name: str(options[name]) for name in BUCKET_OPTIONS if name in options},
+        is_shared=_boolean_option(options, "shared", default=False) if "shared" in options else None,
+        readers_max=_non_negative_option(options, "num_readers", 0) or None,
+        overwrite_duplicates=_boolean_option(options, "overwrite_duplicates", default=False),
+        fail_fast=fail_fast,
+        bulk_rows=max(1, _non_negative_option(options, "bulk_size", limits.COPY_BULK_ROWS)),
+    )
+
+
+def _parse_delimiter(value: SettingValue) -> str | None:
+    """Validate the ``delimiter`` option, which must be one ASCII character.
+
+    A tab may be written as a backslash followed by ``t``, because SQL strings have no escapes.
+    """
+    if value is None:
+        return None
+    delimiter = "\t" if value == "\\t" else str(value)
+    if len(delimiter) != 1 or not delimiter.isascii() or delimiter in _NO_DELIMITERS:
+        raise SQLParseError(f"Invalid value for argument 'delimiter': '{value}' is not one character of ASCII")
+    return delimiter
+
+
+def _parse_comment(value: SettingValue) -> str | None:
+    if value is not None and (not isinstance(value, str) or not value.isprintable() or value.startswith('"')):
+        raise SQLParseError(
+            f"Invalid value for argument 'comment': {value}; it is what a comment begins with, like '#'"
+        )
+    return value
+
+
+def _parse_escape(options: Mapping[str, SettingValue]) -> str | None:
+    value = options.get("escape")
+    if value is None:
+        return None
+    is_sign = isinstance(value, str) and len(value) <= 1 and value in string.punctuation
+    if not is_sign or value in set(str(options.get("delimiter") or ",;|")):
+        raise SQLParseError(
+            f"Invalid value for argument 'escape': '{value}' is not one punctuation mark other than the delimiter"
+        )
+    return str(value)
+
+
+def _filename_column(options: Mapping[str, SettingValue]) -> str | None:
+    """Return the name of the column for ``filename = true`` or ``filename = 'name'``."""
+    value = options.get("filename")
+    if isinstance(value, str) and value and value.lower() not in ("true", "t", "false", "f"):
+        return value
+    return "filename" if _boolean_option(options, "filename", default=False) else None
+
+
+def _null_strings(options: Mapping[str, SettingValue]) -> tuple[str, ...]:
+    named = options.get("null_string")
+    empty = ("",) if _boolean_option(options, "empty_string_as_null", default=False) else ()
+    if _boolean_option(options, "unquoted_empty_as_null", default=False):
+        empty = (NULL_MARKER,)
+    return empty if named is None else (*empty, str(named))
+
+
+def _boolean_option(options: Mapping[str, SettingValue], name: str, *, default: bool) -> bool:
+    value = options.get(name, default)
+    if isinstance(value, str) and value.lower() in ("true", "t", "false", "f"):
+        return value.lower() in ("true", "t")
+    if not isinstance(value, bool):
+        raise SQLParseError(f"Invalid value for argument '{name}': {value}")
+    return value
+
+
+def _non_negative_option(options: Mapping[str, SettingValue], name: str, default: int) -> int:
+    value = options.get(name, default)
+    try:
+        number = int(str(value))
+    except ValueError:
+        number = -1
+    if number < 0:
+        raise SQLParseError(f"Invalid value for argument '{name}': {value}")
+    return number
+
+
+def _choice_option(options: Mapping[str, SettingValue], name: str, *values: str) -> str | None:
+    """Return the lowercased value of an option, or None if it is not set.
+
+    Raises SQLParseError unless it is one of ``values``.
+    """
+    value = options.get(name)
+    if value is not None and str(value).lower() not in values:
+        known = ", ".join(f"'{known}'" for known in values)
+        raise SQLParseError(f"Invalid value for argument '{name}': {value}; it is one of {known}")
+    return None if value is None else str(value).lower()

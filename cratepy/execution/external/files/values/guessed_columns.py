@@ -1,0 +1,220 @@
+"""Enforces, for the columns of a file, the rule that an inferred type never changes a value.
+
+The rule itself is :func:`~cratepy.functions.exact_values.keep_value`, which checks one value. This module first checks
+whether any value of a whole column could be affected, so that a clean file is never examined value by value.
+"""
+
+from __future__ import annotations
+
+import contextlib
+import re
+from decimal import Decimal
+from itertools import chain
+from typing import Any, Final
+
+import msgspec
+import numpy as np
+import pyarrow as pa
+
+from cratepy.errors import ConversionError
+from cratepy.execution.external.files.formats.parquet_rows import column_type
+from cratepy.execution.external.files.formats.parsed_block import ParsedBlock
+from cratepy.execution.external.files.values.dates import first_is_integer
+from cratepy.execution.external.files.values.json_types import group_by_key
+from cratepy.execution.external.files.values.long_numbers import EXACT_JSON, loses_digits, text_buffers
+from cratepy.execution.writes.rows.layout import TableLayout
+from cratepy.execution.writes.rows.values import cast_string_array, convert_raw
+from cratepy.functions.exact_values import (
+    EXACT_INTEGER_MAX,
+    NeedsDouble,
+    ValueChanged,
+    changed_value_error,
+    keep_value,
+    read_text,
+)
+from cratepy.model.catalog.schema import ColumnDefinition, Keys
+from cratepy.types import lazy_compute as pc
+from cratepy.types.arrow import DECIMAL128_DIGITS_MAX, spell_non_finite
+from cratepy.types.data_types import DOUBLE, REAL, DataType, innermost
+
+#: Identifiers and telephone numbers that Arrow would parse as numbers: ``007``, ``0x1F``, ``+4930123``.
+_CODE: Final = r"^\+[^.]*$|^[+-]?0[^.eE]"
+_NON_FINITE: Final = frozenset({"nan", "inf", "-inf", "infinity", "-infinity"})
+_ENCODER: Final = msgspec.json.Encoder(decimal_format="number")
+_USUAL_VALUES: Final[dict[str, type]] = {"text": str, "boolean": bool, "bigint": int, "double precision": float}
+
+
+# --- strings ---------------------------------------------------------------------------------------------------------
+
+
+def cast_losslessly(texts: pa.Array, data_type: DataType) -> pa.Array | None:
+    """Cast a string array with Arrow. Return None if the cast fails or may have changed a value."""
+    stored = cast_string_array(texts, data_type)
+    if stored is None or data_type == REAL:
+        return None
+    if data_type.is_timestamp:
+        # Arrow itself rejects an offset that the type would drop, and precision finer than milliseconds.
+        return None if first_is_integer(texts) else stored
+    return (
+        None if _has_identifier_like_numbers(texts) or (data_type == DOUBLE and loses_digits(texts, stored)) else stored
+    )
+
+
+def _has_identifier_like_numbers(numbers: pa.Array) -> bool:
+    """Return True if some numeric string is really an identifier, with a leading zero or plus sign that a number would
+    lose.
+    """
+    offsets, data = text_buffers(numbers)
+    if not len(data):
+        return False
+    starts = offsets[:-1]
+    first = data.take(starts, mode="clip")
+    rows = np.flatnonzero(first <= ord("0"))
+    signs = first[rows]
+    digits = starts[rows] + (signs == ord("-"))
+    is_padded = (data.take(digits, mode="clip") == ord("0")) & (data.take(digits + 1, mode="clip") != ord("."))
+    rows = rows[(is_padded & (digits + 1 < offsets[rows + 1])) | (signs == ord("+"))]
+    return len(rows) > 0 and pc.any(pc.match_substring_regex(numbers.take(rows), _CODE)).as_py() is True
+
+
+def convert_cell_losslessly(text: str, data_type: DataType, *, may_widen: bool) -> Any:
+    """Convert a normalized cell to a value of an inferred type. Raise ValueChanged if the type would change it.
+
+    With ``may_widen``, a fraction for an integer column is returned as a float, and the writer then widens the column.
+    """
+    value: Any = read_text(text.removeprefix("+") if "." in text else text, data_type)
+    if data_type.is_numeric and text.lower() in _NON_FINITE:
+        value = float(text)
+    elif data_type.is_numeric and type(value) is str:
+        is_code = re.fullmatch(r"(\+|-?0)[\d.]+", text) is not None
+        raise ValueChanged("a number would lose the leading zero or plus sign" if is_code else "the value is no number")
+    try:
+        return keep_value(value, data_type)
+    except NeedsDouble:
+        if not may_widen:
+            raise
+        return keep_value(value, DOUBLE)
+
+
+# --- values of JSON and Parquet --------------------------------------------------------------------------------------
+
+
+def undo_parquet_casts(parsed: ParsedBlock, batch: pa.RecordBatch, layout: TableLayout) -> None:
+    """Restore the Parquet file's original values in inferred columns where Arrow's cast may have
+    silently changed one.
+    """
+    for index, name in enumerate(parsed.targets):
+        column = layout.find(name)
+        if column is None or not column.is_guessed or name not in batch.schema.names:
+            continue
+        array = batch.column(batch.schema.names.index(name))
+        source = column_type(array.type)
+        if _is_checked_cast(innermost(source), innermost(column.type)):
+            continue
+        if innermost(column.type).kind == "text" and (innermost(source).precision or 0) > DECIMAL128_DIGITS_MAX:
+            continue  # Text keeps the digits of a decimal that is too wide for a table.
+        if source.is_timestamp or source.kind == "date":
+            utc = array.cast(pa.timestamp(array.type.unit, "UTC")) if getattr(array.type, "tz", None) else array
+            parsed.columns[index] = utc.cast(pa.string())
+        elif innermost(source).is_numeric or innermost(source).kind == "boolean":
+            parsed.columns[index] = array.to_pylist()
+
+
+def _is_checked_cast(source: DataType, target: DataType) -> bool:
+    """Return True if Arrow's cast between the types either preserves a value or raises an error."""
+    if source.kind == target.kind or (target.is_timestamp and (source.is_timestamp or source.kind == "date")):
+        return True
+    return (source.is_integer and target.is_numeric) or (source == REAL and target == DOUBLE)
+
+
+def fit_to_inferred_type(
+    parsed: ParsedBlock, index: int, column: ColumnDefinition, *, is_csv: bool, stringifies: bool
+) -> None:
+    """Fit the raw values of one column of a file scan to its inferred type, and fail the rows whose values it would
+    change.
+
+    Timestamps, and the numbers and booleans of CSV, remain strings for `convert_strings`. COPY FROM does not use this:
+    its writer does the same step and can widen the type. With ``stringifies``, a text column accepts any value in its
+    JSON form.
+    """
+    values, data_type = parsed.columns[index], column.type
+    is_time = data_type.is_timestamp or data_type.kind == "date"
+    is_nested = data_type.kind in ("array", "object")
+    if is_csv and not is_nested:
+        return
+    if isinstance(values, pa.Array):
+        is_foreign = pa.types.is_int64(values.type) if is_time else pa.types.is_string(values.type)
+        if not is_foreign or data_type.kind == "text":
+            return
+        values = values.to_pylist()
+    if is_csv:
+        values = [_decode_cell(text, data_type) for text in values]
+    if not _holds_all(values, data_type):
+        values = list(values)
+        for row, value in enumerate(values):
+            try:
+                if not is_time:
+                    values[row] = _convert_losslessly(value, data_type, column.name, (), stringifies=stringifies)
+                elif value is not None and type(value) is not str:
+                    raise changed_value_error(column.name, (), value, data_type, "the value is no date or time")
+            except ConversionError as error:
+                values[row] = None
+                if parsed.errors.setdefault(row, error) is error:
+                    parsed.failed_columns[row] = column.name
+    parsed.columns[index] = values
+
+
+def _decode_cell(text: str | None, data_type: DataType) -> Any:
+    """Parse the array or object in a CSV cell, which is written in JSON or in PostgreSQL's array syntax."""
+    if text is None:
+        return None
+    with contextlib.suppress(msgspec.DecodeError, RecursionError):
+        if text != "{}" or data_type.kind == "object":
+            return EXACT_JSON.decode(text)
+    return read_text(text, data_type)
+
+
+def _holds_all(values: list[Any], data_type: DataType) -> bool:
+    """Return True if the type certainly holds all of these raw values unchanged.
+
+    False means they must be checked one by one.
+    """
+    kinds = set(map(type, values)) - {type(None)}
+    if kinds <= {_USUAL_VALUES.get(data_type.kind)}:
+        return True
+    if data_type == DOUBLE and kinds <= {int, float}:
+        return all(abs(value) <= EXACT_INTEGER_MAX for value in values if type(value) is int)
+    if data_type.element is not None and kinds == {list}:
+        return _holds_all(list(chain.from_iterable(filter(None, values))), data_type.element)
+    if data_type.kind == "object" and kinds == {dict}:
+        parts = group_by_key(list(filter(None, values))) if data_type.fields else {}
+        return all(_holds_all(parts.get(field.name, []), field.type) for field in data_type.fields)
+    return kinds == {str} and (data_type.is_timestamp or data_type.kind == "date")
+
+
+def _convert_losslessly(value: Any, data_type: DataType, name: str, keys: Keys, *, stringifies: bool) -> Any:
+    """Convert a raw value, including nested ones, to an inferred type.
+
+    Raise ConversionError if the type would change it.
+    """
+    if value is None or data_type.kind == "undefined":
+        return value
+    if data_type.kind == "text" and stringifies:
+        is_spelled = type(value) in (bool, list, dict, Decimal)
+        return _ENCODER.encode(spell_non_finite(value)).decode() if is_spelled else convert_raw(value, data_type)
+    if data_type.element is not None and type(value) is list:
+        return [_convert_losslessly(item, data_type.element, name, keys, stringifies=stringifies) for item in value]
+    if data_type.kind == "object" and type(value) is dict:
+        return value | {
+            field.name: _convert_losslessly(
+                value[field.name], field.type, name, (*keys, field.name), stringifies=stringifies
+            )
+            for field in data_type.fields
+            if field.name in value
+        }
+    try:
+        if data_type.kind == "object":
+            raise ValueChanged("the value is no object")
+        return keep_value(value, data_type)
+    except ValueChanged as changed:
+        raise changed_value_error(name, keys, value, data_type, changed.reason) from None

@@ -1,0 +1,216 @@
+"""Reads foreign tables through asyncpg, on an asyncio loop separate from trio. Each scan has its own connection.
+
+CrateDB supports neither asyncpg's cursors nor its type introspection (decision 0032). Rows are therefore read with
+DECLARE and FETCH, and asyncpg passes all values through as raw bytes.
+"""
+
+from __future__ import annotations
+
+import asyncio
+import contextlib
+import itertools
+from collections.abc import AsyncIterator, Awaitable, Callable, Sequence
+from functools import partial
+from typing import Any, Final
+
+import pyarrow as pa
+import trio
+
+from cratepy import limits
+from cratepy.errors import ConversionError, CrateError, RelationUnknown, RemoteFailed
+from cratepy.execution.batches import batch_of
+from cratepy.execution.engine.constants import compute_constants
+from cratepy.execution.engine.loop import LoopThread
+from cratepy.execution.external.access_policy import ExternalAccessPolicy
+from cratepy.execution.external.database_client import DatabaseAddress, connect
+from cratepy.execution.external.foreign_types import adapt_sql, build_describe_sql, decode_column, is_read_in_binary
+from cratepy.model.catalog.catalog_objects import ForeignTable, UserMapping
+from cratepy.model.catalog.names import RelationName
+from cratepy.model.cluster.state import ClusterState
+from cratepy.model.plan.external import ForeignQuery, connection_options
+from cratepy.model.plan.plans import ImportSchemaPlan, StatementContext
+from cratepy.model.plan.relations import ExternalScan, output_columns
+from cratepy.protocols.postgres.binary import binary_encoder
+from cratepy.protocols.postgres.oids import PARAMETER_TYPES
+from cratepy.protocols.postgres.text import text_encoder
+from cratepy.types.arrow import DECIMAL128_DIGITS_MAX, arrow_schema
+from cratepy.types.data_types import (
+    JSON,
+    JSON_TEXT_KINDS,
+    NUMERIC_KINDS,
+    ORDERED_AS_TEXT,
+    REAL,
+    TEXT,
+    TIMESTAMP_KINDS,
+    TYPE_NAMES,
+    DataType,
+    Field,
+    array_of,
+    numeric,
+    object_of,
+    type_oid,
+)
+
+_COLUMNS: Final = """
+    SELECT table_name::text, column_name::text, data_type::text, udt_name::text, numeric_precision::int, numeric_scale::int
+    FROM information_schema.columns WHERE table_schema::text = $1 AND column_name NOT LIKE '%[''%' ORDER BY 1, ordinal_position
+"""
+#: The types that IMPORT FOREIGN SCHEMA keeps. Columns of other types are imported as text.
+_IMPORTED: Final = (
+    NUMERIC_KINDS
+    | TIMESTAMP_KINDS
+    | JSON_TEXT_KINDS
+    | ORDERED_AS_TEXT
+    | {"boolean", "date", "range", "geo_point", "interval"}
+)
+
+
+class ForeignDatabases:
+    """A node's client for foreign servers. It limits the number of concurrent connections."""
+
+    def __init__(self, outside: ExternalAccessPolicy, state: Callable[[], ClusterState]) -> None:
+        self._outside, self._state = outside, state
+        self._loop = LoopThread("foreign-loop")
+        self._connections = trio.Semaphore(limits.FOREIGN_CONNECTIONS_MAX)
+
+    async def read(
+        self,
+        scan: ExternalScan,
+        query: ForeignQuery,
+        context: StatementContext,
+        take: Callable[[pa.RecordBatch], Awaitable[bool]],
+    ) -> None:
+        """Run the query on the foreign server and pass its batches to ``take`` until that returns False."""
+        values = compute_constants(query.parameters, context)
+        async with self._connection(query.server, query.user, f"Foreign table {scan.table}") as connection:
+            fetch = await self._loop.run(_declare_cursor(connection, query, values))
+            oids = _result_oids(fetch)
+            while rows := await self._loop.run(fetch.fetch()):
+                if not await take(await trio.to_thread.run_sync(_decode_rows, rows, oids, scan)):
+                    return
+
+    async def import_tables(self, plan: ImportSchemaPlan, user: str) -> list[ForeignTable]:
+        """Return the foreign table definitions for IMPORT FOREIGN SCHEMA, from the server's information_schema."""
+        async with self._connection(plan.server, user, f"Schema {plan.remote_schema}") as connection:
+            rows = await self._loop.run(connection.fetch(_COLUMNS, plan.remote_schema))
+        found = {
+            table: tuple(Field(row[1], _local_type_for(*row[2:])) for row in own)
+            for table, own in itertools.groupby(rows, lambda row: row[0])
+        }
+        missing = set(plan.tables) - found.keys() if plan.is_limited else ()
+        if missing or not found:
+            raise RelationUnknown(
+                f"Server {plan.server} shows no table {plan.remote_schema}.{min(missing, default='*')}"
+            )
+        return [
+            ForeignTable(
+                name=RelationName(plan.schema, table),
+                server=plan.server,
+                columns=columns,
+                options={"schema_name": plan.remote_schema},
+            )
+            for table, columns in found.items()
+            if (table in plan.tables) == plan.is_limited
+        ]
+
+    @contextlib.asynccontextmanager
+    async def _connection(self, server: str, user: str, what: str) -> AsyncIterator[Any]:
+        """Connect to a foreign server with the user's mapping, for the duration of the block.
+
+        Errors are raised as RemoteFailed, with ``what`` as their subject.
+        """
+        state = self._state()
+        mappings = {one.name.name: one.options for one in state.objects_of_kind(UserMapping) if one.server == server}
+        options = {
+            "user": user,
+            **connection_options(state.server(server).options),
+            **mappings.get(user, mappings.get("public", {})),
+        }
+        address = DatabaseAddress(
+            host=options["host"],
+            port=int(options["port"]),
+            database=options.get("dbname", options["user"]),
+            user=options["user"],
+            password=options.get("password", ""),
+            sslmode=options.get("sslmode", "verify-full" if options.get("ssl") == "true" else "prefer"),
+        )
+        resolve, connection = partial(self._outside.resolve_database, user=user), None
+        async with self._connections:
+            try:
+                connection = await self._loop.run(connect(address, resolve, timeout_s=limits.REMOTE_TIMEOUT_S))
+                yield connection
+            except CrateError:
+                raise
+            except Exception as error:  # The remote server is untrusted and may cause any exception.
+                raise RemoteFailed(f"{what}, server {server}: {str(error) or type(error).__name__}") from error
+            finally:
+                if connection is not None:
+                    self._loop.start(_close(connection))
+
+
+async def _declare_cursor(connection: Any, query: ForeignQuery, values: Sequence[Any]) -> Any:
+    """Open a cursor for the query, and return the prepared statement that fetches its next rows."""
+    is_crate = hasattr(connection.get_settings(), "crate_version")
+    for oid in PARAMETER_TYPES:
+        _pass_through(connection, oid)
+    await connection.execute("BEGIN" if is_crate else "BEGIN READ ONLY")
+    remote = _result_oids(await connection.prepare(build_describe_sql(query))) if query.columns else []
+    for oid in set(remote) - PARAMETER_TYPES.keys():
+        _pass_through(connection, oid)
+    parameters = [
+        None if value is None else _encode_parameter(one.type, value)
+        for one, value in zip(query.parameters, values, strict=True)
+    ]
+    sql = adapt_sql(query, remote, values, is_crate=is_crate)
+    await connection.fetch(f"DECLARE scan NO SCROLL CURSOR FOR {sql}", *parameters)
+    return await connection.prepare(f"FETCH FORWARD {limits.FOREIGN_BATCH_ROWS} FROM scan")
+
+
+def _pass_through(connection: Any, oid: int) -> None:
+    """Make asyncpg send and receive values of a type as raw bytes.
+
+    Its public ``set_type_codec`` is not used, because it would query the catalog first.
+    """
+    coding = (bytes, bytes, "binary") if is_read_in_binary(oid) else (bytes.decode, str.encode, "text")
+    connection.get_settings().add_python_codec(oid, str(oid), "pg_catalog", [], "scalar", *coding)
+
+
+def _encode_parameter(kind: DataType, value: Any) -> bytes:
+    return (binary_encoder if is_read_in_binary(type_oid(kind)) else text_encoder)(kind)(value)
+
+
+def _result_oids(statement: Any) -> list[int]:
+    return [attribute.type.oid for attribute in statement.get_attributes()]
+
+
+async def _close(connection: Any) -> None:
+    """Close an asyncpg connection, after letting the cancellation of an abandoned query reach the server."""
+    await asyncio.sleep(0)
+    try:
+        await asyncio.wait_for(connection.close(), limits.REMOTE_TIMEOUT_S)
+    finally:
+        connection.terminate()
+
+
+def _decode_rows(rows: list[Any], remote: Sequence[int], scan: ExternalScan) -> pa.RecordBatch:
+    """Decode fetched rows into a batch of the scan's declared types. ``remote`` has the type oids of the result."""
+    cells, arrays = list(zip(*rows, strict=True)), []
+    for index, column in enumerate(scan.columns):
+        try:
+            arrays.append(decode_column(list(cells[index]), remote[index], column.type))
+        except CrateError as error:
+            raise ConversionError(f"Column {column.name} of foreign table {scan.table}: {error.message}") from error
+    return batch_of(arrow_schema(output_columns(scan)), arrays, len(rows))
+
+
+def _local_type_for(name: str, udt_name: str, precision: int | None, scale: int | None) -> DataType:
+    """Return the local type for a column as described by the information_schema of PostgreSQL or CrateDB."""
+    if name == "ARRAY" or name.endswith("_array"):
+        element = _local_type_for(udt_name[1:] if name == "ARRAY" else name.removesuffix("_array"), "", None, None)
+        return TEXT if element.named else JSON if element.element else array_of(element)
+    if name in ("object", "geo_shape", "float_vector"):
+        return array_of(REAL) if name == "float_vector" else object_of((), "ignored")
+    if name == "numeric" and precision and 0 <= (scale or 0) <= precision <= DECIMAL128_DIGITS_MAX:
+        return numeric(precision, scale or 0)
+    known = TYPE_NAMES.get(name, TEXT)
+    return known if known.kind in _IMPORTED else TEXT

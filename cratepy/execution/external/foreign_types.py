@@ -1,0 +1,143 @@
+"""Reconciles the column types of a remote database with the types that a foreign table declares.
+
+The planner pushes down conditions, grouping and ordering without knowing the remote types. Before each scan the server
+describes its columns. A column whose values would change when converted locally is instead converted on the server, in
+a subquery below the rest of the query. Other columns are left untouched, so that their indexes are used.
+"""
+
+from __future__ import annotations
+
+import functools
+import struct
+from collections.abc import Sequence
+from typing import Any, Final
+
+import pyarrow as pa
+
+from cratepy.errors import CrateError
+from cratepy.execution.writes.rows.values import column_of_raw_values
+from cratepy.model.catalog.names import quoted_name
+from cratepy.model.plan.external import ForeignQuery
+from cratepy.protocols.postgres.binary import binary_encoder
+from cratepy.protocols.postgres.oids import CHAR_OID, OID_OID, PARAMETER_TYPES
+from cratepy.protocols.postgres.parameters import ARRAY_DIMENSIONS_MAX, Decoder, column_decoder, parameter_decoder
+from cratepy.types.arrow import arrow_type
+from cratepy.types.data_types import JSON_TEXT_KINDS, NUMERIC_KINDS, TEXT, TIMESTAMP_KINDS, DataType, Field, array_of
+
+_TIMES: Final = TIMESTAMP_KINDS | {"date"}
+#: Read in binary, because CrateDB's text of an array or an interval is ambiguous. Other types are read as text.
+_BINARY_KINDS: Final = (
+    NUMERIC_KINDS | _TIMES | {"boolean", "text", "bytea", "array", "interval", "geo_point", "time with time zone"}
+)
+#: PostgreSQL's ``-infinity`` and ``infinity`` are read as the first and last instants of the years 1 to 9999.
+_FIRST_MS: Final = -62_135_596_800_000
+_LAST_DAY_MS: Final = 253_402_214_400_000
+_LAST_MS: Final = _LAST_DAY_MS + 86_399_999
+
+
+def build_describe_sql(query: ForeignQuery) -> str:
+    """Return a SELECT of ``query.columns`` that can be prepared to learn their remote types."""
+    names = ", ".join(quoted_name(column.name) for column in query.columns)
+    return f"SELECT {names} FROM {quoted_name(query.schema, query.table)}"
+
+
+def adapt_sql(query: ForeignQuery, remote: Sequence[int], values: Sequence[Any], *, is_crate: bool) -> str:
+    """Return the query's SQL, with remote columns cast to their declared types where that affects the result.
+
+    ``remote`` has the remote type oid of each column.
+    """
+    reaches_infinity = any(
+        parameter.type.kind in _TIMES and value is not None and not _FIRST_MS + 1 < value < _LAST_DAY_MS
+        for parameter, value in zip(query.parameters, values, strict=True)
+    )
+    items = {}
+    for column, oid in zip(query.columns, remote, strict=True):
+        is_compared = column.name in query.compared
+        sql = _convert_remotely(column, oid, is_compared=is_compared)
+        is_affected = column.name in query.keys or (is_compared and reaches_infinity)
+        if column.type.kind in _TIMES and is_affected and not is_crate:
+            last = "9999-12-31" if column.type.kind == "date" else "9999-12-31 23:59:59.999"
+            sql = f"CASE {sql} WHEN 'infinity' THEN '{last}' WHEN '-infinity' THEN '0001-01-01' ELSE {sql} END"
+        items[quoted_name(column.name)] = sql
+    if all(name == sql for name, sql in items.items()):
+        return query.sql
+    table = f"FROM {quoted_name(query.schema, query.table)}"
+    listed = ", ".join(f"{sql} AS {name}" for name, sql in items.items())
+    return query.sql.replace(table, f"FROM (SELECT {listed} {table}) AS {quoted_name(query.table)}", 1)
+
+
+def _convert_remotely(column: Field, oid: int, *, is_compared: bool) -> str:
+    """Return the SQL for a remote column: its name, or a cast to the declared type if the server has to convert it."""
+    name, declared, remote = quoted_name(column.name), column.type, PARAMETER_TYPES.get(oid, TEXT)
+    if declared.kind == "text" or declared.named or _is_exact(declared, remote):
+        return name  # The planner casts text itself.
+    # These conversions may round, so the server applies them in every query, not only in those that compare the column.
+    is_rounded = any({declared.kind, remote.kind} <= kinds for kinds in (NUMERIC_KINDS - {"byte"}, _TIMES))
+    if not (is_rounded or is_compared):
+        return name
+    if declared.is_integer and remote.is_numeric:
+        name = f"trunc({name})"
+    if declared.kind == "numeric" and declared.precision is not None:
+        return f"CAST({name} AS numeric({declared.precision}, {declared.scale or 0}))"
+    return f"CAST({name} AS {declared.kind})"
+
+
+def _is_exact(declared: DataType, remote: DataType) -> bool:
+    """Return True if the remote type compares and sums values exactly as the declared type would.
+
+    The connection's time zone is UTC.
+    """
+    if declared.kind == "numeric" == remote.kind:
+        return declared.precision is None  # The remote scale is unknown. PostgreSQL drops a no-op cast.
+    return (
+        declared.kind == remote.kind
+        or (declared.is_integer and remote.is_integer)
+        or (declared.is_timestamp and remote.is_timestamp)
+    )
+
+
+def is_read_in_binary(oid: int) -> bool:
+    remote = PARAMETER_TYPES.get(oid)
+    return remote is not None and remote.kind in _BINARY_KINDS and oid not in (CHAR_OID, OID_OID)
+
+
+def decode_column(cells: list[bytes | None], oid: int, declared: DataType) -> pa.Array:
+    """Return the cells of a result column as an array of the declared type. Raises CrateError."""
+    values: Any
+    remote = PARAMETER_TYPES.get(oid, TEXT)
+    if not is_read_in_binary(oid):
+        values = column_decoder(declared if declared.kind == "array" else TEXT, 0, is_binary=False)(cells)
+    elif remote.element is not None:
+        is_json = declared.element is not None and declared.element.kind in JSON_TEXT_KINDS
+        element = declared.element if is_json and remote.element.kind == "object" else remote.element
+        for infinite, moment in _infinity_replacements(remote.element).items() if remote.element.kind in _TIMES else ():
+            size = struct.pack(">i", len(moment))  # The length prefix of each element.
+            cells = [cell and cell.replace(size + infinite, size + moment) for cell in cells]
+        values = [None if cell is None else _array_decoder(element, oid, cell[3])(cell) for cell in cells]
+    else:
+        if remote.kind in _TIMES and not (finite := _infinity_replacements(remote)).keys().isdisjoint(cells):
+            cells = [cell and finite.get(cell, cell) for cell in cells]
+        values = column_decoder(remote, oid, is_binary=True)(cells)
+    errors: dict[int, CrateError] = {}
+    array = column_of_raw_values(values, declared, errors)
+    if errors:
+        raise errors[min(errors)]
+    return array.cast(arrow_type(declared))
+
+
+@functools.lru_cache(maxsize=256)
+def _array_decoder(element: DataType, oid: int, dimensions: int) -> Decoder:
+    """Return a decoder for binary arrays with the given number of dimensions.
+
+    In PostgreSQL that number varies per value.
+    """
+    for _ in range(min(max(dimensions, 1), ARRAY_DIMENSIONS_MAX)):
+        element = array_of(element)
+    return parameter_decoder(element, oid, is_binary=True)
+
+
+def _infinity_replacements(remote: DataType) -> dict[bytes, bytes]:
+    """Return a map from the binary encodings of the two infinities to the finite values that replace them."""
+    code, bits, last = (">i", 31, _LAST_DAY_MS) if remote.kind == "date" else (">q", 63, _LAST_MS)
+    encode = binary_encoder(remote)
+    return {struct.pack(code, -(2**bits)): encode(_FIRST_MS), struct.pack(code, 2**bits - 1): encode(last)}

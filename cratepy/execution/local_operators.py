@@ -1,0 +1,162 @@
+"""Runs operators over local rows, choosing the executor by the number of rows.
+
+A few rows are computed in Python, in microseconds. More rows use a single engine call, and unbounded work uses an
+engine stream. A stream costs half a millisecond more than a call, but a call (DataFusion's ``collect``) cannot be
+cancelled midway, so it is used only when the number of rows has a small upper bound. The bound is derived from the
+operators: joins multiply their inputs, and operators that generate rows (table functions, recursion) are unbounded.
+"""
+
+from __future__ import annotations
+
+import math
+from collections.abc import Callable, Iterator, Sequence
+from typing import TYPE_CHECKING, assert_never
+
+import pyarrow as pa
+
+from cratepy import limits
+from cratepy.execution.batches import reserve_for_rows
+from cratepy.execution.engine.inputs import FragmentInput
+from cratepy.execution.rows.executor import VALUES_MAX, Input, RowInput, Rows, rows_of_batch, try_run_in_python
+from cratepy.execution.rows.unnested_arrays import as_unnested_arrays
+from cratepy.model.plan.plans import StatementContext
+from cratepy.model.plan.relations import (
+    Aggregation,
+    Apply,
+    ExchangeInput,
+    Filter,
+    Join,
+    KeyRead,
+    Limit,
+    OutputColumn,
+    Project,
+    ProjectSet,
+    RecursiveQuery,
+    RecursiveReference,
+    Relation,
+    RowCount,
+    Scan,
+    SetOperation,
+    Sort,
+    SystemScan,
+    TableFunction,
+    Values,
+    WindowCalculation,
+)
+from cratepy.model.settings.access_paths import AccessPath, is_open
+from cratepy.records import dataclass
+
+if TYPE_CHECKING:
+    from cratepy.execution.engine.engine import Engine
+    from cratepy.shards.lifecycle.workers import Workers
+
+
+@dataclass(frozen=True, slots=True)
+class OperatorResult:
+    """The result of running operators locally: the complete ``rows`` or ``batches``.
+
+    If it has neither, the caller must start an engine stream over ``inputs``.
+    """
+
+    rows: Rows | None = None
+    batches: list[pa.RecordBatch] | None = None
+    inputs: Sequence[FragmentInput] = ()
+
+    def as_rows(self, columns: Sequence[OutputColumn]) -> Rows:
+        """Return a complete result as rows of SQL values, converting batches if necessary."""
+        if self.rows is not None:
+            return self.rows
+        assert self.batches is not None, "the result has neither rows nor batches"
+        for batch in self.batches:
+            reserve_for_rows("the rows of the result", batch)
+        return [row for batch in self.batches for row in rows_of_batch(batch, columns)]
+
+
+async def run_operators(
+    relation: Relation,
+    inputs: Sequence[Input] | Callable[[], Sequence[Input]],
+    context: StatementContext,
+    *,
+    engine: Engine,
+    workers: Workers,
+    inline_values_max: int = VALUES_MAX,
+    may_stream: bool = True,
+) -> OperatorResult:
+    """Evaluate a relation over its inputs, in Python or with one engine call, or return the inputs for an engine
+    stream.
+
+    ``inputs`` are in the engine's leaf order. If ``inputs`` is a function, it is called on a worker thread, where a
+    small result is also computed. Inputs that are already in memory are computed on the event loop if they have at most
+    ``values_here_max`` values. If ``may_stream`` is False, the complete result is returned whatever its size. Raises
+    CrateError.
+    """
+    arrays = None if inputs else as_unnested_arrays(relation, context)
+    if arrays is not None:
+        is_short_list = sum(arrays.lengths(context)) <= limits.UNNESTED_INLINE_VALUES
+        batches = arrays.batches(context) if is_short_list else await workers.compute(arrays.batches, context)
+        if batches is not None:
+            return OperatorResult(batches=batches)
+    if callable(inputs):
+        given, rows = await workers.compute(_read_and_run, relation, inputs, context)
+    else:
+        rows = try_run_in_python(relation, inputs, context, values_max=inline_values_max)
+        given = [] if rows is not None else _to_engine_inputs(inputs)
+    if rows is not None:
+        return OperatorResult(rows=rows)
+    if may_stream and not fits_single_engine_call(relation, [of_leaf.row_count for of_leaf in given], context):
+        return OperatorResult(inputs=given)
+    return OperatorResult(batches=await engine.run_small(relation, given, context))
+
+
+def _read_and_run(
+    relation: Relation, read: Callable[[], Sequence[Input]], context: StatementContext
+) -> tuple[list[FragmentInput], Rows | None]:
+    """Read the inputs and evaluate the relation in Python if they are small. Otherwise return them for the engine."""
+    inputs = read()
+    rows = try_run_in_python(relation, inputs, context)
+    return ([], rows) if rows is not None else (_to_engine_inputs(inputs), None)
+
+
+def _to_engine_inputs(inputs: Sequence[Input]) -> list[FragmentInput]:
+    return [given.to_fragment_input() if isinstance(given, RowInput) else given for given in inputs]
+
+
+def fits_single_engine_call(relation: Relation, input_rows: Sequence[int], context: StatementContext) -> bool:
+    """Return True if the relation touches few enough rows to be run in one engine call, which cannot be cancelled.
+
+    ``input_rows`` has the row count of each input leaf, in the engine's order.
+    """
+    if not all(is_open(path, context.settings) for path in (AccessPath.SHORT_FRAGMENTS, AccessPath.IN_MEMORY)):
+        return False
+    return row_count_upper_bound(relation, iter(input_rows)) <= limits.SMALL_FRAGMENT_ROWS_MAX
+
+
+def row_count_upper_bound(relation: Relation, inputs: Iterator[int]) -> float:
+    """Return an upper bound on the number of rows that any operator of the tree produces.
+
+    ``inputs`` yields the row counts of the leaves in order.
+    """
+    match relation:
+        case Scan() | KeyRead() | RowCount() | SystemScan() | ExchangeInput():
+            return next(inputs)
+        case Values():
+            return len(relation.rows)
+        case TableFunction() | RecursiveReference():
+            return math.inf
+        case Filter() | Project() | Aggregation() | WindowCalculation() | Sort() | Limit():
+            return max(1, row_count_upper_bound(relation.child, inputs))
+        case ProjectSet():
+            row_count_upper_bound(relation.child, inputs)
+            return math.inf
+        case Join() | Apply():
+            left = row_count_upper_bound(relation.left, inputs)
+            right = row_count_upper_bound(relation.right, inputs)
+            return max(left, 1) * max(right, 1)
+        case SetOperation():
+            return sum([row_count_upper_bound(child, inputs) for child in relation.children])
+        case RecursiveQuery():
+            row_count_upper_bound(relation.base, inputs)
+            row_count_upper_bound(relation.step, inputs)
+            return math.inf
+        case _:
+            assert_never(relation)

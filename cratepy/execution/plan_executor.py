@@ -1,0 +1,251 @@
+"""Dispatches the plan of every statement other than a query to the service that executes it."""
+
+from __future__ import annotations
+
+from collections.abc import Awaitable, Callable
+from typing import TYPE_CHECKING, Any, assert_never
+
+import msgspec
+import trio
+
+from cratepy.clock import Clock
+from cratepy.errors import UnsupportedFeature
+from cratepy.execution.commands.alter_cluster import AlterClusterExecutor
+from cratepy.execution.commands.passwords import run_role_command
+from cratepy.execution.commands.statements import KillExecutor, explain, run_command, table_required_empty
+from cratepy.execution.distributed.profiles import Profiles
+from cratepy.execution.external.access_policy import ExternalAccessPolicy
+from cratepy.execution.external.files.copy_to import CopyToExecutor
+from cratepy.execution.external.files.distributed_copy import DistributedCopy
+from cratepy.execution.external.service import ExternalData
+from cratepy.execution.multi_step import run_multi_step
+from cratepy.execution.results import Result
+from cratepy.execution.writes.write_service import WriteService
+from cratepy.model.catalog.catalog_objects import UserFunction
+from cratepy.model.catalog.roles import Access
+from cratepy.model.cluster.commands import PutObjects
+from cratepy.model.plan.authorization import authorize_plan
+from cratepy.model.plan.expressions import Expression
+from cratepy.model.plan.plans import (
+    ClosePlan,
+    ClusterPlan,
+    CommandPlan,
+    CompiledStatement,
+    ConstraintPlan,
+    CopyFromPlan,
+    CopyStreamPlan,
+    CopyToPlan,
+    CreateSnapshotPlan,
+    CreateTableAsPlan,
+    DeallocatePlan,
+    DeclarePlan,
+    DeletePlan,
+    DropSnapshotPlan,
+    ExecutePlan,
+    ExplainPlan,
+    FetchPlan,
+    ImportSchemaPlan,
+    InsertPlan,
+    KillPlan,
+    MultiStepPlan,
+    NoOperationPlan,
+    OptimizePlan,
+    Plan,
+    PreparePlan,
+    PutRepositoryPlan,
+    QueryPlan,
+    ReadPublicationPlan,
+    RefreshPlan,
+    ResetPlan,
+    ResizePlan,
+    RestoreSnapshotPlan,
+    RolePlan,
+    ScriptPlan,
+    SessionCallsPlan,
+    SetPlan,
+    ShowPlan,
+    StatementContext,
+    SubscribePlan,
+    TransactionPlan,
+    UpdatePlan,
+)
+from cratepy.model.plan.relations import RowCount
+from cratepy.shards.mirroring.mirror_service import MirrorService
+from cratepy.shards.snapshots.snapshot_service import SnapshotService
+
+if TYPE_CHECKING:
+    from cratepy.cluster.service import ClusterService
+
+
+class PlanExecutor:
+    """Executes writes, DDL and administrative plans by delegating to the responsible service."""
+
+    def __init__(
+        self,
+        *,
+        cluster: ClusterService,
+        clock: Clock,
+        writes: WriteService,
+        killer: KillExecutor,
+        profiles: Profiles,
+        alter_cluster: AlterClusterExecutor,
+        snapshots: SnapshotService,
+        mirrors: MirrorService,
+        readers: DistributedCopy,
+        external: ExternalData,
+        outside: ExternalAccessPolicy,
+        run_query: Callable[[QueryPlan, StatementContext], Awaitable[Result]],
+        count: Callable[[RowCount], Awaitable[int]],
+        value_of: Callable[[Expression, StatementContext], Any],
+    ) -> None:
+        self._cluster = cluster
+        self._clock = clock
+        self._writes = writes
+        self._killer = killer
+        self._profiles = profiles
+        self._alter_cluster = alter_cluster
+        self._snapshots = snapshots
+        self._mirrors = mirrors
+        self._run_query = run_query
+        self._count = count
+        self._value_of = value_of
+        self._exporter = CopyToExecutor(cluster=cluster, run_query=run_query, outside=outside)
+        self._readers = readers
+        self._external = external
+
+    async def execute(self, plan: Plan, compiled: CompiledStatement, context: StatementContext) -> Result:
+        """Execute a plan that is not a query and return its result.
+
+        Call this within the scope of the statement's job.
+        """
+        state = self._cluster.state
+        if state.version > compiled.state_version:  # A privilege may have been revoked since the plan was made.
+            authorize_plan(plan, state, Access(state.roles, context.user))
+        match plan:
+            case InsertPlan():
+                return await self._writes.insert(plan, context)
+            case UpdatePlan():
+                return await self._writes.update(plan, context)
+            case DeletePlan():
+                return await (self._truncate if plan.refreshes else self._writes.delete)(plan, context)
+            case MultiStepPlan():
+                return await self._run_multi_step(plan, compiled, context)
+            case CopyFromPlan():
+                return await self._readers.copy_from(plan, compiled, context)
+            case CopyToPlan():
+                return await self._exporter.copy_to(plan, context)
+            case RefreshPlan():
+                return await self._writes.refresh(plan)
+            case OptimizePlan():
+                return await self._writes.optimize(plan, context)
+            case ImportSchemaPlan():
+                tables = await (await self._external.foreign_databases()).import_tables(plan, context.user)
+                await run_command(PutObjects(objects=tuple(tables)), self._cluster)
+                return Result(rowcount=len(tables))
+            case CommandPlan(command=PutObjects(objects=(UserFunction() as function,))):
+                from cratepy.functions.sandbox.calls import check_function
+
+                await trio.to_thread.run_sync(check_function, function, abandon_on_cancel=True)
+                return await run_command(plan.command, self._cluster)
+            case CommandPlan():
+                table_uuid = table_required_empty(plan.command)
+                if table_uuid is not None:
+                    await self._check_empty(table_uuid, context)
+                return await run_command(plan.command, self._cluster)
+            case CreateTableAsPlan():
+                return await self._create_table_as(plan, context)
+            case ClusterPlan():
+                return await self._alter_cluster.run(plan, context)
+            case PutRepositoryPlan() | CreateSnapshotPlan() | DropSnapshotPlan() | RestoreSnapshotPlan():
+                return await self._snapshots.execute(plan, context.user)
+            case ResizePlan():
+                return await self._mirrors.resizer.execute(plan)
+            case SubscribePlan():
+                connection = self._value_of(plan.connection, context) or ""
+                return await self._mirrors.subscriber.subscribe(plan, connection, context.user)
+            case ReadPublicationPlan():
+                answer = await self._mirrors.publisher.handle_request(
+                    self._value_of(plan.request, context) or "", context.user
+                )
+                return Result(columns=compiled.columns, rows=[(answer,)])
+            case KillPlan():
+                return await self._killer.kill(plan, context)
+            case RolePlan():
+                return await run_role_command(plan, context, self._cluster, self._value_of)
+            case ExplainPlan():
+                assert compiled.columns is not None
+                return await explain(
+                    plan,
+                    compiled.columns,
+                    self._clock,
+                    lambda analyzed: self._run_query(analyzed, msgspec.structs.replace(context, is_profiled=True)),
+                    lambda analyzed: self._profiles.collect(context.job_id, analyzed, self._cluster),
+                )
+            case NoOperationPlan():
+                notices = () if plan.notice is None else (plan.notice,)
+                return Result(columns=compiled.columns, rowcount=plan.rowcount, notices=notices)
+            case QueryPlan():
+                raise AssertionError("a query plan is not executed here: it needs its own cancel scopes")
+            case (
+                SetPlan()
+                | ResetPlan()
+                | ShowPlan()
+                | TransactionPlan()
+                | CopyStreamPlan()
+                | DeallocatePlan()
+                | DeclarePlan()
+                | FetchPlan()
+                | ClosePlan()
+                | SessionCallsPlan()
+                | ScriptPlan()
+                | ConstraintPlan()
+                | PreparePlan()
+                | ExecutePlan()
+            ):
+                raise AssertionError(f"{type(plan).__name__} must be executed by the session")
+            case _:
+                assert_never(plan)
+
+    async def _create_table_as(self, plan: CreateTableAsPlan, context: StatementContext) -> Result:
+        """Execute CREATE TABLE AS: create the table, insert the rows, and refresh so that they are
+        visible immediately.
+        """
+        created = await run_command(plan.command, self._cluster)
+        if created.rowcount == 0:
+            return created
+        result = await self._writes.insert(plan.insert, context)
+        await self._writes.refresh(RefreshPlan(tables=(plan.insert.table_uuid,)))
+        return result
+
+    async def _run_multi_step(
+        self, plan: MultiStepPlan, compiled: CompiledStatement, context: StatementContext
+    ) -> Result:
+        """Execute a multi-step write. The target table of a MERGE is refreshed first."""
+
+        async def run(step: Plan, given: StatementContext) -> Result:
+            return await (
+                self._run_query(step, given) if isinstance(step, QueryPlan) else self.execute(step, compiled, given)
+            )
+
+        last = plan.steps[-1]
+        if plan.merge is not None and not isinstance(last, QueryPlan):
+            # A target row that the join does not see would be inserted again.
+            await self._writes.refresh(RefreshPlan(tables=(last.table_uuid,)))
+        return await run_multi_step(plan, context, run)
+
+    async def _truncate(self, plan: DeletePlan, context: StatementContext) -> Result:
+        """Delete every row written so far, refreshing before and after so that queries see the effect immediately."""
+        refresh = RefreshPlan(tables=(plan.table_uuid,))
+        await self._writes.refresh(refresh)
+        result = await self._writes.delete(plan, context)
+        await self._writes.refresh(refresh)
+        return result
+
+    async def _check_empty(self, table_uuid: str, context: StatementContext) -> None:
+        """Raise UnsupportedFeature if the table has rows. A concurrent write may still add rows after the check."""
+        table = self._cluster.state.current(table_uuid)
+        if table is None:
+            return
+        await self._writes.refresh(RefreshPlan(tables=(table_uuid,)))
+        if await self._count(RowCount(table_uuid=table_uuid, table=table.definition.name, columns=())) > 0:
+            raise UnsupportedFeature("Cannot add a generated column to a table that isn't empty")

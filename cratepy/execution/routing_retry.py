@@ -1,0 +1,85 @@
+"""Retries statements whose plan has stale shard routing, by recompiling them against a newer cluster state.
+
+The number of retries is bounded. StaleRouting is raised only before a statement has returned or written any row, so a
+retry repeats no work.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Awaitable, Callable, Collection
+from typing import TYPE_CHECKING, TypeVar
+
+from cratepy import limits
+from cratepy.errors import ShardUnavailable, StaleRouting
+from cratepy.execution.distributed.unroutable import Unroutable, unroutable_error
+from cratepy.execution.jobs import Job
+from cratepy.model.plan.plans import CompiledStatement, StatementContext
+from cratepy.shards.primary.primary_routing import any_opening
+from cratepy.shards.primary.routing_waits import wait_for_routing
+
+if TYPE_CHECKING:
+    from cratepy.cluster.service import ClusterService
+
+_T = TypeVar("_T")
+
+#: Recompiles a statement against the latest cluster state, avoiding the given nodes. Compilation errors propagate.
+Recompile = Callable[[CompiledStatement, StatementContext, Collection[str]], Awaitable[CompiledStatement]]
+
+
+class RoutingRetrier:
+    """Recompiles and retries statements that fail with StaleRouting."""
+
+    def __init__(self, *, cluster: ClusterService, recompile: Recompile | None) -> None:
+        self._cluster = cluster
+        #: Supplied by the server, the only layer that may import both the compiler and the executor.
+        self.recompile = recompile
+
+    async def run_with_retries(
+        self,
+        job: Job,
+        compiled: CompiledStatement,
+        context: StatementContext,
+        attempt: Callable[[CompiledStatement], Awaitable[_T]],
+    ) -> _T:
+        """Call ``attempt`` and return its result, recompiling and retrying whenever it raises StaleRouting.
+
+        Raises ShardUnavailable after too many attempts.
+        """
+        for _ in range(limits.ROUTING_RETRIES_MAX):
+            try:
+                return await attempt(compiled)
+            except StaleRouting as stale:
+                job.materialized.clear()  # The new plan may produce different columns.
+                with job.scope():
+                    compiled = await self._recompile_for_new_routing(compiled, context, stale)
+        raise ShardUnavailable(f"routing kept changing; gave up after {limits.ROUTING_RETRIES_MAX} attempts")
+
+    async def _recompile_for_new_routing(
+        self, compiled: CompiledStatement, context: StatementContext, stale: StaleRouting
+    ) -> CompiledStatement:
+        """Recompile a statement after StaleRouting, either avoiding unreachable nodes or after waiting for a newer
+        cluster state.
+
+        Raises CrateError if no newer state arrives in time.
+        """
+        if self.recompile is None or not compiled.may_recompile:
+            raise unroutable_error(stale)
+        if isinstance(stale, Unroutable) and stale.nodes:
+            try:
+                return await self.recompile(compiled, context, self._unreachable_nodes(stale.nodes))
+            except ShardUnavailable:
+                pass  # No other shard copy is available, so wait for the master to reroute.
+        wanted = stale.shards if isinstance(stale, Unroutable) else ()
+        is_opening = any_opening(self._cluster.state, wanted)
+        if not await wait_for_routing(
+            self._cluster,
+            lambda state: state.version > compiled.state_version and not any_opening(state, wanted),
+            timeout_s=limits.SHARDS_STARTED_WAIT_S if is_opening else limits.ROUTING_WAIT_S,
+        ):
+            raise unroutable_error(stale) from stale
+        return await self.recompile(compiled, context, ())
+
+    def _unreachable_nodes(self, nodes: Collection[str]) -> set[str]:
+        """Return the given nodes plus all other nodes that this node is not connected to."""
+        known, transport = self._cluster.state.nodes, self._cluster.transport
+        return {*nodes, *(n for n in known if n != self._cluster.node_id and not transport.is_connected(n))}

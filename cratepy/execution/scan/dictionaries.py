@@ -1,0 +1,92 @@
+"""Builds one dictionary for a column across all blocks of a scan, so that an expression can be evaluated once per
+distinct value instead of once per row.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Sequence
+from typing import Final
+
+import numpy as np
+import pyarrow as pa
+
+from cratepy import limits
+from cratepy.execution.scan.block_rows import BlockRows, row_count
+from cratepy.records import dataclass
+from cratepy.storage.segment.dictionary_codes import Codes
+
+#: A dictionary is worthwhile if the scan has at least this many rows per value.
+_ROWS_PER_VALUE_MIN: Final = 8
+
+
+@dataclass(frozen=True, slots=True)
+class ScanDictionary:
+    """The values of one column across the blocks of a scan, and how each block's codes map to them."""
+
+    #: The values in execution representation, including NULL. Some may not occur in any row.
+    values: pa.Array
+    #: For each block: the codes of its rows, and the indexes in ``values`` that those codes stand for.
+    codes: Sequence[Codes]
+    value_indexes: Sequence[np.ndarray | slice]
+
+    def remap(self, table: np.ndarray, block_index: int) -> np.ndarray:
+        """Convert an array indexed by the scan's dictionary into one indexed by the codes of one block."""
+        return table[self.value_indexes[block_index]]
+
+
+def build_scan_dictionary(
+    blocks: Sequence[BlockRows], source: str, *, is_forced: bool = False
+) -> ScanDictionary | None:
+    """Merge the blocks' dictionaries of a column into one. Return None if there are too many values.
+
+    In a block that has no codes, such as a small new one, each row counts as a value.
+    """
+    values_left = limits.DICTIONARY_VALUES_MAX
+    if not is_forced:
+        values_left = min(values_left, row_count(blocks) // _ROWS_PER_VALUE_MIN)
+    all_codes: list[Codes] = []
+    listed: list[int] = []
+    for block in blocks:
+        codes = block.codes(source)
+        listed.append(block.row_count if codes is None else 0 if codes.dictionary is None else codes.count)
+        if (values_left := values_left - listed[-1]) < 0:
+            return None
+        all_codes.append(codes or _identity_codes(block.column(source)))
+    frames = [codes for codes in all_codes if codes.dictionary is None]
+    least = min((codes.base for codes in frames), default=0)
+    span = max((codes.base + codes.count for codes in frames), default=0) - least
+    if span > values_left:
+        return None
+    kind = all_codes[0].type
+    values = [Codes(np.arange(span), span, kind, base=least).decode()] if frames else []
+    numbers: np.ndarray = np.empty(0, np.int32)
+    if dictionaries := [codes.dictionary for codes in all_codes if codes.dictionary is not None]:
+        distinct, numbers = distinct_values(pa.concat_arrays(dictionaries))
+        values, numbers = [*values, distinct], numbers + span
+    ends = np.cumsum(listed).tolist()
+    places = [
+        slice(codes.base - least, codes.base - least + codes.count)
+        if codes.dictionary is None
+        else numbers[end - codes.count : end]
+        for codes, end in zip(all_codes, ends, strict=True)
+    ]
+    return ScanDictionary(pa.concat_arrays(values), all_codes, places)
+
+
+def distinct_values(values: pa.Array) -> tuple[pa.Array, np.ndarray]:
+    """Return the distinct values, including NULL, and each input value's index among them.
+
+    Floats are equal if their bits are equal.
+    """
+    kind = values.type
+    plain = values.cast(pa.large_string()) if kind == pa.string_view() else values
+    if pa.types.is_floating(kind):
+        plain = values.view(pa.int64() if kind == pa.float64() else pa.int32())
+    encoded = plain.dictionary_encode(null_encoding="encode")
+    distinct = encoded.dictionary.view(kind) if pa.types.is_floating(kind) else encoded.dictionary.cast(kind)
+    return distinct, encoded.indices.to_numpy()
+
+
+def _identity_codes(column: pa.Array) -> Codes:
+    """Dictionary-encode a column trivially, with a separate code for every row."""
+    return Codes(np.arange(len(column), dtype=np.uint32), len(column), column.type, column)

@@ -1,0 +1,356 @@
+"""Answers primary key lookups, and finds the rows that an UPDATE or DELETE selects by key.
+
+It takes a :class:`QueryPlan` whose leaf is a :class:`KeyRead`, reads the rows, applies the operators above the leaf,
+and returns SQL values. Reading a local shard does not wait, so most lookups take microseconds on the event loop.
+Lookups are real-time: they go to the primaries and see every acknowledged write, refreshed or not.
+"""
+
+from __future__ import annotations
+
+from collections import OrderedDict
+from collections.abc import Callable, Sequence
+from typing import Any, Final
+
+from cratepy import limits
+from cratepy.cluster.service import ClusterService
+from cratepy.cluster.transport.pending_reply import PendingReply
+from cratepy.errors import CrateError, RelationUnknown
+from cratepy.execution.engine.engine import Engine
+from cratepy.execution.local_operators import run_operators
+from cratepy.execution.rows.executor import RowInput, try_run_in_python
+from cratepy.execution.scan.row_reader import Row, RowReader
+from cratepy.execution.writes.rows.values import all_exact, evaluate_constants
+from cratepy.model.catalog.schema import TableDefinition
+from cratepy.model.catalog.subcolumns import get_key_column
+from cratepy.model.cluster.partitions import all_shard_keys, shard_key_of_id
+from cratepy.model.cluster.routing import document_id, key_text, shard_router, shards_of
+from cratepy.model.plan.expressions import Expression, Parameter
+from cratepy.model.plan.parameter_columns import columns_of_rows, values_of_column
+from cratepy.model.plan.plans import QueryPlan, StatementContext, key_read
+from cratepy.model.plan.relations import KeyRead, Relation, output_columns
+from cratepy.records import dataclass
+from cratepy.shards.lifecycle.workers import Workers
+from cratepy.shards.primary.durability import Durability
+from cratepy.shards.primary.write_requests import ShardRows
+from cratepy.storage.store import ShardStore
+
+#: Types of key values whose string form is the row id.
+_ID_TYPES: Final = frozenset({int, str, type(None)})
+
+
+@dataclass(frozen=True, slots=True, kw_only=True)
+class _PreparedLookup:
+    """A key lookup plan prepared for one version of its table.
+
+    It references ``plan`` so that ``id(plan)`` is not reused.
+    """
+
+    plan: QueryPlan
+    leaf: KeyRead
+    #: The leaf with the operators above it, or None if there are no such operators and no filter.
+    relation: Relation | None
+    definition: TableDefinition
+    sources: tuple[str, ...]
+    routing_position: int | None
+    shard_of: Callable[[str], int]
+    #: The expressions of all keys, flattened.
+    key_expressions: tuple[Expression, ...]
+    #: True if there is one single-column key, whose string form is both the id and the routing value.
+    is_single: bool
+    #: True if the id does not determine the shard: ``WHERE _id = x`` on a table that is routed by another column, or
+    #: that is partitioned and has no primary key.
+    asks_all_shards: bool
+
+
+@dataclass(frozen=True, slots=True)
+class _Keys:
+    """The row ids to read, and the shard of each."""
+
+    ids: list[str]
+    shards: list[int]
+
+
+class PendingRead:
+    """A single-row key lookup that was sent to another node and awaits its reply."""
+
+    __slots__ = ("_finish", "_reply")
+
+    def __init__(self, reply: PendingReply, finish: Callable[[ShardRows], list[Row] | None]) -> None:
+        self._reply = reply
+        self._finish = finish
+
+    def when_done(self, done: Callable[[list[Row] | None], None]) -> None:
+        """Call ``done`` with the rows on the event loop, immediately if the reply has already arrived.
+
+        On any failure ``done`` receives None, and the caller must run the statement in a task. That task meets the
+        failure again, and waits for newer routing or reports the error.
+        """
+
+        def arrive(reply: ShardRows, error: BaseException | None) -> None:
+            rows = None
+            if error is None and reply.status == "done":
+                try:
+                    rows = self._finish(reply)
+                except CrateError:
+                    rows = None
+            done(rows)
+
+        self._reply.when_complete(arrive)
+
+
+class KeyReads:
+    """Executes key lookups, and caches the preparation of each plan."""
+
+    def __init__(self, *, cluster: ClusterService, store: ShardStore, engine: Engine, workers: Workers) -> None:
+        self._cluster = cluster
+        self._engine = engine
+        self._workers = workers
+        self._reader = RowReader(cluster=cluster, store=store, durability=Durability(store))
+        self._prepared: OrderedDict[int, _PreparedLookup] = OrderedDict()
+
+    def register(self) -> None:
+        """Register the transport handler for other nodes' key lookups."""
+        self._reader.register()
+
+    def read_nowait(self, plan: QueryPlan, context: StatementContext) -> list[Row] | None:
+        """Return the rows without waiting, if they are few, durable and all on this node.
+
+        Otherwise return None; use :meth:`read`.
+        """
+        prepared = self._prepare(plan)
+        text = self._single_id(prepared, context)
+        if text is not None:  # one key that is also the routing value: nearly every read
+            found = self._reader.read_nowait(prepared.definition, prepared.shard_of(text), (text,), prepared.sources)
+            if found is None:
+                return None
+            rows = [] if found[0] is None else [found[0]]
+            return rows if prepared.relation is None else self._apply_operators(prepared, rows, context)
+        if _min_key_count(prepared, context) > limits.GET_INLINE_KEYS:
+            return None  # too much work for the event loop
+        keys = self._evaluate_keys(prepared, context)
+        ids, shards = keys.ids, keys.shards
+        if len(ids) == 1:
+            found = self._reader.read_nowait(prepared.definition, shards[0], ids, prepared.sources)
+            if found is None:
+                return None
+            rows = [row for row in found if row is not None]
+        else:
+            by_shard: dict[int, list[int]] = {}
+            for position, shard in enumerate(shards):
+                by_shard.setdefault(shard, []).append(position)
+            slots: list[Row | None] = [None] * len(ids)
+            for shard, positions in by_shard.items():
+                found = self._reader.read_nowait(
+                    prepared.definition, shard, [ids[i] for i in positions], prepared.sources
+                )
+                if found is None:
+                    return None
+                for position, row in zip(positions, found, strict=True):
+                    slots[position] = row
+            rows = [row for row in slots if row is not None]
+        return rows if prepared.relation is None else self._apply_operators(prepared, rows, context)
+
+    def start_remote_read(self, plan: QueryPlan, context: StatementContext) -> PendingRead | None:
+        """Send a single-key lookup to another node without using a task. Return None if no request was sent."""
+        prepared = self._prepare(plan)
+        text = self._single_id(prepared, context)
+        if text is None:
+            return None
+        reply = self._reader.start_remote_read(prepared.definition, prepared.shard_of(text), [text], prepared.sources)
+        if reply is None:
+            return None
+
+        def finish(found: ShardRows) -> list[Row] | None:
+            rows = [tuple(row) for row in found.rows if row is not None]
+            return rows if prepared.relation is None else self._apply_operators(prepared, rows, context)
+
+        return PendingRead(reply, finish)
+
+    def _apply_operators(
+        self, prepared: _PreparedLookup, rows: list[Row], context: StatementContext
+    ) -> list[Row] | None:
+        """Apply the plan's operators to the rows in Python, or return None if the row executor cannot run them."""
+        assert prepared.relation is not None
+        return try_run_in_python(prepared.relation, (RowInput(output_columns(prepared.leaf), rows),), context)
+
+    async def read(self, plan: QueryPlan, context: StatementContext) -> list[Row]:
+        """Return the plan's rows, in key order unless the plan sorts them. A key without a row is skipped."""
+        prepared = self._prepare(plan)
+        return await self._read(prepared, self._evaluate_keys(prepared, context), context, for_change=False)
+
+    async def read_for_update(self, plan: QueryPlan, context: StatementContext) -> list[Row]:
+        """Read rows by key for an UPDATE or DELETE.
+
+        The returned rows may not be durable yet; see :meth:`RowReader.read`.
+        """
+        prepared = self._prepare(plan)
+        keys = self._evaluate_keys(prepared, context)
+        try:
+            rows = await self._read(prepared, keys, context, for_change=True)
+        except Exception:
+            # The error message may reveal a value that is not durable yet.
+            await self._reader.wait_durable(prepared.definition, keys.ids, keys.shards)
+            raise
+        if len(rows) < len(keys.ids):
+            await self._reader.wait_durable(prepared.definition, keys.ids, keys.shards)
+        return rows
+
+    async def _read(
+        self, prepared: _PreparedLookup, keys: _Keys, context: StatementContext, *, for_change: bool
+    ) -> list[Row]:
+        found = await self._reader.read(
+            prepared.definition, keys.ids, keys.shards, prepared.sources, for_change=for_change
+        )
+        # Deduplicate by id: after a resize, every former shard that was asked for a row returns it.
+        rows = list({key: row for key, row in zip(keys.ids, found, strict=True) if row is not None}.values())
+        relation = prepared.relation
+        if relation is None:
+            return rows
+        given = (RowInput(output_columns(prepared.leaf), rows),)
+        ran = await run_operators(
+            relation,
+            given if len(rows) <= limits.GET_INLINE_KEYS else lambda: given,
+            context,
+            engine=self._engine,
+            workers=self._workers,
+            may_stream=False,
+        )
+        return ran.as_rows(output_columns(relation))
+
+    def single_id(self, plan: QueryPlan, context: StatementContext) -> str | None:
+        """Return the row id that the plan looks up, if it has one single-column key that is an integer or string.
+
+        Otherwise return None.
+        """
+        return self._single_id(self._prepare(plan), context)
+
+    @staticmethod
+    def _single_id(prepared: _PreparedLookup, context: StatementContext) -> str | None:
+        if not prepared.is_single:
+            return None
+        (value,) = evaluate_constants(prepared.key_expressions, context)
+        return str(value) if type(value) is int or type(value) is str else None
+
+    def keys_of_rows(
+        self, plan: QueryPlan, context: StatementContext, rows: Sequence[Sequence[Any]]
+    ) -> tuple[list[str], list[int]]:
+        """Return the row id and shard that a single-key plan selects for each row of bulk parameters.
+
+        A key that contains NULL gets the empty id, which matches no row.
+        """
+        prepared = self._prepare(plan)
+        part = prepared.key_expressions[0]
+        if prepared.is_single and isinstance(part, Parameter):
+            given = columns_of_rows(rows)
+            values = values_of_column(given[part.index]) if part.index < len(given) else ()
+            if (
+                len(values) == len(rows)
+                and all_exact(values, part.type.kind)
+                and _ID_TYPES.issuperset(map(type, values))
+            ):
+                ids = ["" if value is None else str(value) for value in values]
+                return ids, shards_of(ids, prepared.definition).tolist()
+        keys = [self._evaluate_keys(prepared, context.with_parameters(parameters)) for parameters in rows]
+        return [key.ids[0] if key.ids else "" for key in keys], [key.shards[0] if key.shards else 0 for key in keys]
+
+    def _prepare(self, plan: QueryPlan) -> _PreparedLookup:
+        """Return the cached preparation of the plan, rebuilding it if the table's definition has changed."""
+        known = self._prepared.get(id(plan))
+        tables = self._cluster.state.tables
+        if known is not None and known.plan is plan:
+            table = tables.get(known.leaf.table_uuid)
+            if table is not None and known.definition is table.definition:
+                return known
+        leaf = key_read(plan)
+        assert leaf is not None, "not a read by key"
+        table = self._cluster.state.current(leaf.table_uuid)
+        if table is None:
+            raise RelationUnknown(f"Relation '{leaf.table}' unknown")
+        prepared = self._prepared[id(plan)] = _prepare_lookup(plan, leaf, table.definition)
+        if len(self._prepared) > limits.PLAN_CACHE_ENTRIES_MAX:
+            self._prepared.popitem(last=False)
+        return prepared
+
+    def _evaluate_keys(self, prepared: _PreparedLookup, context: StatementContext) -> _Keys:
+        """Evaluate the plan's keys into row ids and their shards, skipping duplicates and keys that contain NULL."""
+        leaf, definition = prepared.leaf, prepared.definition
+        values = (
+            evaluate_constants(prepared.key_expressions, context)
+            if leaf.key_list is None
+            else _evaluate_key_list(leaf.key_list, context)
+        )
+        width = len(leaf.keys[0]) if leaf.keys and leaf.key_list is None else 1
+        if width == 1 and _ID_TYPES.issuperset(map(type, values)):
+            routings = {text: text for text in [str(value) for value in values if value is not None]}
+        else:
+            routings = _routing_by_id(
+                prepared, [values[start : start + width] for start in range(0, len(values), width)]
+            )
+        ids = list(routings)
+        if prepared.asks_all_shards:
+            places = all_shard_keys(self._cluster.state, definition)
+            return _Keys([document for document in ids for _ in places], places * len(ids))
+        if definition.partitioned_by:
+            state = self._cluster.state
+            return _Keys(ids, [shard_key_of_id(state, definition, document) for document in ids])
+        if len(ids) == 1:
+            return _Keys(ids, [prepared.shard_of(routings[ids[0]])])
+        return _Keys(ids, shards_of(list(routings.values()), definition).tolist())
+
+
+def _routing_by_id(prepared: _PreparedLookup, keys: list[list[Any]]) -> dict[str, str]:
+    """Map the row id of each key to its routing string, skipping keys that contain NULL."""
+    definition, position = prepared.definition, prepared.routing_position
+    part = None if position is None else get_key_column(definition, definition.primary_key[position])
+    routings = {}
+    for key in keys:
+        if None not in key:
+            document = str(key[0]) if prepared.leaf.is_by_id else document_id(key, definition)
+            routings[document] = document if position is None or part is None else key_text(key[position], part.type)
+    return routings
+
+
+def _prepare_lookup(plan: QueryPlan, leaf: KeyRead, definition: TableDefinition) -> _PreparedLookup:
+    routing_position = None
+    clustered = definition.clustered_by
+    if not leaf.is_by_id and clustered in definition.primary_key and len(definition.primary_key) > 1:
+        routing_position = definition.primary_key.index(clustered)
+    parts = tuple([part for key in leaf.keys for part in key])
+    if definition.partitioned_by:
+        asks_all = not definition.primary_key
+    else:
+        asks_all = leaf.is_by_id and clustered not in (None, "_id") and definition.primary_key != (clustered,)
+    relation = plan.phases[0].relation
+    return _PreparedLookup(
+        plan=plan,
+        leaf=leaf,
+        relation=None if relation is leaf and leaf.filter is None else relation,
+        definition=definition,
+        sources=tuple([column.source for column in leaf.columns]),
+        routing_position=routing_position,
+        shard_of=shard_router(definition),
+        key_expressions=parts,
+        is_single=len(parts) == 1 and not asks_all and not definition.partitioned_by,
+        asks_all_shards=asks_all,
+    )
+
+
+def _min_key_count(prepared: _PreparedLookup, context: StatementContext) -> int:
+    """Return a lower bound on the number of key values, without evaluating any."""
+    key_list = prepared.leaf.key_list
+    if isinstance(key_list, Parameter):
+        given = context.parameters[key_list.index]
+        return len(given) if isinstance(given, list) else 0
+    return len(prepared.key_expressions)
+
+
+def _evaluate_key_list(key_list: Expression, context: StatementContext) -> list[Any]:
+    """Evaluate an array of keys and return its elements, or an empty list if it is NULL."""
+    element = key_list.type.element
+    assert element is not None
+    if isinstance(key_list, Parameter):
+        given = context.parameters[key_list.index]
+        if isinstance(given, list) and all_exact(given, element.kind):
+            return given
+    (values,) = evaluate_constants((key_list,), context)
+    return [] if values is None else list(values)

@@ -1,0 +1,213 @@
+"""Holds the state shared by the steps that reduce a fragment's scans before the fragment runs.
+
+It numbers the fragment's inputs, runs small auxiliary fragments in the engine, and spreads work on blocks over worker
+threads.
+"""
+
+from __future__ import annotations
+
+import itertools
+from collections.abc import Sequence
+from typing import Final, TypeVar
+
+import numpy as np
+import pyarrow as pa
+
+from cratepy import limits
+from cratepy.errors import CrateError
+from cratepy.execution.batches import batch_bytes, batch_of, batch_of_rows
+from cratepy.execution.engine.engine import Engine
+from cratepy.execution.engine.inputs import FragmentInput, LazyRows, unread_bytes
+from cratepy.execution.engine.trees import nodes
+from cratepy.execution.local_operators import run_operators
+from cratepy.execution.scan.block_rows import (
+    CELL_ROWS_MAX,
+    BlockRows,
+    UnsearchedRows,
+    forces_optimizations,
+    read_all,
+    row_count,
+)
+from cratepy.functions.evaluate import has_side_effect, is_volatile, subexpressions
+from cratepy.model.plan.expressions import Column, Expression
+from cratepy.model.plan.plans import StatementContext
+from cratepy.model.plan.relations import ExchangeInput, Item, OutputColumn, Project, Relation, output_columns
+from cratepy.model.settings.access_paths import AccessPath, is_open
+from cratepy.shards.lifecycle.workers import Workers
+from cratepy.storage.segment.column_cache import take_rows
+from cratepy.types.arrow import arrow_schema
+from cratepy.types.data_types import INTEGER
+
+_T = TypeVar("_T")
+
+#: Selecting rows early is worthwhile if at most this fraction of them remains.
+_SELECTIVITY_MAX: Final = 0.3
+#: The number of blocks sampled to estimate selectivity.
+_SAMPLE_BLOCKS: Final = 3
+#: The number of blocks whose selected rows are read into one batch.
+_BLOCKS_PER_BATCH: Final = 16
+#: Batches with fewer rows on average are concatenated: the engine's overhead per batch equals the work for a few
+#: thousand rows.
+_SHORT_BATCH_ROWS: Final = 8_192
+
+
+class PreExecution:
+    """The pre-execution state of one fragment.
+
+    The fragment's leaves are replaced by ExchangeInputs whose ``phase`` is an index into ``inputs``.
+    """
+
+    def __init__(self, context: StatementContext, engine: Engine, workers: Workers, *, first_id: int) -> None:
+        self.context, self.workers, self._engine = context, workers, engine
+        #: True if optimizations are applied without checking that they are worthwhile.
+        self.is_forced = forces_optimizations(context)
+        self.held_bytes_max = engine.held_bytes_max(context)
+        #: Returns an unused column id on each call.
+        self.new_id = itertools.count(first_id).__next__
+        self.inputs: list[FragmentInput] = []
+        self._bytes_left = self.held_bytes_max // 2
+
+    def add_input(self, fragment_input: FragmentInput) -> ExchangeInput:
+        """Register an input and return a plan leaf that reads it."""
+        self.inputs.append(fragment_input)
+        return ExchangeInput(len(self.inputs) - 1, fragment_input.columns)
+
+    def blocks(self, number: int) -> list[BlockRows]:
+        """Return the unread blocks of input ``number``.
+
+        The list is empty unless the input is a scan that is still unread.
+        """
+        return [part for part in self.inputs[number].unread if isinstance(part, BlockRows)]
+
+    def unsearched_blocks(self, number: int) -> list[UnsearchedRows]:
+        """Return the blocks of input ``number`` whose full-text search has been deferred."""
+        return [part for part in self.inputs[number].unread if isinstance(part, UnsearchedRows)]
+
+    async def search_blocks(self, blocks: Sequence[BlockRows | UnsearchedRows]) -> list[BlockRows]:
+        """Run the deferred full-text search of these blocks, and return the blocks that have rows."""
+        found = [part for part in blocks if isinstance(part, BlockRows)]
+        found += await self.workers.compute_each(
+            UnsearchedRows.search, [p for p in blocks if isinstance(p, UnsearchedRows)]
+        )
+        return [part for part in found if part.row_count]
+
+    def can_apply(self, path: AccessPath, leaf: ExchangeInput) -> bool:
+        """Return True if the access path is enabled and the leaf has unread blocks to apply it to."""
+        return bool(self.blocks(leaf.phase)) and is_open(path, self.context.settings)
+
+    def replace_blocks(self, number: int, blocks: Sequence[LazyRows]) -> None:
+        """Replace the contents of input ``number`` with these blocks, dropping empty ones."""
+        self.inputs[number] = FragmentInput(self.inputs[number].columns, [], [p for p in blocks if p.row_count])
+
+    def is_selective(self, remaining: Sequence[BlockRows], original: Sequence[BlockRows]) -> bool:
+        """Return True if the remaining rows are a small enough fraction of the original ones to justify selecting them
+        early.
+        """
+        return self.is_forced or row_count(remaining) <= _SELECTIVITY_MAX * row_count(original)
+
+    def is_large(self, number: int) -> bool:
+        """Return True if the input is too large for the column cache, so that every statement decodes what it reads."""
+        return unread_bytes(self.inputs[number]) > self.held_bytes_max
+
+    def is_repeatable(self, expression: Expression) -> bool:
+        """Return True if the expression is deterministic and has no side effects, so it may be evaluated any number of
+        times.
+        """
+        return not (self.context.calls_user_functions or is_volatile(expression) or has_side_effect(expression))
+
+    async def prepare_inputs(self, relation: Relation) -> list[FragmentInput]:
+        """Return the inputs for the relation's leaves, in the engine's order.
+
+        Scans that are tiny, or were reduced to selected rows that fit in memory, are read now.
+        """
+        found = []
+        bytes_left = self.held_bytes_max // 2
+        for leaf in (node for node in nodes(relation) if isinstance(node, ExchangeInput)):
+            fragment_input, blocks = self.inputs[leaf.phase], self.blocks(leaf.phase)
+            if blocks and fragment_input.row_count <= CELL_ROWS_MAX and not self.is_forced:
+                fragment_input = FragmentInput(fragment_input.columns, [await self.workers.compute(read_all, blocks)])
+            elif (
+                any(part.positions is not None for part in blocks)
+                and (size := unread_bytes(fragment_input)) <= bytes_left
+            ):
+                fragment_input, bytes_left = (
+                    FragmentInput(fragment_input.columns, [await self._read(blocks)]),
+                    bytes_left - size,
+                )
+            found.append(fragment_input)
+        return found
+
+    async def execute(self, relation: Relation) -> list[pa.RecordBatch] | None:
+        """Execute the relation and return its batches, or None if the result is too large to keep."""
+        if (
+            isinstance(relation, ExchangeInput)
+            and not (fragment_input := self.inputs[relation.phase]).unread
+            and not fragment_input.files
+        ):
+            return (
+                [*itertools.chain(*fragment_input.partitions)]
+                if fragment_input.row_count <= limits.EARLY_ROWS_MAX
+                else None
+            )
+        inputs, columns = await self.prepare_inputs(relation), output_columns(relation)
+        ran = await run_operators(relation, lambda: inputs, self.context, engine=self._engine, workers=self.workers)
+        batches = ran.batches if ran.rows is None else [batch_of_rows(ran.rows, columns)]
+        if batches is None:
+            batches, rows, size = [], 0, 0
+            async with self._engine.open(relation, inputs, self.context) as stream:
+                while item := await stream.receive():
+                    batches.append(item[1])
+                    rows, size = rows + item[1].num_rows, size + batch_bytes(item[1])
+                    if rows > limits.EARLY_ROWS_MAX or size > self._bytes_left:
+                        return None
+            self._bytes_left -= size
+        return batches
+
+    async def evaluate_for_values(self, expression: Expression, column: Column, values: pa.Array) -> pa.Array | None:
+        """Evaluate a single-column expression for each of ``values``.
+
+        Return None if it fails for any of them: the value may not occur in any row, so the error must not be raised.
+        """
+        place, result = self.new_id(), self.new_id()
+        columns = OutputColumn(column.id, column.name, column.type), OutputColumn(place, "", INTEGER)
+        batch = batch_of(arrow_schema(columns), [values, pa.array(np.arange(len(values), dtype=np.int32))], len(values))
+        items = Item(place, "", Column(place, "", INTEGER)), Item(result, "", expression)
+        try:
+            batches = await self.execute(Project(self.add_input(FragmentInput(columns, [[batch]])), items))
+        except CrateError:
+            return None
+        if batches is None:
+            return None
+        return batches[0].column(1) if len(batches) == 1 else await self.workers.compute(_sort_results, batches)
+
+    async def _read(self, blocks: Sequence[BlockRows]) -> list[pa.RecordBatch]:
+        """Read the blocks' selected rows on worker threads."""
+        runs = [blocks[start : start + _BLOCKS_PER_BATCH] for start in range(0, len(blocks), _BLOCKS_PER_BATCH)]
+        return [*itertools.chain(*await self.workers.compute_each(_read_together, runs))]
+
+
+def take_sample(blocks: Sequence[_T]) -> Sequence[_T]:
+    """Return a few evenly spaced items as a sample."""
+    return blocks[:: len(blocks) // _SAMPLE_BLOCKS + 1]
+
+
+def only_column(expression: Expression) -> Column | None:
+    """Return the column that the expression refers to, or None unless it refers to exactly one."""
+    named = {part.id: part for part in subexpressions(expression) if isinstance(part, Column)}
+    return named.popitem()[1] if len(named) == 1 else None
+
+
+def _read_together(blocks: Sequence[BlockRows]) -> list[pa.RecordBatch]:
+    """Read the blocks, and concatenate their batches if those are short on average."""
+    batches = [part.read() for part in blocks]
+    return (
+        [pa.concat_batches(batches)]
+        if row_count(blocks) < _SHORT_BATCH_ROWS * len(blocks) and blocks[0].columns
+        else batches
+    )
+
+
+def _sort_results(batches: Sequence[pa.RecordBatch]) -> pa.Array:
+    """Return the results from batches of (index, result), sorted by index."""
+    places, results = pa.concat_batches(batches).columns
+    return take_rows(results, np.argsort(places.to_numpy(), kind="stable"))

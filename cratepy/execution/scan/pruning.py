@@ -1,0 +1,365 @@
+"""Derives per-column value ranges from a scan's filter, so that a shard can skip blocks that cannot match.
+
+The result is one or two :class:`ColumnRange` for each column that the filter constrains. The ranges are necessary
+conditions, not sufficient ones: a row that passes the filter is within all of them, and the filter is still applied to
+every row that is read. This is the only module that must know how values compare both in the engine and in block
+statistics. (Zone maps: Moerkotte, "Small Materialized Aggregates", 1998.)
+
+It understands comparisons of a column with a value that is constant for the statement (parameters, ``now()``, evaluated
+subqueries), BETWEEN, IN, ``= ANY`` of an array, IS [NOT] NULL, boolean columns, LIKE with a fixed prefix, AND, OR (as
+the enclosing range) and NOT. The column may be inside a cast that preserves order and value. Any other expression
+constrains nothing.
+
+The engine orders NaN above all numbers and treats it as equal to itself. Blocks that contain NaN have no min/max, and a
+comparison with NaN gives no bounds here. −0.0 and 0.0 are equal when Python compares bounds, so neither hides the
+other.
+"""
+
+from __future__ import annotations
+
+import math
+import struct
+from collections.abc import Callable, Sequence
+from decimal import Decimal
+from functools import reduce
+from itertools import pairwise
+from typing import Any, Final
+
+from cratepy.errors import CrateError
+from cratepy.execution.writes.rows.values import evaluate_constants
+from cratepy.functions.evaluate import has_columns, has_side_effect, is_volatile
+from cratepy.model.plan.expressions import Call, Cast, Column, Expression, InList, Literal, Parameter, operands
+from cratepy.model.plan.plans import StatementContext
+from cratepy.model.plan.relations import ExternalScan, Scan
+from cratepy.model.settings.access_paths import AccessPath, is_open
+from cratepy.records import dataclass
+from cratepy.storage.operations import ColumnRange, Scalar
+from cratepy.types.data_types import DataType
+
+_INTEGERS: Final = ("byte", "smallint", "integer", "bigint")
+_TIMESTAMPS: Final = ("timestamp with time zone", "timestamp without time zone")
+#: Column kinds whose statistics compare the same way as values do in the engine.
+_COMPARABLE: Final = frozenset({*_INTEGERS, *_TIMESTAMPS, "date", "real", "double precision", "boolean", "text"})
+_SYSTEM: Final = frozenset({"_id", "_uid", "_seq_no", "_primary_term", "_version"})
+#: The magnitude below which the float type represents every integer exactly, so that the cast strictly preserves order.
+_EXACT_BELOW: Final = {"real": 2**24, "double precision": 2**53}
+#: For each comparison operator: its negation (when neither side is NULL), and the operator with its operands swapped.
+_NEGATED: Final = {"op_=": "op_<>", "op_<>": "op_=", "op_<": "op_>=", "op_>=": "op_<", "op_>": "op_<=", "op_<=": "op_>"}
+_MIRRORED: Final = {
+    "op_=": "op_=",
+    "op_<>": "op_<>",
+    "op_<": "op_>",
+    "op_>": "op_<",
+    "op_<=": "op_>=",
+    "op_>=": "op_<=",
+}
+_FLOAT: Final = struct.Struct("<f")
+
+
+@dataclass(frozen=True, slots=True)
+class _Interval:
+    """The values a column may have: a range between two bounds (None is unbounded), and possibly NULL."""
+
+    minimum: Scalar = None
+    maximum: Scalar = None
+    allows_null: bool = False
+    allows_values: bool = True
+    #: The listed values, if the interval comes from an IN.
+    values: frozenset[Scalar] = frozenset()
+
+    def intersect(self, other: _Interval) -> _Interval:
+        """Return an interval that contains every value allowed by both intervals."""
+        return _Interval(
+            _choose_bound(max, self.minimum, other.minimum),
+            _choose_bound(min, self.maximum, other.maximum),
+            self.allows_null and other.allows_null,
+            self.allows_values and other.allows_values,
+            self.values or other.values,
+        )
+
+    def union(self, other: _Interval) -> _Interval:
+        """Return an interval that encloses both intervals."""
+        takes_null = self.allows_null or other.allows_null
+        if not (self.allows_values and other.allows_values):
+            bounds = self if self.allows_values else other
+            return _Interval(bounds.minimum, bounds.maximum, takes_null, bounds.allows_values)
+        return _Interval(
+            None if self.minimum is None or other.minimum is None else _choose_bound(min, self.minimum, other.minimum),
+            None if self.maximum is None or other.maximum is None else _choose_bound(max, self.maximum, other.maximum),
+            takes_null,
+        )
+
+
+#: The interval that each source column must be in, or None if no row can match. A source that is absent is
+#: unconstrained.
+_Constraints = dict[str, _Interval] | None
+
+_NOT_NULL: Final = _Interval()
+
+
+def column_ranges(scan: Scan | ExternalScan, context: StatementContext) -> tuple[ColumnRange, ...]:
+    """Return the column ranges that contain every row for which the scan's filter is true.
+
+    Takes about 20 µs per comparison.
+    """
+    if scan.filter is None or not is_open(AccessPath.BLOCK_STATISTICS, context.settings):
+        return ()
+    demands = _ConstraintBuilder(scan, context).constraints(scan.filter, is_negated=False)
+    if demands is None:
+        # No row can match. Express that as contradictory ranges on an arbitrary column.
+        source = next((column.source for column in scan.columns if _has_statistics(column.source)), "_seq_no")
+        return ColumnRange(source, is_null=True), ColumnRange(source, is_null=False)
+    return tuple(found for source, interval in demands.items() for found in _to_ranges(source, interval))
+
+
+def _to_ranges(source: str, interval: _Interval) -> list[ColumnRange]:
+    """Convert a column's interval into the ColumnRanges that storage understands."""
+    if not interval.allows_values:
+        found = [ColumnRange(source, is_null=True)]
+        return found if interval.allows_null else [*found, ColumnRange(source, is_null=False)]
+    if interval.allows_null:
+        return []
+    return [ColumnRange(source, interval.minimum, interval.maximum, is_null=False, values=interval.values)]
+
+
+def _has_statistics(source: str) -> bool:
+    return not source.startswith("_") or source in _SYSTEM
+
+
+def _choose_bound(choose: Callable[..., Any], one: Scalar, other: Scalar) -> Scalar:
+    """Pick one of two bounds with ``choose`` (min or max). If one is None, return the other."""
+    if one is None or other is None:
+        return one if other is None else other
+    chosen: Scalar = choose(one, other)
+    return chosen
+
+
+@dataclass(frozen=True, slots=True)
+class _Operand:
+    """A column used in a comparison.
+
+    ``kind`` is the column's own type, and ``compared`` is the type it is compared as.
+    """
+
+    source: str
+    kind: str
+    compared: str
+
+
+class _ConstraintBuilder:
+    """Derives column constraints from one scan's filter."""
+
+    def __init__(self, scan: Scan | ExternalScan, context: StatementContext) -> None:
+        self._context = context
+        self._sources = {
+            column.id: "_id" if column.source == "_uid" else column.source
+            for column in scan.columns
+            if _has_statistics(column.source) and (column.type.kind in _COMPARABLE)
+        }
+        #: IS NULL can be tested on any stored column.
+        self._stored = {column.id: column.source for column in scan.columns if _has_statistics(column.source)}
+
+    def constraints(self, expression: Expression, *, is_negated: bool) -> _Constraints:
+        """Return the column constraints that hold for every row where the expression is true (or false, if
+        ``is_negated``).
+        """
+        match expression:
+            case Call(function="op_and" | "op_or" as function):
+                parts = [self.constraints(part, is_negated=is_negated) for part in operands(expression, function)]
+                return reduce(_combine_and if (function == "op_and") is not is_negated else _combine_or, parts)
+            case Call(function="op_not", arguments=(argument,)):
+                return self.constraints(argument, is_negated=not is_negated)
+            case Call(function="op_is_true" | "ignore3vl", arguments=(argument,)) if not is_negated:
+                return self.constraints(argument, is_negated=False)
+            case Call(function="op_is_false", arguments=(argument,)) if not is_negated:
+                return self.constraints(argument, is_negated=True)
+            case Call(function="op_isnull", arguments=(Column(id=key),)) if key in self._stored:
+                return {
+                    self._stored[key]: _NOT_NULL if is_negated else _Interval(allows_null=True, allows_values=False)
+                }
+            case Call(function=function, arguments=(one, other)) if function in _NEGATED:
+                return self._from_comparison(_NEGATED[function] if is_negated else function, one, other)
+            case Call(function="op_like", arguments=(Column() as column, pattern, *escape)) if not is_negated:
+                return self._from_like(column, pattern, escape)
+            case Call(function="op_any_=", arguments=(operand, array)):
+                return self._from_in_list(operand, self._elements(array), is_negated=is_negated)
+            case InList(operand=operand, items=items):
+                return self._from_in_list(operand, self._try_evaluate(items), is_negated=is_negated)
+            case Column(id=key, type=DataType(kind="boolean")) if key in self._sources:
+                return {self._sources[key]: _Interval(not is_negated, not is_negated)}
+            case Literal(value=value):
+                return {} if value is (not is_negated) else None
+            case _:
+                return {}
+
+    def _from_comparison(self, operator: str, one: Expression, other: Expression) -> _Constraints:
+        """Return the constraints implied by comparing a column with a constant, on either side."""
+        operand = self._operand(one)
+        if operand is None:
+            operand, other, operator = self._operand(other), one, _MIRRORED[operator]
+        if operand is None:
+            return {}
+        values = self._try_evaluate([other])
+        if values is None:
+            return {}
+        if values[0] is None:
+            return None
+        bound = _to_bounds(values[0], operand, other.type)
+        minimum = None if bound is None or operator not in ("op_=", "op_>", "op_>=") else bound[0]
+        maximum = None if bound is None or operator not in ("op_=", "op_<", "op_<=") else bound[1]
+        return {operand.source: _Interval(minimum, maximum)}
+
+    def _from_in_list(self, one: Expression, values: Sequence[Any] | None, *, is_negated: bool) -> _Constraints:
+        """Return the constraints implied by ``one IN (values)``, or by NOT IN if ``is_negated``."""
+        operand = self._operand(one)
+        if operand is None or values is None:
+            return {}
+        known = [value for value in values if value is not None]
+        if is_negated:
+            # NOT IN is never true if the list contains NULL. With an empty list it is always true, even for NULL.
+            return ({operand.source: _NOT_NULL} if values else {}) if len(known) == len(values) else None
+        if not known:
+            return None
+        bounds = [_to_bounds(value, operand, DataType(operand.compared)) for value in known]
+        if any(bound is None for bound in bounds):
+            return {operand.source: _NOT_NULL}
+        lows, highs = zip(*(bound for bound in bounds if bound is not None), strict=True)
+        return {operand.source: _Interval(min(lows), max(highs), values=frozenset(lows))}
+
+    def _from_like(self, column: Column, pattern: Expression, escape: Sequence[Expression]) -> _Constraints:
+        """Return the constraints implied by the fixed prefix of a LIKE pattern."""
+        operand = self._operand(column)
+        values = self._try_evaluate([pattern, *escape])
+        if operand is None or operand.kind != "text" or values is None:
+            return {}
+        if None in values:
+            return None
+        prefix, is_whole = _literal_prefix(values[0], values[1] if escape else "\\")
+        if is_whole:
+            return {operand.source: _Interval(prefix, prefix)}
+        return {operand.source: _Interval(prefix or None, _prefix_upper_bound(prefix))}
+
+    def _operand(self, expression: Expression) -> _Operand | None:
+        """Return the prunable column that the expression is, looking through casts that preserve order and value, or
+        None.
+        """
+        compared = expression.type.kind
+        kinds = [compared]
+        while isinstance(expression, Cast):
+            if expression.type.length is not None or expression.type.precision is not None:
+                return None
+            expression = expression.argument
+            kinds.append(expression.type.kind)
+        if not isinstance(expression, Column) or expression.id not in self._sources:
+            return None
+        if not all(_keeps_order(source, target) for target, source in pairwise(kinds)):
+            return None
+        return _Operand(self._sources[expression.id], expression.type.kind, compared)
+
+    def _try_evaluate(self, expressions: Sequence[Expression]) -> list[Any] | None:
+        """Evaluate the expressions, or return None if one is not constant or fails.
+
+        Raising the error is left to the filter.
+        """
+        try:
+            if not all(_is_constant(expression) for expression in expressions):
+                return None
+            return evaluate_constants(expressions, self._context)
+        except CrateError:
+            return None
+
+    def _elements(self, array: Expression) -> list[Any] | None:
+        """Evaluate a constant one-dimensional array and return its elements, or None if that is not possible."""
+        values = self._try_evaluate([array])
+        if values is None or array.type.element is None or array.type.element.kind == "array":
+            return None
+        elements = values[0]
+        return elements if isinstance(elements, list) else None
+
+
+def _is_constant(expression: Expression) -> bool:
+    """Return True if the expression has the same value for all rows and has no side effects."""
+    if isinstance(expression, Literal | Parameter):
+        return True
+    return not has_side_effect(expression) and not has_columns(expression) and not is_volatile(expression)
+
+
+def _combine_and(one: _Constraints, other: _Constraints) -> _Constraints:
+    """Combine the constraints of two conditions joined by AND."""
+    if one is None or other is None:
+        return None
+    return one | {source: demand.intersect(one.get(source, demand)) for source, demand in other.items()}
+
+
+def _combine_or(one: _Constraints, other: _Constraints) -> _Constraints:
+    """Combine the constraints of two conditions joined by OR."""
+    if one is None or other is None:
+        return one if other is None else other
+    return {source: demand.union(other[source]) for source, demand in one.items() if source in other}
+
+
+def _keeps_order(source: str, target: str) -> bool:
+    """Return True if a cast between these kinds preserves order and value.
+
+    For casts from integers to floats, :func:`_to_bounds` also checks the magnitude.
+    """
+    if source == target:
+        return True
+    if source in _INTEGERS:
+        is_wider = target in _INTEGERS and _INTEGERS.index(source) < _INTEGERS.index(target)
+        return is_wider or target in ("real", "double precision", "numeric")
+    if source == "real":
+        return target == "double precision"
+    return target in _TIMESTAMPS and source in (*_TIMESTAMPS, "date")
+
+
+def _to_bounds(value: Any, operand: _Operand, value_type: DataType) -> tuple[Scalar, Scalar] | None:
+    """Convert a compared value into (lower, upper) bounds in the column's own type, or return None if it gives no
+    bounds.
+    """
+    kind = operand.kind
+    if value_type.kind != operand.compared:
+        return None
+    if kind == "text":
+        return (value, value) if type(value) is str else None
+    if kind == "boolean":
+        return (value, value) if type(value) is bool else None
+    if isinstance(value, Decimal) and kind in _INTEGERS and value.is_finite():
+        return math.floor(value), math.ceil(value)
+    if type(value) not in (int, float) or value != value:
+        return None
+    if operand.compared == "real":
+        try:
+            value = _FLOAT.unpack(_FLOAT.pack(value))[0]
+        except OverflowError:
+            return None
+    if kind in _INTEGERS and operand.compared in _EXACT_BELOW and abs(value) >= _EXACT_BELOW[operand.compared]:
+        return None
+    return value, value
+
+
+def _literal_prefix(pattern: str, escape: str) -> tuple[str, bool]:
+    """Return the literal prefix of a LIKE pattern, and whether that prefix is the entire pattern."""
+    start: list[str] = []
+    position = 0
+    while position < len(pattern) and pattern[position] not in "%_":
+        if pattern[position] == escape:
+            position += 1
+            if position == len(pattern):
+                break
+        start.append(pattern[position])
+        position += 1
+    else:
+        return "".join(start), position == len(pattern)
+    return "".join(start), False
+
+
+def _prefix_upper_bound(prefix: str) -> str | None:
+    """Return a string greater than every string that starts with ``prefix``, or None if there is none."""
+    while prefix:
+        last = ord(prefix[-1])
+        if last < 0x10FFFF:
+            # Skip the surrogates, which cannot occur in a string.
+            return prefix[:-1] + chr(0xE000 if last == 0xD7FF else last + 1)
+        prefix = prefix[:-1]
+    return None

@@ -1,0 +1,372 @@
+"""Reads rows by id from the primaries of their shards, on any node.
+
+It returns the newest version of each row, refreshed or not. A read waits until the row is durable, so a client never
+sees data that a power failure could undo. Updates and deletes read the rows they change in the same way.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Awaitable, Sequence
+from typing import Any
+
+import trio
+
+from cratepy import limits
+from cratepy.cluster.service import ClusterService
+from cratepy.cluster.transport.pending_reply import PendingReply
+from cratepy.errors import (
+    NO_MASTER,
+    NoMaster,
+    PartitionUnknown,
+    PeerUnavailable,
+    RelationUnknown,
+    RequestTimeout,
+    ShardUnavailable,
+    StaleRouting,
+)
+from cratepy.model.catalog.schema import TableDefinition
+from cratepy.model.cluster.partitions import find_resize_successor, full_definition, resolve_shard_key
+from cratepy.model.cluster.routing import possible_shards
+from cratepy.model.cluster.state import ClusterState, ShardCopy
+from cratepy.records import dataclass
+from cratepy.shards.primary.durability import Durability
+from cratepy.shards.primary.local_primary import primary_nowait, wait_for_primary
+from cratepy.shards.primary.primary_routing import any_opening, newer_and_opened, primary_of
+from cratepy.shards.primary.routing_waits import wait_for_routing
+from cratepy.shards.primary.write_requests import GET, ShardGet, ShardRows
+from cratepy.storage.shard import Shard
+from cratepy.storage.store import ShardStore
+
+Row = tuple[Any, ...]
+
+
+@dataclass(frozen=True, slots=True)
+class ShardRead:
+    """The ids and columns to read from one shard. For ``for_change``, see :meth:`RowReader.read`."""
+
+    definition: TableDefinition
+    shard: int
+    ids: list[str]
+    sources: Sequence[str]
+    for_change: bool
+
+    def read(self, copy: Shard) -> tuple[list[Row | None], list[tuple[Shard, int]]]:
+        """Read the rows from a local shard copy.
+
+        Also return the translog positions that must be durable before a client may see them.
+        """
+        rows = copy.get(self.ids, self.sources)
+        position = None if self.for_change else copy.position_to_await(self.ids)
+        return rows, [] if position is None else [(copy, position)]
+
+    def to_request(self, primary: ShardCopy) -> ShardGet:
+        """Build the request that asks the primary's node for these rows."""
+        return ShardGet(
+            table_uuid=self.definition.uuid,
+            shard=self.shard,
+            allocation_id=primary.allocation_id,
+            definition_version=self.definition.version,
+            ids=self.ids,
+            sources=list(self.sources),
+            for_change=self.for_change,
+        )
+
+
+class RowReader:
+    """Reads rows by id from local and remote primaries."""
+
+    def __init__(self, *, cluster: ClusterService, store: ShardStore, durability: Durability) -> None:
+        self._cluster = cluster
+        self._store = store
+        self._durability = durability
+
+    def register(self) -> None:
+        """Register the transport handler for other nodes' reads by id."""
+        self._cluster.transport.register(GET, ShardGet, self._on_get)
+
+    def read_nowait(
+        self, definition: TableDefinition, shard_key: int, ids: Sequence[str], sources: Sequence[str]
+    ) -> list[Row | None] | None:
+        """Return the rows (None for a missing one) without waiting, if the primary is open on this node and they are
+        durable.
+
+        Otherwise return None; use :meth:`read`. Raise ShardUnavailable if the shard has no primary.
+        """
+        try:
+            definition, shard = resolve_shard_key(self._cluster.state, definition, shard_key)
+        except PartitionUnknown:
+            return [None] * len(ids)
+        copy = self._local_primary(definition, shard)
+        if copy is None:
+            return None
+        rows = copy.get(ids, sources)
+        return rows if copy.position_to_await(ids) is None else None
+
+    def start_remote_read(
+        self, definition: TableDefinition, shard_key: int, ids: list[str], sources: Sequence[str]
+    ) -> PendingReply | None:
+        """Send a read to the primary's node without using a task. The pending reply is a :class:`ShardRows`.
+
+        Return None without sending if the primary is local or unknown, or the send queue is full. :meth:`read` handles
+        those cases.
+        """
+        try:
+            definition, shard = resolve_shard_key(self._cluster.state, definition, shard_key)
+        except PartitionUnknown:
+            return None
+        table = self._cluster.state.tables.get(definition.uuid)
+        primary = None if table is None else table.routing[shard].primary
+        if primary is None or primary.node_id is None or primary.node_id == self._cluster.node_id:
+            return None
+        wanted = ShardRead(definition, shard, ids, sources, for_change=False)
+        return self._cluster.transport.request_nowait(
+            primary.node_id, GET, wanted.to_request(primary), reply_type=ShardRows
+        )
+
+    def _local_primary(self, definition: TableDefinition, shard: int) -> Shard | None:
+        """Return the shard's primary if it is open on this node and may be read, or else None.
+
+        Raise ShardUnavailable if the shard has no primary.
+        """
+        state = self._cluster.state
+        try:
+            primary = primary_of(state, definition.uuid, shard, definition.name)
+        except ShardUnavailable:
+            if any_opening(state, ((definition.uuid, shard),)):
+                return None
+            raise
+        except RelationUnknown:
+            if find_resize_successor(state, definition.uuid) is not None:
+                return None
+            raise
+        if primary.node_id != self._cluster.node_id:
+            return None
+        copy = self._store.shard(definition.uuid, shard)
+        if copy is None or copy.allocation_id != primary.allocation_id or copy.is_sealed:
+            return None
+        if copy.global_checkpoint is not None and not self._cluster.may_read_by_key:
+            return None  # A replica may have been promoted: ``_read_shard`` waits to find out.
+        return copy
+
+    async def wait_durable(self, definition: TableDefinition, ids: Sequence[str], shard_keys: Sequence[int]) -> None:
+        """Wait until these rows, read earlier with ``for_change``, are durable.
+
+        Call this before reporting anything about rows that were read but not written.
+        """
+        await self.read(definition, ids, shard_keys, ())
+
+    async def read(
+        self,
+        definition: TableDefinition,
+        ids: Sequence[str],
+        shard_keys: Sequence[int],
+        sources: Sequence[str],
+        *,
+        for_change: bool = False,
+    ) -> list[Row | None]:
+        """Return the newest version of each row, in the order of ``ids``, once the rows are durable.
+
+        ``shard_keys`` gives each row's shard. A partition that does not exist has no rows. Raise ShardUnavailable if a
+        shard cannot be read.
+
+        With ``for_change`` the rows may not be durable yet. A caller that writes them waits for durability afterwards,
+        so many changes to one row share an fsync. A caller that reports on rows it did not write must call
+        :meth:`wait_durable` first. On return, this node's cluster state has every column that the rows have, so the
+        caller can check whether ``sources`` was complete.
+        """
+        by_shard: dict[int, list[int]] = {}
+        for position, shard_key in enumerate(shard_keys):
+            by_shard.setdefault(shard_key, []).append(position)
+        state = self._cluster.state
+        found: list[Row | None] = [None] * len(ids)
+        remote: list[tuple[ShardRead, list[int]]] = []
+        unsynced: list[tuple[Shard, int]] = []
+
+        def read_here() -> None:
+            for shard_key, positions in by_shard.items():
+                try:
+                    entry, shard = resolve_shard_key(state, definition, shard_key)
+                except PartitionUnknown:
+                    continue
+                wanted = ShardRead(entry, shard, [ids[i] for i in positions], sources, for_change)
+                copy = self._local_primary(entry, shard)
+                if copy is None:
+                    remote.append((wanted, positions))
+                    continue
+                rows, waiting = wanted.read(copy)
+                unsynced.extend(waiting)
+                for position, row in zip(positions, rows, strict=True):
+                    found[position] = row
+
+        if len(ids) <= limits.GET_INLINE_KEYS:
+            read_here()
+        else:
+            await trio.to_thread.run_sync(read_here)
+        if remote:
+            async with trio.open_nursery() as nursery:
+                failures: list[Exception] = []
+                for wanted, positions in remote:
+                    nursery.start_soon(self._read_shard_into, wanted, positions, found, failures, nursery.cancel_scope)
+            if failures:
+                raise failures[0]
+        await self._durability.wait(unsynced)
+        return found
+
+    async def _read_shard_into(
+        self,
+        wanted: ShardRead,
+        positions: list[int],
+        found: list[Row | None],
+        failures: list[Exception],
+        siblings: trio.CancelScope,
+    ) -> None:
+        """Read one shard's rows into ``found`` at ``positions``.
+
+        On failure, record the error and cancel the sibling reads.
+        """
+        try:
+            rows = await self._read_shard(wanted)
+        except (ShardUnavailable, RelationUnknown, NoMaster) as error:
+            failures.append(error)
+            siblings.cancel()
+            return
+        for position, row in zip(positions, rows, strict=True):
+            found[position] = row
+
+    async def _read_shard(self, wanted: ShardRead) -> list[Row | None]:
+        """Read one shard's rows, retrying if the routing was stale, the node is gone, or the shard is being opened.
+
+        Raise ShardUnavailable immediately if the shard is lost.
+        """
+        last: Exception | None = None
+        definition, shard = wanted.definition, wanted.shard
+        pending = [(definition.uuid, shard)]
+        for _ in range(limits.ROUTING_RETRIES_MAX):
+            state = await self._wait_unsealed(definition)
+            resized = find_resize_successor(state, definition.uuid)
+            if resized is not None:
+                return await self._read_resized(wanted, resized)
+            try:
+                copy = self._local_primary(definition, shard)
+                if copy is None:
+                    return await self._read_remote(primary_of(state, definition.uuid, shard, definition.name), wanted)
+                rows, unsynced = wanted.read(copy)
+                await self._durability.wait(unsynced)
+                return rows
+            except (StaleRouting, PeerUnavailable, RequestTimeout) as error:
+                last = error
+            except ShardUnavailable as error:
+                if not any_opening(state, pending):
+                    raise
+                last = error
+            await wait_for_routing(self._cluster, newer_and_opened(state, pending), timeout_s=limits.WRITE_RETRY_MAX_S)
+            if self._cluster.is_cut_off:
+                raise NoMaster(f"{NO_MASTER}, but not by key from [{definition.name}][{shard}]: {last}") from last
+        raise ShardUnavailable(f"[{definition.name}][{shard}] cannot be read: {last}") from last
+
+    async def _wait_unsealed(self, definition: TableDefinition) -> ClusterState:
+        """Wait until the table is not sealed for a resize, and return the cluster state.
+
+        A sealed table may already have been replaced, and other nodes may be writing to its successor.
+        """
+
+        def is_open(state: ClusterState) -> bool:
+            table = state.tables.get(definition.uuid)
+            return table is None or not table.definition.is_sealed
+
+        if not await wait_for_routing(self._cluster, is_open, timeout_s=limits.REQUEST_TIMEOUT_S):
+            raise ShardUnavailable(f"[{definition.name}] is being resized, and no master has finished that")
+        return self._cluster.state
+
+    async def _read_resized(self, wanted: ShardRead, resized: TableDefinition) -> list[Row | None]:
+        """Read rows that were addressed to a shard from before a resize from the new shards that now hold them."""
+        by_shard: dict[int, list[int]] = {}
+        for position, shard in zip(*possible_shards(wanted.ids, resized), strict=True):
+            by_shard.setdefault(shard, []).append(position)
+        found: list[Row | None] = [None] * len(wanted.ids)
+        for shard, positions in by_shard.items():
+            ids = [wanted.ids[position] for position in positions]
+            rows = await self._read_shard(ShardRead(resized, shard, ids, wanted.sources, wanted.for_change))
+            for position, row in zip(positions, rows, strict=True):
+                if row is not None:
+                    found[position] = row
+        return found
+
+    async def _read_remote(self, primary: ShardCopy, wanted: ShardRead) -> list[Row | None]:
+        """Request the rows from the primary's node. Raise StaleRouting if the primary is not open there."""
+        definition, shard = wanted.definition, wanted.shard
+        assert primary.node_id is not None
+        if primary.node_id == self._cluster.node_id:
+            await self._cluster.wait_lease()
+            raise StaleRouting(f"[{definition.name}][{shard}] is not open here yet")
+        reply: ShardRows = await self._cluster.transport.request(
+            primary.node_id, GET, wanted.to_request(primary), reply_type=ShardRows, timeout_s=limits.REQUEST_TIMEOUT_S
+        )
+        if reply.status != "done":
+            raise StaleRouting(f"[{definition.name}][{shard}] is not at {primary.node_id}")
+        if wanted.for_change and reply.definition_version > definition.version:
+            await self._wait_for_definition(definition, reply.definition_version)
+        return [None if row is None else tuple(row) for row in reply.rows]
+
+    async def _wait_for_definition(self, definition: TableDefinition, version: int) -> None:
+        """Wait until this node has applied at least this version of the table's definition.
+
+        Raise ShardUnavailable on timeout.
+        """
+
+        def is_applied(state: ClusterState) -> bool:
+            table = state.tables.get(definition.uuid)
+            return table is None or full_definition(state, table).version >= version
+
+        try:
+            await self._cluster.wait_for(is_applied, timeout_s=limits.ROUTING_WAIT_S)
+        except RequestTimeout:
+            raise ShardUnavailable(
+                f"[{definition.name}] was altered, and this node has not received its new definition"
+            ) from None
+
+    def _on_get(self, _source: str, request: ShardGet) -> ShardRows | Awaitable[ShardRows]:
+        """Handle another node's read: inline if the rows are few and durable, otherwise by returning an awaitable."""
+        if len(request.ids) <= limits.GET_INLINE_KEYS:
+            copy = primary_nowait(self._cluster, self._store, request.table_uuid, request.shard, request.allocation_id)
+            if (
+                copy is not None
+                and not copy.is_sealed
+                and (copy.global_checkpoint is None or self._cluster.may_read_by_key)
+            ):
+                rows, unsynced = _shard_read_of(copy, request).read(copy)
+                if not unsynced:
+                    return _build_reply(copy, rows)
+        return self._serve_get(request)
+
+    async def _serve_get(self, request: ShardGet) -> ShardRows:
+        """Serve another node's read, waiting as needed for the primary to start, for the lease and for durability."""
+        copy = await wait_for_primary(
+            self._cluster, self._store, request.table_uuid, request.shard, request.allocation_id
+        )
+        if copy is None:
+            return ShardRows(status="stale")
+        if copy.global_checkpoint is not None and not self._cluster.may_read_by_key:
+            await self._cluster.wait_lease()
+            if not copy.is_primary:
+                return ShardRows(status="stale")
+        if copy.is_sealed:
+            return ShardRows(status="stale")
+        wanted = _shard_read_of(copy, request)
+        if len(request.ids) <= limits.GET_INLINE_KEYS:
+            rows, unsynced = wanted.read(copy)
+        else:
+            rows, unsynced = await trio.to_thread.run_sync(wanted.read, copy)
+        await self._durability.wait(unsynced)
+        return _build_reply(copy, rows)
+
+
+def _shard_read_of(copy: Shard, request: ShardGet) -> ShardRead:
+    """Convert a remote request into the rows to read from the local shard copy."""
+    return ShardRead(copy.definition, request.shard, request.ids, request.sources, request.for_change)
+
+
+def _build_reply(copy: Shard, rows: Sequence[Row | None]) -> ShardRows:
+    """Build the successful reply to a read by id."""
+    values = [None if row is None else list(row) for row in rows]
+    return ShardRows(status="done", rows=values, definition_version=copy.definition.version)

@@ -1,0 +1,150 @@
+"""Runtime filters: uses the keys of one side of a join to filter the scans below the other side.
+
+Keys are integers, or strings that have a dictionary. A filter may keep rows that have no join partner, because the join
+still runs. It is pushed only through operators whose output for other key values does not change when the rows with
+some key values are removed from their input.
+"""
+
+from __future__ import annotations
+
+import itertools
+from collections.abc import Iterator, Sequence
+from functools import partial
+from typing import Final
+
+import numpy as np
+import pyarrow as pa
+
+from cratepy import limits
+from cratepy.execution.scan.block_rows import BlockRows
+from cratepy.execution.scan.dictionaries import build_scan_dictionary
+from cratepy.execution.scan.dictionary_filters import RowTest, mask_by_codes
+from cratepy.functions.can_raise import may_fail
+from cratepy.model.plan.expressions import Call, Cast, Column, Expression, conjuncts
+from cratepy.model.plan.relations import (
+    Aggregation,
+    ExchangeInput,
+    Filter,
+    Join,
+    Project,
+    Relation,
+    ScanColumn,
+    Sort,
+    output_columns,
+)
+from cratepy.storage.operations import ColumnRange
+from cratepy.types import lazy_compute as pc
+from cratepy.types.data_types import TEXT
+
+#: Join kinds that output nothing for an unmatched row of their left (right) side.
+_DROPS_LEFT: Final = frozenset({"inner", "right", "semi"})
+_DROPS_RIGHT: Final = frozenset({"inner", "left", "semi", "anti"})
+
+
+def runtime_filter_targets(join: Join, *, by_right: bool) -> Iterator[tuple[int, int, int]]:
+    """Yield the scan columns that the keys of one side of the join can filter.
+
+    Each item is (id of the key column, number of an input below the other side, id of that input's column that must
+    equal the key). ``by_right`` says that the right side supplies the keys.
+    """
+    one, other = (join.right, join.left) if by_right else (join.left, join.right)
+    if join.kind in (_DROPS_LEFT if by_right else _DROPS_RIGHT):
+        for key, partner in _equal_columns(join, one, other):
+            yield from ((key, *found) for found in _trace_to_inputs(other, {partner}))
+
+
+def _trace_to_inputs(relation: Relation, ids: set[int]) -> Iterator[tuple[int, int]]:
+    """Trace key columns down the plan, and yield (input number, column id) for each input that a filter on them can be
+    pushed to.
+    """
+    ids = ids & _output_ids(relation)
+    match relation:
+        case _ if not ids:
+            return
+        case ExchangeInput():
+            yield from ((relation.phase, one) for one in sorted(ids))
+        case Filter() | Sort():
+            yield from _trace_to_inputs(relation.child, ids)
+        case Project(items=items) | Aggregation(keys=items):
+            passed = [_key_column(item.expression) for item in items if item.id in ids]
+            yield from _trace_to_inputs(relation.child, {one for one in passed if one is not None})
+        case Join(kind=kind, left=left, right=right) if kind in _DROPS_RIGHT:
+            # In an outer join, a row whose partner was filtered out would remain, padded with NULLs.
+            ids = ids if kind == "inner" else ids & _output_ids(left)
+            ids = ids.union(*(pair for pair in _equal_columns(relation, left, right) if ids.intersection(pair)))
+            yield from _trace_to_inputs(left, ids)
+            yield from _trace_to_inputs(right, ids)
+
+
+def _equal_columns(join: Join, one: Relation, other: Relation) -> Iterator[tuple[int, int]]:
+    """Yield the pairs of column ids, from ``one`` and from ``other``, that the join condition requires to be equal."""
+    for part in conjuncts(join.condition):
+        if isinstance(part, Call) and part.function == "op_=":
+            for first, second in itertools.permutations(map(_key_column, part.arguments)):
+                if first in _output_ids(one) and second in _output_ids(other):
+                    yield first, second
+
+
+def _key_column(expression: Expression) -> int | None:
+    """Return the id of the integer or text column that the expression is, looking through a safe integer
+    cast, or None.
+    """
+    if (
+        isinstance(expression, Cast)
+        and expression.type.is_integer
+        and expression.argument.type.is_integer
+        and not expression.is_try
+        and not may_fail(expression)
+    ):
+        expression = expression.argument
+    return (
+        expression.id
+        if isinstance(expression, Column) and (expression.type.is_integer or expression.type == TEXT)
+        else None
+    )
+
+
+def _output_ids(relation: Relation) -> set[int]:
+    return {column.id for column in output_columns(relation)}
+
+
+def build_key_test(
+    keys: Sequence[pa.Array], blocks: Sequence[BlockRows], column: ScanColumn, *, is_forced: bool
+) -> RowTest | None:
+    """Build a test for which rows of the blocks have one of the join keys. Return None if there is no fast test."""
+    if column.type != TEXT:
+        return partial(_IntegerKeys(keys).mask_block, blocks, column.source)
+    dictionary = build_scan_dictionary(blocks, column.source, is_forced=is_forced)
+    if dictionary is None:
+        return None
+    texts = pa.chunked_array([array.cast(pa.large_string()) for array in keys], pa.large_string())
+    found = pc.is_in(dictionary.values.cast(pa.large_string()), texts, skip_nulls=True)
+    return partial(mask_by_codes, dictionary, found.to_numpy(zero_copy_only=False))
+
+
+class _IntegerKeys:
+    """A set of integer join keys: a lookup table if their range is small, otherwise a sorted array."""
+
+    def __init__(self, keys: Sequence[pa.Array]) -> None:
+        self._keys = np.concatenate([np.empty(0, np.int64), *(array.drop_null().to_numpy() for array in keys)])
+        self._bounds = (int(self._keys.min()), int(self._keys.max())) if len(self._keys) else (0, 0)
+        least, most = self._bounds
+        self._table: np.ndarray | None = None
+        # The first and last entries of the table stand for all numbers outside its range.
+        self._first = 0 if least > 0 and most < limits.JOIN_FILTER_SPAN_MAX else max(least - 1, -(2**63))
+        if most - least < limits.JOIN_FILTER_SPAN_MAX:
+            self._table = np.zeros(most - self._first + 2, bool)
+            self._table[self._keys - self._first] = True
+        else:
+            self._keys.sort()
+
+    def mask_block(self, blocks: Sequence[BlockRows], source: str, block_index: int) -> np.ndarray:
+        """Return a mask of the rows of one block whose column value is one of the keys."""
+        block = blocks[block_index]
+        if not len(self._keys) or not block.may_match(ColumnRange(source, *self._bounds)):
+            return np.zeros(block.row_count, bool)
+        column = block.column(source)
+        values = (column.fill_null(0) if column.null_count else column).to_numpy().astype(np.int64, copy=False)
+        if self._table is None:
+            return self._keys.take(self._keys.searchsorted(values), mode="clip") == values
+        return self._table.take(values - self._first if self._first else values, mode="clip")

@@ -1,0 +1,254 @@
+"""Reads a fragment's local inputs: shards and system tables.
+
+Each leaf of a phase's relation becomes one :class:`FragmentInput`, in the engine's order. Everything here is
+synchronous. All leaves of a fragment are read in one call on a worker thread, because switching threads costs more than
+most small scans. Columns are named ``c<id>``, and a column that a shard does not have is NULL.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Callable, Iterable, Iterator, Mapping, Sequence
+from dataclasses import field, replace
+from typing import TYPE_CHECKING
+
+import msgspec
+import numpy as np
+import pyarrow as pa
+
+from cratepy import limits
+from cratepy.execution.batches import batch_of
+from cratepy.execution.engine.engine import Engine
+from cratepy.execution.engine.inputs import FragmentInput
+from cratepy.execution.local_view import LocalView
+from cratepy.execution.scan.block_rows import (
+    BlockRows,
+    UnsearchedRows,
+    column_widened_error,
+    forces_optimizations,
+    read_all,
+    select_block_rows,
+    select_unsearched_rows,
+)
+from cratepy.execution.scan.index_scans import ScanReader, build_scan_reader
+from cratepy.execution.scan.materialized_rows import MaterializedRows
+from cratepy.execution.scan.nearest import build_knn_reader
+from cratepy.execution.scan.pruning import column_ranges
+from cratepy.functions.partition_pruning import depends_on_statement, remaining_partitions
+from cratepy.model.cluster.state import ClusterState
+from cratepy.model.plan.plans import Phase, StatementContext
+from cratepy.model.plan.relations import (
+    NEAREST,
+    ExchangeInput,
+    MaterializedScan,
+    OutputColumn,
+    Relation,
+    Scan,
+    ScanColumn,
+    SystemScan,
+    children,
+    output_columns,
+)
+from cratepy.records import dataclass
+from cratepy.types.arrow import arrow_type
+
+if TYPE_CHECKING:
+    from cratepy.execution.system.tables import SystemTables
+    from cratepy.shards.lifecycle.searchable_copies import SearchableCopies
+    from cratepy.storage.operations import SearchRequest
+    from cratepy.storage.shard import Shard
+
+Leaf = Scan | SystemScan | ExchangeInput
+#: The open shards that a query execution reads, by (table uuid, shard number).
+Shards = Mapping[tuple[str, int], "Shard"]
+
+
+@dataclass(frozen=True, slots=True, kw_only=True)
+class LocalSources:
+    """The data that a fragment can read on this node."""
+
+    node_id: str
+    shards: Shards
+    engine: Engine
+    system_tables: SystemTables
+    view: Callable[[], LocalView]
+    materialized: Mapping[int, MaterializedRows] = field(default_factory=dict)
+
+
+def leaves(relation: Relation) -> list[Leaf]:
+    """Return the leaves that need an input, in the engine's order: depth first, left to right."""
+    if isinstance(relation, Scan | SystemScan | ExchangeInput):
+        return [relation]
+    return [leaf for child in children(relation) for leaf in leaves(child)]
+
+
+def resolve_shards(
+    copies: SearchableCopies, phases: Sequence[Phase], node_id: str
+) -> tuple[dict[tuple[str, int], Shard], list[str]]:
+    """Return the open shards that the phases read on this node, and the names of those that are missing here."""
+    found: dict[tuple[str, int], Shard] = {}
+    missing: list[str] = []
+    for phase in phases:
+        for source in phase.shards:
+            if source.node_id != node_id:
+                continue
+            for number in source.shards:
+                shard = copies.get(source.table_uuid, number)
+                if shard is None:
+                    missing.append(f"{source.table_uuid}/{number}")
+                else:
+                    found[source.table_uuid, number] = shard
+    return found, missing
+
+
+def prune_partitions(phases: Sequence[Phase], state: ClusterState, context: StatementContext) -> tuple[Phase, ...]:
+    """Return the phases without the partitions that the statement's runtime values, such as parameters, rule out."""
+    if not any(source.part_of for phase in phases for source in phase.shards):
+        return tuple(phases)
+    needed = []
+    for phase in phases:
+        scans = [leaf for leaf in leaves(phase.relation) if isinstance(leaf, Scan) and leaf.partition_columns]
+        if any(map(depends_on_statement, scans)):
+            left = {
+                uuid
+                for scan in scans
+                if scan.table_uuid in state.tables
+                for uuid in remaining_partitions(state, state.tables[scan.table_uuid].definition, scan, context)
+            }
+            shards = tuple(
+                source for source in phase.shards if not source.part_of or state.current_uuid(source.table_uuid) in left
+            )
+            phase = msgspec.structs.replace(phase, shards=shards)
+        needed.append(phase)
+    return tuple(needed)
+
+
+def read_leaf(leaf: Scan | SystemScan, phase: Phase, context: StatementContext, sources: LocalSources) -> FragmentInput:
+    """Return the input for a local leaf. Raise ShardFailed, or the error of a system table."""
+    columns = output_columns(leaf)
+    if isinstance(leaf, MaterializedScan):
+        return sources.materialized[leaf.number].read(leaf)
+    if isinstance(leaf, SystemScan):
+        view = replace(sources.view(), is_only_node_queried=len(phase.nodes) == 1)
+        batch = sources.system_tables.read_table(leaf.table, leaf.columns, context, view)
+        return FragmentInput(columns, [[batch]])
+    return _read_scan(leaf, phase, context, sources)
+
+
+def _read_scan(scan: Scan, phase: Phase, context: StatementContext, sources: LocalSources) -> FragmentInput:
+    """Return the input for a table scan, using a text or vector index where one applies."""
+    ranges = column_ranges(scan, context)
+    if any(match.kind == NEAREST for match in scan.matches):
+        reader = build_knn_reader(scan, context, ranges, sources.engine)
+    else:
+        reader = build_scan_reader(scan, context, ranges)
+    shards, columns = list(local_shards(scan, phase, sources)), output_columns(scan)
+    # With a filter, only the engine can decide how many rows are enough.
+    limit = scan.limit if scan.filter is None else None
+    if reader.match_request is not None:
+        return _read_matches(scan, reader.match_request, shards, limit, context)
+    if not all(map(reader.bypasses_index, shards)):
+        return FragmentInput(columns, [_read_shards(scan, reader, shards, limit)])
+    return _as_input(columns, select_block_rows(scan, shards, ranges, context), limit, context)
+
+
+def _read_matches(
+    scan: Scan, request: SearchRequest, shards: Sequence[Shard], limit: int | None, context: StatementContext
+) -> FragmentInput:
+    """Return the input for the rows that match a full-text request.
+
+    If many match, defer finding them within each block.
+    """
+    matches, columns = [shard.matches(request) for shard in shards], output_columns(scan)
+    count = sum(one.count for one in matches)
+    if not request.sources:
+        return FragmentInput(columns, [_match_flag_batches(scan, count if limit is None else min(count, limit))])
+    blocks = [
+        block
+        for pair in zip(shards, matches, strict=True)
+        for block in select_unsearched_rows(scan, *pair, request.ranges)
+    ]
+    if limit is None and (count > limits.EAGER_SCAN_ROWS_MAX or forces_optimizations(context)):
+        return FragmentInput(columns, [], blocks, is_streamed=True)
+    return _as_input(
+        columns, (block for block in map(UnsearchedRows.search, blocks) if block.row_count), limit, context
+    )
+
+
+def _as_input(
+    columns: tuple[OutputColumn, ...], found: Iterable[BlockRows], limit: int | None, context: StatementContext
+) -> FragmentInput:
+    """Return the selected rows, up to ``limit``, as an input.
+
+    Small selections are read immediately and large ones lazily.
+    """
+    blocks = list(found if limit is None else _limit_blocks(found, limit))
+    given = FragmentInput(columns, [], blocks)
+    is_late = given.row_count > limits.EAGER_SCAN_ROWS_MAX or forces_optimizations(context)
+    return given if is_late and columns else FragmentInput(columns, [read_all(blocks)])
+
+
+def _limit_blocks(blocks: Iterable[BlockRows], count: int) -> Iterator[BlockRows]:
+    """Yield the blocks, truncated to the first ``count`` rows in total."""
+    for block in blocks if count > 0 else ():
+        yield block if block.row_count <= count else block.take(np.arange(count))
+        if (count := count - block.row_count) <= 0:
+            return
+
+
+def _match_flag_batches(scan: Scan, count: int) -> list[pa.RecordBatch]:
+    """Return batches with ``count`` rows for a scan whose only columns are match flags, which are all true."""
+    rows = min(count, limits.SEGMENT_BLOCK_ROWS)
+    batch = to_scan_schema(batch_of(pa.schema([]), [], rows), scan.columns, [None] * len(scan.columns))
+    return [batch.slice(0, min(rows, count - start)) for start in range(0, count, limits.SEGMENT_BLOCK_ROWS)]
+
+
+def _read_shards(scan: Scan, reader: ScanReader, shards: Sequence[Shard], limit: int | None) -> list[pa.RecordBatch]:
+    """Read the shards with ``reader`` and return up to ``limit`` rows, with the scan's column names and types."""
+    batches: list[pa.RecordBatch] = []
+    rows = 0
+    for shard in shards:
+        for batch in reader.read(shard):
+            if limit is not None:
+                batch = batch.slice(0, limit - rows)
+            batches.append(to_scan_schema(batch, scan.columns, reader.sources))
+            rows += batch.num_rows
+            if limit is not None and rows >= limit:
+                return batches
+    return batches
+
+
+def local_shards(scan: Scan, phase: Phase, sources: LocalSources) -> Iterator[Shard]:
+    """Yield the shards of the scanned table that the phase reads on this node."""
+    for source in phase.shards:
+        if source.node_id == sources.node_id and source.scanned_uuid == scan.table_uuid:
+            for number in source.shards:
+                yield sources.shards[source.table_uuid, number]
+
+
+def to_scan_schema(
+    batch: pa.RecordBatch, columns: Sequence[ScanColumn], sources: Sequence[str | None]
+) -> pa.RecordBatch:
+    """Convert a shard's batch to the statement's column names and types. A column that the shard lacks becomes NULL.
+
+    ``sources`` are the columns' names in the batch, or None for a column that is true in every row.
+    """
+    rows = batch.num_rows
+    arrays: list[pa.Array] = []
+    fields: list[pa.Field] = []
+    for column, source in zip(columns, sources, strict=True):
+        wanted = arrow_type(column.type)
+        position = -1 if source is None else batch.schema.get_field_index(source)
+        if source is None:
+            array = pa.repeat(pa.scalar(True), rows)
+        elif position < 0:
+            array = pa.nulls(rows, wanted)
+        else:
+            array = batch.column(position)
+            if array.type != wanted:
+                try:
+                    array = array.cast(wanted)
+                except pa.ArrowInvalid as error:
+                    raise column_widened_error(column) from error
+        arrays.append(array)
+        fields.append(pa.field(f"c{column.id}", wanted))
+    return batch_of(pa.schema(fields), arrays, rows)

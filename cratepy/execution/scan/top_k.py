@@ -1,0 +1,182 @@
+"""Runs a top-k full-text search (``ORDER BY _score DESC LIMIT 10``) on one node without the engine.
+
+It applies when a query's only phase just merges each shard's top rows, limits them and selects columns. The engine
+would take three times as long, because it has to plan SQL text and build batches for a handful of rows.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Sequence
+from typing import TYPE_CHECKING, Any, Final
+
+import pyarrow as pa
+import trio
+
+from cratepy import limits
+from cratepy.clock import Clock
+from cratepy.execution.engine.constants import compute_constants
+from cratepy.execution.scan.index_scans import ScanReader, build_scan_reader
+from cratepy.execution.scan.sources import LocalSources, local_shards
+from cratepy.model.plan.expressions import Column, Expression
+from cratepy.model.plan.plans import Phase, StatementContext
+from cratepy.model.plan.relations import Limit, Project, Relation, Scan, Sort, output_columns
+from cratepy.records import dataclass
+from cratepy.shards.lifecycle.workers import Workers
+from cratepy.storage.operations import SearchRequest
+from cratepy.types.arrow import arrow_type, from_arrow
+
+if TYPE_CHECKING:
+    from cratepy.storage.shard import Shard
+
+#: Larger results are sorted by the engine.
+_ROWS_MAX: Final = 256
+#: Sources whose values a shard returns as JSON strings.
+_JSON_SOURCES: Final = frozenset({"_doc", "_raw"})
+
+
+@dataclass(frozen=True, slots=True)
+class TopKPlan:
+    """A query that only merges the top-scoring rows of its scan."""
+
+    scan: Scan
+    #: The indexes of the output columns, and of the score, among the scan's columns.
+    columns: tuple[int, ...]
+    score: int
+    #: The indexes of the match flags of which at least one must be true. Empty if every row qualifies.
+    any_of: tuple[int, ...]
+    count: Expression
+    offset: Expression | None
+
+
+def as_top_k_plan(relation: Relation) -> TopKPlan | None:
+    """Return the relation as a merge of each shard's top-scoring rows, or None if it does more than that."""
+    wanted = [column.id for column in output_columns(relation)]
+    if isinstance(relation, Project):
+        items = [item.expression for item in relation.items]
+        if not all(isinstance(item, Column) for item in items):
+            return None
+        wanted = [item.id for item in items if isinstance(item, Column)]
+        relation = relation.child
+    match relation:
+        case Limit(child=Sort(child=Scan() as scan, keys=(key,)), count=count, offset=offset) if (
+            scan.best is not None
+            and not scan.best.with_ties
+            and not scan.best.tests_filter
+            and count is not None
+            and isinstance(key.expression, Column)
+        ):
+            places = {column.id: i for i, column in enumerate(scan.columns)}
+            sources = {column.source: i for i, column in enumerate(scan.columns)}
+            # The only filter that a scan with an index top-k can have is an OR of these matches.
+            any_of = () if scan.filter is None else tuple(sources[source] for source in scan.any_of)
+            columns = tuple(places[i] for i in wanted)
+            return TopKPlan(scan, columns, places[key.expression.id], any_of, count, offset)
+        case _:
+            return None
+
+
+class TopKSearch:
+    """A top-k search over several shards. Each shard is read once, on any thread, and then the rows are merged.
+
+    Most searches take less time than waking a thread, so one thread starts reading all shards. If that takes too long,
+    the remaining shards are read in parallel.
+    """
+
+    def __init__(
+        self, plan: TopKPlan, reader: ScanReader, shards: Sequence[Shard], wanted: slice, clock: Clock
+    ) -> None:
+        self._plan = plan
+        self._reader = reader
+        self._shards = shards
+        self._wanted = wanted
+        self._clock = clock
+        self._found: list[list[tuple[Any, ...]]] = [[] for _ in shards]
+        #: The indexes of the shards that have not been read yet.
+        self.unread_shards = list(reversed(range(len(shards))))
+        self._score, self._picked = plan.score, plan.columns
+        #: If set, shards return Python values instead of batches. A column without a source is true in every row; that
+        #: value is appended after the last column.
+        self._request: SearchRequest | None = None
+        request = reader.top_k_request
+        if request is not None and not plan.any_of and not _JSON_SOURCES.intersection(request.sources):
+            places = [len(request.sources) if s is None else request.sources.index(s) for s in reader.sources]
+            self._request = request
+            self._score, self._picked = places[plan.score], tuple([places[i] for i in plan.columns])
+
+    def read_shard(self, shard_index: int) -> None:
+        """Read and keep the top rows of one shard. Call this on a worker thread."""
+        shard = self._shards[shard_index]
+        if self._request is not None:
+            self._found[shard_index] = [(*row, True) for row in shard.search_top_k(self._request)]
+            return
+        for batch in self._reader.read(shard):
+            rows = _batch_to_rows(batch, self._plan.scan, self._reader.sources)
+            if self._plan.any_of:
+                rows = [row for row in rows if any(row[shard_index] for shard_index in self._plan.any_of)]
+            self._found[shard_index].extend(rows)
+
+    def read_sequentially(self) -> None:
+        """Read shards one after another until all are read or the time budget is used up.
+
+        Call this on a worker thread.
+        """
+        until = self._clock.monotonic() + limits.SEARCH_ALONE_S
+        while self.unread_shards:
+            self.read_shard(self.unread_shards.pop())
+            if self._clock.monotonic() > until:
+                return
+
+    async def finish(self, workers: Workers) -> list[tuple[Any, ...]]:
+        """Read the remaining shards in parallel and return the merged rows. Raise the first error if a read fails."""
+        errors: list[Exception] = []
+
+        async def read(place: int) -> None:
+            try:
+                await workers.compute(self.read_shard, place)
+            except Exception as error:
+                errors.append(error)
+
+        async with trio.open_nursery() as nursery:
+            for place in self.unread_shards:
+                nursery.start_soon(read, place)
+        if errors:
+            raise errors[0]
+        return await workers.compute(self.merge_rows)
+
+    def merge_rows(self) -> list[tuple[Any, ...]]:
+        """Merge the rows of all shards by score and return the requested range as SQL values.
+
+        Every shard must have been read.
+        """
+        score = self._score
+        # The numbers are unique, so the sort never compares row values, which may not be comparable.
+        numbered = enumerate([row for rows in self._found for row in rows])
+        best = sorted([(-row[score], number, row) for number, row in numbered])
+        return [tuple([row[i] for i in self._picked]) for _, _, row in best[self._wanted]]
+
+
+def create_top_k_search(
+    plan: TopKPlan, phase: Phase, context: StatementContext, sources: LocalSources, clock: Clock
+) -> TopKSearch | None:
+    """Create the search for a top-k plan.
+
+    Return None if the engine must run it, because the limit or offset is large or invalid.
+    """
+    count, offset = compute_constants([plan.count, plan.count if plan.offset is None else plan.offset], context)
+    offset = 0 if plan.offset is None or offset is None else offset
+    if count is None or count < 0 or offset < 0 or count + offset > _ROWS_MAX:
+        return None
+    shards = list(local_shards(plan.scan, phase, sources))
+    return TopKSearch(plan, build_scan_reader(plan.scan, context), shards, slice(offset, offset + count), clock)
+
+
+def _batch_to_rows(batch: pa.RecordBatch, scan: Scan, sources: Sequence[str | None]) -> list[tuple[Any, ...]]:
+    """Convert a shard's batch to tuples of SQL values in the scan's column order."""
+    columns = []
+    for column, source in zip(scan.columns, sources, strict=True):
+        if source is None:
+            columns.append([True] * batch.num_rows)
+            continue
+        array, kind = batch.column(source), arrow_type(column.type)
+        columns.append(from_arrow(array if array.type == kind else array.cast(kind), column.type))
+    return list(zip(*columns, strict=True))

@@ -1,0 +1,299 @@
+"""Sends one shard batch to its primary, and retries until the outcome is known.
+
+If the routing is stale or the primary is gone, the write waits for a newer cluster state and tries again, for up to
+``WRITE_RETRY_TIMEOUT_S``, or ``WRITE_MISSING_PRIMARY_S`` if no node is opening the primary. A write that may already
+have been applied is resent with the same request id. The id is in the shard's translog, so the retry is idempotent
+whichever copy is the primary by then. If no copy can determine the outcome, the write fails with OutcomeUnknown.
+"""
+
+from __future__ import annotations
+
+from typing import Final
+
+import pyarrow as pa
+import trio
+
+from cratepy import limits
+from cratepy.clock import Clock
+from cratepy.cluster.service import ClusterService
+from cratepy.errors import (
+    NO_MASTER,
+    InternalError,
+    NoMaster,
+    OutcomeUnknown,
+    PeerUnavailable,
+    RelationUnknown,
+    RequestTimeout,
+    ShardFailed,
+    ShardUnavailable,
+    StaleRouting,
+)
+from cratepy.execution.writes.routing.shard_batches import ShardBatch
+from cratepy.model.catalog.schema import TableDefinition
+from cratepy.model.cluster.partitions import unknown_partition_error
+from cratepy.model.cluster.state import ClusterState, ShardRouting
+from cratepy.model.cluster.table_health import has_active_copies
+from cratepy.records import dataclass
+from cratepy.shards.primary.local_primary import may_decide_writes
+from cratepy.shards.primary.primary_routing import newer_than
+from cratepy.shards.primary.write_requests import WRITE, ShardWrite, ShardWritten, encode_rows, make_done_reply
+from cratepy.shards.primary.writer import PrimaryWriter
+from cratepy.storage.buffer.tuple_rows import TupleRow
+from cratepy.storage.io.schema_cache import SchemaCache
+
+WAIT_FOR_ACTIVE: Final = "write.wait_for_active_shards"
+
+
+@dataclass(frozen=True, slots=True)
+class PrimaryTarget:
+    """The location and term of a shard's primary, according to this node's cluster state."""
+
+    node_id: str
+    allocation_id: str
+    primary_term: int
+
+
+class WriteRequestBuilder:
+    """Builds the write requests for primaries on other nodes."""
+
+    def __init__(self, cluster: ClusterService) -> None:
+        self._cluster = cluster
+        self._schemas = SchemaCache()
+
+    def make(
+        self,
+        shard_batch: ShardBatch,
+        target: PrimaryTarget,
+        op_id: str,
+        *,
+        sent_ms_ago: int = 0,
+        encoded: bytes | None = None,
+    ) -> ShardWrite:
+        """Build the `ShardWrite` request for a shard batch.
+
+        ``encoded`` reuses the serialized Arrow rows of an earlier attempt.
+        """
+        writes, schema = shard_batch.writes, None
+        rows = writes.rows
+        if isinstance(rows, TupleRow):
+            if self._cluster.transport.message_version(target.node_id) >= 2:
+                schema, encoded = self._schemas.encode(rows.schema), rows.serialize()
+            else:
+                encoded = encode_rows(rows.batch())
+        elif rows is not None and encoded is None:
+            encoded = encode_rows(rows)
+        return ShardWrite(
+            table_uuid=writes.definition.uuid,
+            shard=shard_batch.shard,
+            allocation_id=target.allocation_id,
+            primary_term=target.primary_term,
+            definition_version=writes.definition.version,
+            op_id=op_id,
+            kind=writes.kind,
+            ids=list(writes.ids),
+            rows=encoded,
+            expected=None if writes.expected is None else list(writes.expected),
+            sent_ms_ago=sent_ms_ago,
+            schema=schema,
+        )
+
+
+class RetryingWrite:
+    """The retry loop for writing one shard batch. All attempts share one request id and one deadline."""
+
+    def __init__(
+        self,
+        shard_batch: ShardBatch,
+        *,
+        cluster: ClusterService,
+        primary: PrimaryWriter,
+        clock: Clock,
+        requests: WriteRequestBuilder,
+        op_id: str = "",
+        sent_at: float | None = None,
+    ) -> None:
+        """Prepare the write. Pass ``op_id`` and ``sent_at`` if it was already sent at that time and may have been
+        applied.
+        """
+        self._cluster = cluster
+        self._primary = primary
+        self._clock = clock
+        self._requests = requests
+        self._shard_batch = shard_batch
+        self._op_id = op_id or clock.new_id()
+        self._deadline = clock.monotonic() + limits.WRITE_RETRY_TIMEOUT_S
+        self._pause_s = limits.WRITE_RETRY_FIRST_S
+        self._master_seen = clock.monotonic()
+        #: The last time that the shard had a primary, or one was being opened.
+        self._primary_seen = clock.monotonic()
+        #: True if the shard has a primary but fewer active copies than ``write.wait_for_active_shards`` requires.
+        self._lacks_copies = False
+        self._encoded: bytes | None = None
+        #: The time of the first attempt that may have been applied, or None if there was no such attempt.
+        self._first_sent: float | None = None
+        if sent_at is not None:
+            self._mark_sent(sent_at)
+
+    async def run(self) -> ShardWritten:
+        """Send the batch to the current primary until it replies, and return the reply.
+
+        Raises OutcomeUnknown if the write may have been applied but cannot be confirmed, and another CrateError if it
+        was not.
+        """
+        while True:
+            state = self._cluster.state
+            routing = self._routing(state)
+            target = find_primary_target(state, routing)
+            if target is not None or routing.opening is not None:
+                self._primary_seen = self._clock.monotonic()
+            elif self._first_sent is not None:
+                raise self._unknown_outcome_error()  # No shard copy is left that could know the outcome.
+            if target is not None and self._first_sent is None:
+                self._lacks_copies = not has_enough_copies(routing, self._shard_batch.writes.definition)
+            # Without a master no replica can be promoted, so an in-doubt write cannot be resolved.
+            is_known_soon = self._cluster.has_master or self._first_sent is None
+            if target is not None and not self._lacks_copies and is_known_soon:
+                sent_at = self._clock.monotonic()
+                try:
+                    return await self._attempt(target)
+                except StaleRouting:
+                    pass
+                except PeerUnavailable as lost:
+                    if lost.sent:
+                        self._mark_sent(sent_at)
+                except RequestTimeout:
+                    self._mark_sent(sent_at)
+                except ShardFailed:
+                    # The failed copy may have applied the write. Another copy is about to be promoted.
+                    if self._first_sent is None:
+                        raise
+            await self._wait_before_retry(state)
+
+    def _routing(self, state: ClusterState) -> ShardRouting:
+        definition = self._shard_batch.writes.definition
+        table = state.tables.get(definition.uuid)
+        if table is None:
+            if self._first_sent is not None:
+                raise self._unknown_outcome_error()
+            if definition.partition is not None:
+                raise unknown_partition_error(definition.name, definition.partition.values)
+            raise RelationUnknown(f"Relation '{definition.name}' unknown")
+        return table.routing[self._shard_batch.shard]
+
+    async def _attempt(self, target: PrimaryTarget) -> ShardWritten:
+        if target.node_id == self._cluster.node_id and self._first_sent is None:
+            return await self._write_locally(target)
+        age_s = 0.0 if self._first_sent is None else self._clock.monotonic() - self._first_sent
+        request = self._requests.make(
+            self._shard_batch,
+            target,
+            self._op_id,
+            sent_ms_ago=0 if self._first_sent is None else max(1, round(age_s * 1000)),
+            encoded=self._encoded,
+        )
+        if isinstance(self._shard_batch.writes.rows, pa.RecordBatch):
+            self._encoded = request.rows
+        reply: ShardWritten = await self._cluster.transport.request(
+            target.node_id, WRITE, request, reply_type=ShardWritten, timeout_s=limits.REQUEST_TIMEOUT_S
+        )
+        return check_write_reply(reply, self._shard_batch, target.node_id)
+
+    async def _write_locally(self, target: PrimaryTarget) -> ShardWritten:
+        """Write the batch to a primary on this node, wait until it is durable, and return the reply."""
+        copy = self._primary.local_shard(
+            self._shard_batch.writes.definition.uuid, self._shard_batch.shard, target.allocation_id
+        )
+        if not may_decide_writes(self._cluster, copy):
+            raise StaleRouting(f"{copy} may not be the primary any more")
+        operation = self._op_id if copy.global_checkpoint is not None else ""
+        result = await self._primary.write(copy, self._shard_batch.batch(target.primary_term, operation))
+        try:
+            await self._primary.wait_durable([(copy, result.position)])
+        except OutcomeUnknown as error:
+            if operation:
+                raise PeerUnavailable(target.node_id, sent=True) from error
+            raise
+        return make_done_reply(result)
+
+    def _mark_sent(self, at: float) -> None:
+        """Record the time of the first attempt that may have been applied."""
+        if self._first_sent is None:
+            # A retry spends some time in transit, and must not appear younger than it is when it arrives.
+            self._first_sent = at - limits.WRITE_REPEAT_MARGIN_S
+
+    async def _wait_before_retry(self, state: ClusterState) -> None:
+        """Wait for a newer cluster state or for a backoff pause, or raise an error if the write has waited too long.
+
+        The pause is needed because a broken connection can recover without a new cluster state.
+        """
+        now = self._clock.monotonic()
+        self._master_seen = now if self._cluster.has_master else self._master_seen
+        is_cut_off = now - self._master_seen >= limits.NO_MASTER_PATIENCE_S
+        is_missing = now - self._primary_seen >= limits.WRITE_MISSING_PRIMARY_S
+        if now >= self._deadline or is_missing or is_cut_off:
+            if self._first_sent is not None:
+                raise self._unknown_outcome_error()
+            if is_cut_off:
+                raise NoMaster(NO_MASTER)
+            name, shard = self._shard_batch.writes.definition.name, self._shard_batch.shard
+            table = state.tables.get(self._shard_batch.writes.definition.uuid)
+            if table is not None and table.definition.restored_from is not None:
+                raise ShardUnavailable(
+                    f"[{name}][{shard}] takes no writes until its restore has ended; nothing was written"
+                )
+            if self._lacks_copies:
+                raise ShardUnavailable(
+                    f"[{name}][{shard}] has fewer started copies than [write.wait_for_active_shards] asks for, waited "
+                    f"{limits.WRITE_RETRY_TIMEOUT_S:g}s; nothing was written"
+                )
+            waited_s = limits.WRITE_MISSING_PRIMARY_S if is_missing else limits.WRITE_RETRY_TIMEOUT_S
+            why = "its node is gone" if is_missing else "it does not open"
+            raise ShardUnavailable(f"[{name}][{shard}] primary shard is not active, waited {waited_s:g}s for it: {why}")
+        pause_s, self._pause_s = self._pause_s, min(self._pause_s * 2, limits.WRITE_RETRY_MAX_S)
+        with trio.move_on_after(pause_s):
+            await self._cluster.wait_for(newer_than(state), timeout_s=limits.WRITE_RETRY_TIMEOUT_S)
+
+    def _unknown_outcome_error(self) -> OutcomeUnknown:
+        return unknown_outcome(self._shard_batch)
+
+
+def check_write_reply(reply: ShardWritten, shard_batch: ShardBatch, node_id: str) -> ShardWritten:
+    """Return a primary's reply if it has processed the rows, and otherwise raise the exception for its status.
+
+    PeerUnavailable means that the write may have been applied and should be resent, StaleRouting that it was not
+    applied, and OutcomeUnknown that the outcome cannot be determined.
+    """
+    match reply.status:
+        case "done":
+            return reply
+        case "moved":
+            raise PeerUnavailable(node_id, sent=True)
+        case "stale":
+            raise StaleRouting(f"[{shard_batch.writes.definition.name}][{shard_batch.shard}] is not at {node_id}")
+        case "unknown":
+            raise unknown_outcome(shard_batch)
+        case other:
+            raise InternalError(f"node {node_id} answered a write with status {other}")
+
+
+def unknown_outcome(shard_batch: ShardBatch) -> OutcomeUnknown:
+    """Return the error for a shard batch whose primary was lost with the write in flight."""
+    return OutcomeUnknown(
+        f"The node with the primary of [{shard_batch.writes.definition.name}][{shard_batch.shard}] went away with the write in flight; "
+        "it may or may not have been done"
+    )
+
+
+def has_enough_copies(routing: ShardRouting, definition: TableDefinition) -> bool:
+    """Return True if the shard has as many active copies as ``write.wait_for_active_shards`` requires."""
+    wanted = definition.settings.get(WAIT_FOR_ACTIVE) if definition.settings else None
+    return wanted is None or wanted == "1" or has_active_copies(routing, wanted)
+
+
+def find_primary_target(state: ClusterState, routing: ShardRouting) -> PrimaryTarget | None:
+    """Return the location of a shard's primary, or None if it has no started primary on a node in the cluster."""
+    primary = routing.primary
+    node = None if primary is None or primary.node_id is None else state.nodes.get(primary.node_id)
+    if primary is None or node is None:
+        return None
+    return PrimaryTarget(node.id, primary.allocation_id, routing.primary_term)

@@ -1,0 +1,418 @@
+"""Routes the rows of a write to the primaries of their shards, and collects the outcome of each row.
+
+The result is a `WriteReport`: each row was written, rejected by its shard (duplicate, conflict, missing), or failed
+with its shard. Inserts, updates, deletes and COPY share this module so that they handle stale routing in the same way.
+
+A local primary is written directly, without encoding or another task. Other nodes get ``shard/write`` requests, with
+retries (:mod:`cratepy.execution.writes.routing.attempts`). A single row needs no task at all, wherever its shard is; see
+`WriteRouter.write_row_nowait`.
+"""
+
+from __future__ import annotations
+
+from dataclasses import field
+
+import trio
+
+from cratepy import limits
+from cratepy.clock import Clock
+from cratepy.cluster.service import ClusterService
+from cratepy.errors import CrateError, OutcomeUnknown, PartitionUnknown, RelationUnknown, StaleRouting
+from cratepy.execution.writes.routing.attempts import (
+    RetryingWrite,
+    WriteRequestBuilder,
+    find_primary_target,
+    has_enough_copies,
+)
+from cratepy.execution.writes.routing.pending import (
+    OutcomeOf,
+    PendingLocalWrite,
+    PendingRemoteWrite,
+    PendingWrite,
+    RowWriteResult,
+)
+from cratepy.execution.writes.routing.shard_batches import (
+    Kind,
+    RowWrites,
+    ShardBatch,
+    reroute_after_resize,
+    resolve_partition,
+    split_by_shard,
+)
+from cratepy.model.catalog.schema import TableDefinition
+from cratepy.model.cluster.partitions import find_resize_successor, resolve_shard_key
+from cratepy.model.cluster.state import ClusterState
+from cratepy.records import dataclass
+from cratepy.shards.primary.local_primary import may_decide_writes
+from cratepy.shards.primary.write_requests import WRITE, ShardWritten, make_done_reply
+from cratepy.shards.primary.writer import PrimaryWriter
+from cratepy.storage.buffer.tuple_rows import TupleRow
+from cratepy.storage.operations import WriteBatch, WriteResult
+from cratepy.storage.shard import Shard
+
+
+@dataclass(slots=True)
+class WriteReport:
+    """The rejected and failed rows of a write. All other rows are written and durable.
+
+    If requested, ``versions[i]`` is the (seq_no, primary_term, version) of a written row, and None for other rows.
+    """
+
+    refused: dict[int, str] = field(default_factory=dict)
+    errors: dict[int, CrateError] = field(default_factory=dict)
+    versions: list[tuple[int, int, int] | None] = field(default_factory=list)
+
+    @property
+    def failed(self) -> int:
+        return len(self.refused) + len(self.errors)
+
+
+@dataclass(frozen=True, slots=True)
+class _LocalBatch:
+    """A shard batch whose primary is on this node."""
+
+    shard_batch: ShardBatch
+    copy: Shard
+    primary_term: int
+    #: The request id in the translog, set if a replica may later have to determine the outcome.
+    op_id: str
+    started_at: float
+
+    @property
+    def batch(self) -> WriteBatch:
+        return self.shard_batch.batch(self.primary_term, self.op_id)
+
+
+@dataclass(frozen=True, slots=True)
+class StartedWrite:
+    """A write whose rows are all in the translogs of local primaries, so that only the wait for durability remains."""
+
+    writes: RowWrites
+    local: list[_LocalBatch]
+    results: list[WriteResult | CrateError | StaleRouting]
+
+
+class WriteRouter:
+    """Sends rows to the primaries of their shards."""
+
+    def __init__(self, *, cluster: ClusterService, primary: PrimaryWriter, clock: Clock) -> None:
+        self._cluster = cluster
+        self._primary = primary
+        self._clock = clock
+        self._requests = WriteRequestBuilder(cluster)
+
+    def start_local_write(self, writes: RowWrites, *, only_if_new: bool = False) -> StartedWrite | None:
+        """Write all rows on the calling worker thread, if all their primaries are local and the buffer has capacity.
+
+        The caller must then pass the result to `write`; this saves one thread switch. Return None if nothing was
+        written, in which case `write` does everything. With ``only_if_new``, nothing is written if one of the ids may
+        exist.
+        """
+        if not self._primary.has_capacity:
+            return None
+        try:
+            local, remote = self._split_local_and_remote(writes)
+        except PartitionUnknown:
+            return None
+        if remote or (only_if_new and not all(one.copy.are_all_new(one.shard_batch.writes.ids) for one in local)):
+            return None
+        return StartedWrite(
+            writes, local, self._primary.write_on_current_thread([(one.copy, one.batch) for one in local])
+        )
+
+    async def write(
+        self, writes: RowWrites, *, wants_versions: bool = False, started: StartedWrite | None = None
+    ) -> WriteReport:
+        """Write all rows, and return their outcomes once every shard has replied or failed. A shard's error fails its
+        rows.
+
+        Raises PartitionUnknown, before writing anything, if a partition was dropped after the rows were assigned to it.
+        """
+        report = WriteReport()
+        if wants_versions:
+            report.versions = [None] * len(writes.ids)
+        logged: list[tuple[_LocalBatch, WriteResult]] = []
+        remote: list[ShardBatch] = []
+        if started is None:
+            local, remote = self._split_local_and_remote(writes)
+        else:
+            local = started.local
+        if local:
+            if started is None:
+                results = await self._primary.write_all([(one.copy, one.batch) for one in local])
+            else:
+                results = started.results
+            for one, result in zip(local, results, strict=True):
+                match result:
+                    case WriteResult():
+                        logged.append((one, result))
+                    case StaleRouting():
+                        remote.append(one.shard_batch)
+                    case CrateError():
+                        _record_error(report, one.shard_batch, result)
+        if remote:
+            in_flight = trio.Semaphore(limits.WRITE_BATCHES_IN_FLIGHT_MAX)
+            async with trio.open_nursery() as nursery:
+                for shard_batch in remote:
+                    nursery.start_soon(self._write_shard_batch, shard_batch, report, in_flight)
+                await self._finish_local(logged, report)
+        else:
+            await self._finish_local(logged, report)
+        return report
+
+    def write_row_nowait(
+        self,
+        definition: TableDefinition,
+        shard_key: int,
+        kind: Kind,
+        id: str,
+        row: TupleRow | None,
+        outcome_of: OutcomeOf,
+    ) -> PendingWrite | None:
+        """Start a single-row write without waiting: apply it to a local primary, or send it to the primary's node.
+
+        Return None if nothing was done. Raises CrateError, or StaleRouting if nothing was written.
+        """
+        state = self._cluster.state
+        try:
+            definition, shard = resolve_shard_key(state, definition, shard_key)
+        except PartitionUnknown:
+            return None
+        copy, term = self.local_primary(state, definition, shard)
+        if copy is not None:
+            return self.write_local_row_nowait(definition, copy, kind, id, row, outcome_of, primary_term=term)
+        table = state.tables.get(definition.uuid)
+        target = None if table is None else find_primary_target(state, table.routing[shard])
+        if table is None or target is None or target.node_id == self._cluster.node_id:
+            return None
+        if not has_enough_copies(table.routing[shard], definition):
+            return None
+        shard_batch = _single_row_batch(definition, shard, kind, id, row, None)
+        op_id, sent_at = self._clock.new_id(), self._clock.monotonic()
+        reply = self._cluster.transport.request_nowait(
+            target.node_id, WRITE, self._requests.make(shard_batch, target, op_id), reply_type=ShardWritten
+        )
+        if reply is None:
+            return None
+        return PendingRemoteWrite(
+            shard_batch,
+            target.node_id,
+            reply,
+            outcome_of,
+            lambda: self._resolve_in_doubt(shard_batch, op_id, sent_at, outcome_of),
+        )
+
+    def write_local_row_nowait(
+        self,
+        definition: TableDefinition,
+        copy: Shard,
+        kind: Kind,
+        id: str,
+        row: TupleRow | None,
+        outcome_of: OutcomeOf,
+        *,
+        primary_term: int,
+        expected: tuple[int, int] | None = None,
+    ) -> PendingWrite | None:
+        """Apply a single-row write to a local primary without waiting, and return it as pending, or None if nothing was
+        written.
+
+        ``expected`` is the (seq_no, primary term) that the existing row must have.
+        """
+        op_id = "" if copy.global_checkpoint is None else self._clock.new_id()
+        if kind == "insert":
+            assert row is not None
+            started = self._primary.insert_nowait(copy, id, row, primary_term=primary_term, operation=op_id)
+        else:
+            batch = WriteBatch(
+                kind=kind,
+                ids=(id,),
+                rows=row,
+                primary_term=primary_term,
+                expected=None if expected is None else (expected,),
+                operation=op_id,
+            )
+            result = self._primary.write_nowait(copy, batch)
+            started = None if result is None else (result.position, bool(result.failures))
+        if started is None:
+            return None
+        position, is_refused = started
+        outcome = outcome_of(is_refused)
+        if outcome is None:
+            return None
+        if not op_id:
+            return PendingLocalWrite(self._primary, copy, position, outcome, None)
+        shard_batch, sent_at = (
+            _single_row_batch(definition, copy.shard, kind, id, row, expected),
+            self._clock.monotonic(),
+        )
+        return PendingLocalWrite(
+            self._primary,
+            copy,
+            position,
+            outcome,
+            lambda: self._resolve_in_doubt(shard_batch, op_id, sent_at, outcome_of),
+        )
+
+    async def _resolve_in_doubt(
+        self, shard_batch: ShardBatch, op_id: str, sent_at: float, outcome_of: OutcomeOf
+    ) -> RowWriteResult:
+        """Determine the result of an in-doubt single-row write by resending it with the same request id."""
+        done = await self._make_retrying_write(shard_batch, op_id, sent_at).run()
+        return outcome_of(bool(done.failures))
+
+    def _make_retrying_write(
+        self, shard_batch: ShardBatch, op_id: str = "", sent_at: float | None = None
+    ) -> RetryingWrite:
+        return RetryingWrite(
+            shard_batch,
+            cluster=self._cluster,
+            primary=self._primary,
+            clock=self._clock,
+            requests=self._requests,
+            op_id=op_id,
+            sent_at=sent_at,
+        )
+
+    async def _finish_local(self, logged: list[tuple[_LocalBatch, WriteResult]], report: WriteReport) -> None:
+        """Wait until the local batches are durable, and record their outcomes in the report."""
+        if not logged:
+            return
+        try:
+            await self._primary.wait_durable([(one.copy, result.position) for one, result in logged])
+        except OutcomeUnknown:
+            for one, result in logged:
+                await self._finish_one_local(one, result, report)
+        else:
+            for one, result in logged:
+                _record_reply(report, one.shard_batch, make_done_reply(result))
+
+    async def _finish_one_local(self, one: _LocalBatch, result: WriteResult, report: WriteReport) -> None:
+        """Wait for one local batch to be durable after the combined wait has failed, and record its outcome.
+
+        If its primary has failed or been demoted, the batch is resent to the new primary where there is one.
+        """
+        try:
+            await self._primary.wait_durable([(one.copy, result.position)])
+        except OutcomeUnknown as error:
+            if one.op_id:
+                await self._write_shard_batch(one.shard_batch, report, op_id=one.op_id, sent_at=one.started_at)
+            else:
+                _record_error(report, one.shard_batch, error)
+        else:
+            _record_reply(report, one.shard_batch, make_done_reply(result))
+
+    def _split_local_and_remote(self, writes: RowWrites) -> tuple[list[_LocalBatch], list[ShardBatch]]:
+        """Split a write by shard, and return the batches with local primaries and the others.
+
+        Raises PartitionUnknown.
+        """
+        local: list[_LocalBatch] = []
+        remote: list[ShardBatch] = []
+        state, now = self._cluster.state, self._clock.monotonic()
+        for shard_batch in [resolve_partition(shard_batch, state) for shard_batch in split_by_shard(writes)]:
+            copy, term = self.local_primary(state, shard_batch.writes.definition, shard_batch.shard)
+            if copy is None:
+                remote.append(shard_batch)
+            else:
+                op_id = "" if copy.global_checkpoint is None else self._clock.new_id()
+                local.append(_LocalBatch(shard_batch, copy, term, op_id, now))
+        return local, remote
+
+    def local_primary(self, state: ClusterState, definition: TableDefinition, shard: int) -> tuple[Shard | None, int]:
+        """Return a shard's primary and its term if it is open on this node and may accept writes, and otherwise (None,
+        0).
+        """
+        table = state.tables.get(definition.uuid)
+        if table is None or table.definition.is_sealed:
+            return None, 0
+        routing = table.routing[shard]
+        primary = routing.primary
+        if primary is None or primary.node_id != self._cluster.node_id or not has_enough_copies(routing, definition):
+            return None, 0
+        try:
+            copy = self._primary.local_shard(definition.uuid, shard, primary.allocation_id)
+        except StaleRouting:
+            return None, 0
+        return (copy, routing.primary_term) if may_decide_writes(self._cluster, copy) else (None, 0)
+
+    async def _write_shard_batch(
+        self,
+        shard_batch: ShardBatch,
+        report: WriteReport,
+        in_flight: trio.Semaphore | None = None,
+        *,
+        op_id: str = "",
+        sent_at: float | None = None,
+    ) -> None:
+        """Write one shard batch with retries, following a resize if necessary, and record the outcome in the report."""
+        try:
+            async with in_flight or trio.Semaphore(1):
+                done = await self._make_retrying_write(shard_batch, op_id, sent_at).run()
+        except (RelationUnknown, PartitionUnknown) as error:
+            resized = find_resize_successor(self._cluster.state, shard_batch.writes.definition.uuid)
+            if resized is None:
+                _record_error(report, shard_batch, error)
+            else:
+                await self._write_resized(shard_batch, resized, report)
+        except CrateError as error:
+            _record_error(report, shard_batch, error)
+        else:
+            _record_reply(report, shard_batch, done)
+
+    async def _write_resized(self, shard_batch: ShardBatch, resized: TableDefinition, report: WriteReport) -> None:
+        """Write a batch that the old shards did not accept to the shards of the resized table, and
+        record the outcome.
+        """
+        rows, writes = reroute_after_resize(shard_batch.writes, resized)
+        again = WriteReport(versions=[None] * len(rows))
+        for one in split_by_shard(writes):
+            await self._write_shard_batch(one, again)
+        positions = rows if shard_batch.positions is None else [shard_batch.positions[row] for row in rows]
+        # A delete may have gone to every shard. The row is missing only if all of them say so.
+        answers = {position: at for at, position in enumerate(positions)}
+        answers |= {position: at for at, position in enumerate(positions) if again.refused.get(at) != "missing"}
+        answers |= {position: at for at, position in enumerate(positions) if again.versions[at] is not None}
+        for position, at in answers.items():
+            if at in again.errors:
+                report.errors[position] = again.errors[at]
+            elif at in again.refused:
+                report.refused[position] = again.refused[at]
+            elif report.versions:
+                report.versions[position] = again.versions[at]
+
+
+def _single_row_batch(
+    definition: TableDefinition, shard: int, kind: Kind, id: str, row: TupleRow | None, expected: tuple[int, int] | None
+) -> ShardBatch:
+    writes = RowWrites(
+        definition=definition,
+        kind=kind,
+        ids=(id,),
+        shards=(shard,),
+        rows=row,
+        expected=None if expected is None else (expected,),
+    )
+    return ShardBatch(shard, None, writes)
+
+
+def _record_error(report: WriteReport, shard_batch: ShardBatch, error: CrateError) -> None:
+    """Record an error for every row of a shard batch."""
+    positions = range(len(shard_batch.writes.ids)) if shard_batch.positions is None else shard_batch.positions
+    report.errors.update(dict.fromkeys(positions, error))
+
+
+def _record_reply(report: WriteReport, shard_batch: ShardBatch, done: ShardWritten) -> None:
+    """Copy the rejected rows and the versions from a primary's reply into the report."""
+    positions = shard_batch.positions
+    for row, reason in done.failures:
+        report.refused[row if positions is None else positions[row]] = reason
+    if not report.versions:
+        return
+    failed = {row for row, _ in done.failures}
+    seq_no = done.first_seq_no
+    for row in range(len(shard_batch.writes.ids)):
+        if row in failed:
+            continue
+        report.versions[row if positions is None else positions[row]] = (seq_no, done.primary_term, done.versions[row])
+        seq_no += 1

@@ -1,0 +1,166 @@
+"""Splits the rows of a write into one `ShardBatch` per shard, each small enough for the shard to take at once."""
+
+from __future__ import annotations
+
+from collections.abc import Sequence
+from dataclasses import replace
+from itertools import pairwise
+from operator import sub
+from typing import Any, Final, Literal
+
+import numpy as np
+import pyarrow as pa
+
+from cratepy import limits
+from cratepy.model.catalog.schema import TableDefinition
+from cratepy.model.cluster.partitions import resolve_shard_key
+from cratepy.model.cluster.routing import possible_shards, shards_of
+from cratepy.model.cluster.state import ClusterState
+from cratepy.records import dataclass
+from cratepy.storage.buffer.ids import IdArray, ids_at
+from cratepy.storage.buffer.tuple_rows import TupleRow
+from cratepy.storage.io.row_routing import routing_texts
+from cratepy.storage.operations import WriteBatch
+
+Kind = Literal["insert", "index", "delete"]
+#: If a shard gets less than this fraction (1/n) of the rows, each batch is copied instead of sliced.
+_SLICE_RATIO_MAX: Final = 16
+
+
+@dataclass(frozen=True, slots=True, kw_only=True)
+class RowWrites:
+    """The rows of one write. ``shards[i]`` is the shard key of ``ids[i]``, and ``rows`` is None for deletes."""
+
+    definition: TableDefinition
+    kind: Kind
+    ids: Sequence[str]
+    shards: Sequence[int] | np.ndarray[Any, np.dtype[np.int64]]
+    rows: pa.RecordBatch | TupleRow | None
+    expected: Sequence[tuple[int, int] | None] | None = None
+
+
+@dataclass(frozen=True, slots=True)
+class ShardBatch:
+    """The rows of a write that go to one shard. ``positions`` are their indexes in the whole write, or None if they are
+    all of it.
+
+    In the result of `split_by_shard`, ``shard`` is a shard key of the table. `resolve_partition` turns it into a shard
+    number of ``writes.definition``.
+    """
+
+    shard: int
+    positions: list[int] | None
+    writes: RowWrites
+
+    def batch(self, primary_term: int, operation: str) -> WriteBatch:
+        """Build the `WriteBatch` for the shard. ``operation`` is the request id, needed if the write may be retried."""
+        writes = self.writes
+        return WriteBatch(
+            kind=writes.kind,
+            ids=writes.ids,
+            rows=writes.rows,
+            primary_term=primary_term,
+            expected=writes.expected,
+            operation=operation,
+        )
+
+
+def resolve_partition(shard_batch: ShardBatch, state: ClusterState) -> ShardBatch:
+    """Return the batch addressed to the table or partition that owns its shard key. Raises PartitionUnknown."""
+    definition, shard = resolve_shard_key(state, shard_batch.writes.definition, shard_batch.shard)
+    if definition is shard_batch.writes.definition:
+        return shard_batch
+    return ShardBatch(shard, shard_batch.positions, replace(shard_batch.writes, definition=definition))
+
+
+def reroute_after_resize(writes: RowWrites, resized: TableDefinition) -> tuple[list[int], RowWrites]:
+    """Reassign rows to the shards of a table or partition that has been resized.
+
+    Return the index in ``writes`` of each new row, and the new rows. A delete may be sent to several shards.
+    """
+    if writes.rows is not None:
+        batch = writes.rows.batch() if isinstance(writes.rows, TupleRow) else writes.rows
+        texts = routing_texts(resized, IdArray.of(writes.ids).array, batch)
+        return list(range(len(texts))), replace(writes, definition=resized, shards=shards_of(texts, resized))
+    rows, shards = possible_shards(writes.ids, resized)
+    expected = None if writes.expected is None else [writes.expected[row] for row in rows]
+    return rows, replace(writes, definition=resized, ids=ids_at(writes.ids, rows), shards=shards, expected=expected)
+
+
+def split_by_shard(writes: RowWrites) -> list[ShardBatch]:
+    """Split rows into batches by shard, preserving their order. Each batch has at most ``WRITE_BATCH_ROWS`` rows."""
+    count = len(writes.ids)
+    if count == 1:
+        return [ShardBatch(int(writes.shards[0]), None, writes)]
+    shards = np.asarray(writes.shards, dtype=np.int64)
+    if (shards[0] == shards).all():
+        positions = np.arange(count)
+        return [
+            _take_shard_batch(
+                writes, int(shards[0]), positions[start : start + limits.WRITE_BATCH_ROWS], total_rows=count
+            )
+            for start in range(0, count, limits.WRITE_BATCH_ROWS)
+        ]
+    order = np.argsort(shards, kind="stable")
+    bounds: np.ndarray[Any, Any] = np.flatnonzero(np.diff(shards[order])) + 1
+    starts = [0, *bounds.tolist(), count]
+    ordered = _reorder_for_slicing(writes, order, smallest=min(map(sub, starts[1:], starts)))
+    shard_batches = []
+    for first, end in pairwise(starts):
+        for start in range(first, end, limits.WRITE_BATCH_ROWS):
+            stop = min(end, start + limits.WRITE_BATCH_ROWS)
+            positions = order[start:stop]
+            shard = int(shards[positions[0]])
+            if ordered is None:
+                shard_batches.append(_take_shard_batch(writes, shard, positions, total_rows=0))
+            else:
+                ids, rows = ordered
+                shard_batches.append(
+                    _make_shard_batch(writes, shard, positions, ids[start:stop], rows.slice(start, stop - start))
+                )
+    return shard_batches
+
+
+def _reorder_for_slicing(
+    writes: RowWrites, order: np.ndarray[Any, Any], *, smallest: int
+) -> tuple[Sequence[str], pa.RecordBatch] | None:
+    """Reorder all ids and rows so that each shard's batch is a slice, which is a quarter of the work of copying each
+    batch.
+
+    Return None for deletes, or if a batch is so small that its slice would pin the other rows in memory until the next
+    refresh.
+    """
+    assert not isinstance(writes.rows, TupleRow), "a single row is not split"
+    if writes.rows is None or smallest * _SLICE_RATIO_MAX < len(order):
+        return None
+    ids = writes.ids
+    if isinstance(ids, IdArray):
+        # This computes the hashes once for all ids. Each slice carries its own share of them.
+        assert len(ids.hashes) == len(order)
+    return ids_at(ids, order), writes.rows.take(pa.array(order))
+
+
+def _take_shard_batch(writes: RowWrites, shard: int, positions: np.ndarray[Any, Any], *, total_rows: int) -> ShardBatch:
+    """Build a shard's batch by copying the rows at ``positions``, or reuse ``writes`` if they number ``total_rows``."""
+    if total_rows == len(positions):
+        return ShardBatch(shard, None, writes)
+    assert not isinstance(writes.rows, TupleRow), "a single row is not split"
+    rows = None if writes.rows is None else writes.rows.take(pa.array(positions))
+    return _make_shard_batch(writes, shard, positions, ids_at(writes.ids, positions), rows)
+
+
+def _make_shard_batch(
+    writes: RowWrites, shard: int, positions: np.ndarray[Any, Any], ids: Sequence[str], rows: pa.RecordBatch | None
+) -> ShardBatch:
+    """Build a shard's batch from ids and rows that have already been selected."""
+    indexes: list[int] = positions.tolist()
+    expected = writes.expected
+    shard_batch = RowWrites(
+        definition=writes.definition,
+        kind=writes.kind,
+        ids=ids,
+        shards=(shard,),
+        rows=rows,
+        expected=None if expected is None else [expected[i] for i in indexes],
+    )
+    return ShardBatch(shard, indexes, shard_batch)

@@ -1,0 +1,117 @@
+"""Coerces the values that a statement supplies to the types of their columns. This is the first step of a columnar
+write.
+
+If a column does not exist, or its type cannot hold the values yet, the required type is reported instead. The caller
+then changes the schema and retries with the new layout.
+"""
+
+from __future__ import annotations
+
+from decimal import Decimal
+from typing import Any
+
+import pyarrow as pa
+
+from cratepy.errors import ColumnUnknown, InvalidColumnName
+from cratepy.execution.writes.rows.inferred_types import InferredTypeTracker, convert_inferred_column, raw_values
+from cratepy.execution.writes.rows.objects import fit_objects, guess_type, holds_objects
+from cratepy.execution.writes.rows.row_block import RowBlock, TargetValues, encode_json_column
+from cratepy.execution.writes.rows.values import column_of_raw_values, column_of_values, to_storage_array
+from cratepy.model.catalog.names import check_column_name
+from cratepy.model.catalog.schema import SYSTEM_COLUMNS, too_many_columns
+from cratepy.types.arrow import from_arrow
+from cratepy.types.data_types import UNDEFINED, DataType, innermost, is_undetermined
+
+
+def coerce_column(
+    block: RowBlock,
+    name: str,
+    values: TargetValues,
+    source_type: DataType | None,
+    grown: dict[str, DataType],
+    *,
+    is_raw: bool,
+) -> None:
+    """Coerce one target's values and store them in the block, or record in ``grown`` the type that the column needs
+    first.
+
+    ``source_type`` is the type of the values if the column was new, or had another type, at planning time. If it is
+    undefined, the type is inferred from the values. A new column with only NULLs is not created. ``is_raw`` means that
+    lists may hold values of other types than the column's. Lists for a column of inferred type always hold raw values;
+    see :mod:`cratepy.functions.exact_values`.
+    """
+    column = block.layout.find(name)
+    if column is not None and holds_objects(column.type):
+        objects = values if isinstance(values, list) else from_arrow(values, source_type or column.type)
+        fitted, data_type = fit_objects(
+            objects,
+            name=name,
+            data_type=column.type,
+            errors=block.errors,
+            guesses=InferredTypeTracker(name, block),
+            block=block,
+        )
+        is_text = column.type.kind == "object"
+        block.columns[column.oid] = encode_json_column(fitted) if is_text else column_of_values(fitted, column.type)
+    elif column is None or is_undetermined(column.type):
+        values = raw_values(values, source_type, UNDEFINED)
+        found = _infer_new_column_type(block, name, values, source_type or UNDEFINED)
+        if found.kind != "undefined" and (column is None or not is_undetermined(found)):
+            grown[name] = found
+        elif column is not None:
+            block.columns[column.oid] = column_of_raw_values(values, column.type, block.errors)
+        return
+    elif column.is_guessed:
+        kept = convert_inferred_column(block, column, values, source_type)
+        data_type = kept if isinstance(kept, DataType) else column.type
+        if not isinstance(kept, DataType):
+            block.columns[column.oid] = kept
+    else:
+        block.columns[column.oid] = _cast_column(block, column.type, values, source_type, is_raw=is_raw)
+        return
+    if data_type is not column.type or any(owner == name for owner, _ in block.large_integers):
+        grown[name] = data_type
+
+
+def _cast_column(
+    block: RowBlock, data_type: DataType, values: TargetValues, source_type: DataType | None, *, is_raw: bool
+) -> pa.Array:
+    """Cast values to a column's declared type, and return them as an array in the storage representation."""
+    if source_type is not None:
+        # The column was declared after the statement had been planned.
+        values = [
+            str(value) if type(value) is Decimal else value for value in raw_values(values, source_type, data_type)
+        ]
+    elif not isinstance(values, list):
+        return to_storage_array(values, data_type)
+    elif not is_raw:
+        return column_of_values(values, data_type)
+    return column_of_raw_values(values, data_type, block.errors)
+
+
+def _infer_new_column_type(block: RowBlock, name: str, values: list[Any], source_type: DataType) -> DataType:
+    """Infer the type of a new or still untyped column from its values. Return the undefined type if no valid row has a
+    value.
+
+    Raises an error if the table is strict or the name is invalid.
+    """
+    is_new = block.layout.find(name) is None
+    if is_new:
+        if block.layout.definition.column_policy == "strict":
+            raise ColumnUnknown(f"Column {name} unknown")
+        check_column_name(name)
+        if name in SYSTEM_COLUMNS:
+            raise InvalidColumnName(f'"{name}" conflicts with system column')
+    rows = [row for row, value in enumerate(values) if value is not None and row not in block.errors]
+    if not rows:
+        return UNDEFINED
+    if is_new and not block.reserve_column():
+        block.errors.update(dict.fromkeys(rows, too_many_columns(block.layout.definition)))
+        return UNDEFINED
+    element = innermost(source_type)
+    # A parameter whose values are of several types is planned as text.
+    is_mixed = source_type.kind == "text" and type(values[rows[0]]) is not str
+    if is_mixed or element.kind in ("undefined", "object") or (element.kind == "numeric" and element.precision is None):
+        found = guess_type(values, name=name, errors=block.errors, block=block)
+        return UNDEFINED if all(row in block.errors for row in rows) else found
+    return source_type

@@ -1,0 +1,218 @@
+"""Computes the ids and shards of rows, which is the last step of completing them.
+
+The id is the primary key as a string, or a generated id. The shard is derived from the id or from the CLUSTERED BY
+column (:mod:`cratepy.model.cluster.routing`).
+"""
+
+from __future__ import annotations
+
+from collections.abc import Callable, Sequence
+from typing import Any
+
+import numpy as np
+import pyarrow as pa
+
+from cratepy import limits
+from cratepy.execution.writes.rows.layout import TableLayout
+from cratepy.execution.writes.rows.row_block import PartitionedRows, RowBlock
+from cratepy.model.catalog.subcolumns import Subcolumn
+from cratepy.model.cluster.partitions import NO_SHARD, PartitionValues, make_shard_key, partitions_of, shard_key_of_row
+from cratepy.model.cluster.routing import composite_id, key_array, key_text, key_texts, routing_hashes, shards_of
+from cratepy.model.cluster.state import ClusterState
+from cratepy.storage.buffer.ids import IdArray
+from cratepy.storage.buffer.tuple_rows import TupleRow
+from cratepy.storage.segment.shredding import shred
+from cratepy.types import lazy_compute as pc
+from cratepy.types.arrow import from_arrow
+from cratepy.types.data_types import DataType
+
+#: Generates the given number of new row ids.
+TakeIds = Callable[[int], list[str]]
+
+
+def make_row_id_function(layout: TableLayout) -> Callable[[Sequence[Any], TakeIds], str]:
+    """Return a function that computes one row's id from its primary key, or generates one.
+
+    The key must not contain NULL.
+    """
+    places = layout.key_positions
+    types = layout.key_types
+    if not places:
+        return lambda _, take_ids: take_ids(1)[0]
+    if len(places) == 1:
+        (place,), (data_type,) = places, types
+        if data_type.is_integer:
+            return lambda row, _: str(row[place])
+        return lambda row, _: key_text(row[place], data_type)
+    position = layout.clustered_position
+
+    def composite(row: Sequence[Any], _: TakeIds) -> str:
+        return composite_id([key_text(row[p], of) for p, of in zip(places, types, strict=True)], position)
+
+    return composite
+
+
+def supports_single_row_routing(layout: TableLayout) -> bool:
+    """Return True if `make_row_router` supports the table.
+
+    It does not if an unpartitioned table routes by a column rather than by id, or if a sub-column routes or partitions
+    rows.
+    """
+    if layout.partitioned_by:
+        return layout.routing_leaf is None and all(part.subcolumn is None for part in layout.partitioned_by)
+    return layout.routing is None
+
+
+def make_row_router(layout: TableLayout) -> Callable[[ClusterState, str, TupleRow], int]:
+    """Return a function that computes one row's shard key, or NOWHERE if the row's partition does not exist yet."""
+    if not layout.partitioned_by:
+        return lambda _state, row_id, _row: layout.shard_of(row_id)
+    places = {column.oid: place for place, column in enumerate(layout.columns)}
+    wanted = [(places[part.oid], part.type) for part in layout.partitioned_by]
+    routing = None if layout.routing is None else places[layout.routing]
+
+    def place(state: ClusterState, row_id: str, row: TupleRow) -> int:
+        given = row.values
+        values = tuple(None if given[at] is None else key_text(given[at], kind) for at, kind in wanted)
+        text = row_id
+        if routing is not None and given[routing] is not None:
+            text = key_text(given[routing], layout.columns[routing].type)
+        return shard_key_of_row(state, layout.definition, values, text)
+
+    return place
+
+
+def set_ids(block: RowBlock, take_ids: TakeIds) -> None:
+    """Compute the ids of a block's rows, and their shards or, for a partitioned table, their partition values."""
+    layout, errors = block.layout, block.errors
+    is_big = block.count >= limits.WRITE_ARRAY_IDS_ROWS
+    if not layout.key:
+        block.ids = take_ids(block.count)
+    elif len(layout.key) == 1 and is_big:
+        array = key_column(block, layout.key[0], layout.key_leaves[0])
+        block.ids = IdArray(_key_string_array(array, layout.key_types[0], block.count))
+    else:
+        texts = [
+            _key_strings(key_column(block, oid, leaf), data_type, block.count)
+            for oid, leaf, data_type in zip(layout.key, layout.key_leaves, layout.key_types, strict=True)
+        ]
+        if len(texts) == 1:
+            block.ids = texts[0]
+        else:
+            position = layout.clustered_position
+            block.ids = [composite_id(row, position) for row in zip(*texts, strict=True)]
+    if is_big:
+        block.ids = IdArray.of(block.ids)
+    if layout.partitioned_by:
+        block.partitioned = _group_by_partition(block, routing_hashes(_routing_values(block)))
+    else:
+        block.shards = shards_of(_routing_values(block), layout.definition)
+    assert len(block.ids) == block.count or errors
+
+
+def _routing_values(block: RowBlock) -> Sequence[str] | pa.StringArray:
+    """Return the routing value of each row: the CLUSTERED BY value as a string, or the id if there is none."""
+    oid = block.layout.routing
+    leaf = block.layout.routing_leaf
+    array = None if oid is None else key_column(block, oid, leaf)
+    if oid is None or array is None:
+        return block.ids.array if isinstance(block.ids, IdArray) else block.ids
+    data_type = block.layout.by_oid[oid].type if leaf is None else leaf.type
+    if not array.null_count and isinstance(block.ids, IdArray):
+        return key_array(array, data_type)
+    texts = _key_strings(array, data_type, block.count)
+    if not array.null_count:
+        return texts
+    valid = array.is_valid().to_pylist()
+    return [text if is_valid else row_id for text, row_id, is_valid in zip(texts, block.ids, valid, strict=True)]
+
+
+def _group_by_partition(block: RowBlock, hashes: np.ndarray[Any, np.dtype[np.int64]]) -> PartitionedRows:
+    """Group a block's valid rows by their partition values.
+
+    Failed rows are ignored, so that they create no partition.
+    """
+    layout, count = block.layout, block.count
+    good = block.good_rows()
+    rows: np.ndarray[Any, np.dtype[np.int64]] = np.arange(count) if good is None else good
+    found: np.ndarray[Any, np.dtype[np.int64]] = np.zeros(len(rows), dtype=np.int64)
+    values: list[PartitionValues] = [()]
+    for part in layout.partitioned_by:
+        array = key_column(block, part.oid, part.subcolumn)
+        if array is None:
+            values = [(*known, None) for known in values]
+            continue
+        encoded = (array if good is None else array.take(pa.array(good))).dictionary_encode("encode")
+        texts = _key_strings_or_nulls(encoded.dictionary, part.type)
+        # Number each combination of values that occurs.
+        pairs = found * len(texts) + encoded.indices.to_numpy(zero_copy_only=False).astype(np.int64)
+        occurring, found = np.unique(pairs, return_inverse=True)
+        values = [(*values[pair // len(texts)], texts[pair % len(texts)]) for pair in occurring.tolist()]
+    codes: np.ndarray[Any, np.dtype[np.int64]] = np.zeros(count, dtype=np.int64)
+    codes[rows] = found
+    return PartitionedRows(values=values if len(rows) else [], codes=codes, hashes=hashes)
+
+
+def _key_strings_or_nulls(array: pa.Array, data_type: DataType) -> list[str | None]:
+    return [None if value is None else key_text(value, data_type) for value in from_arrow(array, data_type)]
+
+
+def assign_partition_shards(block: RowBlock, state: ClusterState) -> list[PartitionValues]:
+    """Set the shard key of each row of a partitioned table, and return the missing partitions that valid rows need."""
+    partitioned = block.partitioned
+    if partitioned is None or not partitioned.values:
+        return []
+    known = partitions_of(state, block.layout.definition.uuid).by_values
+    found = [known.get(values) for values in partitioned.values]
+    # Rows whose partition does not exist get the shard key NOWHERE.
+    definitions = [None if uuid is None else state.tables[uuid].definition for uuid in found]
+    layouts = np.array(
+        [
+            (NO_SHARD, 1, 1)
+            if partition is None
+            else (
+                make_shard_key(partition.oid, 0),
+                partition.routing_shards,
+                partition.routing_shards // partition.shards,
+            )
+            for partition in definitions
+        ],
+        dtype=np.int64,
+    )
+    first, routing_shards, factors = layouts[partitioned.codes].T
+    block.shards = first + partitioned.hashes % routing_shards // factors
+    if None not in found:
+        return []
+    good = block.good_rows()
+    needed = np.unique(partitioned.codes if good is None else partitioned.codes[good])
+    return [partitioned.values[code] for code in needed.tolist() if found[code] is None]
+
+
+def _key_strings(array: pa.Array | None, data_type: Any, count: int) -> list[str]:
+    """Convert a key column to a list of key strings, with "" for NULL (in rows that failed or that route by id)."""
+    if array is None:
+        return [""] * count
+    if not array.null_count:
+        return key_texts(array, data_type)
+    texts = [""] * count
+    places = pc.indices_nonzero(array.is_valid())
+    for place, text in zip(places.to_pylist(), key_texts(array.take(places), data_type), strict=True):
+        texts[place] = text
+    return texts
+
+
+def _key_string_array(array: pa.Array | None, data_type: Any, count: int) -> pa.StringArray:
+    """Convert a key column to an Arrow array of key strings, with "" for NULL."""
+    if array is None:
+        return pa.array([""] * count, pa.string())
+    texts = key_array(array, data_type)
+    return texts if not texts.null_count else pc.fill_null(texts, "")
+
+
+def key_column(block: RowBlock, oid: int, leaf: Subcolumn | None) -> pa.Array | None:
+    """Return the block's array for a key column, or for its sub-column ``leaf``.
+
+    Return None if the block lacks the column.
+    """
+    array = block.columns.get(oid)
+    return array if array is None or leaf is None else shred(array, [leaf])[0]

@@ -1,0 +1,237 @@
+"""Stores values in a column whose types were inferred: keeps each value, widens the type, or rejects the row.
+
+:mod:`cratepy.functions.exact_values` decides whether a type holds a value, and this module adds the rules that depend
+on the table. One column cannot hold both an integer beyond 2**53 and a fraction. Each is registered with the master
+before the row is written: the integer in the column's ``large_integers``, and the fraction as a wider type. The master
+accepts whichever comes first, so no race between writers can round an integer.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Sequence
+from typing import Any, Final
+
+import pyarrow as pa
+
+from cratepy.errors import ConversionError, CrateError
+from cratepy.execution.writes.rows.layout import TableLayout
+from cratepy.execution.writes.rows.row_block import RowBlock, TargetValues
+from cratepy.execution.writes.rows.values import (
+    ValueConverter,
+    all_exact,
+    column_of_values,
+    evaluate_constants,
+    value_converter,
+)
+from cratepy.functions.exact_values import (
+    EXACT_INTEGER_MAX,
+    NeedsDouble,
+    ValueChanged,
+    changed_value_error,
+    has_large_integer,
+    holds_large_integers,
+    keep_value,
+    raw_value,
+    read_string,
+)
+from cratepy.model.catalog.guessed_types import (
+    find_widening_obstacle,
+    is_guessed_at,
+    takes_raw_values,
+    types_by_keys,
+    widen,
+)
+from cratepy.model.catalog.schema import ColumnDefinition, Keys
+from cratepy.model.plan.expressions import Expression, Parameter
+from cratepy.model.plan.plans import InsertPlan, StatementContext
+from cratepy.types.arrow import arrow_type, from_arrow, stored_type, to_arrow
+from cratepy.types.data_types import DataType, innermost, is_undetermined
+
+_ARROW_ERRORS: Final = (pa.ArrowException, OverflowError, ValueError)
+#: A checked cast between these Arrow types either preserves every value or fails.
+_CHECKED_NUMBERS: Final = frozenset({pa.int8(), pa.int16(), pa.int32(), pa.int64(), pa.float64()})
+
+
+class InferredTypeTracker:
+    """Tracks the inferred types of one column, possibly a new one, while a block's rows are fitted to it."""
+
+    def __init__(self, name: str, block: RowBlock | None = None) -> None:
+        self._name = name
+        self._block = block
+        self._column = None if block is None else block.layout.find(name)
+        self._guessed = frozenset(() if self._column is None else self._column.guessed_keys)
+        self._large = set(() if self._column is None else self._column.large_integers)
+
+    def is_guessed(self, keys: Keys) -> bool:
+        """Return True if the type of the existing key at this path was inferred rather than declared."""
+        return self._column is None or keys in self._guessed
+
+    def may_be_large(self, keys: Keys) -> bool:
+        """Return True if integers beyond 2**53 have been registered for the column or key."""
+        return keys in self._large
+
+    def convert_or_widen(self, value: Any, data_type: DataType, keys: Keys = ()) -> tuple[Any, DataType]:
+        """Convert a raw value losslessly, and return it with the type that holds it: ``resolve_type_name`` itself or a widened
+        type.
+
+        Raises ConversionError, naming the column and the value, if the row must be rejected.
+        """
+        try:
+            try:
+                kept = keep_value(value, data_type)
+            except NeedsDouble:
+                if (obstacle := self._find_obstacle(keys)) is not None:
+                    raise ValueChanged(f"it cannot become double precision because {obstacle}") from None
+                return keep_value(value, widen(data_type)), widen(data_type)
+        except ValueChanged as changed:
+            raise changed_value_error(self._name, keys, value, data_type, changed.reason) from None
+        if keys not in self._large and innermost(data_type).is_integer and has_large_integer(kept):
+            self.record_large_integer(keys)
+        return kept, data_type
+
+    def record_large_integer(self, keys: Keys) -> None:
+        """Record that a large integer at this path must be registered with the master before the block is written."""
+        self._large.add(keys)
+        # An older master would not record it, which is why stored rows are checked before any widening.
+        if self._block is not None and not self._block.has_older_nodes:
+            self._block.large_integers.add((self._name, keys))
+
+    def discard_large_integers(self, keys: Keys) -> None:
+        """Discard the large integers recorded at and below a new key that will not be added after all."""
+        for inner in [one for one in self._large if one[: len(keys)] == keys]:
+            self._large.discard(inner)
+            if self._block is not None:
+                self._block.large_integers.discard((self._name, inner))
+
+    def _find_obstacle(self, keys: Keys) -> str | None:
+        """Return the reason why the type at this path cannot be widened to double precision, or None if it can."""
+        if keys in self._large:
+            return "it has held an integer that is too large for double precision"
+        if self._block is None or self._column is None or not is_guessed_at(self._column, keys):
+            return None
+        if is_undetermined(dict(types_by_keys(self._column.type))[keys]):
+            return None
+        if self._block.has_older_nodes:
+            return "the cluster still has nodes of an older version"
+        return find_widening_obstacle(self._block.layout.definition, self._column, keys)
+
+
+def raw_targets(plan: InsertPlan, layout: TableLayout) -> set[str]:
+    """Return the targets of an INSERT whose values the plan leaves uncast, because their types are inferred."""
+    return {name for name in plan.targets if takes_raw_values(layout.find(name))}
+
+
+def target_values(expressions: Sequence[Expression], are_raw: Sequence[bool], context: StatementContext) -> list[Any]:
+    """Evaluate constant expressions, giving raw values where ``are_raw`` is True and SQL values elsewhere."""
+    if not any(are_raw):
+        return evaluate_constants(expressions, context)
+    # Parameters are taken as the client sent them. All other expressions are computed together.
+    given = [is_raw and type(one) is Parameter for one, is_raw in zip(expressions, are_raw, strict=True)]
+    others = iter(
+        evaluate_constants([one for one, is_given in zip(expressions, given, strict=True) if not is_given], context)
+    )
+    values = []
+    for expression, is_raw, is_given in zip(expressions, are_raw, given, strict=True):
+        value = context.parameters[expression.index] if is_given and isinstance(expression, Parameter) else next(others)
+        values.append(raw_value(value, expression.type) if is_raw else value)
+    return values
+
+
+def convert_inferred_column(
+    block: RowBlock, column: ColumnDefinition, values: TargetValues, source_type: DataType | None
+) -> pa.Array | DataType:
+    """Convert values losslessly for an inferred column that holds no objects, or return the wider type that it needs
+    first.
+
+    A list holds raw values. An array has the type ``source_type``, if that is known. Rejected rows go to
+    ``block.errors``.
+    """
+    guesses, data_type = InferredTypeTracker(column.name, block), column.type
+    array = _convert_whole_column(values, data_type, source_type)
+    if array is not None:
+        if innermost(data_type).is_integer and not guesses.may_be_large(()) and holds_large_integers(array):
+            guesses.record_large_integer(())
+        return array
+    kept: list[Any] = []
+    for row, value in enumerate(raw_values(values, source_type, data_type)):
+        if value is None or row in block.errors:
+            kept.append(None)
+            continue
+        if type(value) is str:
+            value = read_string(value, data_type)
+        try:
+            value, wider = guesses.convert_or_widen(value, data_type)
+        except CrateError as error:
+            block.errors[row] = error
+            value, wider = None, data_type
+        if wider is not data_type:
+            return wider
+        kept.append(value)
+    return column_of_values(kept, data_type)
+
+
+def raw_values(values: TargetValues, source_type: DataType | None, column_type: DataType) -> list[Any]:
+    """Return values as a list of raw values.
+
+    An array is decoded as ``source_type``, or else as the column's type if its Arrow type matches.
+    """
+    if isinstance(values, list):
+        return values
+    if source_type is None or source_type.kind == "undefined":
+        if values.type not in (stored_type(column_type), arrow_type(column_type)):
+            return list(values.to_pylist())
+        source_type = column_type
+    plain = from_arrow(values, source_type)
+    return [raw_value(value, source_type) for value in plain] if innermost(source_type).kind == "numeric" else plain
+
+
+def _convert_whole_column(values: TargetValues, data_type: DataType, source_type: DataType | None) -> pa.Array | None:
+    """Convert all values to a stored array in one step if that certainly changes none of them.
+
+    Otherwise return None.
+    """
+    wanted = stored_type(data_type)
+    try:
+        if isinstance(values, list):
+            is_exact = data_type.kind != "date" and all_exact(values, data_type.kind)
+            if data_type.element is not None and set(map(type, values)) <= {list, type(None)}:
+                elements = [element for value in values if value is not None for element in value]
+                is_exact = data_type.element.kind != "date" and all_exact(elements, data_type.element.kind)
+            # Arrow rejects an integer that is out of range, or that a double may not hold exactly.
+            return to_arrow(values, data_type, for_storage=True) if is_exact else None
+        if values.type in (wanted, arrow_type(data_type)) and source_type in (None, data_type):
+            return values if values.type == wanted else values.cast(wanted)
+        if values.type in _CHECKED_NUMBERS and wanted in _CHECKED_NUMBERS:
+            array = values.cast(wanted)
+            return None if values.type == pa.float64() and holds_large_integers(array) else array
+    except (*_ARROW_ERRORS, ConversionError):
+        return None
+    return None
+
+
+def column_value_converter(column: ColumnDefinition) -> ValueConverter | None:
+    """Return a function that converts one value for storage in the column, or None if its type has no single-row
+    converter.
+
+    For an inferred column the function takes a raw value. It raises ValueError if the schema must change first or the
+    row must be rejected, and the row then takes the columnar path.
+    """
+    fit, data_type = value_converter(column.type), column.type
+    if fit is None or not column.is_guessed:
+        return fit
+    announces_large = innermost(data_type).is_integer and () not in column.large_integers
+    usual = {"bigint": int, "double precision": float, "text": str, "boolean": bool}.get(data_type.kind)
+
+    def keep(value: Any) -> Any:
+        kind = type(value)
+        if kind is usual and (kind is not int or -EXACT_INTEGER_MAX <= value <= EXACT_INTEGER_MAX):
+            return fit(value) if kind is str else value
+        try:
+            kept = keep_value(value, data_type)
+        except ValueChanged as changed:
+            raise ValueError(changed.reason) from None
+        if announces_large and has_large_integer(kept):
+            raise ValueError("a large integer must first be registered with the master")
+        return fit(kept)
+
+    return keep

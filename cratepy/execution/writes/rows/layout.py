@@ -1,0 +1,105 @@
+"""Precomputes the facts about a table that writes need, once per version of its definition."""
+
+from __future__ import annotations
+
+from collections import OrderedDict
+from collections.abc import Callable
+from typing import Final
+
+import pyarrow as pa
+
+from cratepy import limits
+from cratepy.model.catalog.schema import ColumnDefinition, TableDefinition
+from cratepy.model.catalog.subcolumns import KeyColumn, Subcolumn, get_key_column
+from cratepy.model.cluster.partitions import partition_columns
+from cratepy.model.cluster.routing import clustered_position, routing_column, shard_router
+from cratepy.records import dataclass
+from cratepy.storage.text.fields import costly_fields
+from cratepy.types.arrow import stored_type
+from cratepy.types.data_types import DataType
+
+
+@dataclass(frozen=True, slots=True, kw_only=True)
+class TableLayout:
+    """The precomputed columns, key and routing of one version of a table. Positions are indexes into ``columns``."""
+
+    definition: TableDefinition
+    columns: tuple[ColumnDefinition, ...]
+    #: One field ``c<oid>`` per column.
+    schema: pa.Schema
+    position_by_name: dict[str, int]
+    by_oid: dict[int, ColumnDefinition]
+    #: Oids of the primary key columns in key order, and their types.
+    key: tuple[int, ...]
+    key_types: tuple[DataType, ...]
+    #: The indexes of the primary key columns in ``columns``.
+    key_positions: tuple[int, ...]
+    #: For each key column, its sub-column if the key is inside an object. The oid is then that of the object.
+    key_leaves: tuple[Subcolumn | None, ...]
+    #: The index of the CLUSTERED BY column in the primary key, for composite ids.
+    clustered_position: int | None
+    #: Oid of the CLUSTERED BY column if rows are not routed by ``_id``.
+    routing: int | None
+    #: The sub-column that routes rows, if that column is an object.
+    routing_leaf: Subcolumn | None
+    #: The PARTITIONED BY columns.
+    partitioned_by: tuple[KeyColumn, ...]
+    required: tuple[ColumnDefinition, ...]
+    #: True if an analyzer of the table may reject a string.
+    has_costly_analyzers: bool
+    shard_of: Callable[[str], int]
+
+    def column(self, name: str) -> ColumnDefinition:
+        return self.columns[self.position_by_name[name]]
+
+    def find(self, name: str) -> ColumnDefinition | None:
+        """Return the column with this name, or None."""
+        position = self.position_by_name.get(name)
+        return None if position is None else self.columns[position]
+
+
+class LayoutCache:
+    """A bounded cache of the layout of each table's most recently used definition."""
+
+    def __init__(self) -> None:
+        self._known: OrderedDict[str, TableLayout] = OrderedDict()
+
+    def of(self, definition: TableDefinition) -> TableLayout:
+        """Return the layout of a table definition, computing it unless that version is cached."""
+        known = self._known.get(definition.uuid)
+        if known is not None and known.definition.version == definition.version:
+            return known
+        layout = make_layout(definition)
+        self._known[definition.uuid] = layout
+        self._known.move_to_end(definition.uuid)
+        if len(self._known) > _LAYOUTS_MAX:
+            self._known.popitem(last=False)
+        return layout
+
+
+_LAYOUTS_MAX: Final = limits.PLAN_CACHE_ENTRIES_MAX
+
+
+def make_layout(definition: TableDefinition) -> TableLayout:
+    columns = definition.columns
+    schema = pa.schema([pa.field(f"c{column.oid}", stored_type(column.type)) for column in columns])
+    key = tuple(get_key_column(definition, name) for name in definition.primary_key)
+    clustered = routing_column(definition)
+    return TableLayout(
+        definition=definition,
+        columns=columns,
+        schema=schema,
+        position_by_name={column.name: i for i, column in enumerate(columns)},
+        by_oid={column.oid: column for column in columns},
+        key=tuple(column.oid for column in key),
+        key_types=tuple(column.type for column in key),
+        key_positions=tuple([column.oid for column in columns].index(column.oid) for column in key),
+        key_leaves=tuple(column.subcolumn for column in key),
+        clustered_position=clustered_position(definition),
+        routing=None if clustered is None else clustered.oid,
+        routing_leaf=None if clustered is None else clustered.subcolumn,
+        partitioned_by=partition_columns(definition),
+        required=tuple(c for c in columns if not c.is_nullable and c.name not in definition.primary_key),
+        has_costly_analyzers=bool(costly_fields(definition)),
+        shard_of=shard_router(definition),
+    )

@@ -1,0 +1,160 @@
+"""Enforces the length limits of column types: varchar(n), char(n), bit(n), vectors, points and indexed strings.
+
+Each check has a single-value form and a columnar form. The single-value form rejects anything that does not obviously
+fit. The columnar form truncates, pads and produces the error. Messages follow ``valueForInsert`` in CrateDB's
+``StringType``, ``CharacterType``, ``BitStringType`` and ``FloatVectorType``.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Callable
+from typing import Any, Final
+
+import pyarrow as pa
+
+from cratepy import limits
+from cratepy.errors import BadRequest, ConversionError, CrateError, SQLParseError, UnsupportedFeature
+from cratepy.functions.result_sizes import check_result, reserve
+from cratepy.model.catalog.schema import ColumnDefinition
+from cratepy.types import lazy_compute as pc
+from cratepy.types.casts import format_for_message
+
+#: A character has at most four bytes.
+_SAFE_CHARACTERS: Final = limits.TEXT_BYTES_MAX // 4
+
+
+def make_text_checker(length: int | None) -> Callable[[Any], str]:
+    """Return a function that passes through a string that certainly fits ``length``, and raises ValueError for anything
+    else.
+    """
+    characters_max = _SAFE_CHARACTERS if length is None else min(length, _SAFE_CHARACTERS)
+
+    def checked(value: Any) -> str:
+        if type(value) is not str or len(value) > characters_max:
+            raise ValueError
+        if not value.isascii():
+            value.encode()  # raises for a lone surrogate
+        return value
+
+    return checked
+
+
+def make_character_padder(length: int | None) -> Callable[[Any], str]:
+    """Return a function that pads a string with spaces to ``char(length)``, and raises ValueError unless it certainly
+    fits.
+    """
+    characters = length or 1
+    checked = make_text_checker(characters)
+
+    def padded(value: Any) -> str:
+        if characters > _SAFE_CHARACTERS:
+            raise ValueError  # The general path checks the size of the padded values.
+        return checked(value).ljust(characters)
+
+    return padded
+
+
+def has_length_limit(column: ColumnDefinition) -> bool:
+    """Return True if the column has a length limit for `enforce_length` to check."""
+    kind = column.type.kind
+    if kind in ("text", "character", "bit"):
+        return column.type.length is not None or _is_keyword(column)
+    return kind in ("geo_point", "float_vector")
+
+
+def enforce_length(array: pa.Array, column: ColumnDefinition, errors: dict[int, CrateError]) -> pa.Array:
+    """Return the array with values truncated or padded to the column's length, adding rows that do not fit to
+    ``errors``.
+    """
+    length = column.type.length
+    match column.type.kind:
+        case "text":
+            if length is not None:
+                array = _fit_varchar(array, length, errors)
+            if _is_keyword(column):
+                _check_bytes(array, column.name, errors)
+        case "character":
+            array = _fit_character(array, length or 1, errors)
+        case "bit" if length is not None:
+            for row in _true_indexes(pc.not_equal(pc.utf8_length(array), length)):
+                found = len(array[row].as_py())
+                errors.setdefault(row, SQLParseError(f"bit string length {found} does not match type bit({length})"))
+        case "float_vector":
+            for row in [] if length is None else _true_indexes(pc.not_equal(pc.list_value_length(array), length)):
+                errors.setdefault(row, SQLParseError("The number of vector dimensions does not match the field type"))
+            for row in _rows_with_null_elements(array):
+                errors.setdefault(row, UnsupportedFeature("null values are not allowed for float_vector"))
+        case "geo_point":
+            # A stored point with another length would make the table unreadable.
+            for row in {*_true_indexes(pc.not_equal(pc.list_value_length(array), 2)), *_rows_with_null_elements(array)}:
+                shown = format_for_message(array[row].as_py())
+                errors.setdefault(row, ConversionError(f"Cannot cast value `{shown}` to type `geo_point`"))
+        case _:
+            pass
+    return array
+
+
+def _is_keyword(column: ColumnDefinition) -> bool:
+    return column.index == "plain" and column.has_columnstore
+
+
+def _true_indexes(condition: pa.Array) -> list[int]:
+    """Return the indexes at which a boolean array is true."""
+    rows: list[int] = pc.indices_nonzero(pc.fill_null(condition, False)).to_pylist()
+    return rows
+
+
+def _rows_with_null_elements(array: pa.ListArray) -> list[int]:
+    """Return the indexes of the lists that contain a NULL element."""
+    elements = array.flatten()
+    if not elements.null_count:
+        return []
+    rows: list[int] = pc.unique(pc.list_parent_indices(array).filter(elements.is_null())).to_pylist()
+    return rows
+
+
+def _fit_varchar(array: pa.Array, length: int, errors: dict[int, CrateError]) -> pa.Array:
+    """Truncate strings to ``length`` characters. A row fails if anything other than spaces would be cut off."""
+    if not _true_indexes(pc.greater(pc.utf8_length(array), length)):
+        return array
+    values = array.to_pylist()
+    for row, value in enumerate(values):
+        if value is not None and len(value) > length:
+            values[row] = value[:length]
+            if value[length:].strip(" "):
+                errors.setdefault(row, SQLParseError(f"'{value}' is too long for the text type of length: {length}"))
+    return pa.array(values, type=pa.string())
+
+
+def _fit_character(array: pa.Array, length: int, errors: dict[int, CrateError]) -> pa.Array:
+    """Pad or truncate strings to exactly ``length`` characters.
+
+    A row fails if anything other than spaces would be cut off.
+    """
+    if (size := length * (len(array) - array.null_count)) >= limits.LARGE_BATCH_BYTES:
+        check_result(f"padding to character({length})", length)
+        reserve(f"padding to character({length})", size)
+    values = array.to_pylist()
+    for row, value in enumerate(values):
+        if value is None:
+            continue
+        if len(value) > length and value[length:].strip(" "):
+            errors.setdefault(row, SQLParseError(f"'{value}' is too long for the character type of length: {length}"))
+        values[row] = value[:length].ljust(length)
+    return pa.array(values, type=pa.string())
+
+
+def _check_bytes(array: pa.Array, name: str, errors: dict[int, CrateError]) -> None:
+    if array.get_total_buffer_size() <= limits.TEXT_BYTES_MAX:
+        return  # so no single value can be too long
+    longest = pc.max(pc.binary_length(array)).as_py()
+    if longest is None or longest <= limits.TEXT_BYTES_MAX:
+        return
+    for row in _true_indexes(pc.greater(pc.binary_length(array), limits.TEXT_BYTES_MAX)):
+        errors.setdefault(
+            row,
+            BadRequest(
+                f'A value of column "{name}" has {len(array[row].as_py().encode())} bytes; '
+                f"text with an index may have at most {limits.TEXT_BYTES_MAX}"
+            ),
+        )

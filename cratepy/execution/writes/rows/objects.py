@@ -1,0 +1,560 @@
+"""Fits objects to their columns: casts sub-columns to their declared types, and applies the column policy to unknown
+keys.
+
+New keys in a DYNAMIC object add fields to the column's type, which the caller submits to the master before writing.
+STRICT objects reject unknown keys, and IGNORED objects store them unchanged. A rejected row adds no key. With
+``mapping.keep_conflicts``, a value that no sub-column can hold stays in the JSON and does not fail its row.
+
+New keys get the types bigint (integers), double precision (other numbers), text, boolean, dynamic object, or arrays of
+these. A key that has only ever been NULL or ``[]`` has the undefined type, or an array of it, until it gets a value.
+New columns of a dynamic table are typed in the same way, except that a column with only NULLs is not created. Sources:
+CrateDB's ``ObjectIndexer`` and ``DynamicIndexer``, and its docs, "Data types / Objects".
+"""
+
+from __future__ import annotations
+
+from dataclasses import field
+from decimal import Decimal
+from typing import Any, Final
+
+import msgspec
+
+from cratepy import limits
+from cratepy.errors import BadRequest, ConversionError, CrateError, InvalidColumnName, SQLParseError
+from cratepy.execution.writes.rows.inferred_types import InferredTypeTracker
+from cratepy.execution.writes.rows.row_block import RowBlock
+from cratepy.execution.writes.rows.values import convert_raw
+from cratepy.functions.exact_values import EXACT_INTEGER_MAX, ValueChanged, changed_value_error, keep_value
+from cratepy.functions.scalar.operators import array_depth
+from cratepy.functions.stored_keys import read_stored_value
+from cratepy.model.catalog.kept_conflicts import keeps_conflicts
+from cratepy.model.catalog.names import check_key_name
+from cratepy.model.catalog.schema import Keys, too_many_columns
+from cratepy.records import dataclass
+from cratepy.types.arrow import spell_non_finite
+from cratepy.types.casts import cast_json_value, format_for_message
+from cratepy.types.data_types import (
+    BIGINT,
+    BOOLEAN,
+    DOUBLE,
+    LONG_INTEGER,
+    TEXT,
+    UNDEFINED,
+    DataType,
+    Field,
+    array_of,
+    innermost,
+    is_undetermined,
+    numeric,
+    stored_common_type,
+)
+from cratepy.types.values import INTEGER_RANGES
+
+_NEW_TYPES: Final[dict[type, DataType]] = {int: BIGINT, float: DOUBLE, Decimal: DOUBLE, str: TEXT, bool: BOOLEAN}
+#: The precision of an inferred numeric, and its scale unless a value needs more.
+_NUMERIC_DIGITS: Final = 38
+_NUMERIC_SCALE: Final = 18
+_BIGINT_LIMIT: Final = 2**63
+#: Segments read strings or numbers of these kinds without validation, so an invalid value cannot be kept as a conflict.
+_UNCHECKED_KINDS: Final = frozenset({"ip", "uuid", "real"})
+_EXACT: Final[dict[str, tuple[type, int]]] = {
+    **{kind: (int, high + 1) for kind, (_, high) in INTEGER_RANGES.items() if kind not in ("date", "regclass")},
+    "double precision": (float, 0),
+    "text": (str, 0),
+    "boolean": (bool, 0),
+}
+
+
+@dataclass(slots=True)
+class _Object:
+    """The structure of an object as known so far. ``parts`` gains keys under the dynamic policy."""
+
+    policy: str
+    parts: dict[str, _Shape]
+    #: The keys whose values need no conversion if they have exactly this Python type (and, for integers, are below this
+    #: bound). Most objects consist only of such keys.
+    exact: dict[str, tuple[type, int]] = field(default_factory=dict)
+    #: The object's path within the column.
+    keys: Keys = ()
+
+
+@dataclass(slots=True)
+class _Array:
+    element: _Shape
+
+
+@dataclass(slots=True)
+class _InferredKey:
+    """A non-object key whose type was inferred. The type is replaced when a value widens it."""
+
+    type: DataType
+    keys: Keys
+
+
+_Shape = DataType | _Object | _Array | _InferredKey
+
+
+class _Mismatch(Exception):
+    """A nested value does not fit its type. As in CrateDB, the error message names the outermost key."""
+
+
+class _ColumnLimitReached(Exception):
+    """A table that keeps conflicts has reached its column limit."""
+
+
+def holds_objects(data_type: DataType) -> bool:
+    """Return True if the type is an object or a (nested) array of objects."""
+    while data_type.kind == "array":
+        assert data_type.element is not None
+        data_type = data_type.element
+    return data_type.kind == "object"
+
+
+def fit_objects(
+    values: list[Any],
+    *,
+    name: str,
+    data_type: DataType,
+    errors: dict[int, CrateError],
+    guesses: InferredTypeTracker | None = None,
+    block: RowBlock | None = None,
+) -> tuple[list[Any], DataType]:
+    """Fit objects to a column's type. Return the fitted values, and the type extended by their new and widened keys.
+
+    The returned type is the same object if nothing changed. Without ``guesses`` the column is new and all its keys are
+    inferred. ``block`` supplies the table's column limit and its setting for conflicts.
+    """
+    guesses = guesses or InferredTypeTracker(name)
+    shape = _type_to_shape(data_type, (), guesses)
+    fitter = _Fitter(name, guesses, block)
+    fitted: list[Any] = []
+    for row, value in enumerate(values):
+        if value is None or row in errors:
+            fitted.append(None)
+            continue
+        try:
+            fitted.append(fitter.fit_column(value, shape))
+        except (CrateError, _Mismatch) as error:
+            if isinstance(error, _Mismatch):
+                errors[row] = ConversionError(
+                    f"Cannot cast value `{format_for_message(value)}` to type `{data_type.name}`"
+                )
+            else:
+                errors[row] = error
+            fitted.append(None)
+            fitter.undo()
+        if fitter.new_keys or fitter.conflicts:
+            fitter.finish_row(row)
+    grown = _shape_to_type(shape, data_type) if fitter.has_new_parts else data_type
+    return fitted, data_type if grown == data_type else grown
+
+
+def guess_type(
+    values: list[Any], *, name: str, errors: dict[int, CrateError], block: RowBlock | None = None
+) -> DataType:
+    """Infer the type of a new column from its values, or return the undefined type if they are all NULL.
+
+    The first value decides, except that integers mixed with fractions become double precision, so that no fraction is
+    lost.
+    """
+    kinds = set(map(type, values))
+    kinds.discard(type(None))
+    if Decimal in kinds and (long_decimals := _type_of_long_decimals(values)) is not None:
+        return long_decimals
+    if len(kinds) == 1:
+        plain = _NEW_TYPES.get(next(iter(kinds)))
+        if plain == BIGINT and any(value is not None and _exceeds_bigint(value) for value in values):
+            return LONG_INTEGER
+        if plain is not None:
+            return plain
+    fitter = _Fitter(name, InferredTypeTracker(name))
+    shape: _Shape = UNDEFINED
+    for row, value in enumerate(values):
+        if value is None or row in errors:
+            continue
+        try:
+            shape = _merge_column_shape(shape, fitter.shape_of(value))
+        except _Mismatch:
+            errors[row] = ConversionError(f"Cannot detect the type of the values of `{format_for_message(value)}`")
+        except CrateError as error:
+            errors[row] = error
+    data_type = _shape_to_type(shape, None)
+    if holds_objects(data_type):
+        data_type = fit_objects(values, name=name, data_type=data_type, errors=errors, block=block)[1]
+    return data_type
+
+
+def _type_of_long_decimals(values: list[Any]) -> DataType | None:
+    """Return a numeric type if a decimal has more digits than a double holds; otherwise None."""
+    decimals = [value for value in values if type(value) is Decimal and value.is_finite()]
+    try:
+        keep_value(decimals, array_of(DOUBLE))
+    except ValueChanged:
+        places = max(-int(value.as_tuple().exponent) for value in decimals)
+        room = _NUMERIC_DIGITS - max(1, *(value.adjusted() + 1 for value in decimals))
+        return numeric(_NUMERIC_DIGITS, max(0, min(max(places, _NUMERIC_SCALE), room)))
+    return None
+
+
+def _merge_column_shape(known: _Shape, new: _Shape) -> _Shape:
+    """Merge the shape of one more value into a column's shape.
+
+    The first type wins, except that numeric types are widened.
+    """
+    if isinstance(known, _Array) and isinstance(new, _Array):
+        return _Array(_merge_column_shape(known.element, new.element))
+    if isinstance(known, DataType):
+        if known.kind == "undefined":
+            return new
+        if isinstance(new, DataType) and known.is_numeric and new.is_numeric:
+            return stored_common_type(known, new)
+    return known
+
+
+class _Fitter:
+    """Fits the objects of one column row by row, tracking the current row's new keys and conflicts so they can be
+    undone.
+    """
+
+    def __init__(self, name: str, guesses: InferredTypeTracker, block: RowBlock | None = None) -> None:
+        self._name = name
+        self._guesses = guesses
+        self._block = block
+        self._has_older_nodes = block is not None and block.has_older_nodes
+        self._keeps_conflicts = (
+            block is not None and keeps_conflicts(block.layout.definition) and not self._has_older_nodes
+        )
+        self.has_new_parts = False
+        #: The keys that the current row gives a type: the owning object, the key, and its previous shape, if any.
+        self.new_keys: list[tuple[_Object, str, _Shape | None]] = []
+        #: The paths at which the current row has a value that is kept without a sub-column, each with the reason.
+        self.conflicts: list[tuple[Keys, str]] = []
+
+    def finish_row(self, row: int) -> None:
+        """Commit the current row's new keys, and record its conflicts in the block."""
+        if self._block is not None:
+            for keys, reason in self.conflicts:
+                self._block.conflicts.setdefault((self._name, keys, reason), []).append(row)
+        self.new_keys.clear()
+        self.conflicts.clear()
+
+    def undo(self, keys_before: int = 0, conflicts_before: int = 0) -> None:
+        """Roll back the current row's new keys and conflicts, keeping the first ``keys_before`` and
+        ``conflicts_before``.
+        """
+        del self.conflicts[conflicts_before:]
+        while len(self.new_keys) > keys_before:
+            owner, key, before = self.new_keys.pop()
+            self._guesses.discard_large_integers((*owner.keys, key))
+            if before is not None:
+                owner.parts[key] = before
+                continue
+            owner.parts.pop(key, None)
+            if self._block is not None:
+                self._block.release_column()
+
+    def fit_column(self, value: Any, shape: _Shape) -> Any:
+        """Fit one whole, non-null value of the column to its shape and return it. Raises CrateError or _Mismatch."""
+        match shape:
+            case _Object():
+                if type(value) is dict and _fits_unchanged(value, shape):
+                    return value
+                return self._fit_object(_as_object(value), shape, self._name, depth=1)
+            case _Array(element):
+                if not isinstance(value, list):
+                    raise _Mismatch
+                return [None if item is None else self.fit_column(item, element) for item in value]
+            case _:
+                return self._fit(value, shape, self._name, depth=0)
+
+    def _fit_object(self, value: dict[str, Any], shape: _Object, path: str, *, depth: int) -> dict[str, Any]:
+        if depth > limits.OBJECT_DEPTH_MAX:
+            raise self._too_deep_error()
+        if not self._keeps_conflicts:
+            return self._fit_keys(value, shape, path, depth=depth)
+        return {key: self._fit_or_keep(key, part, shape, path, depth=depth) for key, part in value.items()}
+
+    def _fit_or_keep(self, key: str, part: Any, shape: _Object, path: str, *, depth: int) -> Any:
+        """Return the fitted value of one key. If it does not fit, return it unchanged and record a conflict."""
+        single = {key: part}
+        if _fits_unchanged(single, shape):
+            return part
+        before = len(self.new_keys), len(self.conflicts)
+        try:
+            return self._fit_keys(single, shape, path, depth=depth)[key]
+        except _ColumnLimitReached:
+            self.undo(*before)
+            self.conflicts.append((shape.keys, "field limit"))
+            return self._store_untyped(part, depth)
+        except (ConversionError, InvalidColumnName, _Mismatch):
+            self.undo(*before)
+            known, kept = shape.parts.get(key), self._store_untyped(part, depth)
+            if known is not None and not _reads_as_null(kept, _shape_to_type(known, None)):
+                raise
+            self.conflicts.append((shape.keys, "no type") if known is None else ((*shape.keys, key), "other type"))
+            return kept
+
+    def _fit_keys(self, value: dict[str, Any], shape: _Object, path: str, *, depth: int) -> dict[str, Any]:
+        """Return a copy of an object with each key's value fitted to its shape."""
+        fitted: dict[str, Any] = {}
+        for key, part in value.items():
+            known = shape.parts.get(key)
+            if known is None:
+                fitted[key] = self._fit_new(key, part, shape, path, depth=depth)
+            elif part is None:
+                fitted[key] = None
+            elif type(known) is DataType and is_undetermined(known):
+                fitted[key] = self._fit_new(key, part, shape, path, depth=depth)
+            elif type(known) is _InferredKey:
+                fitted[key] = self._fit_inferred(part, known, shape)
+            elif type(known) is not DataType and self._guesses.is_guessed((*shape.keys, key)):
+                fitted[key] = self._fit_inferred_objects(
+                    part, known, (*shape.keys, key), f"{path}['{key}']", depth=depth
+                )
+            elif depth > 1:
+                fitted[key] = self._fit(part, known, f"{path}['{key}']", depth=depth)
+            else:
+                try:
+                    fitted[key] = self._fit(part, known, f"{path}['{key}']", depth=depth)
+                except _Mismatch:
+                    raise ConversionError(
+                        f"Cannot cast object element `{key}` with value `{format_for_message(part)}` to type "
+                        f"`{_type_name(known)}`"
+                    ) from None
+        return fitted
+
+    def _fit_new(self, key: str, part: Any, shape: _Object, path: str, *, depth: int) -> Any:
+        """Fit the value of an unknown or still untyped key according to the object's policy, adding the key if that is
+        dynamic.
+        """
+        is_new = key not in shape.parts
+        if is_new and shape.policy == "strict":
+            raise SQLParseError(f"Cannot add column `{key}` to strict object `{path}`")
+        if is_new and shape.policy == "ignored":
+            return self._store_untyped(part, depth)
+        if is_new:
+            check_key_name(key, has_older_nodes=self._has_older_nodes)
+            if self._block is not None and not self._block.reserve_column():
+                raise _ColumnLimitReached if self._keeps_conflicts else too_many_columns(self._block.layout.definition)
+        self.new_keys.append((shape, key, shape.parts.get(key)))
+        keys = (*shape.keys, key)
+        inferred = UNDEFINED if part is None else _shape_to_type(self.shape_of(part), None)
+        before = shape.parts.get(key)
+        if type(before) is DataType and array_depth(inferred) < array_depth(before):
+            # The key has held only empty arrays so far.
+            if not is_undetermined(inferred):
+                raise changed_value_error(self._name, keys, part, before, "the value is of another type")
+            inferred = before
+        found: _Shape = inferred
+        fitted = part
+        if holds_objects(inferred):
+            found = _type_to_shape(inferred, keys, self._guesses)
+            fitted = self._fit_inferred_objects(part, found, keys, f"{path}['{key}']", depth=depth)
+        elif not is_undetermined(inferred):
+            found = _InferredKey(inferred, keys)
+            fitted = self._fit_inferred(part, found, shape)
+        if found != shape.parts.get(key):
+            shape.parts[key] = found
+            self.has_new_parts = True
+        return fitted
+
+    def _fit_inferred(self, value: Any, guessed: _InferredKey, owner: _Object) -> Any:
+        """Convert the value of a key with an inferred type to its JSON form, widening the type if necessary."""
+        kept, data_type = self._guesses.convert_or_widen(value, guessed.type, guessed.keys)
+        if data_type is not guessed.type:
+            guessed.type = data_type
+            owner.exact.pop(guessed.keys[-1], None)
+            self.has_new_parts = True
+        if innermost(data_type) == LONG_INTEGER:
+            return _as_integers(kept)  # JSON has integers of any size.
+        return spell_non_finite(kept)
+
+    def _fit_inferred_objects(self, value: Any, shape: _Shape, keys: Keys, path: str, *, depth: int) -> Any:
+        """Fit the value of a key that was inferred to be an object or an array of objects.
+
+        Strings are not parsed as JSON.
+        """
+        if type(shape) is _Object and type(value) is dict:
+            return self._fit_object(value, shape, path, depth=depth + 1)
+        if type(shape) is _Array and type(value) is list:
+            element = shape.element
+            return [
+                None if v is None else self._fit_inferred_objects(v, element, keys, path, depth=depth) for v in value
+            ]
+        raise changed_value_error(self._name, keys, value, _shape_to_type(shape, None), "the value is of another type")
+
+    def _store_untyped(self, value: Any, depth: int) -> Any:
+        """Return an untyped value for storage, after checking its nesting depth and converting non-finite floats to
+        strings.
+
+        This ensures that readers can decode it.
+        """
+        if not isinstance(value, dict | list):
+            return spell_non_finite(value)
+        if depth >= limits.OBJECT_DEPTH_MAX:
+            raise self._too_deep_error()
+        if isinstance(value, list):
+            return [self._store_untyped(part, depth + 1) for part in value]
+        return {key: self._store_untyped(part, depth + 1) for key, part in value.items()}
+
+    def _too_deep_error(self) -> BadRequest:
+        return BadRequest(f"Objects in column `{self._name}` are nested deeper than {limits.OBJECT_DEPTH_MAX} levels")
+
+    def _fit(self, value: Any, shape: _Shape, path: str, *, depth: int) -> Any:
+        """Cast a non-null nested value to its declared shape. Raises _Mismatch if it does not fit."""
+        match shape:
+            case _Object():
+                return self._fit_object(_as_object(value), shape, path, depth=depth + 1)
+            case _Array(element):
+                if not isinstance(value, list):
+                    raise _Mismatch
+                return [None if item is None else self._fit(item, element, path, depth=depth) for item in value]
+            case _InferredKey():
+                raise AssertionError("a guessed key is fitted by its object")
+            case DataType():
+                if _NEW_TYPES.get(type(value)) == shape:
+                    if type(value) is int and not -_BIGINT_LIMIT <= value < _BIGINT_LIMIT:
+                        raise _Mismatch
+                    return value if type(value) is not float else spell_non_finite(value)
+                try:
+                    fitted = convert_raw(value, shape)
+                    if self._keeps_conflicts and innermost(shape).length is not None:
+                        cast_json_value(fitted, shape, is_implicit=True)  # No cast of the plan has checked the length.
+                    if shape.kind == "numeric" and type(value) is int:
+                        return value  # JSON has integers of any size.
+                    if shape == LONG_INTEGER:
+                        return int(fitted)  # It was an integer, which a cast of the whole object turned into a numeric.
+                    return spell_non_finite(fitted)
+                except CrateError:
+                    raise _Mismatch from None
+
+    def shape_of(self, value: Any, *, depth: int = 0) -> _Shape:
+        """Infer a shape from a single value, with the undefined type for empty arrays.
+
+        ``depth`` counts the enclosing arrays.
+        """
+        if isinstance(value, dict):
+            return _Object("dynamic", {})
+        if isinstance(value, list):
+            if depth >= limits.ARRAY_DEPTH_MAX:
+                raise BadRequest(f"Arrays in `{self._name}` are nested deeper than {limits.ARRAY_DEPTH_MAX} levels")
+            element: _Shape = UNDEFINED
+            for item in value:
+                if item is not None:
+                    element = _merge_element_shapes(element, self.shape_of(item, depth=depth + 1))
+            return _Array(element)
+        found = _NEW_TYPES.get(type(value))
+        if found is None:
+            raise _Mismatch
+        return LONG_INTEGER if found == BIGINT and _exceeds_bigint(value) else found
+
+
+def _reads_as_null(kept: Any, data_type: DataType) -> bool:
+    """Return True if a conflicting value would read as NULL through its sub-column.
+
+    Otherwise the sub-column would show a changed value, and the row must be rejected.
+    """
+    if is_undetermined(data_type):
+        return True
+    stored = msgspec.json.decode(msgspec.json.encode(kept))
+    return innermost(data_type).kind not in _UNCHECKED_KINDS and read_stored_value(stored, data_type) is None
+
+
+def _as_integers(value: Any) -> Any:
+    if isinstance(value, list):
+        return [_as_integers(item) for item in value]
+    return None if value is None else int(value)
+
+
+def _exceeds_bigint(value: int) -> bool:
+    """Return True if an integer is outside the range of bigint."""
+    return not -_BIGINT_LIMIT <= value < _BIGINT_LIMIT
+
+
+def _fits_unchanged(value: dict[str, Any], shape: _Object) -> bool:
+    """Return True if every key of an object is known and already has its exact type, so that no conversion is needed.
+
+    This takes 0.1 µs per key, a tenth of the cost of fitting it.
+    """
+    exact = shape.exact
+    for key, part in value.items():
+        kind = type(part)
+        wanted = exact.get(key)
+        if wanted is not None and kind is wanted[0]:
+            if kind is int:
+                if not -wanted[1] <= part < wanted[1]:
+                    return False
+            elif kind is float and part - part != 0.0:
+                return False
+        elif part is None:
+            if key not in shape.parts:
+                return False
+        else:
+            known = shape.parts.get(key)
+            if kind is not dict or type(known) is not _Object or not _fits_unchanged(part, known):
+                return False
+    return True
+
+
+def _merge_element_shapes(left: _Shape, right: _Shape) -> _Shape:
+    """Return the common shape of two elements of one array. Raises _Mismatch if they are incompatible."""
+    if isinstance(left, DataType) and isinstance(right, DataType):
+        return stored_common_type(left, right)
+    if isinstance(left, _Array) and isinstance(right, _Array):
+        return _Array(_merge_element_shapes(left.element, right.element))
+    if isinstance(left, _Object) and isinstance(right, _Object):
+        return left
+    if isinstance(left, DataType) and left.kind == "undefined":
+        return right
+    raise _Mismatch
+
+
+def _as_object(value: Any) -> dict[str, Any]:
+    if isinstance(value, str):
+        try:
+            value = msgspec.json.decode(value)
+        except (msgspec.DecodeError, RecursionError):
+            raise _Mismatch from None
+    if not isinstance(value, dict):
+        raise _Mismatch
+    return value
+
+
+# --- types and shapes ------------------------------------------------------------------------------------------------
+
+
+def _type_to_shape(data_type: DataType, keys: Keys, guesses: InferredTypeTracker) -> _Shape:
+    """Build the mutable shape that fitting uses from the type at the path ``keys``."""
+    if data_type.kind == "object":
+        shape = _Object(data_type.policy or "dynamic", {}, {}, keys)
+        for part in data_type.fields:
+            inner = (*keys, part.name)
+            known = shape.parts[part.name] = _type_to_shape(part.type, inner, guesses)
+            if part.type.kind == "bigint" and type(known) is _InferredKey and not guesses.may_be_large(inner):
+                shape.exact[part.name] = (int, EXACT_INTEGER_MAX)
+            elif part.type.kind in _EXACT and part.type.length is None:
+                shape.exact[part.name] = _EXACT[part.type.kind]
+        return shape
+    if data_type.kind == "array" and holds_objects(data_type):
+        assert data_type.element is not None
+        return _Array(_type_to_shape(data_type.element, keys, guesses))
+    return _InferredKey(data_type, keys) if guesses.is_guessed(keys) and not is_undetermined(data_type) else data_type
+
+
+def _shape_to_type(shape: _Shape, data_type: DataType | None) -> DataType:
+    """Convert a shape back to a type, preserving details of the declared type such as lengths and the order of keys."""
+    match shape:
+        case _Object(policy, parts):
+            before = {} if data_type is None else {part.name: part.type for part in data_type.fields}
+            fields = tuple(Field(name, _shape_to_type(part, before.get(name))) for name, part in parts.items())
+            return DataType("object", fields=fields, policy=policy)
+        case _Array(element):
+            return array_of(_shape_to_type(element, None if data_type is None else data_type.element))
+        case _InferredKey(guessed):
+            return guessed
+        case DataType():
+            return shape
+
+
+def _type_name(shape: _Shape) -> str:
+    return _shape_to_type(shape, None).name

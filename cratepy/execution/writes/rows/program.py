@@ -1,0 +1,418 @@
+"""Compiles a write's plan into a write program: the steps that turn the supplied values into complete rows.
+
+The steps themselves are in :mod:`~cratepy.execution.writes.rows.steps`. `WriteProgram` is the columnar path, which handles
+blocks of any content. `RowInsert` and `RowChange` are the single-row path, which takes microseconds and uses no Arrow,
+engine or thread. They are compiled for one version of the table. When they return None, the row takes the columnar
+path, with the same outcome.
+"""
+
+from __future__ import annotations
+
+import decimal
+import struct
+from collections import OrderedDict
+from collections.abc import Callable, Sequence, Set
+from typing import Any, Final, Generic, TypeVar
+
+import pyarrow as pa
+
+from cratepy import limits
+from cratepy.errors import CrateError, VersionConflict
+from cratepy.execution.engine.constants import compute_constants
+from cratepy.execution.engine.engine import Engine
+from cratepy.execution.writes.column_changes import find_column_conflict, has_widened, reject_truncated_fractions
+from cratepy.execution.writes.rows.identity import (
+    TakeIds,
+    make_row_id_function,
+    make_row_router,
+    set_ids,
+    supports_single_row_routing,
+)
+from cratepy.execution.writes.rows.inferred_types import column_value_converter
+from cratepy.execution.writes.rows.layout import TableLayout
+from cratepy.execution.writes.rows.row_block import RowBlock
+from cratepy.execution.writes.rows.steps import (
+    RowStep,
+    add_defaults,
+    add_generated,
+    check_columns,
+    check_key,
+    check_utf8,
+    compile_check_step,
+    compile_generated_step,
+    is_single_row_evaluable,
+    required_positions,
+    run_checks,
+)
+from cratepy.execution.writes.rows.values import ValueConverter, convert_raw, exact_types
+from cratepy.functions.evaluate import evaluate_expression
+from cratepy.functions.exact_values import raw_value
+from cratepy.functions.result_sizes import TooLargeForEventLoop, call_on_event_loop
+from cratepy.model.catalog.names import RelationName
+from cratepy.model.catalog.schema import ColumnDefinition
+from cratepy.model.catalog.sequences import SequenceDefinition
+from cratepy.model.cluster.state import ClusterState
+from cratepy.model.plan.expressions import Expression, Literal, Parameter
+from cratepy.model.plan.plans import InsertPlan, StatementContext, UpdatePlan
+from cratepy.model.plan.relations import Item
+from cratepy.records import dataclass
+from cratepy.storage.buffer.tuple_rows import TupleRow
+from cratepy.types.data_types import UNDEFINED, DataType, Field, innermost
+
+#: The Python types of raw values, which a column of inferred type accepts without a cast.
+_RAW_TYPES: Final = frozenset[type]({bool, int, float, decimal.Decimal, str, list, dict})
+#: The exceptions by which a single-row step signals that the row must take the columnar path.
+_FALLBACK_ERRORS: Final = (
+    TooLargeForEventLoop,
+    CrateError,
+    ValueError,
+    OverflowError,
+    TypeError,
+    struct.error,
+    decimal.DecimalException,
+    pa.ArrowException,
+)
+
+
+@dataclass(frozen=True, slots=True)
+class Changes:
+    """The changes that an UPDATE or ON CONFLICT DO UPDATE makes to a row.
+
+    Column references in the items use table oids.
+    """
+
+    assignments: tuple[Item, ...]
+    generated: tuple[Item, ...]
+    checks: tuple[Item, ...]
+    #: Rows for which this condition is not true are left unchanged.
+    condition: Item | None = None
+    #: The columns that the table had when the statement was compiled.
+    table_columns: tuple[ColumnDefinition, ...] = ()
+    returning: tuple[Item, ...] = ()
+
+    def find_conflict(self, layout: TableLayout) -> VersionConflict | None:
+        """Return an error if a column that the changes use has been dropped or renamed, and None otherwise."""
+        condition = () if self.condition is None else (self.condition,)
+        computed = (*self.assignments, *self.generated, *condition)
+        return find_column_conflict(self.table_columns, layout, computed=computed)
+
+
+def update_changes(plan: UpdatePlan) -> Changes:
+    """Return the assignments, generated columns and checks of an UPDATE plan as `Changes`."""
+    return Changes(
+        plan.assignments, plan.generated, plan.checks, table_columns=plan.table_columns, returning=plan.returning
+    )
+
+
+@dataclass(frozen=True, slots=True, kw_only=True)
+class WriteProgram:
+    """The steps that complete the rows of an insert on the columnar path.
+
+    Column references in the items use table oids.
+    """
+
+    table_uuid: str
+    table: RelationName
+    targets: tuple[str, ...]
+    defaults: tuple[Item, ...]
+    generated: tuple[Item, ...]
+    checks: tuple[Item, ...]
+    #: The handling of duplicate keys: an error if None, and skipped if it has no assignments. With ``overwrites`` they
+    #: are replaced.
+    conflict: Changes | None
+    overwrites: bool = False
+    #: Targets that may be new columns, and the types of their values; see InsertPlan.
+    new_columns: tuple[Field, ...] = ()
+    numbered: tuple[tuple[str, SequenceDefinition], ...] = ()
+    #: The columns that the table had when the statement was compiled.
+    table_columns: tuple[ColumnDefinition, ...] = ()
+    returning: tuple[Item, ...] = ()
+
+    def find_conflict(self, layout: TableLayout) -> VersionConflict | None:
+        """Return an error if a column that the insert writes has been dropped or renamed, and None otherwise."""
+        targets = (*self.targets, *(name for name, _ in self.numbered))
+        return find_column_conflict(
+            self.table_columns, layout, computed=self.generated, targets=targets, defaults=self.defaults
+        )
+
+    def complete(self, block: RowBlock, engine: Engine, context: StatementContext, take_ids: TakeIds) -> None:
+        """Turn a block's target columns into writable rows: add defaults and generated columns, check constraints, and
+        set ids.
+
+        Invalid rows are added to ``block.errors``.
+        """
+        check_utf8(block)
+        add_defaults(block, self.defaults, engine, context)
+        given = {block.layout.by_oid[oid].name for oid in block.columns}
+        add_generated(block, self.generated, given, engine, context)
+        check_key(block)
+        check_columns(block)
+        shown = [column for column in map(block.layout.find, self.targets) if column is not None]
+        run_checks(block, self.checks, engine, context, shown=shown)
+        reject_truncated_fractions(self.returning, block.columns, block.layout, block.errors)
+        set_ids(block, take_ids)
+
+
+def insert_program(
+    plan: InsertPlan, *, targets: tuple[str, ...] | None = None, overwrites: bool = False
+) -> WriteProgram:
+    """Build the write program of an INSERT plan. COPY FROM passes the file's columns as ``targets``."""
+    conflict = plan.conflict
+    return WriteProgram(
+        table_uuid=plan.table_uuid,
+        table=plan.table,
+        targets=plan.targets if targets is None else targets,
+        defaults=plan.defaults,
+        generated=plan.generated,
+        checks=plan.checks,
+        conflict=None
+        if conflict is None
+        else Changes(
+            conflict.assignments, plan.generated, plan.checks, conflict.condition, plan.table_columns, plan.returning
+        ),
+        overwrites=overwrites,
+        new_columns=plan.new_columns,
+        numbered=plan.numbered,
+        table_columns=plan.table_columns,
+        returning=plan.returning,
+    )
+
+
+# --- one row ---------------------------------------------------------------------------------------------------------
+
+
+@dataclass(frozen=True, slots=True, kw_only=True)
+class RowChange:
+    """An UPDATE or ON CONFLICT DO UPDATE compiled for the single-row path.
+
+    Every column of the table must support that path.
+    """
+
+    layout: TableLayout
+    #: For each assignment: its index in the row, its expression, and the converter for its value.
+    assignments: tuple[tuple[int, Expression, ValueConverter], ...]
+    #: Generated columns, then checks.
+    steps: tuple[RowStep, ...]
+    required: tuple[int, ...]
+
+    def apply(
+        self, context: StatementContext, before: Sequence[Any], proposed: Sequence[Any] | None = None
+    ) -> TupleRow | None:
+        """Return the row ``before`` with the changes applied, or None if it must take the columnar path.
+
+        ``proposed`` is the ``excluded`` row of an upsert.
+        """
+        named: dict[int, Any] = {}
+        for position, column in enumerate(self.layout.columns):
+            named[column.oid] = before[position]
+            if proposed is not None:
+                named[-column.oid] = proposed[position]
+        row = list(before)
+        try:
+            for position, expression, fit in self.assignments:
+                if isinstance(expression, Parameter):
+                    value = _convert_parameter(context.parameters[expression.index], expression.type)
+                else:
+                    value = call_on_event_loop(evaluate_expression, expression, named, context)
+                row[position] = None if value is None else fit(value)
+            for step in self.steps:
+                step(row, context)
+        except _FALLBACK_ERRORS:
+            return None
+        for position in self.required:
+            if row[position] is None:
+                return None
+        return TupleRow(self.layout.schema, row)
+
+
+@dataclass(frozen=True, slots=True, kw_only=True)
+class RowInsert:
+    """A single-row INSERT compiled for the single-row path."""
+
+    layout: TableLayout
+    #: A template row with the literal values filled in and None elsewhere.
+    literals: tuple[Any, ...]
+    #: For each parameter: its index in the row, its number, its type, the Python types that need no cast, and its
+    #: converter.
+    parameters: tuple[tuple[int, int, DataType, Set[type], ValueConverter], ...]
+    #: For each other expression: its index in the row, the expression, and its converter.
+    computed: tuple[tuple[int, Expression, ValueConverter], ...]
+    #: Generated columns, then checks.
+    steps: tuple[RowStep, ...]
+    required: tuple[int, ...]
+    id_of: Callable[[Sequence[Any], TakeIds], str]
+    #: Computes the row's shard key from its id and values.
+    shard_key_of: Callable[[ClusterState, str, TupleRow], int]
+    skips_duplicates: bool
+    #: ON CONFLICT DO UPDATE.
+    change: RowChange | None
+
+    def build_row(self, context: StatementContext, take_ids: TakeIds) -> tuple[str, TupleRow] | None:
+        """Build the complete row from the statement's parameters.
+
+        Return its id and the row, or None if it must take the columnar path.
+        """
+        row = list(self.literals)
+        given = context.parameters
+        try:
+            for position, number, data_type, exact, fit in self.parameters:
+                value = given[number]
+                if value is not None:
+                    row[position] = fit(value if type(value) in exact else convert_raw(value, data_type))
+            if self.computed:
+                values = call_on_event_loop(compute_constants, [one for _, one, _ in self.computed], context)
+                for (position, _, fit), value in zip(self.computed, values, strict=True):
+                    row[position] = None if value is None else fit(value)
+            for step in self.steps:
+                step(row, context)
+        except _FALLBACK_ERRORS:
+            return None
+        for position in self.required:
+            if row[position] is None:
+                return None
+        return self.id_of(row, take_ids), TupleRow(self.layout.schema, row)
+
+
+def _convert_parameter(value: Any, data_type: DataType) -> Any:
+    """Convert a parameter's value to its SQL type, unless it already has that type or the type is undefined."""
+    is_exact = value is None or type(value) in exact_types(data_type.kind) or data_type is UNDEFINED
+    return value if is_exact else convert_raw(value, data_type)
+
+
+def _on_raw_value(keep: ValueConverter, data_type: DataType) -> ValueConverter:
+    """Adapt ``keep``, a converter of raw values, so that it accepts SQL values of the given type."""
+    if innermost(data_type).kind != "numeric":
+        return keep
+    return lambda value: keep(raw_value(value, data_type))
+
+
+def compile_row_insert(plan: InsertPlan, layout: TableLayout) -> RowInsert | None:
+    """Compile an INSERT for the single-row path against this table version.
+
+    Return None if it needs the columnar path.
+    """
+    if plan.rows is None or len(plan.rows) != 1 or plan.returning or plan.new_columns or plan.numbered:
+        return None
+    if not supports_single_row_routing(layout) or any(layout.key_leaves) or layout.has_costly_analyzers:
+        return None
+    program = insert_program(plan)
+    if program.find_conflict(layout) is not None:
+        return None
+    values = dict(zip(plan.targets, plan.rows[0], strict=True))
+    for item in plan.defaults:
+        # Defaults of sub-columns apply to objects, which take the columnar path.
+        if item.name in layout.position_by_name:
+            values.setdefault(item.name, item.expression)
+    literals: list[Any] = [None] * len(layout.columns)
+    parameters = []
+    computed = []
+    for name, expression in values.items():
+        position = layout.position_by_name[name]
+        column = layout.columns[position]
+        fit = column_value_converter(column)
+        if fit is None:
+            return None
+        if column.is_guessed:
+            fit = _on_raw_value(fit, expression.type)
+        match expression:
+            case Literal():
+                try:
+                    literals[position] = None if expression.value is None else fit(expression.value)
+                except _FALLBACK_ERRORS:
+                    return None
+            case Parameter(index, data_type):
+                exact = _RAW_TYPES if column.is_guessed else exact_types(data_type.kind)
+                parameters.append((position, index, data_type, exact, fit))
+            case _:
+                computed.append((position, expression, fit))
+    steps = _compile_row_steps(plan.generated, plan.checks, values.keys(), layout)
+    if steps is None:
+        return None
+    change = None
+    if program.conflict is not None and program.conflict.assignments:
+        change = compile_row_change(program.conflict, layout)
+        if change is None or program.conflict.condition is not None:
+            return None
+    return RowInsert(
+        layout=layout,
+        literals=tuple(literals),
+        parameters=tuple(parameters),
+        computed=tuple(computed),
+        steps=steps,
+        required=required_positions(layout),
+        id_of=make_row_id_function(layout),
+        shard_key_of=make_row_router(layout),
+        skips_duplicates=plan.conflict is not None,
+        change=change,
+    )
+
+
+def compile_row_change(changes: Changes, layout: TableLayout) -> RowChange | None:
+    """Compile changes for the single-row path against this table version.
+
+    Return None if they need the columnar path.
+    """
+    if (
+        not supports_single_row_routing(layout)
+        or layout.has_costly_analyzers
+        or changes.find_conflict(layout) is not None
+    ):
+        return None
+    if has_widened(changes.table_columns, layout):
+        return None
+    fits = {column.name: column_value_converter(column) for column in layout.columns}
+    # The columns of ``excluded`` have negative ids.
+    known = {*layout.by_oid, *(-oid for oid in layout.by_oid)}
+    assignments = []
+    for item in changes.assignments:
+        fit, column = fits.get(item.name), layout.find(item.name)
+        if fit is None or column is None:
+            return None
+        expression = item.expression
+        if not is_single_row_evaluable(expression, expression.type if column.is_guessed else column.type, known):
+            return None
+        if column.is_guessed:
+            fit = _on_raw_value(fit, expression.type)
+            if isinstance(expression, Parameter):
+                expression = Parameter(expression.index, UNDEFINED)
+        assignments.append((layout.position_by_name[item.name], expression, fit))
+    steps = _compile_row_steps(changes.generated, changes.checks, {item.name for item in changes.assignments}, layout)
+    if steps is None or None in fits.values():
+        return None
+    return RowChange(layout=layout, assignments=tuple(assignments), steps=steps, required=required_positions(layout))
+
+
+def _compile_row_steps(
+    generated: Sequence[Item], checks: Sequence[Item], given: Set[str], layout: TableLayout
+) -> tuple[RowStep, ...] | None:
+    """Compile generated columns and checks into single-row steps. Return None if one needs the columnar path."""
+    steps = []
+    if generated:
+        steps.append(compile_generated_step(generated, given, layout))
+    if checks:
+        steps.append(compile_check_step(checks, layout))
+    found = tuple(step for step in steps if step is not None)
+    return found if len(found) == len(steps) else None
+
+
+_Plan = TypeVar("_Plan")
+_Program = TypeVar("_Program")
+
+
+class RowProgramCache(Generic[_Plan, _Program]):
+    """A bounded cache of single-row programs, keyed by plan identity. It holds each plan so that its id stays valid."""
+
+    def __init__(self, compile_plan: Callable[[_Plan, TableLayout], _Program | None]) -> None:
+        self._compile = compile_plan
+        self._known: OrderedDict[int, tuple[_Plan, TableLayout, _Program | None]] = OrderedDict()
+
+    def of(self, plan: _Plan, layout: TableLayout) -> _Program | None:
+        """Return the cached or newly compiled single-row program of a plan, or None if it needs the columnar path."""
+        known = self._known.get(id(plan))
+        if known is not None and known[0] is plan and known[1] is layout:
+            return known[2]
+        program = self._compile(plan, layout)
+        self._known[id(plan)] = (plan, layout, program)
+        if len(self._known) > limits.PLAN_CACHE_ENTRIES_MAX:
+            self._known.popitem(last=False)
+        return program

@@ -1,0 +1,102 @@
+"""Defines `RowBlock`, the columnar form of a write's rows while they are being completed.
+
+A failed row keeps its position, filled with NULLs, until the valid rows are extracted.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Sequence
+from dataclasses import field
+from typing import Any, TypeAlias
+
+import msgspec
+import numpy as np
+import pyarrow as pa
+
+from cratepy.errors import CrateError
+from cratepy.execution.writes.rows.layout import TableLayout
+from cratepy.model.catalog.schema import Keys, allowed_columns, total_columns
+from cratepy.model.cluster.partitions import PartitionValues
+from cratepy.records import dataclass
+
+#: The values of one target column: a list of SQL values, or an array in the execution or storage representation.
+TargetValues: TypeAlias = list[Any] | pa.Array
+
+
+@dataclass(frozen=True, slots=True, kw_only=True)
+class PartitionedRows:
+    """The partition of each row, ``values[codes[i]]``, and the routing hash that chooses its shard in
+    that partition.
+    """
+
+    values: list[PartitionValues]
+    codes: np.ndarray[Any, np.dtype[np.int64]]
+    hashes: np.ndarray[Any, np.dtype[np.int64]]
+
+
+@dataclass(slots=True)
+class RowBlock:
+    """The rows of a write, in columns.
+
+    ``columns`` maps oids to stored arrays of ``count`` rows; a missing column is all NULL.
+    """
+
+    layout: TableLayout
+    count: int
+    columns: dict[int, pa.Array]
+    errors: dict[int, CrateError] = field(default_factory=dict)
+    #: For each column oid, the rows of a file that omit the column although other rows have it. Their NULL is not
+    #: explicit.
+    absent: dict[int, frozenset[int]] = field(default_factory=dict)
+    ids: Sequence[str] = ()
+    #: The shard key of each row; see :mod:`cratepy.model.cluster.partitions`.
+    shards: np.ndarray[Any, np.dtype[np.int64]] = field(default_factory=lambda: np.zeros(0, dtype=np.int64))
+    #: Set for a partitioned table. The shard keys are known once all of these partitions exist.
+    partitioned: PartitionedRows | None = None
+    #: True if some node of the cluster can neither widen types nor record large integers.
+    has_older_nodes: bool = False
+    #: The inferred integer columns and keys that get their first value beyond 2**53 from these rows.
+    large_integers: set[tuple[str, Keys]] = field(default_factory=set)
+    #: The rows with a value that was kept without a sub-column, by column name, keys and reason.
+    conflicts: dict[tuple[str, Keys, str], list[int]] = field(default_factory=dict)
+    #: How many more columns and keys the table may get; None until a row brings a new one.
+    _free_columns: int | None = None
+
+    def reserve_column(self) -> bool:
+        """Count one more column or key against the table's limit. Return False if the limit has been reached."""
+        if self._free_columns is None:
+            self._free_columns = allowed_columns(self.layout.definition) - total_columns(self.layout.columns)
+        if self._free_columns <= 0:
+            return False
+        self._free_columns -= 1
+        return True
+
+    def release_column(self) -> None:
+        """Undo one call of `reserve_column`."""
+        assert self._free_columns is not None
+        self._free_columns += 1
+
+    def good_rows(self) -> np.ndarray[Any, np.dtype[np.int64]] | None:
+        """Return the indexes of the rows without an error, or None if no row has an error."""
+        if not self.errors:
+            return None
+        keep: np.ndarray[Any, np.dtype[np.bool_]] = np.ones(self.count, dtype=bool)
+        keep[list(self.errors)] = False
+        return np.flatnonzero(keep)
+
+    def batch(self) -> pa.RecordBatch:
+        """Return the rows as a batch in the storage representation, with every column of the table."""
+        columns, count = self.columns, self.count
+        arrays = [
+            array
+            if (array := columns.get(column.oid)) is not None
+            else pa.nulls(count, self.layout.schema.field(i).type)
+            for i, column in enumerate(self.layout.columns)
+        ]
+        return pa.RecordBatch.from_arrays(arrays, schema=self.layout.schema)
+
+
+def encode_json_column(values: Sequence[Any]) -> pa.Array:
+    """Encode objects as an array of JSON strings, which is their storage representation."""
+    encode = msgspec.json.encode
+    return pa.array([None if value is None else encode(value).decode() for value in values], type=pa.string())

@@ -1,0 +1,169 @@
+"""Evaluates a write's expressions (defaults, generated columns, checks, assignments, RETURNING) over its rows with the
+engine.
+
+A batch that fails is bisected until the failing rows are isolated, so that each error is attributed to its row.
+"""
+
+from __future__ import annotations
+
+import contextlib
+from collections.abc import Callable, Iterable, Iterator, Mapping
+from typing import TypeVar, TypeVarTuple
+
+import pyarrow as pa
+import trio
+
+from cratepy import limits
+from cratepy.errors import CircuitBreaking, CrateError, FunctionUnknown, ScriptStopped, VersionConflict
+from cratepy.execution.batches import copied_bytes
+from cratepy.execution.engine.engine import PYTHON_ROWS_MAX, Engine
+from cratepy.execution.engine.substitution import map_expression
+from cratepy.functions.evaluate import subexpressions
+from cratepy.functions.registry import resolve
+from cratepy.functions.result_sizes import TooLargeForEventLoop, call_on_event_loop, reserve
+from cratepy.model.plan.expressions import Call, Column, Expression, Parameter
+from cratepy.model.plan.plans import StatementContext
+from cratepy.model.plan.relations import Item
+from cratepy.types.arrow import arrow_type
+
+_Result = TypeVar("_Result")
+_Arguments = TypeVarTuple("_Arguments")
+
+
+async def compute_inline_or_in_thread(
+    context: StatementContext, compute: Callable[[*_Arguments], _Result], *arguments: *_Arguments
+) -> _Result:
+    """Call ``compute`` on the event loop, or on a thread if the statement calls user-defined functions or meets large
+    values.
+
+    With large values it is called a second time, so it must be safe to repeat.
+    """
+    if not context.calls_user_functions:
+        with contextlib.suppress(TooLargeForEventLoop):
+            return call_on_event_loop(compute, *arguments)
+    return await trio.to_thread.run_sync(compute, *arguments, abandon_on_cancel=True)
+
+
+def referenced_columns(items: Iterable[Item]) -> dict[int, Column]:
+    """Return the columns that the items' expressions read, keyed by id."""
+    return {part.id: part for item in items for part in subexpressions(item.expression) if isinstance(part, Column)}
+
+
+def is_deterministic(expression: Expression) -> bool:
+    """Return True if the expression always gives the same value for the same row.
+
+    ``now()`` does so within a statement.
+    """
+    for part in subexpressions(expression):
+        if isinstance(part, Call):
+            try:
+                resolution = resolve(part.function, [argument.type for argument in part.arguments])
+            except FunctionUnknown:
+                continue
+            if not resolution.is_deterministic:
+                return False
+    return True
+
+
+def parameter_column_id(index: int) -> int:
+    """Return the column id that stands for a parameter. It is positive, as the engine's column names require."""
+    return index + 2
+
+
+def with_columns_for_parameters(expression: Expression) -> Expression:
+    """Replace each parameter in an expression with a column reference, so that it can be evaluated for many parameter
+    rows at once.
+    """
+
+    def change(part: Expression) -> Expression | None:
+        if not isinstance(part, Parameter):
+            return None
+        return Column(parameter_column_id(part.index), f"${part.index + 1}", part.type)
+
+    return map_expression(expression, change)
+
+
+def evaluate(
+    engine: Engine,
+    items: tuple[Item, ...],
+    columns: Mapping[int, pa.Array],
+    count: int,
+    context: StatementContext,
+    errors: dict[int, CrateError],
+) -> list[pa.Array]:
+    """Evaluate each item over ``count`` rows, and return one array per item in the execution representation.
+
+    Rows that fail are NULL and are added to ``errors``. ``columns`` maps ids to arrays in either representation, and a
+    missing column is all NULL.
+    """
+    if not items:
+        return []
+    named = referenced_columns(items)
+    arrays = [_to_execution_type(columns.get(key), column, count) for key, column in named.items()]
+    fields = [pa.field(f"c{key}", array.type) for key, array in zip(named, arrays, strict=True)]
+    if not arrays:
+        # A batch must have a column to have rows.
+        arrays, fields = [pa.nulls(count, pa.int64())], [pa.field("c0", pa.int64())]
+    batch = pa.RecordBatch.from_arrays(arrays, schema=pa.schema(fields))
+    pieces, size = [], 0
+    for piece in _evaluate_bisecting(engine, items, batch, context, errors, 0):
+        pieces.append(piece)
+        # Rows may share string buffers here, but each is written with its own copy.
+        size += sum(map(copied_bytes, piece.columns))
+        if size >= limits.LARGE_BATCH_BYTES:
+            reserve("the values of a write", size)
+    columns_out = []
+    for position in range(len(items)):
+        chunks = [piece.column(position) for piece in pieces]
+        columns_out.append(chunks[0] if len(chunks) == 1 else pa.concat_arrays(chunks))
+    return columns_out
+
+
+def _evaluate_bisecting(
+    engine: Engine,
+    items: tuple[Item, ...],
+    batch: pa.RecordBatch,
+    context: StatementContext,
+    errors: dict[int, CrateError],
+    offset: int,
+) -> Iterator[pa.RecordBatch]:
+    """Yield the evaluated items for a batch, bisecting it on errors.
+
+    A single row that fails yields NULLs and is added to ``errors``.
+    """
+    try:
+        yield engine.evaluate(items, batch, context)
+        return
+    except ScriptStopped:
+        raise
+    except CircuitBreaking:
+        # Lack of memory is not a row's fault, so no row may be skipped for it. The engine has already tried smaller
+        # batches.
+        if batch.num_rows <= 1 or batch.num_rows > PYTHON_ROWS_MAX:
+            raise
+    except CrateError as error:
+        if batch.num_rows <= 1:
+            errors.setdefault(offset, error)
+            yield pa.RecordBatch.from_arrays(
+                [pa.nulls(batch.num_rows, arrow_type(item.expression.type)) for item in items],
+                names=[f"c{item.id}" for item in items],
+            )
+            return
+    middle = batch.num_rows // 2
+    yield from _evaluate_bisecting(engine, items, batch.slice(0, middle), context, errors, offset)
+    yield from _evaluate_bisecting(engine, items, batch.slice(middle), context, errors, offset + middle)
+
+
+def _to_execution_type(array: pa.Array | None, column: Column, count: int) -> pa.Array:
+    """Cast a column's array to its execution type, or return NULLs if it is missing.
+
+    Raises VersionConflict if its type changed.
+    """
+    wanted = arrow_type(column.type)
+    if array is None:
+        return pa.nulls(count, wanted)
+    try:
+        return array if array.type == wanted else array.cast(wanted)
+    except pa.ArrowInvalid as error:
+        # Another writer has stored a fraction in a dynamic column that was a bigint when the statement was compiled.
+        raise VersionConflict(f'Column "{column.name}" changed its type while the statement was running') from error

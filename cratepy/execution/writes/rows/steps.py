@@ -1,0 +1,338 @@
+"""Implements the steps that complete the rows of a write, each in a single-row form and a columnar form.
+
+  UTF-8 → defaults → generated columns → key not NULL → NOT NULL → lengths → analyzers → CHECK → id → shard
+
+The single-row form of a step either does the same as the columnar form or raises, which sends the row to the columnar
+path. Only the columnar form produces error messages. Single-row forms are compiled once per plan and table version, and
+None means that the step needs the columnar path. Ids are computed in :mod:`~cratepy.execution.writes.rows.identity`, and
+lengths are checked in :mod:`~cratepy.execution.writes.rows.lengths`.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Callable, Container, Iterable, Mapping, Sequence, Set
+from typing import Any, TypeAlias
+
+import numpy as np
+import pyarrow as pa
+
+from cratepy.errors import CheckViolation, CrateError, NotNullViolation, NotUtf8, SQLParseError
+from cratepy.execution.engine.engine import Engine
+from cratepy.execution.writes.rows.identity import key_column
+from cratepy.execution.writes.rows.layout import TableLayout
+from cratepy.execution.writes.rows.lengths import enforce_length, has_length_limit
+from cratepy.execution.writes.rows.row_block import RowBlock, encode_json_column
+from cratepy.execution.writes.rows.row_expressions import evaluate, is_deterministic
+from cratepy.execution.writes.rows.values import (
+    column_of_raw_values,
+    column_of_values,
+    evaluate_constants,
+    to_storage_array,
+    value_converter,
+)
+from cratepy.functions.evaluate import evaluate_expression, subexpressions
+from cratepy.functions.scalar.json_documents import to_document
+from cratepy.model.catalog.schema import ColumnDefinition
+from cratepy.model.catalog.subcolumns import split_path
+from cratepy.model.plan.expressions import Column, Expression, Literal, SubqueryValue
+from cratepy.model.plan.plans import StatementContext
+from cratepy.model.plan.relations import Item
+from cratepy.storage.text.fields import refused_rows
+from cratepy.types import lazy_compute as pc
+from cratepy.types.arrow import from_arrow
+from cratepy.types.casts import format_for_message
+from cratepy.types.data_types import BOOLEAN, JSON, DataType, innermost
+from cratepy.types.utf8 import escape_invalid_utf8, find_invalid_utf8
+
+#: A single-row step. It modifies the row's values, which are in table column order, and raises ValueError or CrateError
+#: if the row must take the columnar path.
+RowStep: TypeAlias = Callable[[list[Any], StatementContext], None]
+
+
+def is_single_row_evaluable(expression: Expression, data_type: DataType, columns: Container[int]) -> bool:
+    """Return True if the single-row path can evaluate the expression: it has the given type, reads only ``columns``,
+    and has no subquery.
+    """
+    return _is_same_kind(expression.type, data_type) and all(
+        part.id in columns if isinstance(part, Column) else not isinstance(part, SubqueryValue)
+        for part in subexpressions(expression)
+    )
+
+
+def _is_same_kind(left: DataType, right: DataType) -> bool:
+    """Return True if two types have the same kind at every array level, ignoring lengths, which are checked per row."""
+    if left.element is not None and right.element is not None:
+        return _is_same_kind(left.element, right.element)
+    return left.kind == right.kind
+
+
+def check_utf8(block: RowBlock) -> None:
+    """Fail the rows that have a string with invalid UTF-8, and repair the array.
+
+    The engine's behaviour on such strings is undefined.
+    """
+    for oid, array in block.columns.items():
+        bad = find_invalid_utf8(array)
+        if bad:
+            name = block.layout.by_oid[oid].name
+            for row, why in bad.items():
+                block.errors.setdefault(row, NotUtf8(f'Column "{name}": {why}'))
+            block.columns[oid] = escape_invalid_utf8(array)
+
+
+# --- values that are computed ----------------------------------------------------------------------------------------
+
+
+class SequenceValuesNeeded(Exception):
+    """Raised when a block needs more sequence values, with the count per column.
+
+    Allocating them may have to wait, which a step cannot do.
+    """
+
+    def __init__(self, counts: dict[str, int]) -> None:
+        self.counts = counts
+
+
+def add_sequence_values(block: RowBlock, names: Iterable[str], numbers: Mapping[str, list[int]]) -> None:
+    """Replace the NULLs in the named columns with preallocated sequence values.
+
+    Raises SequenceValuesNeeded if there are too few.
+    """
+    rows = {name: _null_rows(block, block.layout.column(name).oid) for name in names}
+    if wanted := {name: len(nulls) for name, nulls in rows.items() if len(nulls) > len(numbers.get(name, ()))}:
+        raise SequenceValuesNeeded(wanted)
+    for name, nulls in rows.items():
+        if nulls:
+            column = block.layout.column(name)
+            errors: dict[int, CrateError] = {}
+            new = column_of_raw_values(numbers[name][: len(nulls)], column.type, errors)
+            block.errors.update({nulls[position]: error for position, error in errors.items()})
+            given = block.columns.get(column.oid)
+            block.columns[column.oid] = new if given is None else pc.replace_with_mask(given, given.is_null(), new)
+
+
+def add_defaults(block: RowBlock, defaults: Sequence[Item], engine: Engine, context: StatementContext) -> None:
+    """Fill in the defaults of the columns and sub-columns for which the block has no values."""
+    layout = block.layout
+    computed: list[Item] = []
+    for item in defaults:
+        if item.name not in layout.position_by_name:
+            continue
+        column = layout.column(item.name)
+        if column.oid in block.columns:
+            continue
+        if isinstance(item.expression, Literal) or block.count == 1:
+            value = evaluate_constants((item.expression,), context)[0]
+            block.columns[column.oid] = _repeat_value(value, column, block.count)
+        else:
+            computed.append(item)
+    for item, array in zip(
+        computed, evaluate(engine, tuple(computed), {}, block.count, context, block.errors), strict=True
+    ):
+        column = layout.column(item.name)
+        block.columns[column.oid] = to_storage_array(array, column.type)
+    subcolumn_defaults = [item for item in defaults if item.name not in layout.position_by_name]
+    if subcolumn_defaults:
+        _add_subcolumn_defaults(block, subcolumn_defaults, engine, context)
+
+
+def _add_subcolumn_defaults(block: RowBlock, items: Sequence[Item], engine: Engine, context: StatementContext) -> None:
+    """Set the defaults of sub-columns in non-null objects that omit them."""
+    for item in items:
+        base, keys = split_path(item.name)
+        column = block.layout.find(base)
+        array = None if column is None else block.columns.get(column.oid)
+        if column is None or array is None or array.null_count == block.count:
+            continue
+        if isinstance(item.expression, Literal) or block.count == 1:
+            values = evaluate_constants((item.expression,), context) * block.count
+        else:
+            (computed,) = evaluate(engine, (item,), {}, block.count, context, block.errors)
+            values = from_arrow(computed, item.expression.type)
+        objects = from_arrow(array, column.type)
+        for document, value in zip(objects, values, strict=True):
+            for key in keys[:-1]:
+                document = document.setdefault(key, {}) if isinstance(document, dict) else None
+            if isinstance(document, dict):
+                document.setdefault(keys[-1], value)
+        block.columns[column.oid] = encode_json_column(objects)
+
+
+def _repeat_value(value: Any, column: ColumnDefinition, count: int) -> pa.Array:
+    """Return a stored array that repeats one SQL value ``count`` times."""
+    one = column_of_values([value], column.type)
+    return one if count == 1 else one.take(pa.array(np.zeros(count, dtype=np.int64)))
+
+
+def compile_generated_step(items: Sequence[Item], given: Set[str], layout: TableLayout) -> RowStep | None:
+    """Compile a single-row step that computes generated columns, or return None if one needs the columnar path.
+
+    ``given`` names the columns that already have values, which the step compares with the computed ones.
+    """
+    steps = []
+    for item in items:
+        column = layout.column(item.name)
+        fit = value_converter(column.type)
+        if fit is None or not is_single_row_evaluable(item.expression, column.type, layout.by_oid):
+            return None
+        is_given = item.name in given
+        if not is_given or is_deterministic(item.expression):
+            steps.append((layout.position_by_name[item.name], item.expression, fit, is_given))
+    oids = tuple(layout.by_oid)
+
+    def generate(row: list[Any], context: StatementContext) -> None:
+        named = dict(zip(oids, row, strict=True))
+        for position, expression, fit, is_given in steps:
+            value = evaluate_expression(expression, named, context)
+            value = None if value is None else fit(value)
+            if is_given and value != row[position]:
+                raise ValueError
+            row[position] = value
+
+    return generate
+
+
+def add_generated(
+    block: RowBlock, items: Sequence[Item], given: Set[str], engine: Engine, context: StatementContext
+) -> None:
+    """Compute a block's generated columns.
+
+    A value in a ``given`` column must equal the computed one, unless the expression is nondeterministic.
+    """
+    layout = block.layout
+    wanted = [item for item in items if item.name not in given or is_deterministic(item.expression)]
+    if not wanted:
+        return
+    arrays = evaluate(engine, tuple(wanted), block.columns, block.count, context, block.errors)
+    for item, array in zip(wanted, arrays, strict=True):
+        column = layout.column(item.name)
+        computed = to_storage_array(array, column.type)
+        if item.name in given:
+            _compare_generated(block, column, block.columns[column.oid], computed)
+        block.columns[column.oid] = computed
+
+
+def _compare_generated(block: RowBlock, column: ColumnDefinition, given: pa.Array, computed: pa.Array) -> None:
+    """Fail each row whose explicit value for a generated column differs from the computed value."""
+    if given.equals(computed):
+        return
+    absent = block.absent.get(column.oid, frozenset())
+    given_values, computed_values = from_arrow(given, column.type), from_arrow(computed, column.type)
+    for row, (left, right) in enumerate(zip(given_values, computed_values, strict=True)):
+        if left != right and row not in absent and not (left != left and right != right):
+            message = (
+                f"Given value {format_for_message(left)} for generated column {column.name} does not match calculation "
+                f"{column.generated_shown or column.generated_sql} = {format_for_message(right)}"
+            )
+            block.errors.setdefault(row, SQLParseError(message))
+
+
+# --- constraints -----------------------------------------------------------------------------------------------------
+
+
+def required_positions(layout: TableLayout) -> tuple[int, ...]:
+    """Return the indexes of the columns that must not be NULL: the primary key and the NOT NULL columns."""
+    return *layout.key_positions, *(layout.position_by_name[column.name] for column in layout.required)
+
+
+def check_key(block: RowBlock) -> None:
+    """Fail each row that has a NULL in its primary key."""
+    layout = block.layout
+    for oid, leaf in zip(layout.key, layout.key_leaves, strict=True):
+        for row in _null_indexes(key_column(block, oid, leaf), block.count):
+            block.errors.setdefault(row, NotNullViolation("A primary key value must not be NULL"))
+
+
+def check_columns(block: RowBlock) -> None:
+    """Fail each row that violates NOT NULL or a length limit, has invalid JSON, or has a string that an analyzer
+    rejects.
+    """
+    for column in block.layout.required:
+        for row in _null_rows(block, column.oid):
+            block.errors.setdefault(row, NotNullViolation(f'"{column.name}" must not be null'))
+    for oid, array in block.columns.items():
+        column = block.layout.by_oid[oid]
+        if has_length_limit(column):
+            block.columns[oid] = enforce_length(array, column, block.errors)
+        if innermost(column.type) == JSON:
+            _check_json(block, array, column.type)
+    if block.layout.has_costly_analyzers:
+        for row, error in refused_rows(block.layout.definition, block.columns, block.count):
+            block.errors.setdefault(row, error)
+
+
+def _check_json(block: RowBlock, array: pa.Array, data_type: DataType) -> None:
+    for row, value in enumerate(from_arrow(array, data_type)):
+        try:
+            to_document(value, data_type)
+        except CrateError as error:
+            block.errors.setdefault(row, error)
+
+
+def _null_rows(block: RowBlock, oid: int) -> Sequence[int]:
+    return _null_indexes(block.columns.get(oid), block.count)
+
+
+def _null_indexes(array: pa.Array | None, count: int) -> Sequence[int]:
+    """Return the indexes of an array's NULLs, or all ``count`` indexes if the array is None."""
+    if array is None:
+        return range(count)
+    if not array.null_count:
+        return ()
+    rows: list[int] = pc.indices_nonzero(array.is_null()).to_pylist()
+    return rows
+
+
+def compile_check_step(checks: Sequence[Item], layout: TableLayout) -> RowStep | None:
+    """Compile a single-row step that raises ValueError if a CHECK constraint is false.
+
+    Return None if one needs the columnar path.
+    """
+    if not all(is_single_row_evaluable(item.expression, BOOLEAN, layout.by_oid) for item in checks):
+        return None
+    oids = tuple(layout.by_oid)
+
+    def check(row: list[Any], context: StatementContext) -> None:
+        named = dict(zip(oids, row, strict=True))
+        if any(evaluate_expression(item.expression, named, context) is False for item in checks):
+            raise ValueError
+
+    return check
+
+
+def run_checks(
+    block: RowBlock,
+    checks: tuple[Item, ...],
+    engine: Engine,
+    context: StatementContext,
+    *,
+    shown: Sequence[ColumnDefinition],
+) -> None:
+    """Fail each row for which a CHECK constraint is false; NULL passes.
+
+    The message lists the values of the ``shown`` columns.
+    """
+    if not checks or len(block.errors) == block.count:
+        return
+    texts = {check.name: check.sql for check in block.layout.definition.checks}
+    required = block.layout.definition.required_parts
+    for item, array in zip(
+        checks, evaluate(engine, checks, block.columns, block.count, context, block.errors), strict=True
+    ):
+        if array.type != pa.bool_():
+            assert item.expression.type == BOOLEAN or array.null_count == block.count
+            continue
+        for row in pc.indices_nonzero(pc.fill_null(pc.invert(array), False)).to_pylist():
+            if row not in block.errors and item.name in required:
+                block.errors[row] = NotNullViolation(f'"{item.name}" must not be null')
+            elif row not in block.errors:
+                values = [_value(block, column, row) for column in shown]
+                block.errors[row] = CheckViolation(
+                    f"Failed CONSTRAINT {item.name} CHECK ({texts.get(item.name, item.name)}) "
+                    f"for values: {format_for_message(values)}"
+                )
+
+
+def _value(block: RowBlock, column: ColumnDefinition, row: int) -> Any:
+    array = block.columns.get(column.oid)
+    return None if array is None else from_arrow(array.slice(row, 1), column.type)[0]

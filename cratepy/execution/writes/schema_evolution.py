@@ -1,0 +1,187 @@
+"""Adds columns and keys of dynamic objects to a table's schema, and widens inferred types, before rows that need them
+are written.
+
+After waiting for the master, the caller must check its rows again, because a concurrent writer may have given the
+column or key another type.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Callable, Collection, Sequence
+from typing import Final
+
+import trio
+
+from cratepy import limits
+from cratepy.cluster.service import ClusterService
+from cratepy.cluster.transport.transport import Transport
+from cratepy.errors import (
+    ColumnValidation,
+    CrateError,
+    PeerUnavailable,
+    RelationUnknown,
+    RequestTimeout,
+    SQLParseError,
+    StaleRouting,
+)
+from cratepy.model.catalog.full_text import subcolumn_path
+from cratepy.model.catalog.guessed_types import find_widened
+from cratepy.model.catalog.schema import ColumnDefinition, Keys, TableDefinition
+from cratepy.model.cluster.commands import AddColumns, CreatePartitions, NewPartition
+from cratepy.model.cluster.partitions import PartitionValues, tables_with_shards
+from cratepy.shards.primary.write_requests import LARGE_INTEGERS, LargeIntegers
+from cratepy.storage.shard import Shard
+from cratepy.storage.store import ShardStore
+from cratepy.types.data_types import DataType
+
+#: The first message version at which a node widens inferred types and preserves their flags.
+_MESSAGES_NEEDED: Final = 4
+
+
+def definition_of(cluster: ClusterService, table_uuid: str, name: object) -> TableDefinition:
+    """Return the latest definition of a table in this node's cluster state. Raises RelationUnknown."""
+    table = cluster.state.current(table_uuid)
+    if table is None:
+        raise RelationUnknown(f"Relation '{name}' unknown")
+    return table.definition
+
+
+def has_older_nodes(cluster: ClusterService) -> bool:
+    """Return True if a connected node is too old to widen inferred types."""
+    transport = cluster.transport
+    return any(
+        transport.message_version(node) < _MESSAGES_NEEDED and transport.is_connected(node)
+        for node in cluster.state.nodes
+    )
+
+
+async def create_partitions(
+    cluster: ClusterService, definition: TableDefinition, missing: Sequence[PartitionValues], new_id: Callable[[], str]
+) -> None:
+    """Ask the master to create the missing partitions in one cluster state change.
+
+    Raises BadRequest if there are too many.
+    """
+    await cluster.submit(
+        CreatePartitions(
+            table_uuid=definition.uuid, partitions=tuple(NewPartition(new_id(), values) for values in missing)
+        )
+    )
+
+
+class SchemaEvolution:
+    """Asks the master for new columns, new keys and wider types."""
+
+    def __init__(self, *, cluster: ClusterService, store: ShardStore, transport: Transport) -> None:
+        self._cluster = cluster
+        self._store = store
+        self._transport = transport
+
+    async def evolve(
+        self,
+        definition: TableDefinition,
+        grown: dict[str, DataType],
+        large_integers: Collection[tuple[str, Keys]] = (),
+    ) -> TableDefinition:
+        """Add or widen columns to the types in ``grown`` in one cluster state change, and return the resulting
+        definition.
+
+        A concurrent writer may have chosen other types, so the caller must fit its rows to the result again. If a
+        stored large integer prevents a widening, only that fact is recorded, and the rows that need the widening are
+        rejected on the next attempt.
+        """
+        columns = {column.name: column for column in definition.columns}
+        widened = [
+            (name, keys) for name in grown if name in columns for keys in find_widened(columns[name].type, grown[name])
+        ]
+        sources = {subcolumn_path(f"c{columns[name].oid}", *keys): (name, keys) for name, keys in widened}
+        if sources and (found := await self._find_large_integers(definition, list(sources))):
+            large_integers = [sources[source] for source in found]
+            grown, widened = {name: columns[name].type for name, _ in large_integers}, []
+        return await submit_inferred_columns(
+            self._cluster, definition, grown, widened=widened, large_integers=large_integers
+        )
+
+    async def _find_large_integers(self, definition: TableDefinition, sources: list[str]) -> set[str]:
+        """Return the columns among ``sources`` in which some shard stores a large integer that the schema does not
+        record.
+
+        Earlier versions did not register such integers. Every shard copy is asked, so an unreachable node is tolerated.
+        """
+        request, found = LargeIntegers(table_uuid=definition.uuid, sources=sources), set[str]()
+
+        async def ask(node_id: str) -> None:
+            if node_id == self._cluster.node_id:
+                reply = await self.on_large_integers(node_id, request)
+            else:
+                try:
+                    reply = await self._transport.request(
+                        node_id, LARGE_INTEGERS, request, reply_type=LargeIntegers, timeout_s=limits.REQUEST_TIMEOUT_S
+                    )
+                except (PeerUnavailable, RequestTimeout):
+                    return
+            found.update(reply.sources)
+
+        async with trio.open_nursery() as nursery:
+            for node_id in sorted(self._cluster.state.nodes):
+                nursery.start_soon(ask, node_id)
+        return found
+
+    async def on_large_integers(self, _source: str, request: LargeIntegers) -> LargeIntegers:
+        """Reply with the requested columns that hold an integer beyond 2**53 in one of this node's shard copies."""
+        state = self._cluster.state
+        uuids = (
+            tables_with_shards(state, state.current_uuid(request.table_uuid))
+            if state.current(request.table_uuid)
+            else ()
+        )
+        copies = [copy for uuid in uuids for copy in self._store.shards_of(uuid)]
+
+        def look() -> list[str]:
+            return [source for source in request.sources if any(_stores_large_integer(copy, source) for copy in copies)]
+
+        sources = await trio.to_thread.run_sync(look, abandon_on_cancel=True)
+        return LargeIntegers(table_uuid=request.table_uuid, sources=sources)
+
+
+def _stores_large_integer(copy: Shard, source: str) -> bool:
+    try:
+        return copy.stores_large_integer(source)
+    except (CrateError, StaleRouting):
+        return False  # The copy has failed or moved away. The other copies of its shard answer.
+
+
+async def submit_inferred_columns(
+    cluster: ClusterService,
+    definition: TableDefinition,
+    grown: dict[str, DataType],
+    *,
+    widened: Collection[tuple[str, Keys]] = (),
+    large_integers: Collection[tuple[str, Keys]] = (),
+) -> TableDefinition:
+    """Submit new columns and changed types to the master, marked as inferred, and return the resulting definition.
+
+    If a concurrent writer chose another type first, its definition is returned. Only `SchemaEvolution` may pass
+    ``widened``.
+    """
+    wanted = [ColumnDefinition(oid=0, name=name, type=kind, is_guessed=True) for name, kind in grown.items()]
+    known = {column.name for column in definition.columns}
+    command = AddColumns(
+        table_uuid=definition.uuid,
+        columns=tuple(column for column in wanted if column.name not in known),
+        object_fields=tuple(column for column in wanted if column.name in known),
+        is_guessed=True,
+        widened=tuple(widened),
+        large_integers=tuple(sorted(large_integers)),
+    )
+    try:
+        state = await cluster.submit(command)
+    except (ColumnValidation, SQLParseError):  # The second means that other writers have used up the limit on columns.
+        newest = definition_of(cluster, definition.uuid, definition.name)
+        if newest.version == definition.version:
+            raise
+        return newest
+    table = state.current(definition.uuid)
+    if table is None:
+        raise RelationUnknown(f"Relation '{definition.name}' unknown")
+    return table.definition

@@ -1,0 +1,486 @@
+"""Executes UPDATE and DELETE: finds the rows, then changes or deletes the current version of each.
+
+The search sees only the last refresh, but the optimistic loop that follows always uses the latest version. Bulk
+requests that address rows by key and assign constants run in a single pass. Other bulk requests run one item at a time.
+"""
+
+from __future__ import annotations
+
+import base64
+from collections.abc import Sequence
+from dataclasses import replace
+from typing import Any
+
+import numpy as np
+import pyarrow as pa
+
+from cratepy import limits
+from cratepy.cluster.service import ClusterService
+from cratepy.errors import CrateError, DocumentMissing, UnsupportedFeature, VersionConflict
+from cratepy.execution.engine.engine import Engine
+from cratepy.execution.results import UNKNOWN_ROWS, BulkItem, Result
+from cratepy.execution.scan.key_reads import KeyReads
+from cratepy.execution.scan.row_reader import RowReader
+from cratepy.execution.writes.block_writer import first_error
+from cratepy.execution.writes.bulk_rows import bulk_values
+from cratepy.execution.writes.column_changes import restart_if_widened
+from cratepy.execution.writes.found_rows import (
+    BatchSizer,
+    FoundRows,
+    returning_rows_from_reread,
+    returning_rows_from_search,
+)
+from cratepy.execution.writes.inserts import RunQuery, execute_one_by_one
+from cratepy.execution.writes.recheck import extract_recheck
+from cratepy.execution.writes.returning import WrittenRows, returning_result
+from cratepy.execution.writes.routing.pending import PendingWrite, try_single_row_write
+from cratepy.execution.writes.routing.router import WriteRouter
+from cratepy.execution.writes.routing.shard_batches import RowWrites
+from cratepy.execution.writes.rows.assignments import is_constant, is_raw_target
+from cratepy.execution.writes.rows.layout import LayoutCache, TableLayout
+from cratepy.execution.writes.rows.program import update_changes
+from cratepy.execution.writes.rows.row_expressions import compute_inline_or_in_thread
+from cratepy.execution.writes.rows.values import evaluate_constants, to_storage_array
+from cratepy.execution.writes.schema_evolution import definition_of
+from cratepy.execution.writes.single_changes import SingleRowChanges, is_by_one_key
+from cratepy.execution.writes.updater import Candidates, ReadRows, UpdateOutcome, Updater
+from cratepy.functions.partition_pruning import whole_partitions
+from cratepy.model.catalog.schema import TableDefinition
+from cratepy.model.catalog.subcolumns import Subcolumn
+from cratepy.model.catalog.table_blocks import check_blocks
+from cratepy.model.cluster.commands import DropPartitions
+from cratepy.model.cluster.partitions import (
+    find_resize_successor,
+    shard_key_of_id,
+    shard_key_of_row,
+    tables_with_shards,
+)
+from cratepy.model.cluster.routing import key_text, shards_of
+from cratepy.model.cluster.state import ClusterState
+from cratepy.model.plan.plans import DeletePlan, StatementContext, UpdatePlan, key_read
+from cratepy.model.plan.relations import Scan
+from cratepy.storage.segment.shredding import shred
+from cratepy.types.arrow import from_arrow, to_arrow
+from cratepy.types.data_types import is_undetermined
+
+
+class UpdateDeleteExecutor:
+    """Executes UPDATE and DELETE statements, singly and in bulk."""
+
+    def __init__(
+        self,
+        *,
+        cluster: ClusterService,
+        engine: Engine,
+        router: WriteRouter,
+        updater: Updater,
+        reader: RowReader,
+        key_reads: KeyReads,
+        layouts: LayoutCache,
+        run_query: RunQuery,
+        singles: SingleRowChanges,
+    ) -> None:
+        self._cluster = cluster
+        self._engine = engine
+        self._router = router
+        self._updater = updater
+        self._reader = reader
+        self._key_reads = key_reads
+        self._layouts = layouts
+        self._run_query = run_query
+        self._singles = singles
+
+    # --- statements --------------------------------------------------------------------------------------------------
+
+    async def update(self, plan: UpdatePlan, context: StatementContext) -> Result:
+        """Execute an UPDATE, and return the number of changed rows or the rows of RETURNING."""
+        single = await try_single_row_write(lambda: self.update_nowait(plan, context))
+        if single is not None:
+            return Result(rowcount=single)
+        changes = update_changes(plan)
+        pieces: list[WrittenRows] = []
+        changed = read = 0
+        before = self._cluster.state
+        sizer = BatchSizer()
+        async for block in self._find_rows(plan, context):
+            for found in sizer.split(block):
+                candidates = await self._candidates(plan, found)
+                outcome = await self._updater.update(candidates, changes, context, wants_rows=bool(plan.returning))
+                sizer.record_batch_size(len(outcome.written), outcome.written_bytes)
+                changed += len(outcome.written)
+                pieces.extend(piece.shift_positions(read) for piece in outcome.pieces)
+                read += len(found.ids)
+                if outcome.errors:
+                    if not changed:
+                        restart_if_widened(first_error(outcome.errors), plan.table_columns, self._layout(plan))
+                    raise _error_with_row_count(outcome.errors, changed=changed)
+        if not changed and self._lost_version_to_resize(plan, before):
+            return await self.update(plan, context)
+        if plan.returning:
+            layout = self._layout(plan)
+            return await compute_inline_or_in_thread(
+                context, returning_result, plan.returning, pieces, layout, self._engine, context
+            )
+        return Result(rowcount=changed)
+
+    def update_nowait(self, plan: UpdatePlan, context: StatementContext) -> PendingWrite | None:
+        """Start a single-row UPDATE by key without waiting.
+
+        Return None if nothing was done and `update` must be used.
+        """
+        return self._singles.begin_update(plan, self._layout(plan), context)
+
+    def delete_nowait(self, plan: DeletePlan, context: StatementContext) -> PendingWrite | None:
+        """Start a single-row DELETE by key without waiting.
+
+        Return None if nothing was done and `delete` must be used.
+        """
+        if plan.drops_partitions:
+            return None
+        return self._singles.begin_delete(plan, self._layout(plan), context)
+
+    async def delete(self, plan: DeletePlan, context: StatementContext) -> Result:
+        """Execute a DELETE, and return the number of deleted rows or, with RETURNING, the rows as they were."""
+        single = await try_single_row_write(lambda: self.delete_nowait(plan, context))
+        if single is not None:
+            return Result(rowcount=single)
+        if plan.drops_partitions:
+            return await self._drop_partitions(plan, context)
+        pieces: list[WrittenRows] = []
+        deleted = read = 0
+        before = self._cluster.state
+        read_by_key = key_read(plan.find)
+        async for found in self._find_rows(plan, context):
+            candidates = await self._candidates(plan, found)
+            # A delete by key removes whichever row has the key now. A search or RETURNING refers to the version seen.
+            is_by_key = read_by_key is not None and read_by_key.filter is None and not plan.returning
+            outcome = await self._delete(candidates, context, is_by_key=is_by_key and not plan.expects_version)
+            deleted += len(outcome.written)
+            if plan.returning and outcome.written:
+                again = {position for piece in outcome.pieces for position in piece.positions}
+                as_found = returning_rows_from_search(found, sorted(outcome.written - again), self._layout(plan))
+                pieces.extend(piece.shift_positions(read) for piece in (as_found, *outcome.pieces) if piece.ids)
+            read += len(found.ids)
+            if outcome.errors:
+                raise _error_with_row_count(outcome.errors, changed=deleted)
+        if not deleted and self._lost_version_to_resize(plan, before):
+            return await self.delete(plan, context)
+        if plan.returning:
+            return await compute_inline_or_in_thread(
+                context, returning_result, plan.returning, pieces, self._layout(plan), self._engine, context
+            )
+        return Result(rowcount=deleted)
+
+    def _lost_version_to_resize(self, plan: UpdatePlan | DeletePlan, before: ClusterState) -> bool:
+        """Return True if a statement that expects a ``_seq_no`` may have missed its row only because of a concurrent
+        resize.
+
+        A resize gives rows new sequence numbers.
+        """
+        state = self._cluster.state
+        if not plan.expects_version or state is before:
+            return False
+        entries = tables_with_shards(before, before.current_uuid(plan.table_uuid))
+        return any(uuid in before.tables and find_resize_successor(state, uuid) is not None for uuid in entries)
+
+    async def _drop_partitions(self, plan: DeletePlan, context: StatementContext) -> Result:
+        """Execute a DELETE by dropping the whole partitions that its WHERE matches. The row count is unknown.
+
+        Raises OperationOnInaccessibleRelation if a partition has a table block.
+        """
+        scan, state = plan.find.phases[0].relation, self._cluster.state
+        assert isinstance(scan, Scan)
+        found = whole_partitions(state, scan, context)
+        for uuid in found:
+            check_blocks(state.tables[uuid].definition, "DROP")
+        if found:
+            await self._cluster.submit(DropPartitions(table_uuid=plan.table_uuid, partitions=tuple(found)))
+        return Result(rowcount=UNKNOWN_ROWS)
+
+    async def _delete(self, candidates: Candidates, context: StatementContext, *, is_by_key: bool) -> UpdateOutcome:
+        """Delete the candidate rows, rechecking the WHERE for any that changed since the search saw them.
+
+        Rows that were re-read and then deleted are added to the outcome's ``pieces`` for RETURNING.
+        """
+        outcome = UpdateOutcome()
+        pending = list(range(len(candidates.ids)))
+        expected: dict[int, tuple[int, int]] = {}
+        newer: ReadRows | None = None
+        if candidates.seen is not None and not is_by_key:
+            expected = dict(enumerate(candidates.seen))
+        async with self._updater.ensure_reads_durable(candidates, outcome):
+            for _ in range(limits.WRITE_CONFLICT_ROUNDS_MAX):
+                report = await self._router.write(
+                    RowWrites(
+                        definition=candidates.definition,
+                        kind="delete",
+                        ids=[candidates.ids[i] for i in pending],
+                        shards=np.asarray([candidates.shards[i] for i in pending], dtype=np.int64),
+                        rows=None,
+                        expected=[expected.get(i) for i in pending] if expected else None,
+                    )
+                )
+                for row, error in report.errors.items():
+                    outcome.errors[pending[row]] = error
+                conflicts = []
+                done = []
+                for row, position in enumerate(pending):
+                    match report.refused.get(row):
+                        case None:
+                            if row not in report.errors:
+                                outcome.written.add(position)
+                                done.append(row)
+                        case "missing":
+                            outcome.missing.add(position)
+                        case _:
+                            conflicts.append(position)
+                if newer is not None and done:
+                    outcome.pieces.append(returning_rows_from_reread(newer.take(done), candidates.ids))
+                if not conflicts or candidates.is_pinned:
+                    return outcome
+                newer = await self._updater.read_rows(candidates, conflicts, outcome)
+                newer = await compute_inline_or_in_thread(
+                    context, self._updater.filter_still_matching, candidates, newer, context
+                )
+                pending = newer.positions
+                if not pending:
+                    return outcome
+                expected.update(zip(pending, newer.versions, strict=True))
+            raise VersionConflict(
+                f"Rows changed by other writers in each of {limits.WRITE_CONFLICT_ROUNDS_MAX} attempts"
+            )
+
+    # --- finding -----------------------------------------------------------------------------------------------------
+
+    async def _find_rows(self, plan: UpdatePlan | DeletePlan, context: StatementContext) -> Any:
+        """Yield the rows that the statement's WHERE matches, in `FoundRows` batches.
+
+        Only this module iterates this async generator, and always until it ends or fails.
+        """
+        if key_read(plan.find) is not None:
+            rows = await self._key_reads.read_for_update(plan.find, context)
+            if not rows:
+                return
+            columns = list(zip(*rows, strict=True))
+            yield FoundRows(
+                ids=list(columns[0]),
+                seen=list(zip(columns[1], columns[2], strict=True)),
+                columns={
+                    column.id: to_arrow(list(values), column.type)
+                    for column, values in zip(plan.find.columns[3:], columns[3:], strict=True)
+                },
+            )
+            return
+        batches = await self._run_query(plan.find, context)
+        try:
+            while (batch := await batches.receive()) is not None:
+                ids, seq_nos, terms = (batch.column(i).to_pylist() for i in range(3))
+                yield FoundRows(
+                    ids=ids,
+                    seen=list(zip(seq_nos, terms, strict=True)),
+                    columns={c.id: batch.column(i + 3) for i, c in enumerate(plan.find.columns[3:])},
+                )
+        finally:
+            await batches.aclose()
+
+    async def _candidates(self, plan: UpdatePlan | DeletePlan, found: FoundRows) -> Candidates:
+        """Combine found rows with their shards and the recheck condition, as input for the optimistic loop."""
+        definition = definition_of(self._cluster, plan.table_uuid, plan.table)
+        results: dict[int, pa.Array] = {}
+        if isinstance(plan, UpdatePlan):
+            # The oid of a column that was added since the statement was compiled may be the id of a subquery's result.
+            results = found.subquery_columns(plan.find.columns, plan.table_columns or definition.columns)
+        return Candidates(
+            definition=definition,
+            ids=found.ids,
+            shards=await self._find_shards(definition, found),
+            seen=found.seen,
+            recheck=extract_recheck(plan.find),
+            is_pinned=plan.expects_version,
+            computed=results,
+        )
+
+    async def _find_shards(self, definition: TableDefinition, found: FoundRows) -> list[int]:
+        """Return the shard of each found row.
+
+        It is derived from the id, the first component of a composite id or the routing column, or else found by asking
+        all shards.
+        """
+        layout = self._layouts.of(definition)
+        if layout.partitioned_by:
+            return self._find_partitioned_shards(layout, found)
+        if layout.routing is None or definition.shards == 1:
+            return shards_of(found.ids, definition).tolist()
+        if layout.clustered_position is not None:
+            return shards_of([_routing_value_of_id(row_id) for row_id in found.ids], definition).tolist()
+        if layout.routing in found.columns:
+            given = _column_texts(found, layout, layout.routing, layout.routing_leaf)
+            texts = [text if text is not None else row_id for text, row_id in zip(given, found.ids, strict=True)]
+            return shards_of(texts, definition).tolist()
+        return await self._probe_all_shards(definition, found.ids)
+
+    def _find_partitioned_shards(self, layout: TableLayout, found: FoundRows) -> list[int]:
+        """Return the shard key of each found row of a partitioned table.
+
+        It is derived from the primary key, which includes the partition values, or else from columns that the search
+        returned.
+        """
+        definition, state = layout.definition, self._cluster.state
+        if layout.key:
+            return [shard_key_of_id(state, definition, row_id) for row_id in found.ids]
+        texts = [_column_texts(found, layout, part.oid, part.subcolumn) for part in layout.partitioned_by]
+        routings = found.ids
+        if layout.routing is not None:
+            given = _column_texts(found, layout, layout.routing, layout.routing_leaf)
+            routings = [text if text is not None else row_id for text, row_id in zip(given, found.ids, strict=True)]
+        return [
+            shard_key_of_row(state, definition, values, routing)
+            for values, routing in zip(zip(*texts, strict=True), routings, strict=True)
+        ]
+
+    async def _probe_all_shards(self, definition: TableDefinition, ids: Sequence[str]) -> list[int]:
+        """Find the shard of each id by reading it from all shards.
+
+        This is needed for a table that has no primary key and routes by a column, so that the id does not determine the
+        shard.
+        """
+        count = definition.shards
+        rows = await self._reader.read(
+            definition, [row_id for row_id in ids for _ in range(count)], list(range(count)) * len(ids), ("_seq_no",)
+        )
+        shards = []
+        for start in range(0, len(rows), count):
+            holders = [shard for shard in range(count) if rows[start + shard] is not None]
+            # A row that no longer exists is assigned to shard 0, where it will be reported missing.
+            shards.append(holders[0] if holders else 0)
+        return shards
+
+    def _layout(self, plan: UpdatePlan | DeletePlan) -> TableLayout:
+        return self._layouts.of(definition_of(self._cluster, plan.table_uuid, plan.table))
+
+    # --- bulk --------------------------------------------------------------------------------------------------------
+
+    async def update_bulk(
+        self,
+        plan: UpdatePlan,
+        context: StatementContext,
+        parameter_rows: Sequence[Sequence[Any]],
+        *,
+        stops_at_error: bool = False,
+    ) -> list[BulkItem]:
+        """Execute an UPDATE for each parameter row and return one item per row. A key that matches nothing gives
+        DocumentMissing.
+
+        With ``stops_at_error``, rows after the first other error are not changed, and their items are meaningless or
+        omitted.
+        """
+        values = [item.expression for item in plan.assignments]
+        if not is_by_one_key(plan) or not all(
+            is_constant(value) and not is_undetermined(value.type) for value in values
+        ):
+            items = await execute_one_by_one(self.update, plan, context, parameter_rows, stops_at_error=stops_at_error)
+            return _mark_missing_keys(plan, items, context, parameter_rows)
+        ids, candidates = self._bulk_candidates(plan, context, parameter_rows)
+        are_raw = [is_raw_target(item.name, self._layout(plan)) for item in plan.assignments]
+        assigned, errors = bulk_values(values, are_raw, parameter_rows, self._engine, context)
+        if errors and not stops_at_error:
+            raise errors[min(errors)]
+        changes = update_changes(plan)
+        outcome = await self._updater.update(
+            candidates, changes, context, assigned=assigned, refused=errors, stops_at_error=stops_at_error
+        )
+        return _to_bulk_items(ids, outcome)
+
+    async def delete_bulk(
+        self,
+        plan: DeletePlan,
+        context: StatementContext,
+        parameter_rows: Sequence[Sequence[Any]],
+        *,
+        stops_at_error: bool = False,
+    ) -> list[BulkItem]:
+        """Execute a DELETE for each parameter row and return one item per row, like `update_bulk`.
+
+        A delete by key does not depend on the row's content, so only a shard failure can fail it.
+        """
+        if not is_by_one_key(plan):
+            items = await execute_one_by_one(self.delete, plan, context, parameter_rows, stops_at_error=stops_at_error)
+            return _mark_missing_keys(plan, items, context, parameter_rows)
+        ids, candidates = self._bulk_candidates(plan, context, parameter_rows)
+        return _to_bulk_items(ids, await self._delete(candidates, context, is_by_key=True))
+
+    def _bulk_candidates(
+        self, plan: UpdatePlan | DeletePlan, context: StatementContext, parameter_rows: Sequence[Sequence[Any]]
+    ) -> tuple[list[str], Candidates]:
+        """Return the row id addressed by each parameter row, and the same rows as candidates.
+
+        A key that contains NULL matches nothing, and gets an id that no row has.
+        """
+        ids, shards = self._key_reads.keys_of_rows(plan.find, context, parameter_rows)
+        definition = definition_of(self._cluster, plan.table_uuid, plan.table)
+        return ids, Candidates(definition=definition, ids=ids, shards=shards)
+
+
+def _to_bulk_items(ids: list[str], outcome: UpdateOutcome) -> list[BulkItem]:
+    """Convert the outcome of a bulk write by key to one item per id. An id that was not found gives DocumentMissing."""
+    items = []
+    for position, row_id in enumerate(ids):
+        if position in outcome.written:
+            items.append(BulkItem(1))
+        elif position in outcome.errors:
+            items.append(BulkItem(0, outcome.errors[position]))
+        else:
+            items.append(BulkItem(0, DocumentMissing(f"[{row_id}]: document missing")))
+    return items
+
+
+def _mark_missing_keys(
+    plan: UpdatePlan | DeletePlan,
+    items: list[BulkItem],
+    context: StatementContext,
+    parameter_rows: Sequence[Sequence[Any]],
+) -> list[BulkItem]:
+    """Turn the bulk items that addressed a missing row by key into DocumentMissing errors, as CrateDB does.
+
+    A search that finds nothing is not an error.
+    """
+    read = key_read(plan.find)
+    if read is None or plan.expects_version or read.filter is not None or not read.keys:
+        return items
+    marked = []
+    for item, parameters in zip(items, parameter_rows, strict=False):  # fewer items if it stopped at an error
+        if item.error is None and item.rowcount == 0:
+            keys = evaluate_constants([part for key in read.keys for part in key], context.with_parameters(parameters))
+            item = replace(item, error=DocumentMissing(f"[{', '.join(map(str, keys))}]: document missing"))
+        marked.append(item)
+    return marked
+
+
+def _column_texts(found: FoundRows, layout: TableLayout, oid: int, leaf: Subcolumn | None) -> list[str | None]:
+    """Return the key strings of a column that the search returned, or of its sub-column ``leaf``."""
+    array, data_type = found.columns[oid], layout.by_oid[oid].type
+    if leaf is not None:
+        array, data_type = shred(to_storage_array(array, data_type), [leaf])[0], leaf.type
+    return [None if value is None else key_text(value, data_type) for value in from_arrow(array, data_type)]
+
+
+def _routing_value_of_id(id: str) -> str:
+    """Decode the first component of a composite row id, which is the CLUSTERED BY value as a string."""
+    data = base64.b64decode(id)
+    length = shift = 0
+    offset = 1
+    while True:
+        byte = data[offset]
+        length |= (byte & 0x7F) << shift
+        offset += 1
+        shift += 7
+        if byte < 0x80:
+            return data[offset : offset + length].decode()
+
+
+def _error_with_row_count(errors: dict[int, CrateError], *, changed: int) -> CrateError:
+    """Return the first error of a failed statement, adding the number of rows already changed to its message."""
+    error = first_error(errors)
+    if changed == 0 or isinstance(error, UnsupportedFeature):
+        return error
+    return type(error)(f"{error.message} ({changed} rows were changed)")

@@ -1,0 +1,304 @@
+"""Computes aggregates for many groups at once with NumPy and Arrow, without a Python object per value.
+
+A collector takes an Arrow list array with the values of each group (including NULLs; a group without rows is a NULL
+list) and returns an array with one value per group. Numbers are sorted in place within each group, and duplicates are
+found by hashing each value together with its group number.
+
+:mod:`cratepy.functions.aggregate.collectors` has the Python reference implementations, which also handle the remaining cases:
+arguments that vary by row, intervals and arrays. Both give the same results, except for the order of 0.0 and -0.0,
+which compare equal.
+"""
+
+from __future__ import annotations
+
+import itertools
+from collections.abc import Callable
+from typing import Any, Final
+
+import numpy as np
+import pyarrow as pa
+
+from cratepy.functions.aggregate.collectors import check_fraction, format_topk_item, percentile_fractions, topk_limit
+from cratepy.functions.scalar.comparison_keys import comparison_keys_of_array
+from cratepy.records import dataclass
+from cratepy.types import lazy_compute as pc
+from cratepy.types.arrow import arrow_type, from_arrow, to_arrow
+from cratepy.types.data_types import CONSTRUCTED_KINDS, DOUBLE, ORDERED_AS_TEXT, DataType
+
+#: A function from a list array, with one list per group, to an array with one result per group.
+ArrayCollector = Callable[[Any], Any]
+Types = tuple[DataType, ...]
+Constants = tuple[Any, ...]
+
+_NUMBERS: Final = frozenset({"byte", "smallint", "integer", "bigint", "real", "double precision"})
+#: The type kinds whose values are equal exactly when their Arrow values are (for floats, their comparison keys).
+_HASHED: Final = _NUMBERS | {"boolean", "text", "ip", *ORDERED_AS_TEXT, *CONSTRUCTED_KINDS, "numeric", "date"} | {
+    "timestamp with time zone", "timestamp without time zone"
+}  # fmt: skip
+
+
+def find_array_collector(name: str, types: Types, result: DataType, constants: Constants) -> ArrayCollector | None:
+    """Return the vectorized implementation of an aggregate, or None if it must be computed in Python.
+
+    ``constants`` holds the values of the arguments after the first.
+    """
+    kind = types[0].kind
+    match name:
+        case "array_agg":
+            return _null_lists_to_empty
+        case "percentile" if kind in _NUMBERS:
+            return _make_percentile(constants[0], result)
+        case "median" if kind in _NUMBERS:
+            return _median
+        case "collect_set" if kind in _HASHED:
+            return _make_collect_set(result)
+        case "_merge_sets" if result.element is not None and result.element.kind in _HASHED:
+            return _make_merge_sets(result)
+        case "topk" if kind in _HASHED:
+            return _make_topk(types[0], result, constants)
+        case "string_agg":
+            return lambda lists: join_string_lists(lists, constants[0])
+    return None
+
+
+# --- groups ----------------------------------------------------------------------------------------------------------
+
+
+@dataclass(frozen=True, slots=True)
+class _Groups:
+    """The non-NULL values of all groups, concatenated. ``bounds`` holds the offset of each group and the end offset."""
+
+    values: Any
+    bounds: Any
+
+    @property
+    def count(self) -> int:
+        return len(self.bounds) - 1
+
+    @property
+    def sizes(self) -> Any:
+        return np.diff(self.bounds)
+
+
+def _list_offsets(lists: Any) -> Any:
+    """Return the offsets of the lists of a list array, starting at 0 and counting a NULL list as empty."""
+    lengths = pc.fill_null(pc.list_value_length(lists), 0).to_numpy(zero_copy_only=False)
+    return np.concatenate(([0], np.cumsum(lengths, dtype=np.int64)))
+
+
+def _non_null_groups(lists: Any) -> _Groups:
+    """Flatten a list array into its groups' values, dropping NULLs."""
+    values, bounds = _without_views(lists.flatten()), _list_offsets(lists)
+    if values.null_count:
+        valid = values.is_valid().to_numpy(zero_copy_only=False)
+        bounds = np.concatenate(([0], np.cumsum(valid, dtype=np.int64)))[bounds]
+        values = values.drop_null()
+    return _Groups(values, bounds)
+
+
+def _without_views(values: Any) -> Any:
+    """Cast a ``string_view`` array to ``large_string``, because Arrow cannot filter or take views.
+
+    Keep other arrays.
+    """
+    return values.cast(pa.large_string()) if pa.types.is_string_view(values.type) else values
+
+
+def _null_lists_to_empty(lists: Any) -> Any:
+    """Replace NULL lists by empty lists, because array_agg of no rows is an empty array."""
+    if not lists.null_count:
+        return lists
+    return pa.ListArray.from_arrays(_list_offsets(lists).astype(np.int32), lists.flatten(), type=lists.type)
+
+
+# --- numbers in order ------------------------------------------------------------------------------------------------
+
+
+def _sort_groups(groups: _Groups) -> Any:
+    """Return a NumPy array of the values with each group sorted in ascending order, NaN last."""
+    values = np.array(groups.values.to_numpy(zero_copy_only=False))
+    for start, end in itertools.pairwise(groups.bounds.tolist()):
+        if end - start > 1:
+            values[start:end].sort()
+    return values
+
+
+def _make_percentile(wanted: Any, result: DataType) -> ArrayCollector:
+    """Return the collector for ``percentile``. ``wanted`` is one fraction or a list of fractions."""
+
+    def percentile(lists: Any) -> Any:
+        groups = _non_null_groups(lists)
+        is_empty = groups.sizes == 0
+        if is_empty.all():
+            return pa.nulls(groups.count, arrow_type(result))
+        fractions = percentile_fractions(wanted)
+        for fraction in fractions:
+            check_fraction(fraction)
+        ordered, starts, sizes = _sort_groups(groups), groups.bounds[:-1], groups.sizes
+        # Positions of empty groups lie anywhere in the values; they are masked below.
+        places = [np.minimum((fraction * sizes).astype(np.int64), sizes - 1) for fraction in fractions]
+        picked = [ordered[np.clip(starts + place, 0, len(ordered) - 1)].astype(np.float64) for place in places]
+        if result.kind != "array":
+            return pa.array(picked[0], mask=is_empty)
+        rows = np.stack(picked, axis=1)[~is_empty].ravel()
+        ends = np.concatenate(([0], np.cumsum(np.where(is_empty, 0, len(fractions)))))
+        return pa.ListArray.from_arrays(pa.array(ends, pa.int32()), pa.array(rows), mask=pa.array(is_empty))
+
+    return percentile
+
+
+def _median(lists: Any) -> Any:
+    """Return the median of each list of numbers, or NULL for a list without values."""
+    groups = _non_null_groups(lists)
+    sizes, starts = groups.sizes, groups.bounds[:-1]
+    filled = np.flatnonzero(sizes)
+    ordered = _sort_groups(groups)
+    high = starts[filled] + sizes[filled] // 2
+    low = high - (sizes[filled] % 2 == 0)
+    found = np.zeros(groups.count)
+    if ordered.dtype.kind == "f":
+        with np.errstate(over="ignore", invalid="ignore"):
+            middle = (ordered[low].astype(np.float64) + ordered[high].astype(np.float64)) / 2
+        # Use a single middle value directly: doubling the largest float would overflow.
+        found[filled] = np.where(low == high, ordered[high], middle)
+    else:
+        pairs = zip(ordered[low].tolist(), ordered[high].tolist(), strict=True)
+        found[filled] = [(left + right) / 2 for left, right in pairs]
+    return pa.array(found, mask=sizes == 0)
+
+
+# --- equal values ----------------------------------------------------------------------------------------------------
+
+
+@dataclass(frozen=True, slots=True)
+class _Distinct:
+    """The distinct values of each group in order of first appearance, with their group numbers and counts."""
+
+    groups: Any
+    values: Any
+    counts: Any
+
+
+def _count_distinct(groups: _Groups) -> _Distinct:
+    """Find the distinct values of each group and count them."""
+    encoded = _to_hashable(groups.values).dictionary_encode()
+    codes, known = encoded.indices.to_numpy(zero_copy_only=False), max(len(encoded.dictionary), 1)
+    if groups.count == 1:
+        codes_found: Any = np.arange(len(encoded.dictionary))
+        numbers: Any = np.zeros_like(codes_found)
+        counts = np.bincount(codes, minlength=len(codes_found))
+    else:
+        both = np.repeat(np.arange(groups.count, dtype=np.int64) * known, groups.sizes) + codes
+        found = pc.value_counts(pa.array(both))
+        numbers, codes_found = np.divmod(found.field(0).to_numpy(), known)
+        counts = found.field(1).to_numpy()
+    values = encoded.dictionary.take(pa.array(codes_found, pa.int64()))
+    if pa.types.is_floating(groups.values.type):
+        values = _restore_zeros(values.view(groups.values.type), numbers, groups)
+    return _Distinct(numbers, values, counts)
+
+
+def _to_hashable(values: Any) -> Any:
+    """Return floats as the bits of their comparison keys, and other values as they are."""
+    if not pa.types.is_floating(values.type):
+        return values
+    return comparison_keys_of_array(values, DOUBLE).view(pa.int64() if values.type == pa.float64() else pa.int32())
+
+
+def _first_zeros(values: Any, bounds: Any) -> tuple[Any, Any, Any]:
+    """Return the positions of all zeros, the groups that have a zero, and the position of the first zero of each."""
+    zeros = np.flatnonzero(values.to_numpy(zero_copy_only=False) == 0)
+    numbers, firsts = np.unique(np.searchsorted(bounds, zeros, side="right") - 1, return_index=True)
+    return zeros, numbers, zeros[firsts]
+
+
+def _restore_zeros(keys: Any, group_numbers: Any, groups: _Groups) -> Any:
+    """Replace the key 0.0 by the first zero of its group, which may be -0.0."""
+    _, numbers, positions = _first_zeros(groups.values, groups.bounds)
+    values = np.array(keys.to_numpy())
+    is_zero = values == 0
+    values[is_zero] = groups.values.to_numpy()[positions[np.searchsorted(numbers, group_numbers[is_zero])]]
+    return pa.array(values)
+
+
+def drop_repeated_zeros(lists: Any) -> Any:
+    """Keep only the first of 0.0 and -0.0 in each list of floats. The engine's DISTINCT treats them as different."""
+    values, bounds = lists.flatten(), _list_offsets(lists)
+    zeros, _, firsts = _first_zeros(values, bounds)
+    repeated = np.setdiff1d(zeros, firsts)
+    if not len(repeated):
+        return lists
+    offsets = pa.array(bounds - np.searchsorted(repeated, bounds), pa.int32())
+    return pa.ListArray.from_arrays(offsets, values.take(np.delete(np.arange(len(values)), repeated)), type=lists.type)
+
+
+def _make_collect_set(result: DataType) -> ArrayCollector:
+    wanted = arrow_type(result)
+
+    def collect_set(lists: Any) -> Any:
+        groups = _non_null_groups(lists)
+        found = _count_distinct(groups)
+        ends = np.concatenate(([0], np.cumsum(np.bincount(found.groups, minlength=groups.count))))
+        values = found.values.cast(wanted.value_type)
+        return pa.ListArray.from_arrays(pa.array(ends, pa.int32()), values, type=wanted)
+
+    return collect_set
+
+
+def _make_merge_sets(result: DataType) -> ArrayCollector:
+    """Return the collector that unites the partial ``collect_set`` results of each group, given as lists of lists."""
+    collect = _make_collect_set(result)
+
+    def merge_sets(lists: Any) -> Any:
+        sets = lists.flatten()
+        bounds = _list_offsets(sets)[_list_offsets(lists)]
+        return collect(pa.ListArray.from_arrays(pa.array(bounds, pa.int32()), sets.flatten()))
+
+    return merge_sets
+
+
+def _make_topk(item: DataType, result: DataType, constants: Constants) -> ArrayCollector:
+    """Return the collector for ``topk``, which reports the most frequent values of each group."""
+
+    def topk(lists: Any) -> Any:
+        limit = topk_limit(*constants)
+        groups = _non_null_groups(lists)
+        found = _count_distinct(groups)
+        # Sort by group, then by descending frequency, then by first appearance.
+        order = np.argsort(-found.counts, kind="stable")
+        order = order[np.argsort(found.groups[order], kind="stable")]
+        starts: Any = np.searchsorted(found.groups[order], np.arange(groups.count))
+        rank = np.arange(len(order)) - starts[found.groups[order]]
+        kept = order[rank < limit]
+        items = from_arrow(found.values.take(pa.array(kept)), item)
+        answers: list[dict[str, Any]] = [{} for _ in range(groups.count)]
+        for number, value, count in zip(found.groups[kept].tolist(), items, found.counts[kept].tolist(), strict=True):
+            answer = answers[number] or answers[number].setdefault("maximum_error", 0) or answers[number]
+            answer.setdefault("frequencies", []).append(
+                {"item": format_topk_item(value, item), "estimate": count, "lower_bound": count, "upper_bound": count}
+            )
+        return to_arrow(answers, result)
+
+    return topk
+
+
+# --- texts -----------------------------------------------------------------------------------------------------------
+
+
+def join_string_lists(lists: Any, separator: str | None) -> Any:
+    """Join the strings of each list with the separator. A list without non-NULL strings gives NULL."""
+    groups = _non_null_groups(lists)
+    if not len(groups.values):
+        return pa.nulls(groups.count, pa.string_view())
+    is_first: Any = np.zeros(len(groups.values), np.bool_)
+    is_first[groups.bounds[:-1][groups.sizes > 0]] = True
+    before = pc.if_else(
+        pa.array(is_first), pa.scalar("", pa.large_string()), pa.scalar(separator or "", pa.large_string())
+    )
+    pieces = pc.binary_join_element_wise(before, groups.values, pa.scalar("", pa.large_string()))
+    # The pieces are contiguous in the data buffer, so a group's string is the bytes between its offsets.
+    _, ends, data = pieces.buffers()
+    places = np.frombuffer(ends, np.int64)[pieces.offset :][groups.bounds]
+    validity = pa.array(groups.sizes > 0).buffers()[1]
+    texts = pa.Array.from_buffers(pa.large_string(), groups.count, [validity, pa.py_buffer(places), data])
+    return texts.cast(pa.string_view())

@@ -1,0 +1,147 @@
+"""Computes an aggregate over each of many overlapping ranges of rows, as the frames of a moving window are.
+
+The engine moves a frame by subtracting the rows that leave it. With floats that is wrong: a NaN, an infinity or the
+rounding error of a large value stays in all later results. Here a result is made only of the values in its frame.
+
+A table holds the partial aggregate of the 1, then 2, 4, 8 … rows from each position, and a frame merges one entry for
+each bit of its size. That takes O(rows × log(frame size)) time, and NumPy does all work on rows. Variances merge by
+the formula of Chan, Golub and LeVeque ("Updating Formulae and a Pairwise Algorithm for Computing Sample Variances").
+"""
+
+from __future__ import annotations
+
+from collections.abc import Callable, Sequence
+from typing import Final
+
+import numpy as np
+import pyarrow as pa
+
+from cratepy.functions.kernel_utils import null_mask, to_numbers
+
+#: Partial aggregates: a column for each range of rows, and a row for each number that the aggregate keeps.
+States = np.ndarray
+#: Combines the states of earlier rows with those of the rows that follow them.
+Merge = Callable[[States, States], States]
+
+#: Aggregates over integers or booleans: their operator, and the value that it leaves unchanged.
+BITWISE_AGGREGATES: Final[dict[str, tuple[Merge, int]]] = {
+    "bit_and": (np.bitwise_and, -1),
+    "bit_or": (np.bitwise_or, 0),
+    "bool_and": (np.bitwise_and, 1),
+    "bool_or": (np.bitwise_or, 0),
+}
+#: Aggregates that take their arguments as doubles.
+FLOAT_AGGREGATES: Final = frozenset(
+    {"sum", "avg", "geometric_mean", "variance", "var_samp", "stddev_pop", "stddev_samp"}
+    | {"corr", "covar_pop", "covar_samp"}
+)
+#: Frames of up to this many rows are summed from left to right, which gives the same last digit as PostgreSQL.
+_SEQUENTIAL_ROWS_MAX: Final = 16
+#: Frames that are computed together, unless the frames are wider than that.
+_CHUNK_FRAMES: Final = 32_768
+
+
+def aggregate_frames(
+    function: str, arguments: Sequence[pa.Array], starts: np.ndarray, ends: np.ndarray, check: Callable[[], None]
+) -> pa.Array:
+    """Return the aggregate of the rows from each start up to its end, as doubles or, if it is bitwise, as bigints.
+
+    Rows with a NULL argument do not count. ``check`` is called between the steps, and raises to cancel the work.
+    """
+    step = max(_CHUNK_FRAMES, int((ends - starts).max(initial=0)))
+    chunks = []
+    for first in range(0, max(len(starts), 1), step):
+        low, high = starts[first : first + step], ends[first : first + step]
+        offset, end = (int(low.min()), int(high.max())) if len(low) else (0, 0)
+        columns = [argument[offset:end] for argument in arguments]
+        with np.errstate(all="ignore"):
+            chunks.append(_aggregate_chunk(function, columns, low - offset, high - offset, check))
+    return pa.concat_arrays(chunks)
+
+
+def _aggregate_chunk(
+    function: str, arguments: Sequence[pa.Array], starts: np.ndarray, ends: np.ndarray, check: Callable[[], None]
+) -> pa.Array:
+    nulls = null_mask(*arguments)
+    is_present = np.ones(len(arguments[0]), bool) if nulls is None else ~nulls
+    present_before: np.ndarray = np.append(0, is_present.cumsum())
+    counts = present_before[ends] - present_before[starts]
+    if function in BITWISE_AGGREGATES:
+        merge, neutral = BITWISE_AGGREGATES[function]
+        bits = np.where(is_present, to_numbers(arguments[0].cast(pa.int64())), neutral)
+        return pa.array(_fold(bits[None], merge, neutral, starts, ends, check)[0], mask=counts == 0)
+    values = np.stack([to_numbers(argument) for argument in arguments])
+    if function in ("sum", "avg", "geometric_mean"):
+        terms = np.log(values[0] + 0.0) if function == "geometric_mean" else values[0]
+        sums = _sum(np.where(is_present, terms, -0.0), starts, ends, check)
+        found = sums if function == "sum" else sums / counts if function == "avg" else np.exp(sums / counts)
+        return pa.array(found, mask=counts == 0)
+    moments = _fold(
+        _initial_moments(np.where(is_present, values, 0.0), is_present), _merge_moments, 0, starts, ends, check
+    )
+    if function == "corr":
+        squares_x, squares_y, products = moments[-3:]
+        found = products / (np.sqrt(squares_x) * np.sqrt(squares_y))
+        return pa.array(found, mask=(squares_x == 0) | (squares_y == 0))
+    divisors = counts - function.endswith("_samp")
+    found = moments[-1] / divisors
+    return pa.array(np.sqrt(found) if function.startswith("stddev") else found, mask=divisors < 1)
+
+
+def _fold(
+    table: States, merge: Merge, neutral: float, starts: np.ndarray, ends: np.ndarray, check: Callable[[], None]
+) -> States:
+    """Return the partial aggregate of each frame.
+
+    ``table`` holds those of single rows, and ``neutral`` fills empty frames.
+    """
+    states = np.full((len(table), len(starts)), neutral, table.dtype)
+    sizes = ends - starts
+    for bit in range(int(sizes.max(initial=0)).bit_length()):
+        check()
+        span = 1 << bit
+        if bit:
+            table = merge(table[:, : -span // 2], table[:, span // 2 :])
+        frames = np.flatnonzero(sizes & span)
+        # The lower bits have covered the end of the frame, and this one covers the rows before that.
+        firsts = ends[frames] - (sizes[frames] & (2 * span - 1))
+        states[:, frames] = merge(table.take(firsts, axis=1), states.take(frames, axis=1))
+    return states
+
+
+def _sum(terms: np.ndarray, starts: np.ndarray, ends: np.ndarray, check: Callable[[], None]) -> np.ndarray:
+    """Return the sum of ``terms`` over each frame. Narrow frames are summed from left to right."""
+    check()
+    is_wide = ends - starts > _SEQUENTIAL_ROWS_MAX
+    sums = np.empty(len(starts))
+    sums[is_wide] = _fold(terms[None], np.add, -0.0, starts[is_wide], ends[is_wide], check)[0]
+    firsts, sizes = starts[~is_wide], (ends - starts)[~is_wide]
+    narrow = np.full(len(firsts), -0.0)
+    for step in range(int(sizes.max(initial=0))):
+        np.add(narrow, terms.take(firsts + step, mode="clip"), out=narrow, where=step < sizes)
+    sums[~is_wide] = narrow
+    return sums
+
+
+def _initial_moments(values: np.ndarray, is_present: np.ndarray) -> States:
+    """Return each row's count, means and sums of products of deviations, for one or two variables."""
+    # The deviation of a value from itself is NaN if the value is not finite, and so is the result then.
+    deviations = values - values
+    return np.vstack([is_present, values, *_products(deviations, 1.0)])
+
+
+def _merge_moments(left: States, right: States) -> States:
+    """Merge two sets of counts, means and sums of squared deviations with Chan's formula."""
+    means = slice(1, 2 if len(left) == 3 else 3)
+    merged: States = left + right
+    right_share = right[0] / np.maximum(merged[0], 1)
+    distances = right[means] - left[means]
+    merged[means] = left[means] + distances * right_share
+    merged[means.stop :] += _products(distances, left[0] * right_share)
+    return merged
+
+
+def _products(deviations: np.ndarray, weight: np.ndarray | float) -> list[np.ndarray]:
+    """Return x² for one variable, and x², y² and xy for two. The weight comes first, so that 0 cannot overflow."""
+    pairs = ((0, 0),) if len(deviations) == 1 else ((0, 0), (1, 1), (0, 1))
+    return [weight * deviations[one] * deviations[other] for one, other in pairs]

@@ -1,0 +1,177 @@
+"""Defines CrateDB's built-in analyzers, looks analyzers up by name, and validates custom ones.
+
+Every analyzer, built-in or custom, is an :class:`~cratepy.model.catalog.full_text.AnalyzerDefinition` of char filters, a tokenizer
+and token filters.
+
+Differences from Lucene: stemmers are Snowball's even where Lucene has a lighter one, and a language without a stemmer
+in the index (see :mod:`cratepy.functions.analysis.languages`) gets ``standard`` plus whichever of its filters exist.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Iterable, Mapping
+from typing import Final
+
+import msgspec
+
+from cratepy import limits
+from cratepy.errors import BadRequest, SQLParseError, UnsupportedFeature
+from cratepy.functions.analysis.filters import (
+    CHAR_FILTERS,
+    COSTLY_FILTERS,
+    FILTER_ALIASES,
+    TOKEN_FILTERS,
+    build_char_filter,
+    build_token_filter,
+)
+from cratepy.functions.analysis.languages import ELISIONS, LANGUAGES, STEMMERS, STOP_LANGUAGES
+from cratepy.functions.analysis.tokenizers import COSTLY_TOKENIZERS, TOKENIZER_ALIASES, TOKENIZERS, Tokenizer
+from cratepy.model.catalog.full_text import AnalyzerDefinition
+
+DEFAULT_ANALYZER: Final = "standard"
+
+_Settings = tuple[tuple[str, str], ...]
+_LOWERCASE: Final[tuple[str, _Settings]] = ("lowercase", ())
+
+
+def _language_analyzer(name: str) -> AnalyzerDefinition:
+    """Build the definition of the built-in analyzer for a language."""
+    filters: list[tuple[str, _Settings]] = []
+    if name in ELISIONS:
+        filters.append(("elision", (("articles", ",".join(ELISIONS[name])),)))
+    filters.append(_LOWERCASE)
+    if name == "cjk":
+        filters = [("cjk_width", ()), _LOWERCASE, ("cjk_bigram", ())]
+    spoken = "portuguese" if name == "brazilian" else name
+    if spoken in STOP_LANGUAGES or name == "cjk":
+        filters.append(("stop", (("stopwords", f"_{'english' if name == 'cjk' else spoken}_"),)))
+    if spoken in STEMMERS:
+        filters.append(("stemmer", (("language", spoken),)))
+    return AnalyzerDefinition(name=name, token_filters=tuple(filters))
+
+
+_STANDARD: Final = AnalyzerDefinition(name="standard", token_filters=(_LOWERCASE,))
+_ENGLISH_STOP: Final[tuple[str, _Settings]] = ("stop", (("stopwords", "_english_"),))
+_KEYWORD: Final = AnalyzerDefinition(name="keyword", tokenizer="keyword")
+
+#: The built-in analyzers by name. ``extend_builtin`` derives variants with parameters.
+BUILTIN_ANALYZERS: Final[Mapping[str, AnalyzerDefinition]] = {
+    "standard": _STANDARD,
+    "default": msgspec.structs.replace(_STANDARD, name="default"),
+    "simple": AnalyzerDefinition(name="simple", tokenizer="letter", token_filters=(_LOWERCASE,)),
+    "plain": msgspec.structs.replace(_KEYWORD, name="plain"),
+    "keyword": _KEYWORD,
+    "whitespace": AnalyzerDefinition(name="whitespace", tokenizer="whitespace"),
+    "stop": AnalyzerDefinition(name="stop", tokenizer="letter", token_filters=(_LOWERCASE, _ENGLISH_STOP)),
+    "pattern": AnalyzerDefinition(name="pattern", tokenizer="pattern", token_filters=(_LOWERCASE,)),
+    "snowball": AnalyzerDefinition(
+        name="snowball", token_filters=(_LOWERCASE, _ENGLISH_STOP, ("stemmer", (("language", "english"),)))
+    ),
+    "fingerprint": AnalyzerDefinition(
+        name="fingerprint", token_filters=(_LOWERCASE, ("asciifolding", ()), ("fingerprint", ()))
+    ),
+    **{name: _language_analyzer(name) for name in LANGUAGES},
+}
+
+#: The names that CREATE ANALYZER accepts.
+TOKENIZER_NAMES: Final = tuple(sorted(TOKENIZERS))
+TOKEN_FILTER_NAMES: Final = tuple(sorted(TOKEN_FILTERS))
+CHAR_FILTER_NAMES: Final = tuple(sorted(CHAR_FILTERS))
+
+
+def find_analyzer(name: str | None, custom: Iterable[AnalyzerDefinition] = ()) -> AnalyzerDefinition | None:
+    """Return the custom or built-in analyzer with this name, or None if there is none. No name means ``standard``."""
+    name = DEFAULT_ANALYZER if name is None else name
+    for definition in custom:
+        if definition.name == name:
+            return definition
+    return BUILTIN_ANALYZERS.get(name)
+
+
+def analyzer_of_column(name: str | None, column: str, custom: Iterable[AnalyzerDefinition] = ()) -> AnalyzerDefinition:
+    """Return the analyzer with this name, or raise CREATE TABLE's SQLParseError that names the column."""
+    found = find_analyzer(name, custom)
+    if found is None:
+        raise SQLParseError(f'Analyzer "{name}" not found for column "{column}"')
+    return found
+
+
+def extend_builtin(name: str, base: str, settings: Mapping[str, str]) -> AnalyzerDefinition:
+    """Build the analyzer for ``CREATE ANALYZER name EXTENDS base WITH (settings)``, where ``base`` is built in."""
+    found = BUILTIN_ANALYZERS[base]
+    kept = tuple(settings.items())
+    tokenizer_settings: list[tuple[str, str]] = list(found.tokenizer_settings)
+    filters = list(found.token_filters)
+    for option, value in kept:
+        match base, option:
+            case ("standard" | "default", "max_token_length"):
+                tokenizer_settings.append((option, value))
+            case ("pattern", "pattern" | "flags"):
+                tokenizer_settings.append((option, value))
+            case ("pattern", "lowercase"):
+                filters = [_LOWERCASE] if value.lower() == "true" else []
+            case ("snowball", "language"):
+                filters = [("stemmer", ((option, value.lower()),)) if f[0] == "stemmer" else f for f in filters]
+                stop = value.lower() if value.lower() in STOP_LANGUAGES else "none"
+                filters = [("stop", (("stopwords", f"_{stop}_"),)) if f[0] == "stop" else f for f in filters]
+            case (_, "stopwords"):
+                filters = [f for f in filters if f[0] != "stop"]
+                at = next((i + 1 for i, f in enumerate(filters) if f[0] == "lowercase"), 0)
+                filters.insert(at, ("stop", ((option, value),)))
+            case _:
+                raise BadRequest(f"analyzer '{base}' has no parameter '{option}'")
+    definition = AnalyzerDefinition(
+        name=name,
+        tokenizer=found.tokenizer,
+        tokenizer_settings=tuple(tokenizer_settings),
+        token_filters=tuple(filters),
+        char_filters=found.char_filters,
+        settings=kept,
+    )
+    check_analyzer(definition)
+    return definition
+
+
+def check_analyzer(definition: AnalyzerDefinition) -> None:
+    """Raise BadRequest or UnsupportedFeature if an analyzer's tokenizer or filters are unknown or have invalid
+    settings.
+    """
+    build_tokenizer(definition)
+    for filters in (definition.token_filters, definition.char_filters):
+        if len(filters) > limits.ANALYZER_FILTERS_MAX:
+            raise BadRequest(
+                f"an analyzer may have {limits.ANALYZER_FILTERS_MAX} filters of a kind, not {len(filters)}"
+            )
+    for name, settings in definition.token_filters:
+        build_token_filter(name, dict(settings))
+    for name, settings in definition.char_filters:
+        build_char_filter(name, dict(settings))
+
+
+def build_tokenizer(definition: AnalyzerDefinition) -> Tokenizer:
+    """Build the function that splits a string for an analyzer. Raise UnsupportedFeature for an unknown tokenizer."""
+    settings = dict(definition.tokenizer_settings)
+    name = tokenizer_kind(definition)
+    make = TOKENIZERS.get(name)
+    if make is None:
+        raise UnsupportedFeature(f"tokenizer '{name}' is not supported")
+    return make(settings)
+
+
+def may_be_costly(definition: AnalyzerDefinition) -> bool:
+    """Return True if the analyzer's cost may grow faster than the length of its input, so that it needs a budget.
+
+    See :mod:`cratepy.functions.analysis.budget`.
+    """
+    settings = dict(definition.tokenizer_settings)
+    if tokenizer_kind(definition) in COSTLY_TOKENIZERS and ("pattern" in settings or definition.tokenizer != "pattern"):
+        return True
+    filters = (*definition.token_filters, *definition.char_filters)
+    kinds = {dict(settings).get("type", name) for name, settings in filters}
+    return any(FILTER_ALIASES.get(kind, kind) in COSTLY_FILTERS for kind in kinds)
+
+
+def tokenizer_kind(definition: AnalyzerDefinition) -> str:
+    """Return the name of the built-in tokenizer that an analyzer uses. A custom tokenizer names it as its ``type``."""
+    name = dict(definition.tokenizer_settings).get("type", definition.tokenizer)
+    return TOKENIZER_ALIASES.get(name, name)

@@ -1,0 +1,178 @@
+"""Limits the cost of analyzing one string: time in regular expressions, tokens and characters.
+
+Backtracking patterns take exponential time, and n-grams, shingles, synonyms and replacements can produce far more than
+their input. All steps inside :func:`bounded_analysis` therefore share one budget, and :class:`AnalysisTooCostly` is
+raised when it runs out. Outside of it, each step has a budget of its own.
+
+``patience`` multiplies the time limit. Writes and queries use 1. A segment's index is built long after its rows were
+acknowledged and uses more, so that it does not time out where the write did not (:mod:`cratepy.storage.text.analyzers`
+says what happens if it does).
+"""
+
+from __future__ import annotations
+
+import contextlib
+import re
+from collections.abc import Callable, Iterable, Iterator
+from contextvars import ContextVar
+from typing import Final, TypeVar
+
+import regex
+
+from cratepy import limits
+from cratepy.clock import SystemClock
+from cratepy.errors import BadRequest
+from cratepy.functions.scalar.text.pattern_sizes import compile_bounded
+from cratepy.functions.scalar.text.regex_timeout import match_within
+
+#: The free time allowance for one regex call, in addition to the allowance per character.
+_CALL_S: Final = 0.000_005
+_FLAGS: Final = {
+    "CASE_INSENSITIVE": regex.I,
+    "MULTILINE": regex.M,
+    "DOTALL": regex.S,
+    "UNICODE_CASE": 0,
+    "COMMENTS": regex.X,
+}
+_REFERENCE: Final = re.compile(r"\$(\d{1,4})")
+_T = TypeVar("_T")
+_clock: Final = SystemClock()
+
+
+class AnalysisTooCostly(BadRequest):
+    """Analyzing a string exceeds the limit on time, tokens or characters."""
+
+
+class _Budget:
+    """The remaining time, tokens and characters for analyzing one string."""
+
+    __slots__ = ("characters", "seconds", "tokens")
+
+    def __init__(self, patience: float) -> None:
+        self.seconds = limits.REGEX_S * patience
+        self.tokens = limits.ANALYSIS_TOKENS_MAX
+        self.characters = limits.ANALYSIS_CHARACTERS_MAX
+
+
+_current_budget: ContextVar[_Budget | None] = ContextVar("spent", default=None)
+
+
+@contextlib.contextmanager
+def bounded_analysis(*, patience: float = 1.0) -> Iterator[None]:
+    """Make all analysis steps inside this context share one budget. ``patience`` multiplies its time limit."""
+    token = _current_budget.set(_Budget(patience))
+    try:
+        yield
+    finally:
+        _current_budget.reset(token)
+
+
+def collect_within_budget(made: Iterable[_T], length: Callable[[_T], int]) -> list[_T]:
+    """Collect tokens into a list and charge their number and length to the budget.
+
+    Raise AnalysisTooCostly if it runs out.
+    """
+    budget = _current_budget.get() or _Budget(1.0)
+    found: list[_T] = []
+    tokens, characters = budget.tokens, budget.characters
+    for one in made:
+        found.append(one)
+        characters -= length(one)
+        if characters < 0 or len(found) > tokens:
+            raise AnalysisTooCostly(
+                f"a text became more than {limits.ANALYSIS_TOKENS_MAX} words or "
+                f"{limits.ANALYSIS_CHARACTERS_MAX} characters of words"
+            )
+    budget.tokens, budget.characters = tokens - len(found), characters
+    return found
+
+
+class BoundedRegex:
+    """A user-supplied regular expression whose matching is charged to the analysis budget."""
+
+    __slots__ = ("_pattern", "groups", "pattern")
+
+    def __init__(self, pattern: str, flags: str = "") -> None:
+        """Compile a pattern with Java's flag names separated by ``|``. Raise BadRequest if either is invalid."""
+        value = 0
+        for flag in flags.split("|"):
+            if flag and flag not in _FLAGS:
+                raise BadRequest(f"Unknown regex flag [{flag}]")
+            value |= int(_FLAGS.get(flag, 0))
+        try:
+            self._pattern = compile_bounded(pattern, value)[0]
+        except regex.error as error:
+            raise BadRequest(f"pattern {pattern!r} is not a valid regular expression: {error}") from None
+        self.pattern = pattern
+        self.groups: int = self._pattern.groups
+
+    def matches(self, text: str) -> list[regex.Match[str]]:
+        """Return all matches in the string. Raise AnalysisTooCostly if the budget runs out."""
+
+        def find(seconds: float, concurrent: bool) -> list[regex.Match[str]]:
+            return collect_within_budget(
+                self._pattern.finditer(text, timeout=seconds, concurrent=concurrent), lambda match: 0
+            )
+
+        return self._match_within_budget(find, text)
+
+    def split(self, text: str) -> list[str]:
+        """Split the string at the matches. Raise AnalysisTooCostly if the budget runs out."""
+        parts, end = [], 0
+        for found in self.matches(text):
+            parts.append(text[end : found.start()])
+            end = found.end()
+        return [*parts, text[end:]]
+
+    def replace(self, text: str, replacement: Callable[[regex.Match[str]], Iterable[str]]) -> str:
+        """Replace each match by the strings that ``replacement`` yields.
+
+        Raise AnalysisTooCostly if the budget runs out.
+        """
+        matches = self.matches(text)
+        if not matches:
+            return text
+
+        def parts() -> Iterator[str]:
+            end = 0
+            for found in matches:
+                yield text[end : found.start()]
+                yield from replacement(found)
+                end = found.end()
+            yield text[end:]
+
+        return "".join(collect_within_budget(parts(), len))
+
+    def compile_replacement(self, replacement: str) -> Callable[[regex.Match[str]], list[str]]:
+        """Compile a replacement string with ``$1`` references into a function for :meth:`replace`.
+
+        Raises BadRequest if it refers to a group that the pattern does not have.
+        """
+        parts: list[str | int] = [
+            int(part) if at % 2 else part for at, part in enumerate(_REFERENCE.split(replacement)) if part
+        ]
+        beyond = [part for part in parts if isinstance(part, int) and part > self.groups]
+        if beyond:
+            raise BadRequest(
+                f"replacement {replacement!r} does not fit {self.pattern!r}: there is no group {beyond[0]}"
+            )
+        return lambda found: [part if isinstance(part, str) else found.group(part) or "" for part in parts]
+
+    def _match_within_budget(self, match: Callable[[float, bool], _T], text: str) -> _T:
+        """Run a match within the remaining time budget, and charge the time that exceeds its free allowance."""
+        budget = _current_budget.get() or _Budget(1.0)
+        free = _CALL_S + limits.REGEX_CHARACTER_S * len(text)
+        left = budget.seconds + free
+        started = _clock.monotonic()
+        try:
+            if left <= _CALL_S:
+                raise TimeoutError
+            return match_within(left, match, text)
+        except TimeoutError:
+            budget.seconds = 0.0
+            raise AnalysisTooCostly(
+                f"the pattern '{self.pattern}' of an analyzer takes more than {limits.REGEX_S} s for a text of "
+                f"{len(text)} characters"
+            ) from None
+        finally:
+            budget.seconds = min(budget.seconds, budget.seconds - (_clock.monotonic() - started - free))

@@ -1,0 +1,92 @@
+"""Describes a function's arguments and result by its pg_proc oid, for clients such as psql.
+
+The descriptions look like ``anyarray, integer`` or ``SETOF bigint``, and are NULL for an unknown oid. A name has a
+single oid, so a function is described by its first overload.
+"""
+
+from __future__ import annotations
+
+import functools
+from typing import Final
+
+from cratepy.functions.catalog.oid_names import format_type
+from cratepy.functions.catalog.pg_functions import catalog_function
+from cratepy.functions.signatures import Declaration, Signature
+from cratepy.model.catalog.catalog_objects import UserFunction
+from cratepy.model.catalog.oids import procedure_oid
+from cratepy.model.plan.plans import StatementContext
+from cratepy.types.data_types import DataType, type_oid
+
+#: The oids of PostgreSQL's polymorphic pseudo-types.
+_ANY_ELEMENT: Final = 2283
+_ANY_ARRAY: Final = 2277
+_RECORD: Final = 2249
+_PSEUDO_TYPE_NAMES: Final = {_ANY_ELEMENT: "anyelement", _ANY_ARRAY: "anyarray", _RECORD: "record"}
+
+
+def pseudo_type_oid(data_type: DataType) -> int:
+    """Return the oid of a parameter or result type. A type variable maps to anyelement or anyarray."""
+    element = data_type.element if data_type.kind == "array" else data_type
+    if element is not None and element.kind.startswith("$"):
+        return _ANY_ELEMENT if data_type.kind != "array" else _ANY_ARRAY
+    return type_oid(data_type)
+
+
+@functools.cache
+def _builtins_by_oid() -> dict[int, tuple[str, Signature]]:
+    """Return the kind and the first signature of every built-in function by oid."""
+    from cratepy.functions import registry  # a circular import: it lists this module's declarations
+
+    return {procedure_oid(name): (kind, signature) for name, kind, signature in registry.procedures()}
+
+
+def _find_signature(context: StatementContext, oid: int) -> tuple[str, Signature | None]:
+    """Return the kind and the signature of the function with this oid. The signature is None if it is unknown."""
+    own = _find_user_function(context, oid)
+    if own is not None:
+        return "f", Signature(parameters=own.parameters, result=own.result)
+    return _builtins_by_oid().get(oid, ("", None))
+
+
+def _find_user_function(context: StatementContext, oid: int) -> UserFunction | None:
+    """Return the user-defined function with this oid, or None."""
+    objects = () if context.catalog is None else context.catalog.objects
+    return next((one for one in objects if isinstance(one, UserFunction) and procedure_oid(one.key) == oid), None)
+
+
+def _type_text(data_type: DataType) -> str:
+    if data_type.kind == "text":
+        return "text"  # as the documentation writes it; its oid is that of varchar
+    if data_type.element is not None and data_type.element.kind == "text":
+        return "text[]"
+    oid = pseudo_type_oid(data_type)
+    return _PSEUDO_TYPE_NAMES.get(oid) or str(format_type(oid, None))
+
+
+def _get_function_result(context: StatementContext, oid: int) -> str | None:
+    kind, signature = _find_signature(context, oid)
+    if signature is None:
+        return None
+    return f"SETOF {_type_text(signature.result)}" if kind == "s" else _type_text(signature.result)
+
+
+def _get_function_arguments(context: StatementContext, oid: int) -> str | None:
+    _, signature = _find_signature(context, oid)
+    if signature is None:
+        return None
+    plain = len(signature.parameters) - signature.variadic
+    texts = [_type_text(parameter) for parameter in signature.parameters]
+    return ", ".join(text if index < plain else f"VARIADIC {text}" for index, text in enumerate(texts))
+
+
+def _is_visible(context: StatementContext, oid: int) -> bool:
+    own = _find_user_function(context, oid)
+    return oid in _builtins_by_oid() if own is None else own.name.schema in context.search_path
+
+
+DECLARATIONS: Final[tuple[Declaration, ...]] = (
+    catalog_function("pg_get_function_result", "integer -> text", _get_function_result),
+    catalog_function("pg_get_function_arguments", "integer -> text", _get_function_arguments),
+    catalog_function("pg_get_function_identity_arguments", "integer -> text", _get_function_arguments),
+    catalog_function("pg_function_is_visible", "integer -> boolean", _is_visible),
+)

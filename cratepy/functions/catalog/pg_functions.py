@@ -1,0 +1,381 @@
+"""Implements the functions that look up relations by oid or name: ``regclass`` casts, pg_get_indexdef,
+pg_get_constraintdef, pg_table_is_visible and others.
+
+A statement that calls one of them carries the relations of the cluster state in ``StatementContext.catalog``. The
+output follows PostgreSQL's ruleutils as psql, pgjdbc and SQLAlchemy read it.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Callable
+from dataclasses import field
+from typing import Final
+
+from cratepy.errors import ConversionError, NothingDrawn, RelationUnknown, SchemaUnknown
+from cratepy.functions.catalog.oid_names import format_type, type_oid_of_name
+from cratepy.functions.signatures import Declaration, signatures
+from cratepy.model.catalog.catalog_facts import CatalogFacts
+from cratepy.model.catalog.catalog_objects import ForeignTable, UserFunction
+from cratepy.model.catalog.names import DEFAULT_SCHEMA, RelationName, quote_identifier
+from cratepy.model.catalog.oids import PRIMARY_KEY_INDEX_OFFSET, constraint_oid, schema_oid, system_relation_oids
+from cratepy.model.catalog.roles import Access
+from cratepy.model.catalog.schema import CheckConstraint, TableDefinition, ViewDefinition, primary_key_name
+from cratepy.model.catalog.sequences import SequenceDefinition, own_sequences
+from cratepy.model.catalog.sql_text import show_view_query, strip_line_comments
+from cratepy.model.catalog.temporary_schemas import is_temporary
+from cratepy.model.cluster.state import ClusterState
+from cratepy.model.cluster.visibility import filter_visible
+from cratepy.model.plan.plans import StatementContext
+from cratepy.records import dataclass
+
+# --- definitions as text ---------------------------------------------------------------------------------------------
+
+
+def _column_list(definition: TableDefinition) -> str:
+    """Return the table's primary key columns, quoted and separated by commas."""
+    return ", ".join(quote_identifier(name) for name in definition.primary_key)
+
+
+def key_definition(definition: TableDefinition) -> str:
+    """Return the ``PRIMARY KEY (…)`` clause of a table."""
+    return f"PRIMARY KEY ({_column_list(definition)})"
+
+
+def check_definition(check: CheckConstraint) -> str:
+    return f"CHECK ({strip_line_comments(check.sql)})"
+
+
+def index_definition(definition: TableDefinition) -> str:
+    """Return the CREATE UNIQUE INDEX statement that describes a table's primary key."""
+    table = f"{quote_identifier(definition.name.schema)}.{quote_identifier(definition.name.name)}"
+    name = quote_identifier(primary_key_name(definition))
+    return f"CREATE UNIQUE INDEX {name} ON {table} USING btree ({_column_list(definition)})"
+
+
+# --- the relations of a statement ------------------------------------------------------------------------------------
+
+
+@dataclass(slots=True)
+class _CatalogIndex:
+    """Lookup tables for relations, indexes and constraints by oid and by name."""
+
+    names: dict[int, RelationName] = field(default_factory=dict)
+    oids: dict[RelationName, int] = field(default_factory=dict)
+    tables: dict[int, TableDefinition] = field(default_factory=dict)
+    views: dict[int, ViewDefinition] = field(default_factory=dict)
+    constraints: dict[int, str] = field(default_factory=dict)
+    sequences: dict[int, SequenceDefinition] = field(default_factory=dict)
+
+    def add(self, oid: int, name: RelationName) -> None:
+        self.names[oid] = name
+        self.oids.setdefault(name, oid)
+
+
+#: The lookup tables of the two most recently used catalogs. A statement may need one for every row.
+_INDEX_CACHE: Final[list[tuple[CatalogFacts, _CatalogIndex]]] = []
+_EMPTY_CATALOG: Final = CatalogFacts()
+
+
+def _get_catalog_index(context: StatementContext) -> _CatalogIndex:
+    """Return the lookup tables for the statement's catalog, building and caching them on first use."""
+    facts = context.catalog if context.catalog is not None else _EMPTY_CATALOG
+    for known, index in _INDEX_CACHE:
+        if known is facts:
+            return index
+    index = _CatalogIndex()
+    for name, oid in system_relation_oids().items():
+        index.add(oid, name)
+    for table in facts.tables:
+        index.add(table.oid, table.name)
+        index.tables[table.oid] = table
+        if table.primary_key:
+            key = primary_key_name(table)
+            index.add(table.oid + PRIMARY_KEY_INDEX_OFFSET, RelationName(table.name.schema, key))
+            index.constraints[constraint_oid(table.oid, key)] = key_definition(table)
+        for check in table.checks:
+            index.constraints[constraint_oid(table.oid, check.name)] = check_definition(check)
+    for view in facts.views:
+        index.add(view.oid, view.name)
+        index.views[view.oid] = view
+    for foreign in facts.objects:
+        if isinstance(foreign, ForeignTable):
+            index.add(foreign.oid, foreign.name)
+    for sequence in facts.sequences:
+        index.add(sequence.oid, sequence.name)
+        index.sequences[sequence.oid] = sequence
+    _INDEX_CACHE[:] = [(facts, index), *_INDEX_CACHE[:1]]
+    return index
+
+
+def _resolve_on_search_path(context: StatementContext, index: _CatalogIndex, name: str) -> int | None:
+    """Return the oid of the relation that an unqualified name refers to on the search path, or None."""
+    path = context.search_path if "pg_catalog" in context.search_path else ("pg_catalog", *context.search_path)
+    for schema in path:
+        oid = index.oids.get(RelationName(schema, name))
+        if oid is not None:
+            return oid
+    return None
+
+
+def _is_visible(context: StatementContext, oid: int) -> bool | None:
+    """Return True if the relation's unqualified name resolves to it on the search path, or None if the
+    oid is unknown.
+    """
+    index = _get_catalog_index(context)
+    name = index.names.get(oid)
+    return None if name is None else _resolve_on_search_path(context, index, name.name) == oid
+
+
+def _regclass_text(context: StatementContext, oid: int) -> str:
+    """Format a regclass as PostgreSQL does: the relation's name, qualified unless the search path finds it."""
+    index = _get_catalog_index(context)
+    name = index.names.get(oid)
+    if name is None:
+        return str(oid) if oid else "-"
+    if _resolve_on_search_path(context, index, name.name) == oid:
+        return quote_identifier(name.name)
+    return f"{quote_identifier(name.schema)}.{quote_identifier(name.name)}"
+
+
+def split_qualified_name(text: str) -> tuple[str, ...]:
+    """Split a qualified name such as ``a."B c"`` into its identifiers, lowercasing the unquoted ones."""
+    parts: list[str] = []
+    current: list[str] = []
+    is_quoted = False
+    for character in text.strip():
+        if character == '"':
+            is_quoted = not is_quoted
+        elif character == "." and not is_quoted:
+            parts.append("".join(current))
+            current = []
+        else:
+            current.append(character if is_quoted else character.lower())
+    return (*parts, "".join(current))
+
+
+def _to_regclass(context: StatementContext, text: str) -> int | None:
+    """Return the oid of the relation with this possibly qualified name, or None."""
+    index = _get_catalog_index(context)
+    match split_qualified_name(text):
+        case (name,):
+            return _resolve_on_search_path(context, index, name)
+        case (*_, schema, name):
+            return index.oids.get(RelationName(schema, name))
+    return None
+
+
+def find_relation_name(context: StatementContext, relation: str | int) -> RelationName | None:
+    """Return the name of the relation with this name or oid, or None if there is none that the user may see."""
+    oid = relation if isinstance(relation, int) else _to_regclass(context, relation)
+    return None if oid is None else _get_catalog_index(context).names.get(oid)
+
+
+def find_schema_name(context: StatementContext, schema: str | int) -> str | None:
+    """Return the name of the schema with this name or oid, or None for an unknown oid.
+
+    Any name is accepted, because privileges can be granted on a schema before it has a table.
+    """
+    if isinstance(schema, str):
+        return split_qualified_name(schema)[-1]
+    return next((name for name in _schemas(context) if schema_oid(name) == schema), None)
+
+
+def _parse_oid(text: str) -> int | None:
+    """Return the oid that the text gives as a number, or None if it is not a 32-bit integer."""
+    is_number = text.isascii() and text.removeprefix("-").isdigit() and len(text) <= len(str(-(2**31)))
+    return int(text) if is_number and -(2**31) <= int(text) < 2**31 else None
+
+
+def _regclass(context: StatementContext, text: str) -> int:
+    """Cast a relation name or an oid in digits to regclass. Raise RelationUnknown for an unknown name."""
+    number = _parse_oid(text)
+    oid = _to_regclass(context, text) if number is None else number
+    if oid is None:
+        raise RelationUnknown(f"Relation '{text}' unknown")
+    return oid
+
+
+def _get_constraintdef(context: StatementContext, oid: int, _pretty: bool = False) -> str | None:
+    return _get_catalog_index(context).constraints.get(oid)
+
+
+def _get_indexdef(context: StatementContext, oid: int, column: int = 0, _pretty: bool = False) -> str | None:
+    """Implement pg_get_indexdef: return the definition of a primary key index, or the name of its
+    1-based ``column``.
+    """
+    table = _get_catalog_index(context).tables.get(oid - PRIMARY_KEY_INDEX_OFFSET)
+    if table is None:
+        return None
+    if column == 0:
+        return index_definition(table)
+    return quote_identifier(table.primary_key[column - 1]) if 1 <= column <= len(table.primary_key) else None
+
+
+def _get_viewdef(context: StatementContext, oid: int, _pretty: object = None) -> str | None:
+    view = _get_catalog_index(context).views.get(oid)
+    return None if view is None else f" {show_view_query(view.sql)};"
+
+
+def _get_viewdef_by_name(context: StatementContext, name: str, _pretty: object = None) -> str | None:
+    oid = _parse_oid(name) or _to_regclass(context, name)
+    return None if oid is None else _get_viewdef(context, oid)
+
+
+def _obj_description(context: StatementContext, oid: int, catalog: str = "pg_class") -> str | None:
+    """Implement obj_description: return the comment on a table or view, or None."""
+    found = _get_catalog_index(context).tables.get(oid) or _get_catalog_index(context).views.get(oid)
+    return None if found is None or catalog != "pg_class" else found.comment or None
+
+
+def _column_comment(context: StatementContext, oid: int, number: int) -> str | None:
+    table = _get_catalog_index(context).tables.get(oid)
+    return table.columns[number - 1].comment or None if table and 1 <= number <= len(table.columns) else None
+
+
+def _is_other_temporary(context: StatementContext, oid: int) -> bool:
+    """Return True if the oid is that of another session's temporary schema."""
+    name = find_schema_name(context, oid)
+    return name is not None and is_temporary(name) and name not in context.search_path
+
+
+def resolve_sequence(context: StatementContext, name: str | int) -> SequenceDefinition:
+    """Return the sequence with this name or oid. Raise RelationUnknown if there is none."""
+    found = _get_catalog_index(context).sequences.get(_regclass(context, str(name)))
+    if found is None:
+        raise RelationUnknown(f"Sequence '{name}' unknown")
+    return found
+
+
+def _current_value(context: StatementContext, name: str | int | None = None) -> int:
+    """Implement ``currval``, or ``lastval`` if no name is given: return the value that the session last allocated."""
+    drawn = context.drawn or {}
+    key = next(reversed(drawn), "") if name is None else resolve_sequence(context, name).key
+    if key not in drawn:
+        raise NothingDrawn(f"{'lastval' if name is None else f'currval of {name}'} is not yet defined in this session")
+    return drawn[key]
+
+
+def _serial_sequence(context: StatementContext, table: str, column: str) -> str | None:
+    """Implement pg_get_serial_sequence: return the name of the sequence that a column owns, or None."""
+    found = _get_catalog_index(context).tables.get(_to_regclass(context, table) or 0)
+    owned = own_sequences([found] if found else [])
+    return next((sequence.sql_name for sequence in owned if sequence.column == column), None)
+
+
+def _to_regtype(context: StatementContext, text: str) -> int | None:
+    *schema, name = split_qualified_name(text.removesuffix("[]"))
+    types = (context.catalog or _EMPTY_CATALOG).types
+    found = (
+        kind
+        for place in schema[-1:] or context.search_path
+        for kind in types
+        if (kind.schema, kind.name) == (place, name)
+    )
+    return type_oid_of_name(text) or next((kind.oid + text.endswith("[]") for kind in found), None)
+
+
+def _regtype(context: StatementContext, text: str) -> int:
+    """Cast a type name or an oid in digits to regtype. Raise ConversionError for an unknown name."""
+    number = _parse_oid(text)
+    oid = _to_regtype(context, text) if number is None else number
+    if oid is None:
+        raise ConversionError(f"Cannot cast `'{text}'` of type `text` to type `regtype`")
+    return oid
+
+
+def _format_type(context: StatementContext, oid: int | None, modifier: int | None = None) -> str | None:
+    for kind in (context.catalog or _EMPTY_CATALOG).types:
+        if oid in (kind.oid, kind.oid + 1):
+            name = quote_identifier(kind.name) + ("" if oid == kind.oid else "[]")
+            return name if _to_regtype(context, name) == oid else f"{quote_identifier(kind.schema)}.{name}"
+    return format_type(oid, modifier)
+
+
+def _is_type_visible(context: StatementContext, oid: int) -> bool:
+    types = (kind for kind in (context.catalog or _EMPTY_CATALOG).types if oid in (kind.oid, kind.oid + 1))
+    return all(_to_regtype(context, quote_identifier(kind.name)) == kind.oid for kind in types)
+
+
+def catalog_function(name: str, types: str, row: Callable[..., object], *, takes_null: bool = False) -> Declaration:
+    """Declare a function that reads the statement's catalog. ``types`` holds signatures separated by "; "."""
+    return Declaration(
+        name=name,
+        signatures=signatures(*types.split("; ")),
+        row=row,
+        takes_null=takes_null,
+        takes_context=True,
+        is_deterministic=False,
+        reads_catalog=True,
+    )
+
+
+def _regnamespace(context: StatementContext, schema: int | str) -> int | str:
+    """Convert a schema name to its oid, or a schema oid to its name."""
+    if isinstance(schema, str):
+        name = split_qualified_name(schema)[-1]
+        if name not in _schemas(context):
+            raise SchemaUnknown(f"Schema '{name}' unknown")
+        return schema_oid(name)
+    names = (quote_identifier(name) for name in _schemas(context) if schema_oid(name) == schema)
+    return next(names, str(schema) if schema else "-")
+
+
+def _schemas(context: StatementContext) -> set[str]:
+    return {name.schema for name in _get_catalog_index(context).oids} | {DEFAULT_SCHEMA}
+
+
+DECLARATIONS: Final[tuple[Declaration, ...]] = (
+    catalog_function("_regclass_text", "regclass -> text", _regclass_text),
+    catalog_function("_regclass", "text -> regclass", _regclass),
+    catalog_function("_regnamespace", "integer -> text; text -> integer", _regnamespace),
+    catalog_function("obj_description", "integer,text -> text; integer -> text", _obj_description),
+    catalog_function("col_description", "integer,integer -> text", _column_comment),
+    catalog_function("pg_is_other_temp_schema", "integer -> boolean", _is_other_temporary),
+    catalog_function("currval", "text -> bigint; regclass -> bigint", _current_value),
+    catalog_function("lastval", "-> bigint", _current_value),
+    catalog_function("pg_get_serial_sequence", "text,text -> text", _serial_sequence),
+    catalog_function("to_regtype", "text -> regtype", _to_regtype),
+    catalog_function("_regtype", "text -> regtype", _regtype),
+    catalog_function("_regtype_text", "regtype -> text", _format_type),
+    catalog_function("format_type", "integer,integer -> text", _format_type, takes_null=True),
+    catalog_function("pg_type_is_visible", "integer -> boolean", _is_type_visible),
+    catalog_function("to_regclass", "text -> regclass", _to_regclass),
+    catalog_function("pg_table_is_visible", "integer -> boolean", _is_visible),
+    catalog_function("pg_get_constraintdef", "integer -> text; integer,boolean -> text", _get_constraintdef),
+    catalog_function("pg_get_indexdef", "integer -> text; integer,integer,boolean -> text", _get_indexdef),
+    Declaration(
+        name="pg_get_viewdef",
+        signatures=signatures(
+            "integer -> text",
+            "integer,boolean -> text",
+            "integer,integer -> text",
+            "text -> text",
+            "text,boolean -> text",
+        ),
+        row_of=lambda arguments, _result: _get_viewdef_by_name if arguments[0].kind == "text" else _get_viewdef,
+        takes_context=True,
+        is_deterministic=False,
+        reads_catalog=True,
+    ),
+)
+
+#: The most recently built catalog, with the cluster state and the user it was built for.
+_CATALOG_CACHE: Final[list[tuple[ClusterState, str, CatalogFacts]]] = []
+
+
+def visible_catalog(state: ClusterState, user: str) -> CatalogFacts:
+    """Return the catalog objects of a cluster state that the user may see. The most recent result is cached."""
+    for known, of, facts in _CATALOG_CACHE:
+        if known is state and of == user:
+            return facts
+    visible = filter_visible(state, Access(state.roles, user))
+    made = CatalogFacts(
+        tuple(table.definition for table in visible.tables.values() if table.definition.is_relation),
+        tuple(visible.views.values()),
+        state.roles,
+        tuple(visible.all_sequences()),
+        tuple(kind.named for kind in visible.user_types() if kind.named),
+        tuple(known for known in visible.objects.values() if isinstance(known, ForeignTable | UserFunction)),
+    )
+    _CATALOG_CACHE[:] = [(state, user, made)]
+    return made

@@ -1,0 +1,422 @@
+"""Prunes the partitions of a scan by their partition values, before any shard is read.
+
+Conditions on the PARTITIONED BY columns are evaluated for each partition. A condition on another column also counts if
+a partition column is generated from it. With ``month GENERATED ALWAYS AS date_trunc('month', ts)``, the rows with ``ts
+>= '2024-05-17'`` are in partitions with ``month >= '2024-05-01'``, because date_trunc is monotonic.
+
+All other conditions keep every partition. Parameters prune nothing at compile time, but do once the statement runs.
+Modelled on CrateDB's ``PartitionResolver`` and ``GeneratedColumnExpander``.
+"""
+
+from __future__ import annotations
+
+import operator
+from collections.abc import Callable, Iterable, Iterator, Sequence
+from functools import reduce
+from typing import Any, Final
+
+from cratepy.errors import CrateError
+from cratepy.functions.evaluate import (
+    NO_COLUMNS,
+    has_columns,
+    has_side_effect,
+    is_foldable,
+    is_volatile,
+    subexpressions,
+)
+from cratepy.functions.evaluate import evaluate_expression as evaluated
+from cratepy.functions.scalar.datetimes import offset_change_ms
+from cratepy.functions.scalar.operators import array_depth
+from cratepy.functions.table_functions import flatten_array
+from cratepy.model.catalog.schema import ColumnDefinition, TableDefinition
+from cratepy.model.catalog.table_blocks import check_blocks
+from cratepy.model.cluster.partitions import parse_key_string, partitions_of
+from cratepy.model.cluster.state import ClusterState
+from cratepy.model.plan.expressions import Call, Cast, Column, Expression, InList, Literal, Parameter, SubqueryValue
+from cratepy.model.plan.plans import StatementContext
+from cratepy.model.plan.relations import PartitionColumn, Scan
+from cratepy.types.data_types import BOOLEAN
+
+#: A partition: its SQL values in the order of the PARTITIONED BY columns, followed by its uuid.
+PartitionEntry = tuple[Any, ...]
+#: A function that returns the partitions which may hold matching rows, in their original order.
+Pruner = Callable[[Sequence[PartitionEntry]], Sequence[PartitionEntry]]
+
+_INTEGERS: Final = frozenset({"byte", "smallint", "integer", "bigint"})
+_TIMES: Final = frozenset({"timestamp with time zone", "timestamp without time zone", "date"})
+#: The type kinds that Python compares as SQL does, and whose equal values behave alike in every function.
+_PLAIN: Final = _INTEGERS | _TIMES | {"text", "boolean"}
+_COMPARISONS: Final[dict[str, Callable[[Any, Any], bool]]] = {
+    "op_=": operator.eq,
+    "op_<": operator.lt,
+    "op_<=": operator.le,
+    "op_>": operator.gt,
+    "op_>=": operator.ge,
+}
+_MIRRORED: Final = {"op_=": "op_=", "op_<": "op_>", "op_<=": "op_>=", "op_>": "op_<", "op_>=": "op_<="}
+#: The negation of each comparison.
+_OPPOSITE: Final = {"op_<": "op_>=", "op_<=": "op_>", "op_>": "op_<=", "op_>=": "op_<"}
+#: Functions that are non-decreasing in one argument when the others are constant, with the index of that argument.
+_MONOTONE: Final = {"date_trunc": -1, "date_bin": 1, "floor": 0, "ceil": 0, "ceiling": 0, "extract_year": 0}
+#: A placeholder context for evaluating expressions when no statement is running.
+_NO_STATEMENT: Final = StatementContext(job_id="", handler_id="", user="", text="", now_ms=0)
+
+
+def remaining_partitions(
+    state: ClusterState, table: TableDefinition, scan: Scan, context: StatementContext | None = None
+) -> list[str]:
+    """Return the uuids of the open partitions that may hold rows matching the scan's filter.
+
+    Raises OperationOnInaccessibleRelation if a table block forbids reading one of them.
+    """
+    entries = _partition_entries(state, scan.table_uuid, scan.partition_columns)
+    choice = None if scan.filter is None else _PrunerBuilder(scan, context).build(scan.filter)
+    found = []
+    for entry in entries if choice is None else choice(entries):
+        uuid = entry[-1]
+        own = state.tables[uuid].definition
+        if not own.is_closed:
+            check_blocks(own, "READ")
+            found.append(uuid)
+    return found
+
+
+def filters_whole_partitions(scan: Scan) -> bool:
+    """Return True if the scan's filter is deterministic and reads only partition columns, so it matches whole
+    partitions.
+    """
+    if scan.filter is None:
+        return True
+    named = {part.id for part in subexpressions(scan.filter) if isinstance(part, Column)}
+    return (
+        named <= _partition_column_indexes(scan).keys()
+        and not is_volatile(scan.filter)
+        and not has_side_effect(scan.filter)
+    )
+
+
+def whole_partitions(state: ClusterState, scan: Scan, context: StatementContext) -> list[str]:
+    """Return the uuids of the partitions in which the filter matches every row.
+
+    The scan must satisfy :func:`filters_whole_partitions`. Errors of the filter are raised.
+    """
+    by_id, found = _partition_column_indexes(scan), []
+    for entry in _partition_entries(state, scan.table_uuid, scan.partition_columns):
+        row = {column_id: entry[index] for column_id, index in by_id.items()}
+        if scan.filter is None or evaluated(scan.filter, row, context) is True:
+            found.append(entry[-1])
+    return found
+
+
+def partitions_before(
+    state: ClusterState, table_uuid: str, columns: Sequence[PartitionColumn], time: ColumnDefinition, bound_ms: int
+) -> list[str] | None:
+    """Return the uuids of the partitions in which every row's ``time`` column is before ``bound_ms``.
+
+    Returns None if the partition values imply nothing about that column.
+    """
+    bounds = {}
+    for index, column in enumerate(columns):
+        generated = column.generated
+        if column.source == f"c{time.oid}":
+            bounds[index] = bound_ms
+        elif generated is not None and _is_monotone(generated):
+            if {part.id for part in subexpressions(generated) if isinstance(part, Column)} == {time.oid}:
+                bounds[index] = _partition_bound(generated, bound_ms, is_lower=True)
+    if not bounds:
+        return None
+    return [
+        entry[-1]
+        for entry in _partition_entries(state, table_uuid, columns)
+        if any(None not in (entry[index], bound) and entry[index] < bound for index, bound in bounds.items())
+    ]
+
+
+def _partition_column_indexes(scan: Scan) -> dict[int, int]:
+    """Map the id of each partition column that the scan reads to its index among the PARTITIONED BY columns."""
+    places = {column.source: index for index, column in enumerate(scan.partition_columns)}
+    return {column.id: places[column.source] for column in scan.columns if column.source in places}
+
+
+def _partition_entries(
+    state: ClusterState, table_uuid: str, columns: Sequence[PartitionColumn]
+) -> Sequence[PartitionEntry]:
+    """Return the table's partitions as tuples of their values and their uuid."""
+    partitions = partitions_of(state, table_uuid)
+    if partitions.by_values and not partitions.entries:
+        # Built on first use and cached. The types of partition columns never change.
+        kinds = [column.type for column in columns]
+        partitions.entries[:] = [
+            (*(parse_key_string(text, kind) for text, kind in zip(texts, kinds, strict=True)), uuid)
+            for texts, uuid in partitions.by_values.items()
+        ]
+    return partitions.entries
+
+
+class _PrunerBuilder:
+    """Translates the filter of one scan into a pruner of partitions."""
+
+    def __init__(self, scan: Scan, context: StatementContext | None) -> None:
+        self._context = context
+        self._sources = {column.id: column.source for column in scan.columns}
+        self._columns = scan.partition_columns
+        self._places = _partition_column_indexes(scan)
+
+    def build(self, expression: Expression) -> Pruner | None:
+        """Return a pruner that keeps the partitions in which the expression may be true, or None if it
+        rules out none.
+        """
+        match expression:
+            case Call(function="op_and", arguments=parts):
+                return _combine_and(map(self.build, parts))
+            case Call(function="op_or", arguments=parts):
+                return _combine_or(map(self.build, parts))
+            case Call(function="op_not", arguments=(argument,)):
+                return self._build_negated(argument) or self._build_by_evaluation(expression)
+            case Call(function="op_is_true" | "ignore3vl", arguments=(argument,)):
+                return self.build(argument)
+            case Call(function=function, arguments=(one, other)) if function in _COMPARISONS:
+                return (
+                    self._build_comparison(function, one, other)
+                    or self._build_comparison(_MIRRORED[function], other, one)
+                    or self._build_by_evaluation(expression)
+                )
+            case InList(operand=operand, items=items):
+                return self._build_in_list(
+                    operand, [self._constant_value(item) for item in items]
+                ) or self._build_by_evaluation(expression)
+            case Call(function="op_any_=", arguments=(operand, array)):
+                values = self._constant_value(array)
+                if values is None or not isinstance(values[0], list):
+                    return self._build_by_evaluation(expression)
+                elements = flatten_array(values[0], array_depth(array.type))
+                return self._build_in_list(operand, [[element] for element in elements]) or self._build_by_evaluation(
+                    expression
+                )
+            case _:
+                return self._build_by_evaluation(expression)
+
+    def _build_negated(self, expression: Expression) -> Pruner | None:
+        """Return a pruner that keeps the partitions in which the expression may be false, or None if it
+        rules out none.
+        """
+        match expression:
+            case Call(function="op_and", arguments=parts):
+                return _combine_or(map(self._build_negated, parts))
+            case Call(function="op_or", arguments=parts):
+                return _combine_and(map(self._build_negated, parts))
+            case Call(function="op_not", arguments=(argument,)):
+                return self.build(argument)
+            case Call(function=function, arguments=arguments) if function in _OPPOSITE:
+                return self.build(Call(_OPPOSITE[function], arguments, BOOLEAN))
+            case _:
+                return self._build_by_evaluation(Call("op_not", (expression,), BOOLEAN))
+
+    def _build_comparison(self, function: str, one: Expression, other: Expression) -> Pruner | None:
+        """Return a pruner for ``column <function> constant``, or None if the operands are not of that form."""
+        column = _unwrap_column(one)
+        known = (
+            None if column is None or not _is_directly_comparable(column, one, other) else self._constant_value(other)
+        )
+        if column is None or known is None:
+            return None
+        if known[0] is None:
+            return _keep_none
+        if column.id in self._places:
+            return _keep_compared(self._places[column.id], _COMPARISONS[function], known[0])
+        return self._build_implied(function, column, known[0])
+
+    def _build_implied(self, function: str, column: Column, value: Any) -> Pruner | None:
+        """Return the pruner that a comparison of a column implies for the partition columns generated
+        from it, or None.
+        """
+        choices: list[Pruner | None] = []
+        for index, partition in enumerate(self._columns):
+            generated = partition.generated
+            if generated is None or not self._is_generated_from(generated, column):
+                continue
+            if function == "op_=":
+                image = _evaluate_generated(generated, value)
+                choices.append(None if image is None else _keep_equal(index, image[0]))
+            elif _is_monotone(generated):
+                # Even a strict bound may share its partition with matching values, so the comparison is inclusive.
+                is_lower = function in ("op_>", "op_>=")
+                bound = _partition_bound(generated, value, is_lower=is_lower)
+                if bound is not None:
+                    choices.append(_keep_compared(index, operator.ge if is_lower else operator.le, bound))
+        return _combine_and(choices)
+
+    def _build_in_list(self, operand: Expression, items: Sequence[Sequence[Any] | None]) -> Pruner | None:
+        """Return a pruner for ``column IN (constants)``, or None.
+
+        Each item is a 1-tuple, or None if its value is unknown.
+        """
+        column = _unwrap_column(operand)
+        if column is None or not _is_directly_comparable(column, operand, operand) or None in items:
+            return None
+        wanted = [item[0] for item in items if item is not None and item[0] is not None]
+        if column.id in self._places:
+            index, allowed = self._places[column.id], frozenset(wanted)
+            return lambda entries: [entry for entry in entries if entry[index] in allowed]
+        return _combine_or(self._build_implied("op_=", column, value) for value in wanted)
+
+    def _build_by_evaluation(self, expression: Expression) -> Pruner | None:
+        """Return a pruner that evaluates the expression for each partition, or None unless it reads only partition
+        columns.
+        """
+        named = {part.id for part in subexpressions(expression) if isinstance(part, Column)}
+        if not named or not named <= self._places.keys() or not self._is_computable(expression):
+            return None
+        places = {column_id: self._places[column_id] for column_id in named}
+        context = self._context or _NO_STATEMENT
+
+        def may_be_true(entry: PartitionEntry) -> bool:
+            try:
+                return evaluated(expression, {key: entry[index] for key, index in places.items()}, context) is True
+            except CrateError:
+                return True  # Keep the partition, so that the error is raised only if it has rows.
+
+        return lambda entries: [entry for entry in entries if may_be_true(entry)]
+
+    def _constant_value(self, expression: Expression) -> tuple[Any] | None:
+        """Return the value of a constant expression in a 1-tuple, or None if it cannot be computed yet or raises."""
+        if isinstance(expression, Literal):
+            return (expression.value,)
+        if has_columns(expression) or not self._is_computable(expression):
+            return None
+        try:
+            return (evaluated(expression, NO_COLUMNS, self._context or _NO_STATEMENT),)
+        except CrateError:
+            return None
+
+    def _is_computable(self, expression: Expression) -> bool:
+        """Return True if the expression may be evaluated now, given whether a statement is running."""
+        if self._context is None:
+            return is_foldable(expression)
+        return not is_volatile(expression) and not has_side_effect(expression)
+
+    def _is_generated_from(self, generated: Expression, column: Column) -> bool:
+        """Return True if the generated expression is a deterministic function of this column alone."""
+        named = {f"c{part.id}" for part in subexpressions(generated) if isinstance(part, Column)}
+        return named == {self._sources.get(column.id)} and is_foldable(generated)
+
+
+def _evaluate_generated(generated: Expression, value: Any) -> tuple[Any] | None:
+    """Return the generated value for this value of its column, in a tuple; None if computing it fails."""
+    row = {part.id: value for part in subexpressions(generated) if isinstance(part, Column)}
+    try:
+        return (evaluated(generated, row, _NO_STATEMENT),)
+    except CrateError:
+        return None
+
+
+def _partition_bound(generated: Expression, value: Any, *, is_lower: bool) -> Any:
+    """Return the least partition value of the rows from ``value`` on, or the greatest of those up to it; None if
+    unknown.
+
+    ``date_trunc`` in a time zone decreases when clocks go back over midnight or over a full hour. Near a change of the
+    zone's offset the bound therefore also covers the rows within twice that change.
+    """
+    margin_ms = 2 * max((offset_change_ms(zone, value) for zone in _zones(generated)), default=0)
+    points = [value, value - margin_ms if is_lower else value + margin_ms] if margin_ms else [value]
+    images: list[Any] = [image[0] if (image := _evaluate_generated(generated, point)) else None for point in points]
+    return None if None in images else (min if is_lower else max)(images)
+
+
+def _zones(generated: Expression) -> Iterator[str]:
+    """Yield the time zones that the date_trunc calls in an expression use."""
+    for part in subexpressions(generated):
+        if isinstance(part, Call) and part.function == "date_trunc" and len(part.arguments) == 3:
+            zone = _evaluate_generated(part.arguments[1], None)
+            if zone is not None and zone[0] is not None:
+                yield zone[0]
+
+
+def _combine_and(choices: Iterable[Pruner | None]) -> Pruner | None:
+    """Combine pruners with AND, ignoring those that are None. Return None if all are."""
+    known = [choice for choice in choices if choice is not None]
+    if len(known) < 2:
+        return known[0] if known else None
+    return lambda entries: reduce(lambda left, choice: choice(left), known, entries)
+
+
+def _combine_or(choices: Iterable[Pruner | None]) -> Pruner | None:
+    """Combine pruners with OR. Return None if any of them is None."""
+    found = list(choices)
+    known = [choice for choice in found if choice is not None]
+    if len(known) < len(found):
+        return None
+
+    def choose(entries: Sequence[PartitionEntry]) -> Sequence[PartitionEntry]:
+        kept = {entry[-1] for choice in known for entry in choice(entries)}
+        return [entry for entry in entries if entry[-1] in kept]
+
+    return choose
+
+
+def _keep_none(_entries: Sequence[PartitionEntry]) -> Sequence[PartitionEntry]:
+    return ()
+
+
+def _keep_compared(index: int, compare: Callable[[Any, Any], bool], bound: Any) -> Pruner:
+    """Return a pruner that keeps the partitions whose value at the index is non-NULL and satisfies ``compare(value,
+    bound)``.
+    """
+    return lambda entries: [e for e in entries if (value := e[index]) is not None and compare(value, bound)]
+
+
+def _keep_equal(index: int, image: Any) -> Pruner:
+    """Return a pruner that keeps the partitions whose value at the index equals the given one. NULL matches NULL."""
+    return lambda entries: [entry for entry in entries if entry[index] == image]
+
+
+def _unwrap_column(expression: Expression) -> Column | None:
+    """Return the column inside any casts that keep its numeric value, or None if the expression is something else."""
+    while isinstance(expression, Cast) and not expression.is_try:
+        kinds = {expression.type.kind, expression.argument.type.kind}
+        if not (kinds <= _INTEGERS or kinds <= _TIMES - {"date"}):
+            return None
+        expression = expression.argument
+    return expression if isinstance(expression, Column) else None
+
+
+def _is_directly_comparable(column: Column, one: Expression, other: Expression) -> bool:
+    """Return True if both operands can be compared with the column's values in Python without a conversion."""
+    kinds = {column.type.kind, one.type.kind, other.type.kind}
+    return column.type.length is None and (
+        kinds <= _INTEGERS or kinds <= _TIMES or (len(kinds) == 1 and kinds <= _PLAIN)
+    )
+
+
+def _is_monotone(generated: Expression) -> bool:
+    """Return True if the expression is non-decreasing in its column, and NULL only where the column is.
+
+    Changes of a time zone's offset are the exception, which :func:`_partition_bound` allows for.
+    """
+    match generated:
+        case Column():
+            return True
+        case Cast(argument=argument, is_try=False):
+            return {generated.type.kind, argument.type.kind} <= _INTEGERS | _TIMES and _is_monotone(argument)
+        case Call(function="op_/", arguments=(argument, Literal(value=int(divisor)))) if divisor > 0:
+            return argument.type.kind in _INTEGERS | _TIMES and _is_monotone(argument)
+        case Call(function=function, arguments=arguments) if function in _MONOTONE:
+            changing = arguments[_MONOTONE[function]]
+            others = [argument for argument in arguments if argument is not changing]
+            return all(not has_columns(other) and is_foldable(other) for other in others) and _is_monotone(changing)
+        case _:
+            return False
+
+
+def depends_on_statement(scan: Scan) -> bool:
+    """Return True if pruning at run time may remove more partitions, because the filter has values unknown at compile
+    time.
+    """
+    return (
+        bool(scan.partition_columns)
+        and scan.filter is not None
+        and any(
+            isinstance(part, Parameter | SubqueryValue) or (isinstance(part, Call) and not is_foldable(part))
+            for part in subexpressions(scan.filter)
+        )
+    )

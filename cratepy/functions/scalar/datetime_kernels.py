@@ -1,0 +1,167 @@
+"""Provides the building blocks for vectorized date and time functions.
+
+They contain no calendar or time zone logic. They call the row function once for each distinct day, hour or other unit
+in the batch, and copy the results to the rows.
+"""
+
+from __future__ import annotations
+
+import re
+from collections.abc import Callable
+from typing import Any, Final
+
+import numpy as np
+import pyarrow as pa
+
+from cratepy.functions.kernel_utils import (
+    PartialResult,
+    as_large_string,
+    is_repeated,
+    null_mask,
+    to_numbers,
+    value_codes,
+)
+from cratepy.functions.signatures import ArrowMaker
+from cratepy.types import lazy_compute as pc
+from cratepy.types.arrow import arrow_type, from_arrow
+from cratepy.types.data_types import DataType
+from cratepy.types.intervals import DAY_MS
+
+#: Above this, sums of milliseconds could overflow.
+_MS_MAX: Final = 2**60
+#: The difference of two timestamps within this range fits in the days of an interval.
+_DIFFERENCE_MS_MAX: Final = 2**56
+_NS_PER_MS: Final = 1_000_000
+#: Arrow's MONTH_DAY_NANO.
+_INTERVAL: Final = np.dtype([("months", "<i4"), ("days", "<i4"), ("nanoseconds", "<i8")])
+#: Values within this span are indexed directly instead of hashed. Timestamps usually arrive nearly sorted.
+_SPAN_MAX: Final = 32
+_PATTERN_PARTS_MAX: Final = 64
+_PATTERN_CHARS_MAX: Final = 512
+
+#: The field of a timestamp that a pattern element shows: its unit and the next larger unit in milliseconds (0 for
+#: none).
+TimeField = tuple[int, int]
+DAY: Final[TimeField] = (DAY_MS, 0)
+HOUR: Final[TimeField] = (3_600_000, DAY_MS)
+MINUTE: Final[TimeField] = (60_000, 3_600_000)
+SECOND: Final[TimeField] = (1_000, 60_000)
+SECOND_OF_DAY: Final[TimeField] = (1_000, DAY_MS)
+FRACTION: Final[TimeField] = (1, 1_000)
+
+
+def time_kernel(compute: Callable[..., Any], place: int) -> ArrowMaker:
+    """Return a kernel factory for a function of one timestamp column, at argument index ``place``, and constants.
+
+    ``compute`` gets that column as a NumPy array of milliseconds, followed by the constants. It may return None to
+    leave the batch to the row function.
+    """
+
+    def make(types: tuple[DataType, ...], result: DataType) -> Callable[..., Any] | None:
+        def kernel(*arrays: Any) -> Any:
+            times = arrays[place]
+            others = [
+                _constant_value(array, kind) for array, kind in zip(arrays, types, strict=True) if array is not times
+            ]
+            if None in others or times.null_count == len(times):
+                return None
+            values = to_numbers(times.cast(pa.timestamp("ms")))
+            found = compute(values, *others) if values.min() > -_MS_MAX and values.max() < _MS_MAX else None
+            if found is None:
+                return None
+            found = pa.array(found) if isinstance(found, np.ndarray) else found
+            return (pc.if_else(times.is_valid(), as_large_string(found), None) if times.null_count else found).cast(
+                arrow_type(result)
+            )
+
+        return None if types[place].kind == "interval" else kernel
+
+    return make
+
+
+def _constant_value(array: Any, kind: DataType) -> Any:
+    """Return the SQL value that all rows of the array share, or None."""
+    return from_arrow(array[:1], kind)[0] if is_repeated(array) else None
+
+
+def _dictionary_encode(values: np.ndarray) -> tuple[list[int], np.ndarray]:
+    """Return a list that includes every distinct value, and each row's index into that list."""
+    least, most = int(values.min()), int(values.max())
+    if most - least < _SPAN_MAX:
+        return list(range(least, most + 1)), values - least
+    encoded = pa.array(values).dictionary_encode()
+    return encoded.dictionary.to_pylist(), encoded.indices.to_numpy()
+
+
+def map_by_day(compute: Callable[[int], int], values: np.ndarray) -> np.ndarray:
+    """Call ``compute`` once with the midnight of each distinct day, and return each timestamp's result."""
+    days, places = _dictionary_encode(values // DAY_MS)
+    return np.array([compute(day * DAY_MS) for day in days])[places]
+
+
+def shift_timestamps(values: np.ndarray, shift: Callable[[int], int]) -> np.ndarray:
+    """Apply the time zone conversion ``shift`` to an array of timestamps.
+
+    The offset is computed once per day, and once per row only on days when the clocks change.
+    """
+    offsets = map_by_day(lambda start: shift(start) - start, values)
+    changing = np.flatnonzero(offsets != map_by_day(lambda start: shift(start + DAY_MS) - start - DAY_MS, values))
+    found = values + offsets
+    found[changing] = list(map(shift, values[changing].tolist()))
+    return found
+
+
+def _take_as_views(texts: Any, places: np.ndarray) -> Any:
+    """Take strings by index as a ``string_view`` array that shares their character data."""
+    views = texts.cast(pa.string_view())
+    chosen = value_codes(views).take(places)
+    return pa.Array.from_buffers(pa.string_view(), len(places), [None, chosen.buffers()[1], *views.buffers()[2:]])
+
+
+def format_timestamps(
+    values: np.ndarray,
+    pattern: str,
+    part: re.Pattern[str],
+    digits: Callable[[re.Match[str]], TimeField],
+    write: Callable[[str, int], str],
+) -> Any:
+    """Format an array of timestamps by a pattern. Return None if the pattern is too long or has no elements.
+
+    ``part`` finds the pattern's elements, ``digits`` says which field each one shows, and ``write`` formats one element
+    for one timestamp.
+    """
+    if len(pattern) > _PATTERN_CHARS_MAX or not 0 < len(parts := list(part.finditer(pattern))) <= _PATTERN_PARTS_MAX:
+        return None
+    finest = min(digits(found)[0] for found in parts)
+    moments, of_rows = _dictionary_encode(values // finest) if finest > 1 else (None, None)
+    values = values if moments is None else np.array(moments) * finest
+    texts, end = [], 0
+    for found in parts:
+        unit, above = digits(found)
+        shown, places = _dictionary_encode((values % above if above else values) // unit)
+        texts.append(
+            pa.array([pattern[end : found.start()] + write(found[0], one * unit) for one in shown]).take(places)
+        )
+        end = found.end()
+    joined = pc.binary_join_element_wise(*texts, pattern[end:], "")
+    return joined if of_rows is None else _take_as_views(joined, of_rows)
+
+
+def subtract_timestamps(left: Any, right: Any) -> PartialResult:
+    """Subtract two arrays of timestamps into intervals of days and time. Extreme timestamps are marked for fallback."""
+    first, second = to_numbers(left), to_numbers(right)
+    is_far = (np.minimum(first, second) < -_DIFFERENCE_MS_MAX) | (np.maximum(first, second) > _DIFFERENCE_MS_MAX)
+    rest = np.fmod(between := np.where(is_far, 0, first - second), DAY_MS)
+    parts: np.ndarray = np.zeros(len(left), _INTERVAL)
+    parts["days"], parts["nanoseconds"] = (between - rest) // DAY_MS, rest * _NS_PER_MS
+    nulls = null_mask(left, right)
+    validity = None if nulls is None else pa.array(~nulls).buffers()[1]
+    buffers = [validity, pa.py_buffer(parts.view(np.uint8))]
+    return PartialResult(pa.Array.from_buffers(pa.month_day_nano_interval(), len(left), buffers), is_far)
+
+
+def interval_seconds(intervals: Any) -> PartialResult:
+    """Return the length of each interval in seconds. Intervals with months are marked for fallback."""
+    parts = np.frombuffer(intervals.buffers()[1], _INTERVAL, len(intervals), intervals.offset * _INTERVAL.itemsize)
+    lengths = parts["days"] * (DAY_MS / 1000) + parts["nanoseconds"] // _NS_PER_MS / 1000
+    return PartialResult(pa.array(lengths, mask=null_mask(intervals)), parts["months"] != 0)

@@ -1,0 +1,453 @@
+"""Implements the date and time functions: extract, date_trunc, date_bin, time zones, age and the current time.
+
+``extract(field from x)`` is a call of ``extract_<field>``. Timestamps are milliseconds since 1970 in UTC. All functions
+that mean "now" read the statement's start time from the context. They follow CrateDB's scalar.timestamp and
+scalar.DateTruncFunction: weeks are ISO weeks that start on Monday, and the days of the week are 1 to 7.
+"""
+
+from __future__ import annotations
+
+import datetime
+import decimal
+import functools
+import math
+import re
+import zoneinfo
+from collections.abc import Callable
+from typing import Any, Final
+
+import numpy as np
+
+from cratepy.errors import SQLParseError
+from cratepy.functions.scalar.datetime_kernels import interval_seconds, map_by_day, shift_timestamps, time_kernel
+from cratepy.functions.scalar.numeric_kernels import truncate_timestamps
+from cratepy.functions.signatures import Declaration, signatures
+from cratepy.types import intervals
+from cratepy.types.data_types import DataType
+from cratepy.types.intervals import DAY_MS, civil_from_days, days_from_civil
+from cratepy.types.values import checked_integer
+
+#: The start of the year 10000 in seconds. A float this large that is compared with a timestamp means milliseconds.
+FLOAT_SECONDS_MAX: Final = 253_402_300_800
+_EPOCH_WEEKDAY: Final = 3  # 1970-01-01 was a Thursday; Monday is 0.
+_YEAR_S: Final = 31_557_600  # PostgreSQL's 365.25 days.
+_MONTH_S: Final = 2_592_000
+_TIMESTAMP_FIELDS: Final = ("timestamp -> integer", "timestamptz -> integer", "date -> integer")
+
+
+def iso_week(days: int) -> tuple[int, int]:
+    """Return the ISO year and week of a day counted from 1970-01-01."""
+    thursday = days - (days + _EPOCH_WEEKDAY) % 7 + 3
+    year = civil_from_days(thursday)[0]
+    return year, (thursday - days_from_civil(year, 1, 1)) // 7 + 1
+
+
+def _date_field(compute: Callable[[int, int, int, int], int]) -> Callable[[int], int]:
+    """Return a function that extracts a field from a timestamp by calling ``compute(year, month, day, epoch_day)``."""
+
+    def extract(timestamp: int) -> int:
+        days = timestamp // DAY_MS
+        return compute(*civil_from_days(days), days)
+
+    return extract
+
+
+def _time_field(unit_ms: int, modulus: int) -> Callable[[int], int]:
+    """Return a function that extracts a time-of-day field, whose unit is ``unit_ms``, from a timestamp."""
+    return lambda timestamp: timestamp % DAY_MS // unit_ms % modulus
+
+
+_FROM_TIMESTAMP: Final[dict[str, Callable[[int], int]]] = {
+    "century": _date_field(lambda year, _m, _d, _n: year // 100 if year >= 0 else -(-year // 100)),
+    "year": _date_field(lambda year, _m, _d, _n: year),
+    "quarter": _date_field(lambda _y, month, _d, _n: (month + 2) // 3),
+    "month": _date_field(lambda _y, month, _d, _n: month),
+    "week": _date_field(lambda _y, _m, _d, number: iso_week(number)[1]),
+    "day": _date_field(lambda _y, _m, day, _n: day),
+    "day_of_week": _date_field(lambda _y, _m, _d, number: (number + _EPOCH_WEEKDAY) % 7 + 1),
+    "day_of_year": _date_field(lambda year, _m, _d, number: number - days_from_civil(year, 1, 1) + 1),
+    "hour": _time_field(3_600_000, 24),
+    "minute": _time_field(60_000, 60),
+    "second": _time_field(1_000, 60),
+}
+
+
+def _divide_truncating(value: int, by: int) -> int:
+    return value // by if value >= 0 else -(-value // by)
+
+
+def _signed_component(value: int, by: int, modulus: int) -> int:
+    """Return ``abs(value) // by % modulus`` with the sign of ``value``."""
+    magnitude = abs(value) // by % modulus
+    return -magnitude if value < 0 else magnitude
+
+
+_FROM_INTERVAL: Final[dict[str, Callable[[list[int]], int]]] = {
+    "year": lambda value: _divide_truncating(value[0], 12),
+    "quarter": lambda value: _signed_component(value[0], 1, 12) // 3,
+    "month": lambda value: _signed_component(value[0], 1, 12),
+    "day": lambda value: value[1],
+    "hour": lambda value: _divide_truncating(value[2], 3_600_000),
+    "minute": lambda value: _signed_component(value[2], 60_000, 60),
+    "second": lambda value: _signed_component(value[2], 1_000, 60),
+}
+#: The fields for which the engine's date_part gives the same result, with their names there.
+_NATIVE_PARTS: Final = {
+    "year": "year",
+    "quarter": "quarter",
+    "month": "month",
+    "day": "day",
+    "day_of_year": "doy",
+    "hour": "hour",
+    "minute": "minute",
+    "second": "second",
+    "week": "week",
+}
+_ALIASES: Final = {
+    "day": ("extract_day_of_month", "extract_days"),
+    "day_of_week": ("extract_dow", "extract_isodow"),
+    "day_of_year": ("extract_doy",),
+}
+
+
+def _extract_row(field: str) -> Callable[[tuple[DataType, ...], DataType], Callable[..., Any]]:
+    return lambda arguments, _result: (
+        _FROM_INTERVAL[field] if arguments[0].kind == "interval" else _FROM_TIMESTAMP[field]
+    )
+
+
+def _extract_sql(field: str) -> Callable[[tuple[DataType, ...], DataType], str | None]:
+    part = _NATIVE_PARTS.get(field)
+
+    def choose(arguments: tuple[DataType, ...], _result: DataType) -> str | None:
+        if part is None or arguments[0].kind == "interval":
+            return None
+        return f"arrow_cast(date_part('{part}', {{0}}), 'Int32')"
+
+    return choose
+
+
+_NOT_OF_INTERVALS: Final = frozenset({"century", "week", "day_of_week", "day_of_year"})
+
+
+def _epoch_row(arguments: tuple[DataType, ...], _result: DataType) -> Callable[..., Any]:
+    if arguments[0].kind == "interval":
+        return lambda value: (
+            _divide_truncating(value[0], 12) * _YEAR_S
+            + _signed_component(value[0], 1, 12) * _MONTH_S
+            + value[1] * 86_400
+            + value[2] / 1000
+        )
+    return lambda timestamp: timestamp / 1000
+
+
+def _epoch_arrow(arguments: tuple[DataType, ...], result: DataType) -> Callable[..., Any] | None:
+    if arguments[0].kind == "interval":
+        return interval_seconds
+    return time_kernel(lambda values: values / 1000, 0)(arguments, result)
+
+
+# --- truncating ------------------------------------------------------------------------------------------------------
+
+
+def _start_of_month(days: int, months: int) -> int:
+    """Return the timestamp at which the period of ``months`` months that contains this epoch day starts."""
+    year, month, _ = civil_from_days(days)
+    return days_from_civil(year, (month - 1) // months * months + 1, 1) * DAY_MS
+
+
+_TRUNCATE: Final[dict[str, Callable[[int], int]]] = {
+    "second": lambda value: value - value % 1_000,
+    "minute": lambda value: value - value % 60_000,
+    "hour": lambda value: value - value % 3_600_000,
+    "day": lambda value: value - value % DAY_MS,
+    "week": lambda value: (value // DAY_MS - (value // DAY_MS + _EPOCH_WEEKDAY) % 7) * DAY_MS,
+    "month": lambda value: _start_of_month(value // DAY_MS, 1),
+    "quarter": lambda value: _start_of_month(value // DAY_MS, 3),
+    "year": lambda value: _start_of_month(value // DAY_MS, 12),
+}
+
+
+_SUB_DAY_UNITS: Final = frozenset({"second", "minute", "hour"})
+
+
+def _date_trunc(unit: str, *arguments: Any) -> int:
+    truncate = _TRUNCATE.get(unit.lower())
+    if truncate is None:
+        raise SQLParseError(f"invalid interval '{unit}' for scalar 'date_trunc'")
+    timestamp = arguments[-1]
+    if len(arguments) == 1:
+        return truncate(timestamp)
+    zone = time_zone(arguments[0], "invalid time zone value '{}'")
+    start = truncate(to_local(timestamp, zone))
+    first = from_local(start, zone)
+    if unit.lower() not in _SUB_DAY_UNITS:
+        return first
+    # When clocks go back an hour occurs twice. Use the occurrence that contains the timestamp.
+    second = from_local(start, zone, is_second=True)
+    return second if first < second <= timestamp else first
+
+
+def _date_trunc_arrow(arguments: tuple[DataType, ...], result: DataType) -> Callable[..., Any] | None:
+    return truncate_timestamps if len(arguments) == 2 else time_kernel(_truncate_in_zone, -1)(arguments, result)
+
+
+def _truncate_in_zone(values: Any, unit: str, name: str) -> Any:
+    """Apply date_trunc in the time zone ``name`` to a NumPy array of timestamps. Return None for an unknown unit."""
+    truncate: Any = _TRUNCATE.get(unit.lower())
+    if truncate is None:
+        return None
+    zone = time_zone(name, "invalid time zone value '{}'")
+    local, back = (
+        shift_timestamps(values, functools.partial(to_local, zone=zone)),
+        functools.partial(from_local, zone=zone),
+    )
+    if unit.lower() not in _SUB_DAY_UNITS:
+        return map_by_day(lambda day: back(truncate(day)), local)
+    first, second = (
+        shift_timestamps(truncate(local), back),
+        shift_timestamps(truncate(local), functools.partial(back, is_second=True)),
+    )
+    return np.where((first < second) & (second <= values), second, first)
+
+
+def _date_bins(values: Any, step: list[int], origin: int) -> Any:
+    """Apply date_bin to a NumPy array of timestamps. Return None if the step needs the row function."""
+    width = abs(step[1] * DAY_MS + step[2])
+    return None if step[0] or not 0 < width < 2**60 else values - (values - origin % width) % width
+
+
+def _date_bin(step: list[int], timestamp: int, origin: int) -> int:
+    months, days, milliseconds = step
+    if months:
+        raise SQLParseError("Cannot use intervals containing months or years")
+    width = abs(days * DAY_MS + milliseconds)
+    if width == 0:
+        raise SQLParseError("Interval cannot be zero")
+    return checked_integer(origin + (timestamp - origin) // width * width, "bigint")
+
+
+# --- time zones ------------------------------------------------------------------------------------------------------
+
+_OFFSET: Final = re.compile(r"(?:UTC|GMT|UT)?([+-])(\d{1,2})(?::?(\d{2}))?")
+_ZONES_CACHED: Final = 512
+#: Names the zone database has for fixed offsets and Java has not.
+_UNKNOWN_ZONES: Final = frozenset({"EST", "MST", "HST"})
+
+
+@functools.lru_cache(maxsize=_ZONES_CACHED)
+def time_zone(name: str, message: str) -> datetime.tzinfo:
+    """Return the time zone for a name or an offset, or raise SQLParseError with ``message`` formatted with the name.
+
+    As in CrateDB, Java's short names such as EST are not accepted.
+    """
+    if name in ("Z", "UTC", "GMT", "UT"):
+        return datetime.UTC
+    match = _OFFSET.fullmatch(name)
+    if match is not None:
+        minutes = int(match[2]) * 60 + int(match[3] or 0)
+        if minutes <= 18 * 60:
+            return datetime.timezone(datetime.timedelta(minutes=-minutes if match[1] == "-" else minutes))
+    if name not in _UNKNOWN_ZONES and ".." not in name and name != name.lower():
+        try:
+            return zoneinfo.ZoneInfo(name)
+        except (zoneinfo.ZoneInfoNotFoundError, ValueError, OSError) as error:
+            raise SQLParseError(message.format(name)) from error
+    raise SQLParseError(message.format(name))
+
+
+_EPOCH: Final = datetime.datetime(1970, 1, 1)
+#: Timestamps outside this range use the UTC offset at its nearest end.
+_FIRST_MS: Final = -62_135_596_800_000 + DAY_MS
+_LAST_MS: Final = 253_402_300_799_999 - DAY_MS
+
+
+def to_local(timestamp: int, zone: datetime.tzinfo) -> int:
+    """Convert a UTC timestamp to the zone's wall-clock time, also in epoch milliseconds."""
+    near = min(max(timestamp, _FIRST_MS), _LAST_MS)
+    moment = (_EPOCH + datetime.timedelta(milliseconds=near)).replace(tzinfo=datetime.UTC)
+    offset = moment.astimezone(zone).utcoffset()
+    assert offset is not None
+    return timestamp + offset // datetime.timedelta(milliseconds=1)
+
+
+def from_local(local: int, zone: datetime.tzinfo, *, is_second: bool = False) -> int:
+    """Convert a wall-clock time in the zone to a UTC timestamp.
+
+    A time in a daylight-saving gap uses the offset before the gap. For a time that occurs twice, ``is_second`` selects
+    the later occurrence.
+    """
+    near = min(max(local, _FIRST_MS), _LAST_MS)
+    moment = (_EPOCH + datetime.timedelta(milliseconds=near)).replace(tzinfo=zone, fold=int(is_second))
+    offset = moment.utcoffset()
+    assert offset is not None
+    return local - offset // datetime.timedelta(milliseconds=1)
+
+
+def offset_change_ms(name: str, timestamp: int) -> int:
+    """Return by how much the zone's offset from UTC changes within two days of the timestamp; 0 for an unknown zone."""
+    try:
+        zone = time_zone(name, "{}")
+    except SQLParseError:
+        return 0
+    moments = range(timestamp - 2 * DAY_MS, timestamp + 2 * DAY_MS + 1, DAY_MS)
+    offsets = [to_local(moment, zone) - moment for moment in moments]
+    return max(offsets) - min(offsets)
+
+
+def _time_of_float(number: Any) -> Any:
+    """Return the time that a float, or each float of an array, means when it is compared with a time."""
+    if isinstance(number, list):
+        return [None if item is None else _time_of_float(item) for item in number]
+    if abs(number) < FLOAT_SECONDS_MAX:
+        return math.floor(decimal.Decimal(repr(number)) * 1_000)
+    # NaN is greater than every number.
+    return math.floor(max(-(2**63), number)) if number < 2**63 else 2**63 - 1
+
+
+def _timezone_row(arguments: tuple[DataType, ...], _result: DataType) -> Callable[[str, int], int]:
+    message = 'time zone "{}" not recognized'
+    if arguments[1].kind == "timestamp with time zone":
+        return lambda zone, timestamp: to_local(timestamp, time_zone(zone, message))
+    return lambda zone, timestamp: from_local(timestamp, time_zone(zone, message))
+
+
+def _timezone_arrow(arguments: tuple[DataType, ...], result: DataType) -> Callable[..., Any] | None:
+    row = _timezone_row(arguments, result)
+    return time_kernel(lambda values, zone: shift_timestamps(values, functools.partial(row, zone)), 1)(
+        arguments, result
+    )
+
+
+# --- the statement's clock -------------------------------------------------------------------------------------------
+
+
+def _now(context: Any, precision: int | None = None) -> int:
+    """Return the statement's start time, truncated to ``precision`` fractional digits."""
+    now: int = context.now_ms
+    if precision is None:
+        return now
+    if not 0 <= precision <= 3:
+        raise SQLParseError("Precision must be between 0 and 3")
+    unit = 10 ** (3 - precision)
+    return now - now % unit
+
+
+def _current_time(context: Any, precision: int | None = None) -> list[int]:
+    if precision is not None and not 0 <= precision <= 6:
+        raise SQLParseError("precision must be between [0..6]")
+    micros = context.now_ms % DAY_MS * 1000
+    unit = 10 ** (6 - (6 if precision is None else precision))
+    return [micros - micros % unit, 0]
+
+
+def _age(context: Any, left: int, right: int | None = None) -> list[int]:
+    if right is None:
+        today = context.now_ms - context.now_ms % DAY_MS
+        return intervals.age(today, left)
+    return intervals.age(left, right)
+
+
+def _declare_extract(field: str) -> Declaration:
+    """Build the declaration of ``extract_<field>``."""
+    interval = () if field in _NOT_OF_INTERVALS else ("interval -> integer",)
+    return Declaration(
+        name=f"extract_{field}",
+        aliases=_ALIASES.get(field, ()),
+        signatures=signatures(*_TIMESTAMP_FIELDS, *interval),
+        row_of=_extract_row(field),
+        sql=_extract_sql(field),
+        arrow=None if field in _NATIVE_PARTS else time_kernel(functools.partial(map_by_day, _FROM_TIMESTAMP[field]), 0),
+        doc=f"the {field.replace('_', ' ')} of a timestamp or interval",
+    )
+
+
+_DATE_TRUNC_SIGNATURES: Final = tuple(
+    text
+    for kind in ("timestamp", "timestamptz", "bigint", "date")
+    for text in (f"text,{kind} -> timestamptz", f"text,text,{kind} -> timestamptz")
+)
+
+DECLARATIONS: Final[tuple[Declaration, ...]] = (
+    *(_declare_extract(field) for field in _FROM_TIMESTAMP),
+    Declaration(
+        name="extract_epoch",
+        signatures=signatures("timestamp -> double", "timestamptz -> double", "date -> double", "interval -> double"),
+        row_of=_epoch_row,
+        arrow=_epoch_arrow,
+        doc="seconds since 1970, or the length in seconds",
+    ),
+    Declaration(
+        name="_time_of_float",
+        signatures=signatures("double -> timestamptz", "double[] -> timestamptz[]"),
+        row=_time_of_float,
+    ),
+    Declaration(
+        name="date_trunc",
+        signatures=signatures(*_DATE_TRUNC_SIGNATURES),
+        row=_date_trunc,
+        arrow=_date_trunc_arrow,
+        doc="the start of a unit",
+    ),
+    Declaration(
+        name="date_bin",
+        signatures=signatures(
+            "interval,timestamptz,timestamptz -> timestamptz", "interval,timestamp,timestamp -> timestamp"
+        ),
+        row=_date_bin,
+        arrow=time_kernel(_date_bins, 1),
+        doc="the start of the interval a timestamp falls in, counted from an origin",
+    ),
+    Declaration(
+        name="timezone",
+        signatures=signatures(
+            "text,timestamptz -> timestamp", "text,timestamp -> timestamptz", "text,bigint -> timestamptz"
+        ),
+        row_of=_timezone_row,
+        arrow=_timezone_arrow,
+    ),
+    Declaration(
+        name="now",
+        aliases=("transaction_timestamp", "statement_timestamp"),
+        signatures=signatures("-> timestamptz"),
+        row=_now,
+        takes_context=True,
+        is_deterministic=False,
+        doc="the start of the statement",
+    ),
+    Declaration(
+        name="current_timestamp",
+        signatures=signatures("-> timestamptz", "integer -> timestamptz"),
+        row=_now,
+        takes_context=True,
+        is_deterministic=False,
+    ),
+    Declaration(
+        name="current_date",
+        aliases=("curdate",),
+        signatures=signatures("-> date"),
+        row=lambda context: context.now_ms - context.now_ms % DAY_MS,
+        takes_context=True,
+        is_deterministic=False,
+    ),
+    Declaration(
+        name="current_time",
+        signatures=signatures("-> timetz", "integer -> timetz"),
+        row=_current_time,
+        takes_context=True,
+        is_deterministic=False,
+    ),
+    Declaration(
+        name="_interval_length",
+        signatures=signatures("interval -> bigint"),
+        row=lambda value: value[0] * 30 * DAY_MS + value[1] * DAY_MS + value[2],
+        doc="what intervals are ordered by",
+    ),
+    Declaration(
+        name="age",
+        signatures=signatures("timestamp,timestamp -> interval", "timestamp -> interval"),
+        row=_age,
+        takes_context=True,
+        is_deterministic=False,
+    ),
+)

@@ -1,0 +1,115 @@
+"""Renders casts as engine SQL, where the engine's own cast has the same meaning as ours.
+
+Only casts that are exact, fast and cannot fail are rendered here. The others need a kernel.
+:mod:`cratepy.types.casts` defines what each cast means.
+"""
+
+from __future__ import annotations
+
+from typing import Any, Final
+
+import pyarrow as pa
+
+from cratepy.types.arrow import TEXT_KINDS, arrow_type, decimal_name
+from cratepy.types.data_types import DataType, common_type, decimal_digits
+
+_INTEGER_RANK: Final = {"byte": 0, "smallint": 1, "integer": 2, "bigint": 3}
+_TIMESTAMP: Final = "Timestamp(Millisecond, None)"
+_NAMES: Final[dict[Any, str]] = {
+    pa.null(): "Null",
+    pa.bool_(): "Boolean",
+    pa.int8(): "Int8",
+    pa.int16(): "Int16",
+    pa.int32(): "Int32",
+    pa.int64(): "Int64",
+    pa.float32(): "Float32",
+    pa.float64(): "Float64",
+    pa.string_view(): "Utf8View",
+    pa.date32(): "Date32",
+    pa.timestamp("ms"): _TIMESTAMP,
+    pa.month_day_nano_interval(): "Interval(MonthDayNano)",
+}
+_INTEGER_DIGITS: Final = 20
+
+
+def arrow_name(data_type: DataType) -> str:
+    """Return the name of a SQL type's Arrow type, as the engine's ``arrow_cast`` spells it."""
+    return _arrow_name(arrow_type(data_type))
+
+
+def _arrow_name(target: Any) -> str:
+    if pa.types.is_decimal(target):
+        return decimal_name(target.precision, target.scale)
+    if pa.types.is_list(target):
+        return f"List({_arrow_name(target.value_type)})"
+    return _NAMES[target]
+
+
+def arrow_cast(sql: str, data_type: DataType) -> str:
+    """Wrap engine SQL in an ``arrow_cast`` to the Arrow type of ``resolve_type_name``."""
+    return f"arrow_cast({sql}, '{arrow_name(data_type)}')"
+
+
+def native_cast(sql: str, source: DataType, target: DataType) -> str | None:
+    """Return engine SQL that casts the expression ``sql``, or None if the cast needs a kernel."""
+    if source == target:
+        return sql
+    if source.kind == "undefined":
+        return arrow_cast(sql, target)
+    if source.kind in _INTEGER_RANK:
+        return _from_integer(sql, source, target)
+    if source.kind in ("timestamp with time zone", "timestamp without time zone", "date"):
+        return _from_time(sql, source, target)
+    if source.kind == "real" and target.kind == "double precision":
+        return arrow_cast(sql, target)
+    if source.kind == "boolean" and target.kind == "text" and target.length is None:
+        return arrow_cast(f"CASE WHEN {sql} THEN 't' WHEN NOT {sql} THEN 'f' END", target)
+    if source.kind == "numeric" and target.kind == "numeric":
+        return arrow_cast(sql, target) if _holds_all_values(target, source) else None
+    if source.kind == "numeric" and target.kind == "double precision":
+        return arrow_cast(sql, target) if decimal_digits(source) is not None else None
+    if source.kind == target.kind == "bit" and target.length is None:
+        return sql
+    if source.kind == target.kind == "ip":
+        return sql
+    if source.kind in TEXT_KINDS and target.kind in ("text", "json") and target.length is None:
+        if source.kind == "character":
+            return f"rtrim({sql}, ' ')"
+        is_same_text = source.kind not in ("record", "time with time zone")
+        return sql if is_same_text else None
+    return None
+
+
+def _from_integer(sql: str, source: DataType, target: DataType) -> str | None:
+    """Return engine SQL that casts an integer expression, or None if the cast needs a kernel."""
+    kind = target.kind
+    if kind in _INTEGER_RANK:
+        return arrow_cast(sql, target) if _INTEGER_RANK[kind] > _INTEGER_RANK[source.kind] else None
+    if kind in ("real", "double precision"):
+        return arrow_cast(sql, target)
+    if kind == "numeric":
+        return arrow_cast(sql, target) if _holds_all_values(target, source) else None
+    if kind == "text" and target.length is None:
+        return arrow_cast(sql, target)
+    if kind == "boolean":
+        return f"({sql} > 0)"
+    if target.is_timestamp:
+        return f"arrow_cast(CAST({sql} AS BIGINT), '{_TIMESTAMP}')"
+    return None
+
+
+def _from_time(sql: str, source: DataType, target: DataType) -> str | None:
+    """Return engine SQL that casts a timestamp or date expression, or None if the cast needs a kernel."""
+    if source.is_timestamp and target.is_timestamp:
+        return sql
+    if source.kind == "date" and target.is_timestamp:
+        return f"arrow_cast({sql}, '{_TIMESTAMP}')"
+    milliseconds = f"arrow_cast(arrow_cast({sql}, '{_TIMESTAMP}'), 'Int64')"
+    if target.kind in ("bigint", "double precision"):
+        return arrow_cast(milliseconds, target)
+    return None
+
+
+def _holds_all_values(target: DataType, source: DataType) -> bool:
+    """Return True if ``target`` is an Arrow decimal that holds every value of ``source`` exactly."""
+    return decimal_digits(target) is not None and common_type(target, source) == target

@@ -1,0 +1,90 @@
+"""Declares the functions on enums and composite types, and the key by which the engine sorts them and ranges."""
+
+from __future__ import annotations
+
+import operator
+from collections.abc import Callable
+from decimal import Decimal
+from typing import Any, Final
+
+import pyarrow as pa
+
+from cratepy.errors import FunctionUnknown
+from cratepy.functions.signatures import Declaration, signatures
+from cratepy.types.data_types import DataType
+from cratepy.types.user_type_values import format_composite, parse_composite, user_type_order_key
+
+_COMPLEMENT: Final = str.maketrans("0123456789", "9876543210")
+#: Added to exponents, so that they are positive and have seven digits.
+_EXPONENT_BIAS: Final = 5_000_000
+
+
+def encode_sort_key(key: Any) -> str:
+    """Encode a key of numbers, strings and sequences as a string that sorts as Python sorts the key.
+
+    No encoding is a prefix of another.
+    """
+    if isinstance(key, str):
+        return f"'{key.encode().hex()} "
+    if isinstance(key, list | tuple):
+        return f"({''.join(map(encode_sort_key, key))} "
+    number = Decimal(key)
+    if not number:
+        return "1"
+    digits = "".join(map(str, number.as_tuple().digits)).rstrip("0")
+    size = "9" if number.is_infinite() else f"{number.adjusted() + _EXPONENT_BIAS}{digits}"
+    return f"2{size} " if number > 0 else f"0{size.translate(_COMPLEMENT)}~"
+
+
+def _sort_row(arguments: tuple[DataType, ...], _result: DataType) -> Callable[[str], str]:
+    """Return the row function that maps an enum, composite or range value to its sortable string."""
+    return lambda value: encode_sort_key(user_type_order_key(value, arguments[0]))
+
+
+def _sort_kernel(arguments: tuple[DataType, ...], result: DataType) -> Callable[[Any], Any]:
+    """Return the kernel that maps enum, composite or range values to sortable strings, once per distinct value."""
+
+    def kernel(values: Any) -> Any:
+        encoded = values.cast(pa.string()).dictionary_encode()
+        texts = pa.array(map(_sort_row(arguments, result), encoded.dictionary.to_pylist()), pa.string())
+        return texts.take(encoded.indices).cast(pa.string_view())
+
+    return kernel
+
+
+def _declare_enum_function(name: str, types: str, compute: Callable[..., Any]) -> Declaration:
+    """Declare an enum function. ``compute`` receives the enum's labels followed by the arguments."""
+
+    def row_of(arguments: tuple[DataType, ...], _result: DataType) -> Callable[..., Any]:
+        named = arguments[0].named
+        if named is None or arguments[0].kind != "enum":
+            raise FunctionUnknown(f"{name} takes an enum, not {arguments[0].name}")
+        return lambda *values: compute(list(named.labels), *values)
+
+    return Declaration(name=name, signatures=signatures(*types.split("; ")), row_of=row_of, takes_null=True)
+
+
+def _enum_range(labels: list[str], *ends: str | None) -> list[str]:
+    """Implement enum_range: return the labels between two ends, inclusive. A missing end is unbounded."""
+    first, last = ends if len(ends) == 2 else (None, None)
+    return labels[labels.index(first) if first in labels else None : labels.index(last) + 1 if last in labels else None]
+
+
+DECLARATIONS: Final[tuple[Declaration, ...]] = (
+    Declaration(name="_sort_text", signatures=signatures("C -> text"), row_of=_sort_row, arrow=_sort_kernel),
+    Declaration(
+        name="_row",
+        signatures=signatures("V... -> C"),
+        row_of=lambda _arguments, result: lambda *parts: format_composite(parts, result),
+        takes_null=True,
+    ),
+    Declaration(
+        name="_attribute",
+        signatures=signatures("C,integer -> V"),
+        row_of=lambda arguments, _result: lambda value, place: parse_composite(value, arguments[0])[place],
+    ),
+    Declaration(name="_enum_op_||", signatures=signatures("C,text -> text", "text,C -> text"), row=operator.add),
+    _declare_enum_function("enum_first", "C -> C", lambda labels, _: next(iter(labels), None)),
+    _declare_enum_function("enum_last", "C -> C", lambda labels, _: next(reversed(labels), None)),
+    _declare_enum_function("enum_range", "C -> C[]; C,C -> C[]", _enum_range),
+)

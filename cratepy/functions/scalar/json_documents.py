@@ -1,0 +1,209 @@
+"""Implements PostgreSQL's JSON operations (its manual, section 9.16) on decoded documents. JSON's null is None here."""
+
+from __future__ import annotations
+
+import re
+from collections.abc import Sequence
+from decimal import Decimal
+from typing import Any, Final
+
+from cratepy.errors import BadRequest, ConversionError
+from cratepy.types.canonical_strings import document_text, json_document, jsonb_text
+from cratepy.types.casts import cast_to_text
+from cratepy.types.data_types import JSON_TEXT_KINDS, DataType
+from cratepy.types.user_type_values import parse_composite
+
+#: The result of looking up a key or index that does not exist. It becomes SQL's NULL.
+MISSING: Final = object()
+
+_INDEX: Final = re.compile(r"\s*[+-]?[0-9]{1,10}")
+_TYPE_NAMES: Final = {dict: "object", list: "array", str: "string", bool: "boolean", type(None): "null"}
+
+
+def to_document(value: Any, data_type: DataType) -> Any:
+    """Convert any SQL value to a decoded JSON document. Raise ConversionError for invalid JSON text."""
+    kind = data_type.kind
+    if value is None:
+        return None
+    if kind in JSON_TEXT_KINDS:
+        try:
+            return json_document(value)
+        except ValueError as error:
+            raise ConversionError(f"Cannot cast value `{value[:200]}` to type `json`") from error
+    if data_type.element is not None:
+        return [to_document(item, data_type.element) for item in value]
+    if kind == "composite":
+        pairs = zip(data_type.attributes, parse_composite(value, data_type), strict=True)
+        return {field.name: to_document(part, field.type) for field, part in pairs}
+    if kind == "record":
+        return {field.name: to_document(part, field.type) for field, part in zip(data_type.fields, value, strict=True)}
+    if data_type.is_numeric and not data_type.is_integer:
+        number = Decimal(cast_to_text(value, data_type).removesuffix("" if kind == "numeric" else ".0"))
+        return number if number.is_finite() else str(number)
+    if data_type.is_timestamp:
+        text = cast_to_text(value, data_type).replace(" ", "T", 1)
+        text = text.rstrip("0").rstrip(".") if "." in text else text
+        return text + "+00:00" if kind == "timestamp with time zone" else text
+    return cast_to_text(value, data_type) if kind in ("date", "interval", "time with time zone") else value
+
+
+def document_to_sql_value(document: Any, result: DataType, *, is_jsonb: bool) -> Any:
+    """Convert a decoded document to a SQL value of type ``result``: ``json``, ``jsonb``, or ``text`` as ``->>`` returns
+    it.
+    """
+    if document is MISSING:
+        return None
+    if result.kind not in JSON_TEXT_KINDS and (result.kind != "text" or document is None or isinstance(document, str)):
+        return document
+    return jsonb_text(document) if is_jsonb else document_text(document)
+
+
+def type_of(document: Any) -> str:
+    """Return the JSON type name of a document, as json_typeof does."""
+    return _TYPE_NAMES.get(type(document), "number")
+
+
+def expect(wanted: str, document: Any) -> Any:
+    """Return the document, or raise BadRequest if its JSON type is not ``wanted``."""
+    if type_of(document) != wanted:
+        raise BadRequest(f"Expected a JSON {wanted}, but got a value of type {type_of(document)}")
+    return document
+
+
+def child(document: Any, step: str | int | None) -> Any:
+    """Return the value of a key or the element at an index, or MISSING. A negative index counts from the end."""
+    if isinstance(document, dict):
+        return document.get(step, MISSING)
+    if isinstance(document, list) and isinstance(step, int) and -len(document) <= step < len(document):
+        return document[step]
+    return MISSING
+
+
+def _parse_path_step(document: Any, text: str | None) -> Any:
+    """Return a path element as an integer index if the document is an array and the text is a number,
+    else unchanged.
+    """
+    return int(text) if isinstance(document, list) and text is not None and _INDEX.fullmatch(text) else text
+
+
+def descendant(document: Any, path: Sequence[str | None]) -> Any:
+    """Return the value at a path of keys and indexes, or MISSING."""
+    for text in path:
+        document = child(document, _parse_path_step(document, text))
+    return document
+
+
+def contains(whole: Any, part: Any) -> bool:
+    """Return True if ``whole`` contains ``part``, as ``@>`` does. Only a top-level array can contain a bare scalar."""
+    is_bare = isinstance(whole, list) and not isinstance(part, dict | list)
+    return _contains(whole, [part] if is_bare else part)
+
+
+def _contains(whole: Any, part: Any) -> bool:
+    if type_of(whole) != type_of(part):
+        return False
+    if isinstance(part, dict):
+        return all(key in whole and _contains(whole[key], value) for key, value in part.items())
+    if not isinstance(part, list):
+        return bool(whole == part)
+    scalars = {(type_of(item), item) for item in whole if not isinstance(item, dict | list)}
+    return all(
+        any(_contains(one, item) for one in whole)
+        if isinstance(item, dict | list)
+        else (type_of(item), item) in scalars
+        for item in part
+    )
+
+
+def jsonb_sort_key(document: Any) -> tuple[Any, ...]:
+    """Return a sort key for ``jsonb`` order: by type, then by length, then by contents."""
+    rank = ("null", "string", "number", "boolean", "array", "object").index(type_of(document))
+    if isinstance(document, dict):
+        return rank, len(document), [(key, jsonb_sort_key(value)) for key, value in document.items()]
+    return (
+        (rank, len(document), list(map(jsonb_sort_key, document))) if isinstance(document, list) else (rank, document)
+    )
+
+
+def has_key(document: Any, key: str) -> bool:
+    """Implement ``?``: return True if the key is an object key, an array element or the document itself."""
+    return key in document if isinstance(document, dict | list) else bool(document == key)
+
+
+def concatenate(left: Any, right: Any) -> Any:
+    """Implement ``||``: merge two objects, or else concatenate both sides as arrays."""
+    if isinstance(left, dict) and isinstance(right, dict):
+        return left | right
+    return [item for side in (left, right) for item in (side if isinstance(side, list) else [side])]
+
+
+def delete_items(document: Any, what: str | int | list[str | None]) -> Any:
+    """Implement ``-``: return the document without these keys or string elements, or without the
+    element at an index.
+    """
+    if isinstance(what, int):
+        return delete_path(expect("array", document), [str(what)])
+    keys = {what} if isinstance(what, str) else set(what)
+    if isinstance(document, list):
+        return [item for item in document if not (isinstance(item, str) and item in keys)]
+    return {key: value for key, value in expect("object", document).items() if key not in keys}
+
+
+def _resolve_parent(document: Any, path: Sequence[str | None]) -> tuple[Any, Any]:
+    """Return the container that the last element of a path applies to, and that element as a key or an index.
+
+    Raises BadRequest for an invalid path.
+    """
+    if not isinstance(document, dict | list):
+        raise BadRequest("A JSON scalar has no paths")
+    if None in path:
+        raise BadRequest("A JSON path must not have a NULL")
+    if not path:
+        return MISSING, None
+    parent = descendant(document, path[:-1])
+    step = _parse_path_step(parent, path[-1])
+    if isinstance(parent, list) and not isinstance(step, int):
+        raise BadRequest(f"'{step}' is not an index of a JSON array")
+    return parent, step
+
+
+def delete_path(document: Any, path: Sequence[str | None]) -> Any:
+    """Implement ``#-``: delete the value at a path in place, and return the document."""
+    parent, step = _resolve_parent(document, path)
+    if child(parent, step) is not MISSING:
+        del parent[step]
+    return document
+
+
+def set_path(document: Any, path: Sequence[str | None], value: Any, creates: bool = True) -> Any:
+    """Implement ``jsonb_set``: set the value at a path in place, adding it if it is missing and ``creates`` is true."""
+    parent, step = _resolve_parent(document, path)
+    if child(parent, step) is MISSING:
+        return insert_at_path(document, path, value) if creates else document
+    parent[step] = value
+    return document
+
+
+def insert_at_path(document: Any, path: Sequence[str | None], value: Any, is_after: bool = False) -> Any:
+    """Implement ``jsonb_insert``: insert an array element or a new object key at a path, in place."""
+    parent, step = _resolve_parent(document, path)
+    if isinstance(parent, list):
+        parent.insert(max(0, (step + len(parent) if step < 0 else step) + is_after), value)
+    elif isinstance(parent, dict):
+        if step in parent:
+            raise BadRequest(f"The key '{step}' exists already; jsonb_set replaces its value")
+        parent[step] = value
+    return document
+
+
+def strip_nulls(document: Any) -> Any:
+    """Return a copy of the document without the object keys whose value is null, at all levels."""
+    if isinstance(document, dict):
+        return {key: strip_nulls(value) for key, value in document.items() if value is not None}
+    return list(map(strip_nulls, document)) if isinstance(document, list) else document
+
+
+def object_of_pairs(keys: Sequence[Any], values: Sequence[Any]) -> dict[str, Any]:
+    if None in keys:
+        raise BadRequest("A key of a JSON object must not be NULL")
+    return {key if isinstance(key, str) else document_text(key): value for key, value in zip(keys, values, strict=True)}

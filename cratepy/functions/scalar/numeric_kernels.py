@@ -1,0 +1,159 @@
+"""Provides Arrow kernels for checked arithmetic, rounding and timestamp truncation.
+
+The engine's ``+ - *`` and unary minus wrap silently on integer overflow, so Arrow's checked kernels are used instead (2
+M rows in 10 ms). For a 32-bit result the engine computes in 64 bits and narrows with a check (see ``operators``). A
+kernel takes arrays of equal length and returns an array of the result type.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Callable
+from typing import Any, Final
+
+import numpy as np
+import pyarrow as pa
+
+from cratepy.errors import RowOverflow
+from cratepy.functions.kernel_utils import PartialResult, constant_value_of, null_mask, to_mask, to_numbers
+from cratepy.types import lazy_compute as pc
+from cratepy.types.arrow import arrow_type
+from cratepy.types.data_types import DOUBLE, DataType
+from cratepy.types.values import DAY_MS, INTEGER_RANGES, overflow_message
+
+#: Arrow's functions are listed by name, because looking up one of them loads them all.
+_CHECKED: Final = {
+    "+": "add_checked",
+    "-": "subtract_checked",
+    "*": "multiply_checked",
+    "negate": "negate_checked",
+    "abs": "abs_checked",
+}
+
+
+def checked_arithmetic(symbol: str) -> Callable[[tuple[DataType, ...], DataType], Callable[..., Any] | None]:
+    """Return a kernel factory for an arithmetic operator that raises RowOverflow on overflow.
+
+    The factory returns None unless the arguments and the result all have the same integer or timestamp type.
+    """
+
+    def make(arguments: tuple[DataType, ...], result: DataType) -> Callable[..., Any] | None:
+        name = _CHECKED.get(symbol)
+        if name is None or any(argument != result for argument in arguments):
+            return None
+        kernel = getattr(pc, name)
+        if result.is_integer:
+            return lambda *arrays: _call_checked(kernel, arrays, result.kind)
+        if result.is_timestamp:
+            return lambda *arrays: _call_checked(kernel, [_as_integer(a) for a in arrays], result.kind).cast(
+                arrow_type(result)
+            )
+        return None
+
+    return make
+
+
+def float_power(base: Any, exponent: Any) -> Any:
+    """Compute IEEE 754's pow for two arrays. It yields infinity or NaN and never raises."""
+    return pc.power(base, exponent)
+
+
+def make_rounding_kernel(how: str, result: DataType) -> Callable[[Any], Any]:
+    """Return a kernel that rounds floats to the integer type ``result``.
+
+    ``how`` is ``ceil``, ``floor``, ``trunc`` or ``round``, which rounds halves up. The kernel raises RowOverflow for
+    NaN and for values out of range.
+    """
+    low, high = INTEGER_RANGES[result.kind]
+
+    def kernel(array: Any) -> Any:
+        values = to_numbers(array.cast(pa.float64()))
+        with np.errstate(invalid="ignore"):
+            whole = _ROUND[how](values)
+        # The largest bigint cannot be represented as a double, but the next integer can.
+        if np.isnan(whole).any() or (whole < low).any() or (whole >= float(high) + 1.0).any():
+            raise RowOverflow(overflow_message(result.kind))
+        return pa.array(whole.astype(np.int64), mask=null_mask(array)).cast(arrow_type(result))
+
+    return kernel
+
+
+def _round_half_up(values: Any) -> Any:
+    floor = np.floor(values)
+    return floor + (values - floor >= 0.5)
+
+
+_ROUND: Final[dict[str, Callable[[Any], Any]]] = {
+    "ceil": np.ceil,
+    "floor": np.floor,
+    "trunc": np.trunc,
+    "round": _round_half_up,
+}
+
+#: Units of a fixed length, in milliseconds, and where the first one starts (weeks start on Mondays).
+_FIXED_UNITS: Final = {
+    "second": (1_000, 0),
+    "minute": (60_000, 0),
+    "hour": (3_600_000, 0),
+    "day": (DAY_MS, 0),
+    "week": (7 * DAY_MS, 4 * DAY_MS),
+}
+_MONTHS: Final = {"month": 1, "quarter": 3, "year": 12}
+
+
+def truncate_timestamps(units: Any, timestamps: Any) -> Any | None:
+    """Apply date_trunc to an array of timestamps. Return None if the unit varies by row or is unknown."""
+    unit = constant_value_of(units)
+    if unit is None or (unit.lower() not in _FIXED_UNITS and unit.lower() not in _MONTHS):
+        return None
+    unit = unit.lower()
+    values = to_numbers(timestamps.cast(pa.timestamp("ms")))
+    if unit in _FIXED_UNITS:
+        width, origin = _FIXED_UNITS[unit]
+        found = values - (values - origin) % width
+    else:
+        found = _month_starts(values, _MONTHS[unit])
+    return pa.array(found, mask=null_mask(timestamps)).cast(pa.timestamp("ms"))
+
+
+def _month_starts(values: Any, step: int) -> Any:
+    """Truncate epoch milliseconds to the start of their period of ``step`` months.
+
+    If there are fewer days in the range than rows, the calendar is consulted once per day: 12 ns per row instead of
+    150.
+    """
+    days = values // DAY_MS
+    first, last = int(days.min()), int(days.max())
+    if last - first < len(values):
+        return _month_starts_of_days(np.arange(first, last + 1), step)[days - first]
+    return _month_starts_of_days(days, step)
+
+
+def _month_starts_of_days(days: Any, step: int) -> Any:
+    """Return, for each epoch day, the start of its period of ``step`` months in epoch milliseconds."""
+    months = days.astype("datetime64[D]").astype("datetime64[M]").astype(np.int64)
+    return (months - months % step).astype("datetime64[M]").astype("datetime64[ms]").astype(np.int64)
+
+
+def double_kernel(compute: Callable[..., Any]) -> Callable[[tuple[DataType, ...], DataType], Callable[..., Any] | None]:
+    """Return a kernel factory that applies ``compute`` to arrays of doubles.
+
+    Rows with a result that is not finite are marked for the row-by-row fallback.
+    """
+
+    def kernel(*arrays: Any) -> PartialResult:
+        found = compute(*arrays)
+        return PartialResult(found, to_mask(pc.invert(pc.is_finite(found))))
+
+    return lambda arguments, _result: kernel if all(argument == DOUBLE for argument in arguments) else None
+
+
+def _as_integer(array: Any) -> Any:
+    return array.cast(pa.int64())
+
+
+def _call_checked(kernel: Callable[..., Any], arrays: Any, kind: str) -> Any:
+    """Call a checked Arrow function and report an overflow as RowOverflow for the type ``kind``."""
+    try:
+        return kernel(*arrays)
+    except pa.ArrowInvalid as error:
+        raise RowOverflow(overflow_message(kind)) from error

@@ -1,0 +1,96 @@
+"""Implements the functions that build objects (``_map``), read their fields (``subscript``) and list their keys.
+
+An object is a ``dict``. ``subscript(object, name)`` is declared with an undefined result: the analyzer sets the call's
+type to the field's declared type, and the value is converted to it. A field of an array of objects is the array of that
+field's values. A third argument marks a key of a table that may hold conflicting values, and a value of another type is
+then NULL.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Callable
+from typing import Any, Final
+
+from cratepy.functions.scalar.array_kernels import elements_at
+from cratepy.functions.scalar.arrays import element_at
+from cratepy.functions.scalar.operators import array_depth
+from cratepy.functions.signatures import Declaration, signatures
+from cratepy.functions.stored_keys import find_stored_value, read_stored_value
+from cratepy.types.casts import cast_json_value, to_json_value
+from cratepy.types.data_types import JSON_TEXT_KINDS, DataType
+
+
+def _map_row(arguments: tuple[DataType, ...], _result: DataType) -> Callable[..., Any]:
+    """Return the row function that builds an object from alternating names and values."""
+    types = arguments[1::2]
+
+    def build(*parts: Any) -> dict[str, Any]:
+        names, values = parts[::2], parts[1::2]
+        return {name: to_json_value(value, kind) for name, value, kind in zip(names, values, types, strict=True)}
+
+    return build
+
+
+def _get_field(value: Any, name: str) -> Any:
+    """Return a field of an object, or of each object in a possibly nested array."""
+    if isinstance(value, list):
+        return [None if item is None else _get_field(item, name) for item in value]
+    return value.get(name) if isinstance(value, dict) else None
+
+
+def _subscript_row(arguments: tuple[DataType, ...], result: DataType) -> Callable[..., Any]:
+    if len(arguments) == 3:
+        depth = array_depth(arguments[0])
+        return lambda value, name, _: read_stored_value(
+            find_stored_value(value, (name,), 0 if depth else None, depth), result
+        )
+    if arguments[0].kind == "array" and arguments[1].kind != "text":
+        return element_at
+    if arguments[0].kind == "record":
+        places = {field.name: place for place, field in enumerate(arguments[0].fields)}
+        return lambda row, name: (
+            row[places[name]] if result.kind in JSON_TEXT_KINDS else cast_json_value(row[places[name]], result)
+        )
+    return lambda value, name: cast_json_value(_get_field(value, name), result)
+
+
+def _subscript_arrow(arguments: tuple[DataType, ...], result: DataType) -> Callable[..., Any] | None:
+    is_element = arguments[0].element == result and arguments[1].is_integer
+    return (
+        elements_at if is_element and result.kind not in ("array", "undefined", "geo_point", "float_vector") else None
+    )
+
+
+def _null_or_empty(value: Any) -> bool:
+    return value is None or len(value) == 0
+
+
+DECLARATIONS: Final[tuple[Declaration, ...]] = (
+    Declaration(
+        name="_map",
+        aliases=("json_build_object", "jsonb_build_object"),
+        signatures=signatures("text...,V... -> object", "-> object"),
+        row_of=_map_row,
+        takes_null=True,
+    ),
+    Declaration(
+        name="subscript",
+        aliases=("subscript_obj",),
+        signatures=signatures(
+            "E[],integer -> E",
+            "object[],text -> undefined[]",
+            "object,text -> undefined",
+            "undefined,text -> undefined",
+        ),
+        row_of=_subscript_row,
+        arrow=_subscript_arrow,
+        doc="an element of an array or a part of an object",
+    ),
+    Declaration(name="object_keys", signatures=signatures("object -> text[]"), row=lambda value: list(value)),
+    Declaration(
+        name="null_or_empty",
+        signatures=signatures("object -> boolean", "E[] -> boolean"),
+        row=_null_or_empty,
+        takes_null=True,
+    ),
+)

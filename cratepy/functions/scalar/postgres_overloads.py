@@ -1,0 +1,124 @@
+"""Implements PostgreSQL's functions on ``bytea`` and ``time``, and array containment.
+
+A declaration named ``_<type>_<function>`` replaces that function when an argument has the type (see
+:func:`cratepy.functions.registry.overload`).
+"""
+
+from __future__ import annotations
+
+import hashlib
+from collections.abc import Callable
+from typing import Any, Final
+
+from cratepy.errors import BadRequest, NotUtf8
+from cratepy.functions.scalar.operators import array_depth
+from cratepy.functions.scalar.text.strings import ENCODERS
+from cratepy.functions.signatures import Declaration, signatures
+from cratepy.functions.table_functions import flatten_array
+from cratepy.types.canonical_strings import DAY_MICROS, bytea_bytes, bytea_text, time_micros, time_text
+from cratepy.types.data_types import BYTEA, TIME, DataType, innermost
+from cratepy.types.values import order_key
+
+_READ: Final[dict[DataType, Callable[[str], Any]]] = {BYTEA: bytea_bytes, TIME: time_micros}
+_WRITE: Final[dict[DataType, Callable[[Any], str]]] = {
+    BYTEA: bytea_text,
+    TIME: lambda micros: time_text(micros % DAY_MICROS),
+}
+
+
+def _declare(name: str, types: str, compute: Callable[..., Any]) -> Declaration:
+    """Declare a function whose ``compute`` takes and returns ``bytea`` as bytes and ``time`` as microseconds."""
+
+    def row_of(arguments: tuple[DataType, ...], result: DataType) -> Callable[..., Any]:
+        def row(*values: Any) -> Any:
+            answer = compute(*(_READ[t](v) if t in _READ else v for v, t in zip(values, arguments, strict=True)))
+            return _WRITE[result](answer) if result in _WRITE else answer
+
+        return row
+
+    return Declaration(name=name, signatures=signatures(*types.split("; ")), row_of=row_of)
+
+
+def _substring(data: bytes, start: int, count: int | None = None) -> bytes:
+    if count is not None and count < 0:
+        raise BadRequest("negative substring length not allowed")
+    return data[max(start - 1, 0) : None if count is None else max(start - 1 + count, 0)]
+
+
+def _get_byte(data: bytes, index: int) -> int:
+    if not 0 <= index < len(data):
+        raise BadRequest(f"index {index} out of valid range, 0..{len(data) - 1}")
+    return data[index]
+
+
+def _encode_bytes(data: bytes, name: str) -> str:
+    if name.lower() not in ENCODERS:
+        raise BadRequest(f"Encoding format '{name}' is not supported: hex, base64 and escape are")
+    return ENCODERS[name.lower()](data)
+
+
+def _convert_encoding(value: str | bytes, encoding: str) -> str | bytes:
+    """Implement convert_to and convert_from: encode a string to bytes, or decode bytes to a string."""
+    codec = encoding.lower().replace("-", "")
+    if codec not in ("utf8", "latin1"):
+        raise BadRequest(f"Encoding '{encoding}' is not supported: UTF8 and LATIN1 are")
+    try:
+        return value.encode(codec) if isinstance(value, str) else value.decode(codec)
+    except UnicodeError as error:
+        raise NotUtf8(str(error)) from error
+
+
+def _time_plus(micros: int, other: list[int] | int) -> int:
+    """Add to a time of day either an interval, giving a time in microseconds, or a date, giving a timestamp."""
+    return micros + other[2] * 1000 if isinstance(other, list) else other + micros // 1000
+
+
+def _time_minus(micros: int, other: list[int] | int) -> int | list[int]:
+    """Subtract from a time of day either an interval, giving a time, or another time, giving an interval."""
+    return micros - other[2] * 1000 if isinstance(other, list) else [0, 0, round((micros - other) / 1000)]
+
+
+def _contains_row(arguments: tuple[DataType, ...], _result: DataType) -> Callable[[Any, Any], bool]:
+    leaf, depth = innermost(arguments[0]), array_depth(arguments[0])
+
+    def key(item: Any) -> Any:
+        return (
+            repr(order_key(item, leaf))
+            if isinstance(item, dict | list) or leaf.kind == "jsonb"
+            else order_key(item, leaf)
+        )
+
+    def contains(whole: list[Any], part: list[Any]) -> bool:
+        known = {key(item) for item in flatten_array(whole, depth) if item is not None}
+        return all(item is not None and key(item) in known for item in flatten_array(part, depth))
+
+    return contains
+
+
+def _contained_row(arguments: tuple[DataType, ...], result: DataType) -> Callable[[Any, Any], bool]:
+    contains = _contains_row(arguments, result)
+    return lambda part, whole: contains(whole, part)
+
+
+DECLARATIONS: Final[tuple[Declaration, ...]] = (
+    *(_declare(f"_bytea_{name}", "bytea -> integer", len) for name in ("length", "octet_length")),
+    *(
+        _declare(f"_bytea_{name}", "bytea,integer -> bytea; bytea,integer,integer -> bytea", _substring)
+        for name in ("substr", "substring")
+    ),
+    _declare("_bytea_op_||", "bytea,bytea -> bytea", bytes.__add__),
+    _declare("_bytea_encode", "bytea,text -> text", _encode_bytes),
+    _declare("_bytea_md5", "bytea -> text", lambda data: hashlib.md5(data, usedforsecurity=False).hexdigest()),
+    _declare("sha256", "bytea -> bytea", lambda data: hashlib.sha256(data).digest()),
+    _declare("get_byte", "bytea,integer -> integer", _get_byte),
+    _declare("convert_from", "bytea,text -> text", _convert_encoding),
+    _declare("convert_to", "text,text -> bytea", _convert_encoding),
+    _declare("_time_op_+", "time,interval -> time; time,date -> timestamp", _time_plus),
+    _declare("_time_op_-", "time,interval -> time; time,time -> interval", _time_minus),
+    _declare("_time_extract_hour", "time -> integer", lambda micros: micros // 3_600_000_000),
+    _declare("_time_extract_minute", "time -> integer", lambda micros: micros // 60_000_000 % 60),
+    _declare("_time_extract_second", "time -> integer", lambda micros: micros // 1_000_000 % 60),
+    _declare("_time_extract_epoch", "time -> double", lambda micros: micros / 1_000_000),
+    Declaration(name="_array_op_@>", signatures=signatures("E[],E[] -> boolean"), row_of=_contains_row),
+    Declaration(name="_array_op_<@", signatures=signatures("E[],E[] -> boolean"), row_of=_contained_row),
+)

@@ -1,0 +1,166 @@
+"""Implements ``format(template, …)`` with the subset of java.util.Formatter that SQL needs.
+
+A specifier is ``%[index$][flags][width][.precision]conversion``. Widths are limited, whereas CrateDB tries to build a
+string of a billion characters. Not supported: date conversions other than ``%tY %tm %td %tH %tM %tS``, and Java's hash
+codes (``%h``) of anything but strings.
+"""
+
+from __future__ import annotations
+
+import decimal
+import math
+import re
+from collections.abc import Sequence
+from typing import Any, Final
+
+from cratepy import limits
+from cratepy.errors import SQLParseError
+from cratepy.types import intervals
+from cratepy.types.casts import cast_to_text
+from cratepy.types.data_types import DataType
+from cratepy.types.intervals import DAY_MS
+
+_SPECIFIER: Final = re.compile(r"%(?:(\d{1,99})\$)?([-#+ 0,(<]*+)(\d{1,99})?(?:\.(\d{1,99}))?([tT]?[a-zA-Z%])")
+_INTEGERS: Final = frozenset({"byte", "smallint", "integer", "bigint"})
+_DATES: Final = {"Y": "{0:04d}", "m": "{1:02d}", "d": "{2:02d}", "H": "{3:02d}", "M": "{4:02d}", "S": "{5:02d}"}
+
+
+def java_format(template: str, values: Sequence[Any], types: Sequence[DataType]) -> str:
+    """Format the values by a Java format string.
+
+    Raises SQLParseError if a specifier has no value or does not match the value's type.
+    """
+    state = {"next": 0, "last": 0}
+
+    def replaced(match: re.Match[str]) -> str:
+        index, flags, width, precision, conversion = match.groups()
+        if conversion == "%":
+            return _pad("%", flags, width)
+        if conversion == "n":
+            return "\n"
+        position = _argument_index(state, index, flags)
+        if position >= len(values):
+            raise SQLParseError(f"Format specifier '{match.group()}'")
+        text = _format_value(values[position], types[position], conversion, flags, precision)
+        return _pad(text, flags, width)
+
+    _refuse_stray_percent(template)
+    return _SPECIFIER.sub(replaced, template)
+
+
+def _refuse_stray_percent(template: str) -> None:
+    if "%" in _SPECIFIER.sub("", template):
+        raise SQLParseError(f"Conversion = '%' in format '{template}'")
+
+
+def _argument_index(state: dict[str, int], index: str | None, flags: str) -> int:
+    """Return the index of the argument that a specifier refers to, and update the running indexes in ``state``."""
+    if "<" in flags:
+        return state["last"]
+    if index is not None:
+        position = int(index) - 1
+    else:
+        position = state["next"]
+        state["next"] += 1
+    state["last"] = position
+    return position
+
+
+def _pad(text: str, flags: str, width: str | None) -> str:
+    if width is None:
+        return text
+    size = int(width)
+    if size > limits.PADDED_CHARS_MAX:
+        raise SQLParseError(f"width {size} exceeds the limit of {limits.PADDED_CHARS_MAX}")
+    if "-" in flags:
+        return text.ljust(size)
+    if "0" in flags:
+        sign = text[:1] if text[:1] in ("-", "+") else ""
+        return sign + text[len(sign) :].rjust(size - len(sign), "0")
+    return text.rjust(size)
+
+
+def _format_value(value: Any, data_type: DataType, conversion: str, flags: str, precision: str | None) -> str:
+    """Format one value for one conversion, without padding."""
+    lowered = conversion.lower()
+    if value is None:
+        text = "false" if lowered == "b" else "null"
+    elif lowered in ("s", "b", "h"):
+        text = _format_general(value, data_type, lowered)
+        text = text if precision is None else text[: int(precision)]
+    elif lowered in ("d", "x", "o"):
+        text = _format_integer(value, data_type, lowered, flags)
+    elif lowered in ("f", "e", "g"):
+        text = _format_float(value, data_type, lowered, flags, precision)
+    elif lowered == "c":
+        text = _format_code_point(value) if data_type.kind in _INTEGERS else _raise_type_mismatch("c", data_type)
+    elif lowered[0] == "t" and lowered[1:]:
+        text = _format_date_field(value, data_type, conversion[1])
+    else:
+        raise SQLParseError(f"Conversion = '{conversion}'")
+    return text.upper() if conversion[0].isupper() else text
+
+
+def _format_general(value: Any, data_type: DataType, conversion: str) -> str:
+    """Format a value for the conversions ``%s``, ``%b`` and ``%h``."""
+    if conversion == "b":
+        return str(value).lower() if isinstance(value, bool) else "true"
+    if conversion == "h":
+        digest = 0
+        for character in cast_to_text(value, data_type):
+            digest = (31 * digest + ord(character)) & 0xFFFFFFFF
+        return format(digest, "x")
+    return str(value).lower() if isinstance(value, bool) else cast_to_text(value, data_type)
+
+
+def _format_code_point(code: int) -> str:
+    if not 0 <= code < 0x110000 or 0xD800 <= code < 0xE000:
+        raise SQLParseError(f"Code point = 0x{code & 0xFFFFFFFF:x}")
+    return chr(code)
+
+
+def _raise_type_mismatch(conversion: str, data_type: DataType) -> str:
+    """Raise SQLParseError because a conversion does not apply to the type."""
+    raise SQLParseError(f"{conversion} != {data_type.name}")
+
+
+def _format_integer(value: Any, data_type: DataType, conversion: str, flags: str) -> str:
+    if not isinstance(value, int) or isinstance(value, bool):
+        return _raise_type_mismatch(conversion, data_type)
+    if conversion == "d":
+        return _add_sign(format(abs(value), ",d" if "," in flags else "d"), value < 0, flags)
+    bits = {"byte": 8, "smallint": 16, "integer": 32}.get(data_type.kind, 64)
+    text = format(value & ((1 << bits) - 1), conversion)
+    return ("0x" if conversion == "x" else "0") + text if "#" in flags else text
+
+
+def _add_sign(text: str, is_negative: bool, flags: str) -> str:
+    """Add the sign, parentheses or leading space that the flags ask for to a formatted magnitude."""
+    if is_negative:
+        return f"({text})" if "(" in flags else f"-{text}"
+    return f"+{text}" if "+" in flags else f" {text}" if " " in flags else text
+
+
+def _format_float(value: Any, data_type: DataType, conversion: str, flags: str, precision: str | None) -> str:
+    if data_type.kind not in ("real", "double precision", "numeric"):
+        return _raise_type_mismatch(conversion, data_type)
+    if isinstance(value, float) and not math.isfinite(value):
+        return "NaN" if math.isnan(value) else _add_sign("Infinity", value < 0, flags)
+    digits = 6 if precision is None else int(precision)
+    if digits > limits.PADDED_CHARS_MAX:
+        raise SQLParseError(f"precision {digits} exceeds the limit of {limits.PADDED_CHARS_MAX}")
+    number = decimal.Decimal(value) if isinstance(value, str) else decimal.Decimal(repr(value))
+    if conversion == "f":
+        wide = decimal.Context(prec=digits + 400, rounding=decimal.ROUND_HALF_UP)
+        rounded = abs(number).quantize(decimal.Decimal(1).scaleb(-digits), context=wide)
+        return _add_sign(format(rounded, ",f" if "," in flags else "f"), number < 0, flags)
+    mantissa, _, exponent = format(abs(number), f".{digits}e").partition("e")
+    return _add_sign(f"{mantissa}e{int(exponent):+03d}", number < 0, flags)
+
+
+def _format_date_field(value: Any, data_type: DataType, letter: str) -> str:
+    if (not data_type.is_timestamp and data_type.kind != "date") or letter not in _DATES:
+        return _raise_type_mismatch(f"t{letter}", data_type)
+    days, time = divmod(value, DAY_MS)
+    seconds = time // 1000
+    return _DATES[letter].format(*intervals.civil_from_days(days), seconds // 3600, seconds // 60 % 60, seconds % 60)

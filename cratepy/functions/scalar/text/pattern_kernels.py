@@ -1,0 +1,199 @@
+"""Matches regular expressions against whole arrays with Arrow's RE2, if the pattern is constant and means the same
+there.
+
+Our dialect is that of the ``regex`` package. RE2 has no look-around and no backreferences, its digit, word, space and
+word-boundary classes are ASCII-only, and its ``$`` does not match before a final newline. Rows where that could matter
+are left to the row function. Source: RE2's "Syntax".
+"""
+
+from __future__ import annotations
+
+import functools
+import re
+from collections.abc import Callable
+from typing import Any, Final
+
+import numpy as np
+import pyarrow as pa
+import regex
+
+from cratepy import limits
+from cratepy.functions.kernel_utils import PartialResult, as_large_string, constant_value_of, string_scalar, to_mask
+from cratepy.functions.scalar.text.pattern_sizes import compile_bounded
+from cratepy.functions.scalar.text.string_kernels import replacement_fits_batch
+from cratepy.records import dataclass
+from cratepy.types import lazy_compute as pc
+
+_PATTERNS_CACHED: Final = 256
+_SPACE: Final = ord(" ")
+_ESCAPE: Final = re.compile(r"\\(.)", re.DOTALL)
+_KNOWN_ESCAPES: Final = re.compile(r"[dDwWsSbBAntrfx]|[ -/:-@\[-`{-~]")
+_CLASS: Final = re.compile(r"\[\^?\]?[^\]]*\]")
+#: Character class syntax that RE2 may read differently: named classes, set operations, a range with an escape at an
+#: end.
+_ODD_CLASS: Final = re.compile(r".\[|&&|--|~~|\|\||\0-.|[^\[^]-\0")
+#: Syntax outside classes that is not sent to RE2: special groups, possessive quantifiers, braces that are not a count.
+_NOT_RE2: Final = re.compile(r"\(\?(?!:|i:)|[*+?}]\+|\{(?!\d+(,\d*)?\})")
+_LEADING_FLAGS: Final = re.compile(r"\(\?([ism]+)\)")
+_MAY_SKIP: Final = re.compile(r"[*^$]|(?<!\()\?|\{0|[(:|][|)]")
+_JAVA_GROUP: Final = re.compile(r"\$(\d)(?!\d)")
+#: The Turkish dotted and dotless I, which RE2 does not case-fold.
+_ODD_CASES: Final = "\u0130\u0131"
+_BEYOND_ASCII: Final = r"\x0b\x1c-\x1f\x{80}-\x{10ffff}"
+
+
+@dataclass(frozen=True, slots=True)
+class _Re2Pattern:
+    """A pattern translated for RE2, with the properties that decide which kernels may use it."""
+
+    source: str
+    groups: int
+    #: The body of a character class that matches the characters which RE2 may treat differently.
+    unsafe_characters: str
+    may_be_empty: bool
+    #: Whether a match may depend on the text around it, other than by an anchor at an end of the whole pattern.
+    looks_around: bool
+    is_anchored: bool
+    #: Whether it may repeat a group that matches the empty string. RE2 then also finds a match, but a different one.
+    may_repeat_empty: bool
+
+    def unsafe_rows(self, texts: pa.Array) -> np.ndarray:
+        """Return a mask of the strings that contain a character which RE2 may treat differently."""
+        data = np.frombuffer(texts.buffers()[2] or b"", np.int8)
+        # As signed bytes, control characters and non-ASCII bytes are all less than a space.
+        if not self.unsafe_characters or data.min(initial=_SPACE) >= _SPACE:
+            return np.zeros(len(texts), bool)
+        return to_mask(pc.match_substring_regex(texts, f"[{self.unsafe_characters}]"))
+
+
+@functools.lru_cache(maxsize=_PATTERNS_CACHED)
+def _translate_for_re2(pattern: str | None, *, ignores_case: bool = False) -> _Re2Pattern | None:
+    """Translate a pattern for RE2, or return None if RE2 does not support it or may read it differently."""
+    if pattern is None or len(pattern) > limits.REGEX_PATTERN_CHARS_MAX:
+        return None
+    letters = {"i"} if ignores_case else set()
+    if leading := _LEADING_FLAGS.match(pattern):
+        pattern, letters = pattern[leading.end() :], letters.union(leading[1])
+    # In the bare pattern each class is replaced by one ordinary character, and each escape by a NUL.
+    escapes, unescaped = set(_ESCAPE.findall(pattern)), _ESCAPE.sub("\0", pattern)
+    bare = _CLASS.sub("_", unescaped)
+    if not all(map(_KNOWN_ESCAPES.fullmatch, escapes)) or _NOT_RE2.search(bare) or set(pattern) & set(_ODD_CASES):
+        return None
+    if any(_ODD_CLASS.search(one[:-1]) for one in _CLASS.findall(unescaped)):
+        return None
+    source = f"(?{''.join(sorted(letters))}:{pattern})"
+    unbounded = _ESCAPE.sub(lambda escape: "(?:)" if escape[1] in "bB" else escape[0], source)
+    try:
+        # Try RE2 first: it immediately rejects a pattern that would expand to a million repetitions.
+        _, may_be_empty = (pc.match_substring_regex(pa.array([""]), one)[0].as_py() for one in (source, unbounded))
+        groups = compile_bounded(pattern)[0].groups
+    except (pa.ArrowInvalid, regex.error):
+        return None
+    odd = r"\n" if "$" in bare or "m" in letters else ""
+    odd += _BEYOND_ASCII if escapes & set("dDwWsSbB") else _ODD_CASES if "i" in letters or "(?i:" in bare else ""
+    outside, repeated = _split_groups(bare)
+    has_edges = bool(escapes & set("bBA"))
+    inner = bare if "|" in outside else bare.removeprefix("^").removesuffix("$")
+    looks_around = has_edges or bool(set(inner) & set("^$")) or bare.startswith(("^*", "^?", "^{"))
+    may_idle = any(has_edges or _MAY_SKIP.search(group) for group in repeated)
+    return _Re2Pattern(source, groups, odd, may_be_empty, looks_around, bare.startswith("^"), may_idle)
+
+
+def _split_groups(bare: str) -> tuple[str, list[str]]:
+    """Split a simplified pattern into the text outside all groups and the list of groups that are repeated."""
+    outside, repeated, starts = "", [], []
+    for place, character in enumerate(bare):
+        if character == "(":
+            starts.append(place)
+        elif not starts:
+            outside += character
+        elif character == ")":
+            start = starts.pop()
+            repeated += [bare[start : place + 1]] if bare.startswith(("*", "+", "{"), place + 1) else []
+    return outside, repeated
+
+
+def regex_match_kernel(*, ignores_case: bool) -> Callable[[Any, Any], PartialResult | None]:
+    """Return the kernel for ``~`` or ``~*``, which match the whole string.
+
+    Only for ``~`` does a dot match a newline.
+    """
+
+    def kernel(texts: pa.Array, patterns: pa.Array) -> PartialResult | None:
+        pattern, given = (
+            _translate_for_re2(constant_value_of(patterns), ignores_case=ignores_case),
+            as_large_string(texts),
+        )
+        if pattern is None:
+            return None
+        whole = rf"\A(?{'' if ignores_case else 's'}:{pattern.source})\z"
+        return PartialResult(pc.match_substring_regex(given, whole), pattern.unsafe_rows(given))
+
+    return kernel
+
+
+def match_with_re2(given: str, pattern: str, *, ignores_case: bool) -> bool | None:
+    """Match one whole string against a pattern with RE2. Return None if RE2's answer might differ from ours."""
+    found = regex_match_kernel(ignores_case=ignores_case)(
+        pa.array([given], pa.string()), pa.array([pattern], pa.string())
+    )
+    return None if found is None or found.needs_fallback[0] else bool(found.values[0].as_py())
+
+
+def regexp_replace_kernel(
+    texts: pa.Array, patterns: pa.Array, replacements: pa.Array, options: pa.Array | None = None
+) -> PartialResult | None:
+    """Apply ``regexp_replace`` to an array, or return None if RE2's result might differ from ours.
+
+    Arrow replaces a first match without seeing the text around it, and RE2 skips an empty match right after another
+    match.
+    """
+    new, letters = constant_value_of(replacements), "" if options is None else constant_value_of(options)
+    if new is None or letters is None or set(letters) - set("gi") or "\\" in new:
+        return None
+    pattern, given = (
+        _translate_for_re2(constant_value_of(patterns), ignores_case="i" in letters),
+        as_large_string(texts),
+    )
+    if pattern is None or pattern.may_repeat_empty or (pattern.looks_around and "g" not in letters):
+        return None
+    if "g" in letters and pattern.may_be_empty:
+        return None
+    rewritten = _JAVA_GROUP.sub(r"\\\1", new)
+    if "$" in rewritten or not replacement_fits_batch(given, 1, new, new.count("$")):
+        return None
+    if any(int(number) > pattern.groups for number in _JAVA_GROUP.findall(new)):
+        return None
+    found = pc.replace_substring_regex(given, pattern.source, rewritten, max_replacements=None if "g" in letters else 1)
+    return PartialResult(found, pattern.unsafe_rows(given))
+
+
+def regexp_count_kernel(texts: pa.Array, patterns: pa.Array) -> PartialResult | None:
+    """Apply ``regexp_count`` to an array, or return None if RE2's result might differ from ours.
+
+    Arrow searches for each match in the rest of the string as if that were the whole string.
+    """
+    pattern, given = _translate_for_re2(constant_value_of(patterns)), as_large_string(texts)
+    if (
+        pattern is None
+        or pattern.may_repeat_empty
+        or pattern.may_be_empty
+        or pattern.looks_around
+        or pattern.is_anchored
+    ):
+        return None
+    return PartialResult(pc.count_substring_regex(given, pattern.source), pattern.unsafe_rows(given))
+
+
+def regex_substring_kernel(texts: pa.Array, patterns: pa.Array) -> PartialResult | None:
+    """Apply ``substring(text FROM pattern)`` to an array, or return None if RE2's result might differ from ours.
+
+    Empty results are marked for fallback, because a group that took no part in the match must give NULL.
+    """
+    pattern, given = _translate_for_re2(constant_value_of(patterns)), as_large_string(texts)
+    if pattern is None or pattern.may_repeat_empty:
+        return None
+    wanted = pattern.source if pattern.groups else f"({pattern.source})"
+    matched = pc.if_else(pc.match_substring_regex(given, wanted), given, None)
+    found = pc.replace_substring_regex(matched, rf"\A(?s:.*?){wanted}(?s:.*)", r"\1")
+    return PartialResult(found, pattern.unsafe_rows(given) | to_mask(pc.equal(found, string_scalar(""))))

@@ -1,0 +1,263 @@
+"""Predicts how much memory the result of a function takes, before the function runs.
+
+Most functions make at most a small multiple of what their arguments hold together, and need no entry here.
+``tests/costs/test_function_sizes.py`` calls every function of the registry with large arguments, and fails if one
+allocates more than these tables predict.
+"""
+
+from __future__ import annotations
+
+import re
+from collections.abc import Callable, Mapping
+from types import NoneType
+from typing import Any, Final
+
+import msgspec
+
+from cratepy import limits
+from cratepy.errors import SQLParseError, StatementTooComplex
+from cratepy.types.arrow import is_text
+from cratepy.types.data_types import DataType, innermost
+
+#: An element of an array in Arrow: a number or the view of a text.
+_ELEMENT_BYTES: Final = 16
+#: A small Python object, including its slot in a list or a dictionary.
+_OBJECT_BYTES: Final = 80
+#: A value of a decoded JSON document, in the copies that a function makes of it.
+_JSON_VALUE_BYTES: Final = 400
+#: A character beyond ASCII takes two to four bytes in UTF-8.
+_WIDE_CHARACTER_BYTES: Final = 3
+#: A number, a time or an interval as text.
+_SCALAR_TEXT_BYTES: Final = 24
+_FIXED_SIZE: Final = frozenset({int, float, bool, NoneType})
+_DOCUMENT_KINDS: Final = frozenset({"json", "jsonb", "object", "geo_shape", "record"})
+#: The width and the precision of a specifier of ``format``.
+_FORMAT_SIZES: Final = re.compile(r"%(?:\d+\$)?[-#+ 0,(<]*+(\d{0,9})(?:\.(\d{1,9}))?")
+
+
+def has_variable_size(data_type: DataType) -> bool:
+    """Return True if values of the type can be of any size."""
+    return data_type.kind in ("array", "undefined", "float_vector") or is_text(data_type)
+
+
+def value_bytes(value: Any) -> int:
+    """Estimate the bytes that a SQL value takes in Arrow. Values of a fixed size count as 0."""
+    if isinstance(value, str):
+        return len(value) if value.isascii() else _WIDE_CHARACTER_BYTES * len(value)
+    if isinstance(value, list):
+        kinds = set(map(type, value)) - _FIXED_SIZE
+        if not kinds:
+            return _ELEMENT_BYTES * len(value)
+        if kinds == {str}:
+            texts = [item for item in value if type(item) is str]
+            width = 1 if all(map(str.isascii, texts)) else _WIDE_CHARACTER_BYTES
+            return _ELEMENT_BYTES * len(value) + width * sum(map(len, texts))
+    elif not isinstance(value, dict):
+        return 0
+    # The encoder walks a nested value many times faster than Python would.
+    try:
+        text = msgspec.json.encode(value)
+    except RecursionError:
+        raise StatementTooComplex("A value is nested too deeply") from None
+    except UnicodeEncodeError:
+        return 0  # The code that uses the value reports the invalid string.
+    return len(text) + _ELEMENT_BYTES * (text.count(b",") + text.count(b"["))
+
+
+def parses_json(name: str, arguments: tuple[DataType, ...]) -> bool:
+    """Return True if the function may decode a text argument as JSON."""
+    is_json_function = "json" in name or name.startswith("op_") or name in ("_map", "_whole_row")
+    return is_json_function and any(innermost(argument).kind in ("json", "jsonb") for argument in arguments)
+
+
+def parsed_bytes(value: Any) -> int:
+    """Estimate the bytes of the Python objects that a text of JSON, an array or a shape becomes when it is parsed."""
+    if isinstance(value, list):
+        return sum(map(parsed_bytes, value)) if set(map(type, value)) - _FIXED_SIZE else 0
+    if not isinstance(value, str):
+        return 0
+    return 4 * len(value) + _JSON_VALUE_BYTES * sum(map(value.count, ",[{("))
+
+
+def parsed_input_bytes(text: bytes, separators: bytes) -> int:
+    """Estimate the bytes that parsing a request or a line of a file takes: copies of it, and an object for each value."""
+    return (6 if text.isascii() else 12) * len(text) + _OBJECT_BYTES * sum(map(text.count, set(separators)))
+
+
+def aggregate_growth_bytes(name: str, constants: tuple[Any, ...], *, groups: int, values: int) -> int:
+    """Predict how many bytes the constant arguments of an aggregate add to the values that it has gathered."""
+    if name == "string_agg":
+        return value_bytes(constants[0]) * values
+    return value_bytes(constants[0]) * groups if name == "percentile" else 0
+
+
+def cast_bytes(value: Any, target: DataType) -> tuple[int, int]:
+    """Predict the bytes of the result of a cast, and the bytes of the objects that parsing its source needs."""
+    leaf = innermost(target)
+    is_parsed = target.element is not None or leaf.named is not None or leaf.kind in _DOCUMENT_KINDS - {"json"}
+    is_parsed = is_parsed or leaf.kind in ("geo_point", "interval")
+    work = parsed_bytes(value) if is_parsed and isinstance(value, str) else 0
+    if leaf.kind not in ("character", "bit") or leaf.length is None:
+        size = len(value) if isinstance(value, str) and has_variable_size(target) else 0
+        is_escaped_bytea = target.kind == "bytea" and size and not value.startswith("\\x")
+        return 2 * size if is_escaped_bytea else size, work
+    if target.element is None:
+        return leaf.length, work
+    return leaf.length * (value.count(",") + 1 if isinstance(value, str) else _count_leaves(value)), work
+
+
+def check_text_length(name: str, characters: int) -> None:
+    """Raise SQLParseError if ``repeat``, ``replace`` or ``regexp_replace`` would make too many characters."""
+    if characters > limits.TEXT_RESULT_CHARS_MAX:
+        raise SQLParseError(f"result of {name} exceeds the limit of {limits.TEXT_RESULT_CHARS_MAX} characters")
+
+
+def _count_leaves(value: Any) -> int:
+    """Count the non-NULL scalars in a possibly nested list."""
+    return sum(map(_count_leaves, value)) if isinstance(value, list) else int(value is not None)
+
+
+def _predict_repeat(text: str, count: int) -> int:
+    check_text_length("repeat", len(text) * count)
+    return value_bytes(text) * count
+
+
+def _predict_replace(text: str, old: str, new: str) -> int:
+    if not old or value_bytes(new) <= len(old):
+        return value_bytes(text)
+    count = text.count(old)
+    if len(new) > len(old):
+        check_text_length("replace", count * len(new))
+    return value_bytes(text) + count * (value_bytes(new) - len(old))
+
+
+def _predict_padding(text: str, length: int, fill: str = " ") -> int:
+    """Predict the bytes of the result of lpad or rpad.
+
+    The length is capped, because those functions reject larger ones.
+    """
+    is_ascii = text.isascii() and fill.isascii()
+    return min(length, limits.PADDED_CHARS_MAX) * (1 if is_ascii else _WIDE_CHARACTER_BYTES)
+
+
+def _predict_filled_up(given: Any, length: int) -> int:
+    """Predict the bytes of a string, or an array of strings, after padding each to ``length``."""
+    return value_bytes(given) + _count_leaves(given) * length
+
+
+def _predict_concat_ws(separator: str | None, *texts: str | None) -> int:
+    present = [text for text in texts if text is not None]
+    return sum(map(value_bytes, present)) + value_bytes(separator) * (len(present) - 1)
+
+
+def _predict_array_to_string(array: list[Any] | None, separator: str | None, null: str | None = None) -> int:
+    if not array or separator is None:
+        return 0
+    nulls = array.count(None)
+    parts = len(array) - (nulls if null is None else 0)
+    return value_bytes(array) + value_bytes(separator) * (parts - 1) + value_bytes(null) * nulls
+
+
+def _predict_string_to_array(text: str | None, delimiter: str | None, _null: str | None = None) -> int:
+    if not text:
+        return 0
+    parts = len(text) if delimiter is None else text.count(delimiter) + 1 if delimiter else 1
+    return value_bytes(text) + _ELEMENT_BYTES * parts
+
+
+def _predict_format(template: str | None, *values: Any) -> int:
+    """Predict the bytes of the result of ``format``.
+
+    Each specifier with an index or ``<`` may repeat the largest value.
+    """
+    if template is None:
+        return 0
+    sizes = [value_bytes(value) + _SCALAR_TEXT_BYTES for value in values]
+    repeats = min(template.count("%"), template.count("$") + template.count("<"))
+    widths = 0
+    for specifier in _FORMAT_SIZES.finditer(template):
+        widths += min(max(int(specifier[1] or 0), int(specifier[2] or 0)), limits.PADDED_CHARS_MAX)
+        if widths > limits.VALUE_BYTES_MAX:
+            break
+    return value_bytes(template) + sum(sizes) + repeats * max(sizes, default=0) + widths
+
+
+def _predict_array_set(array: list[Any] | None, index: Any, value: Any) -> int:
+    """Predict the bytes of the result of array_set. The index is capped, because array_set rejects larger ones."""
+    last = max(filter(None, index), default=0) if isinstance(index, list) else index or 0
+    return value_bytes(array) + value_bytes(value) + _ELEMENT_BYTES * min(last, limits.ARRAY_SET_INDEX_MAX)
+
+
+def _predict_pretty_json(text: str) -> int:
+    """Predict the bytes of the result of jsonb_pretty, which puts each value on a line indented by four spaces per
+    level.
+    """
+    lines = sum(map(text.count, ",[]{}"))
+    if lines * limits.JSONB_DEPTH_MAX < limits.LARGE_VALUE_BYTES * 16:
+        return value_bytes(text) + 4 * lines * min(lines, limits.JSONB_DEPTH_MAX)
+    depth = deepest = 0
+    for bracket in re.finditer(r'"(?:[^"\\]++|\\.)*+"|([\[{])|([\]}])', text):
+        depth += (bracket.lastindex == 1) - (bracket.lastindex == 2)
+        deepest = max(deepest, depth)
+    return value_bytes(text) + lines * (1 + 4 * deepest)
+
+
+#: Maps a function to the bytes of its result, if that can be much more than its arguments hold together.
+#: ``regexp_replace`` cannot be predicted without matching, so it checks its result while it grows.
+PREDICTIONS: Final[Mapping[str, Callable[..., int]]] = {
+    "repeat": _predict_repeat,
+    "replace": _predict_replace,
+    "lpad": _predict_padding,
+    "rpad": _predict_padding,
+    "_filled_up": _predict_filled_up,
+    "concat_ws": _predict_concat_ws,
+    "array_to_string": _predict_array_to_string,
+    "string_to_array": _predict_string_to_array,
+    "format": _predict_format,
+    "array_set": _predict_array_set,
+    "jsonb_pretty": _predict_pretty_json,
+}
+
+
+def _objects_per_item(place: int, bytes_each: int = _OBJECT_BYTES) -> Callable[..., int]:
+    """Return a predictor of the temporary bytes of a function that makes a Python object per character or element of
+    the argument at ``place``.
+    """
+    return lambda *values: bytes_each * len(values[place] or ())
+
+
+def _predict_array_objects(*values: Any) -> int:
+    """Predict the temporary bytes of a function that makes Python objects for the elements of all its
+    array arguments.
+    """
+    return sum(3 * (_OBJECT_BYTES * len(v) + value_bytes(v)) for v in values if isinstance(v, list))
+
+
+def _predict_parts(text: str | None, delimiter: str | None, _null: str | None = None) -> int:
+    """Predict the temporary bytes of the Python strings that string_to_array makes."""
+    return (_predict_string_to_array(text, delimiter) - value_bytes(text)) // _ELEMENT_BYTES * _OBJECT_BYTES
+
+
+#: Maps a function that makes a Python object for each character, word or element to the bytes of these objects.
+WORK_PREDICTIONS: Final[Mapping[str, Callable[..., int]]] = {
+    **dict.fromkeys(("initcap", "parse_ident", "parse_uri", "parse_url", "format"), _objects_per_item(0)),
+    **dict.fromkeys(("array_unique", "array_difference", "array_overlap", "array_to_string"), _predict_array_objects),
+    **dict.fromkeys(("_array_op_@>", "_array_op_<@"), _predict_array_objects),
+    "date_format": lambda *values: _OBJECT_BYTES * sum(len(value) for value in values if isinstance(value, str)),
+    "to_char": _objects_per_item(1, 2 * _OBJECT_BYTES),
+    "translate": _objects_per_item(1, 8),
+    "decode": lambda text, form: 4 * len(text) + 2 * _OBJECT_BYTES * text.count("\\"),
+    "string_to_array": _predict_parts,
+}
+
+#: Functions that return one of their arguments, a piece of one, or something as small.
+NON_GROWING_FUNCTIONS: Final = frozenset(
+    {
+        *("coalesce", "nullif", "greatest", "least", "if", "case", "subscript", "_with_blanks"),
+        *("substring", "left", "right", "trim", "btrim", "ltrim", "rtrim", "split_part"),
+        *("array_slice", "array_remove", "array_min", "array_max", "pg_typeof", "md5", "sha1", "blake3"),
+    }
+)
+
+#: Engine built-ins that copy their string arguments. The other built-ins return views or numbers.
+COPYING_IN_ENGINE: Final = frozenset({"op_||", "concat", "lower", "upper", "reverse", "translate", "split_part"})

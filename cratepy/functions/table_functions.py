@@ -1,0 +1,213 @@
+"""Implements the table functions, which produce rows in FROM or, as set-returning functions, in the select list.
+
+Each is a Python iterator that is read in batches, so a large series is never held in memory and can be cancelled
+between batches. They follow CrateDB's tablefunctions package, except that a series stops before it would overflow,
+where CrateDB's never ends.
+"""
+
+from __future__ import annotations
+
+import itertools
+from collections.abc import Callable, Iterator, Sequence
+from typing import Any, Final
+
+from cratepy.errors import SQLParseError, UnsupportedFeature
+from cratepy.functions.catalog.keywords import KEYWORDS
+from cratepy.functions.scalar.arrays import element_of
+from cratepy.functions.scalar.operators import array_depth
+from cratepy.functions.scalar.text.patterns import regexp_matches
+from cratepy.functions.signatures import Signature, signatures
+from cratepy.model.plan.expressions import Call, Cast, Literal
+from cratepy.records import dataclass
+from cratepy.types import intervals
+from cratepy.types.data_types import BIGINT, INT2VECTOR, INTEGER, TEXT, DataType, innermost
+from cratepy.types.values import INTEGER_RANGES
+
+Columns = tuple[tuple[str, DataType], ...]
+Row = tuple[Any, ...]
+
+
+@dataclass(frozen=True, slots=True, kw_only=True)
+class TableFunctionDeclaration:
+    """A table function with its signatures and implementation.
+
+    ``columns`` derives the output columns from the bound argument types and the signature's result. ``rows`` yields the
+    rows for argument values and types. With ``takes_arrays`` it accepts any number of arrays of any type, as unnest
+    does.
+    """
+
+    name: str
+    signatures: tuple[Signature, ...]
+    columns: Callable[[tuple[DataType, ...], DataType], Columns]
+    rows: Callable[[Sequence[Any], tuple[DataType, ...]], Iterator[Row]]
+    aliases: tuple[str, ...] = ()
+    takes_arrays: bool = False
+    doc: str = ""
+
+
+def ordinality_of(call: Call) -> Call:
+    """Return a generate_series call that numbers the rows of a set-returning call from 1, for WITH ORDINALITY.
+
+    Raises UnsupportedFeature unless the call returns the elements of arrays.
+    """
+    array = call.arguments[0]
+    if call.function == "unnest" and all(array_depth(argument.type) == 1 for argument in call.arguments):
+        lengths = (Call("array_length", (argument, Literal(1, INTEGER)), INTEGER) for argument in call.arguments)
+        count = Call("greatest", (Literal(0, INTEGER), *lengths), INTEGER)
+    elif "_array_elements" in call.function:
+        count = Call(f"{array.type.kind}_array_length", (array,), INTEGER)
+    else:
+        raise UnsupportedFeature(
+            "WITH ORDINALITY on a function that reads columns is supported only if it returns the elements of arrays"
+        )
+    return Call("generate_series", (Literal(1, BIGINT), Cast(count, BIGINT)), BIGINT)
+
+
+def _unnest_columns(arguments: tuple[DataType, ...], _result: DataType) -> Columns:
+    if len(arguments) == 1:
+        return (("unnest", innermost(arguments[0])),)
+    return tuple((f"col{index}", innermost(argument)) for index, argument in enumerate(arguments, 1))
+
+
+def flatten_array(array: list[Any] | None, depth: int) -> Iterator[Any]:
+    """Yield the innermost elements of an array with ``depth`` dimensions. NULL arrays yield nothing."""
+    for item in array or ():
+        if depth > 1:
+            yield from flatten_array(item, depth - 1)
+        else:
+            yield item
+
+
+def _unnest(values: Sequence[Any], types: tuple[DataType, ...]) -> Iterator[Row]:
+    columns = [flatten_array(value, array_depth(kind)) for value, kind in zip(values, types, strict=True)]
+    return itertools.zip_longest(*columns)
+
+
+def _generate_series(values: Sequence[Any], types: tuple[DataType, ...]) -> Iterator[Row]:
+    if any(value is None for value in values):
+        return
+    start, stop = values[0], values[1]
+    if types[0].kind != "bigint" and types[0].kind != "integer":
+        if len(values) < 3:
+            raise SQLParseError(
+                "generate_series(start, stop) has type `timestamp` for start, but requires long/int values for start and stop, or if used with timestamps, it requires a third argument for the step (interval)"
+            )
+        yield from _timestamp_series(start, stop, values[2])
+        return
+    step = values[2] if len(values) > 2 else 1
+    if step == 0:
+        raise SQLParseError("step argument of generate_series must not be zero")
+    # Python's integers do not overflow, so the series simply stops at the limit of the type.
+    low, high = INTEGER_RANGES[types[0].kind]
+    for value in range(start, min(stop, high) + 1, step) if step > 0 else range(start, max(stop, low) - 1, step):
+        yield (value,)
+
+
+def _timestamp_series(start: int, stop: int, step: list[int]) -> Iterator[Row]:
+    direction = step[0] * intervals.DAY_MS * 28 + step[1] * intervals.DAY_MS + step[2]
+    if direction == 0:
+        raise SQLParseError("step argument of generate_series must not be zero")
+    value = start
+    while value <= stop if direction > 0 else value >= stop:
+        yield (value,)
+        # Add each step to the previous value, as PostgreSQL does: 31 January, 29 February, 29 March.
+        value = intervals.add_to_timestamp(value, step)
+
+
+def _generate_subscripts(values: Sequence[Any], types: tuple[DataType, ...]) -> Iterator[Row]:
+    array, dimension = values[0], values[1]
+    is_reverse = len(values) > 2 and values[2]
+    for _ in range((dimension or 0) - 1):
+        if not array or not isinstance(array[0], list):
+            return
+        array = array[0]
+    if array is None or dimension is None or dimension < 1:
+        return
+    indexes = range(len(array)) if types[0] == INT2VECTOR else range(1, len(array) + 1)
+    yield from ((index,) for index in (reversed(indexes) if is_reverse else indexes))
+
+
+def _expand_array(values: Sequence[Any], _types: tuple[DataType, ...]) -> Iterator[Row]:
+    """Yield each array element with its 1-based index, for ``_pg_expandarray``."""
+    return ((item, index) for index, item in enumerate(values[0] or (), 1))
+
+
+def _regexp_matches_rows(values: Sequence[Any], _types: tuple[DataType, ...]) -> Iterator[Row]:
+    if any(value is None for value in values):
+        return iter(())
+    return ((groups,) for groups in regexp_matches(*values))
+
+
+def _single_column(name: str) -> Callable[[tuple[DataType, ...], DataType], Columns]:
+    """Return a ``columns`` function for a single column with this name and the signature's result type."""
+    return lambda _arguments, result: ((name, result),)
+
+
+TABLE_FUNCTIONS: Final[tuple[TableFunctionDeclaration, ...]] = (
+    TableFunctionDeclaration(
+        name="unnest",
+        signatures=signatures("E[]... -> record"),
+        columns=_unnest_columns,
+        rows=_unnest,
+        takes_arrays=True,
+        doc="the elements of arrays as rows; shorter arrays are padded with NULL",
+    ),
+    TableFunctionDeclaration(
+        name="generate_series",
+        signatures=signatures(
+            "bigint,bigint -> bigint",
+            "bigint,bigint,bigint -> bigint",
+            "integer,integer -> integer",
+            "integer,integer,integer -> integer",
+            "timestamp,timestamp -> timestamp",
+            "timestamp,timestamp,interval -> timestamp",
+            "timestamptz,timestamptz -> timestamptz",
+            "timestamptz,timestamptz,interval -> timestamptz",
+        ),
+        columns=_single_column("generate_series"),
+        rows=_generate_series,
+        doc="numbers or timestamps from start to stop, both included",
+    ),
+    TableFunctionDeclaration(
+        name="generate_subscripts",
+        signatures=signatures("E[],integer -> integer", "E[],integer,boolean -> integer"),
+        columns=_single_column("generate_subscripts"),
+        rows=_generate_subscripts,
+        doc="the indexes of an array's dimension",
+    ),
+    TableFunctionDeclaration(
+        name="regexp_matches",
+        signatures=signatures("text,text -> text[]", "text,text,text -> text[]"),
+        columns=_single_column("regexp_matches"),
+        rows=_regexp_matches_rows,
+        doc="the groups of each match",
+    ),
+    TableFunctionDeclaration(
+        name="_pg_expandarray",
+        signatures=signatures("E[] -> record"),
+        columns=lambda arguments, _result: (("x", element_of(arguments[0])), ("n", INTEGER)),
+        rows=_expand_array,
+        doc="the elements of an array with their indexes",
+    ),
+    TableFunctionDeclaration(
+        name="pg_get_keywords",
+        signatures=signatures("-> record"),
+        columns=lambda _arguments, _result: (("word", TEXT), ("catcode", TEXT), ("catdesc", TEXT)),
+        rows=lambda _values, _types: iter(KEYWORDS),
+        doc="the words of the SQL dialect and whether they are reserved",
+    ),
+    TableFunctionDeclaration(
+        name="_rows",
+        signatures=signatures("record[] -> record"),
+        columns=lambda arguments, _result: tuple((field.name, field.type) for field in innermost(arguments[0]).fields),
+        rows=lambda values, _types: map(tuple, values[0] or ()),
+        doc="the rows that an earlier step of the statement has given",
+    ),
+    TableFunctionDeclaration(
+        name="empty_row",
+        signatures=signatures("-> record"),
+        columns=lambda _arguments, _result: (),
+        rows=lambda _values, _types: iter(((),)),
+        doc="one row without columns",
+    ),
+)

@@ -1,0 +1,123 @@
+"""Defines user-defined types and functions, foreign servers, user mappings and foreign tables.
+
+The cluster state keeps all of these in one mapping, by ``key``.
+"""
+
+from __future__ import annotations
+
+import zlib
+from collections.abc import Iterator
+
+import msgspec
+
+from cratepy.model.catalog.names import RelationName, quoted_name
+from cratepy.types.data_types import DataType, Field, innermost
+
+
+class _NamedObject(msgspec.Struct, frozen=True, kw_only=True, omit_defaults=True, tag_field="$"):
+    """The base class of named catalog objects other than tables, views and sequences."""
+
+    name: RelationName
+
+    @property
+    def sql_name(self) -> str:
+        """The quoted, qualified name, as it appears in stored defaults, checks and generated columns."""
+        return quoted_name(*filter(None, (self.name.schema, self.name.name)))
+
+    @property
+    def key(self) -> str:
+        """The object's kind and name. It is the key in the cluster state and also appears in error messages."""
+        return f"{self.__struct_config__.tag} {self.sql_name}"
+
+    @property
+    def types(self) -> tuple[DataType, ...]:
+        """The data types that the object's definition refers to."""
+        return ()
+
+
+class UserType(_NamedObject, frozen=True, kw_only=True, tag="type"):
+    """An enum or composite type. Every column of this type holds a copy of its definition."""
+
+    type: DataType
+
+    @property
+    def types(self) -> tuple[DataType, ...]:
+        return (self.type,)
+
+
+class UserFunction(_NamedObject, frozen=True, kw_only=True, tag="function"):
+    """A user-defined function or aggregate.
+
+    ``source`` defines a function of the same name in ``javascript`` or ``python``. An aggregate is called with all
+    values of a group.
+    """
+
+    parameters: tuple[DataType, ...]
+    result: DataType
+    language: str
+    source: str
+    is_aggregate: bool = False
+
+    @property
+    def specific_name(self) -> str:
+        """The name with the parameter types, which identifies one overload."""
+        return f"{self.name.name}({', '.join(kind.name for kind in self.parameters)})"
+
+    @property
+    def key(self) -> str:
+        return f"function {self.sql_name}{self.specific_name.removeprefix(self.name.name)}"
+
+    @property
+    def types(self) -> tuple[DataType, ...]:
+        return (*self.parameters, self.result)
+
+
+class ForeignServer(_NamedObject, frozen=True, kw_only=True, tag="server"):
+    """Another database that foreign tables read from. Its name has no schema."""
+
+    wrapper: str
+    owner: str
+    options: dict[str, str]
+
+
+class UserMapping(_NamedObject, frozen=True, kw_only=True, tag="user mapping"):
+    """The credentials with which the user of this name, or ``public``, logs in to a foreign server."""
+
+    server: str
+    options: dict[str, str] = {}
+
+    @property
+    def key(self) -> str:
+        return f"user mapping {quoted_name(self.server, self.name.name)}"
+
+
+class ForeignTable(_NamedObject, frozen=True, kw_only=True, tag="foreign table"):
+    server: str
+    columns: tuple[Field, ...]
+    options: dict[str, str]
+
+    @property
+    def oid(self) -> int:
+        return 0x6000_0000 | (zlib.crc32(self.key.encode()) & 0x1FFF_FFFF)
+
+    @property
+    def types(self) -> tuple[DataType, ...]:
+        return tuple(column.type for column in self.columns)
+
+
+CatalogObject = UserType | UserFunction | ForeignServer | UserMapping | ForeignTable
+
+
+def user_type(data_type: DataType) -> UserType:
+    """Return the catalog object for a user-defined data type."""
+    assert data_type.named is not None
+    return UserType(name=RelationName(data_type.named.schema, data_type.named.name), type=data_type)
+
+
+def user_types_in(data_type: DataType) -> Iterator[DataType]:
+    """Yield the user-defined types among a type, its array elements and its attributes, recursively."""
+    inner = innermost(data_type)
+    if inner.named is not None and inner.named.schema != "pg_catalog":
+        yield inner
+        for field in inner.attributes:
+            yield from user_types_in(field.type)

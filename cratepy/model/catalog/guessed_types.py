@@ -1,0 +1,109 @@
+"""Determines which types of a table were guessed from values, and which of them may still be widened.
+
+A column, or an object key at any depth, is identified by the column's definition and a path of ``Keys``. Arrays add
+nothing to a path: the keys of an array of objects are those of its elements. See decision 0037.
+"""
+
+from __future__ import annotations
+
+import re
+from collections.abc import Iterator
+
+import msgspec
+
+from cratepy.model.catalog.schema import ColumnDefinition, Keys, TableDefinition
+from cratepy.types.data_types import DOUBLE, DataType, Field, array_of, innermost, is_undetermined
+
+replace = msgspec.structs.replace
+
+
+def is_guessed_at(column: ColumnDefinition, keys: Keys) -> bool:
+    """Return True if the type of the key at this path, or of the column itself for an empty path, was guessed."""
+    return keys in column.guessed_keys if keys else column.is_guessed
+
+
+def takes_raw_values(column: ColumnDefinition | None) -> bool:
+    """Return True if values must reach the column without a cast, because it is new, has no type yet, or has a guessed
+    one.
+
+    An object column is cast to its :func:`declared_type` instead.
+    """
+    return (
+        column is None
+        or is_undetermined(column.type)
+        or (column.is_guessed and innermost(column.type).kind != "object")
+    )
+
+
+def declared_type(column: ColumnDefinition, data_type: DataType, keys: Keys = ()) -> DataType:
+    """Return ``resolve_type_name``, the type at ``keys``, without its guessed keys. A cast to it leaves their values alone."""
+    if not column.guessed_keys:
+        return data_type
+    if data_type.element is not None:
+        return array_of(declared_type(column, data_type.element, keys))
+    guessed = set(column.guessed_keys)
+    return _without_keys(data_type, keys, guessed)
+
+
+def _without_keys(data_type: DataType, keys: Keys, guessed: set[Keys]) -> DataType:
+    """Return the type at path ``keys`` without the object fields whose paths are in ``guessed``."""
+    if data_type.element is not None:
+        return array_of(_without_keys(data_type.element, keys, guessed))
+    fields = (
+        Field(field.name, _without_keys(field.type, (*keys, field.name), guessed))
+        for field in data_type.fields
+        if (*keys, field.name) not in guessed
+    )
+    return replace(data_type, fields=tuple(fields)) if data_type.fields else data_type
+
+
+def types_by_keys(data_type: DataType, keys: Keys = ()) -> Iterator[tuple[Keys, DataType]]:
+    """Yield (path, type) for the type itself, and then for each of its object keys at any depth."""
+    yield keys, data_type
+    for field in innermost(data_type).fields:
+        yield from types_by_keys(field.type, (*keys, field.name))
+
+
+def mark_as_guessed(column: ColumnDefinition) -> ColumnDefinition:
+    """Return the column with its type and the types of all its keys marked as guessed."""
+    return replace(column, is_guessed=True, guessed_keys=tuple(keys for keys, _ in types_by_keys(column.type) if keys))
+
+
+def widen(data_type: DataType) -> DataType:
+    """Return the type that a guessed integer type widens to: double precision, inside the same number
+    of array levels.
+    """
+    return DOUBLE if data_type.element is None else array_of(widen(data_type.element))
+
+
+def is_widening(before: DataType, after: DataType) -> bool:
+    """Return True if ``before`` is an integer type, or an array of one, and widening it gives ``after``."""
+    return innermost(before).is_integer and after == widen(before)
+
+
+def find_widened(before: DataType, after: DataType) -> list[Keys]:
+    """Return the paths at which an integer type of ``before`` is double precision in ``after``."""
+    if before is after:
+        return []
+    now = dict(types_by_keys(after))
+    return [keys for keys, old in types_by_keys(before) if keys in now and is_widening(old, now[keys])]
+
+
+def find_widening_obstacle(definition: TableDefinition, column: ColumnDefinition, keys: Keys) -> str | None:
+    """Return why a guessed integer cannot become double precision, as a clause of a message; None if it can."""
+    if keys in column.large_integers:
+        return "it has held an integer that is too large for double precision"
+    # The same SQL would give another result with a double: 7 / 2 is 3 for integers, and a time would be read as
+    # seconds.
+    expressions = [(f"constraint {check.name}", check.sql) for check in definition.checks]
+    expressions += [(f"generated column {other.name}", other.generated_sql or "") for other in definition.columns]
+    for owner, sql in expressions:
+        if may_reference(sql, column.name) and all(key.replace("'", "''") in sql for key in keys):
+            return f"{owner} computes with it"
+    return None
+
+
+def may_reference(sql: str, name: str) -> bool:
+    """Return True if a column's name occurs as a word in a stored SQL expression. False positives are possible."""
+    quoted = re.escape(name.replace('"', '""'))
+    return re.search(rf"(?<!\w){quoted}(?!\w)", sql, re.IGNORECASE) is not None

@@ -1,0 +1,32 @@
+"""Determines whether a table keeps values that conflict with the types of its object keys. See decision 0038."""
+
+from __future__ import annotations
+
+from typing import Final
+
+from cratepy.model.catalog.schema import TableDefinition
+from cratepy.types.data_types import DataType, array_of, object_of
+
+KEEP_CONFLICTS: Final = "mapping.keep_conflicts"
+
+
+def keeps_conflicts(definition: TableDefinition) -> bool:
+    """Return True if a value that does not fit its object key's type is kept in the object instead of
+    failing the row.
+    """
+    return definition.settings.get(KEEP_CONFLICTS) is True
+
+
+def may_hold_conflicts(definition: TableDefinition) -> bool:
+    """Return True if stored rows may have values that do not fit the types of their object keys.
+
+    That is so if the table has ever had the setting. It is never removed: RESET sets it to false.
+    """
+    return KEEP_CONFLICTS in definition.settings
+
+
+def without_keys(data_type: DataType) -> DataType:
+    """Return the type without the keys of its objects. A cast to it leaves their values to the writer."""
+    if data_type.element is not None:
+        return array_of(without_keys(data_type.element))
+    return object_of((), data_type.policy or "dynamic") if data_type.kind == "object" else data_type

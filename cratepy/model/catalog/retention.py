@@ -1,0 +1,75 @@
+"""Parses the table settings ``retention.*``, which say when rows are deleted and when partitions become read-only."""
+
+from __future__ import annotations
+
+import re
+from typing import Final
+
+from cratepy.errors import SQLParseError
+from cratepy.model.catalog.schema import ColumnDefinition, TableDefinition
+from cratepy.records import dataclass
+
+COLUMN: Final = "retention.column"
+PERIOD: Final = "retention.period"
+READ_ONLY_AFTER: Final = "retention.read_only_after"
+
+_DAY_S: Final = 86_400
+#: Months and years have their maximum length, so that nothing is deleted early.
+_UNIT_S: Final = {
+    "second": 1,
+    "minute": 60,
+    "hour": 3_600,
+    "day": _DAY_S,
+    "week": 7 * _DAY_S,
+    "month": 31 * _DAY_S,
+    "year": 366 * _DAY_S,
+}
+#: The unit must be spelled out, so that ``30`` or ``6m`` cannot delete rows that were meant to stay for days or months.
+_AGE: Final = re.compile(rf"\s*([1-9][0-9]{{0,4}})\s*({'|'.join(_UNIT_S)})s?\s*", re.IGNORECASE | re.ASCII)
+
+
+@dataclass(frozen=True, slots=True)
+class RetentionPolicy:
+    """The ages, measured by the timestamp in ``column``, at which rows expire and become read-only.
+
+    None means never.
+    """
+
+    column: ColumnDefinition
+    period_ms: int | None
+    read_only_after_ms: int | None
+
+
+def retention_policy(table: TableDefinition) -> RetentionPolicy | None:
+    """Return the table's retention policy, or None if it has none.
+
+    Raises SQLParseError if the settings are invalid or do not fit the table's columns.
+    """
+    period_ms, read_only_after_ms = _parse_age_ms(table, PERIOD), _parse_age_ms(table, READ_ONLY_AFTER)
+    if (period_ms is None and read_only_after_ms is None) or not table.is_relation:
+        return None
+    name = table.settings.get(COLUMN)
+    if name is None:
+        raise SQLParseError(f'Retention needs "{COLUMN}": the timestamp column that tells the age of a row')
+    column = table.column(str(name))
+    if column is None or not column.type.is_timestamp:
+        raise SQLParseError(f"""Table '{table.name}' needs a timestamp column '{name}': it is its "{COLUMN}\"""")
+    if read_only_after_ms is not None and not table.partitioned_by:
+        raise SQLParseError(f'"{READ_ONLY_AFTER}" is for tables that are partitioned by time')
+    if table.subscription:
+        raise SQLParseError(f"Table '{table.name}' is subscribed: its publisher decides how long rows are kept")
+    return RetentionPolicy(column, period_ms, read_only_after_ms)
+
+
+def _parse_age_ms(table: TableDefinition, name: str) -> int | None:
+    """Parse a retention setting such as ``'30 days'`` into milliseconds. Return None if it is not set."""
+    value = table.settings.get(name)
+    if value is None:
+        return None
+    found = _AGE.fullmatch(str(value))
+    if found is None:
+        raise SQLParseError(
+            f"Failed to parse value [{value}] for setting [{name}]: write it like '30 days', a number from 1 to 99999 and "
+            f"one of {', '.join(f'{unit}s' for unit in _UNIT_S)}"
+        )
+    return int(found[1]) * _UNIT_S[found[2].lower()] * 1000

@@ -1,0 +1,300 @@
+"""Defines tables, columns and views, which ``cluster`` publishes, ``sql`` plans with and ``storage`` stores.
+
+Expressions in a schema (defaults, generated columns, checks) are kept as SQL text and analyzed where they are used.
+SHOW CREATE TABLE prints that text, and it stays valid when the expression classes change.
+"""
+
+from __future__ import annotations
+
+from typing import Final
+
+import msgspec
+
+from cratepy.errors import SQLParseError
+from cratepy.limits import TABLE_COLUMNS_MAX
+from cratepy.model.catalog.full_text import AnalyzerDefinition, IndexDefinition, subcolumn_path
+from cratepy.model.catalog.names import RelationName
+from cratepy.model.catalog.temporary_schemas import is_temporary
+from cratepy.model.cluster.mirrors import FormerIdentity, MirrorSource, Resize
+from cratepy.model.cluster.snapshots import RestoreSource
+from cratepy.types.data_types import BIGINT, OBJECT, REAL, TEXT, DataType
+
+#: Values a table setting can have.
+SettingValue = bool | int | float | str | None
+#: The path from a column to a key of its objects; empty for the column itself.
+Keys = tuple[str, ...]
+#: The setting that the master gives a table while one of its disks is full.
+FULL_DISK_BLOCK: Final = "blocks.read_only_allow_delete"
+
+
+class SequenceOptions(msgspec.Struct, frozen=True, gc=False, kw_only=True):
+    """The type, start, increment and range of a sequence's values."""
+
+    type: DataType
+    start: int
+    increment: int
+    minimum: int
+    maximum: int
+
+
+class Identity(msgspec.Struct, frozen=True, gc=False):
+    """The sequence that belongs to a column. ``kind`` is ``serial``, ``by default`` or ``always``."""
+
+    kind: str
+    options: SequenceOptions
+
+
+class ColumnDefinition(msgspec.Struct, frozen=True, gc=False, kw_only=True, omit_defaults=True):
+    """A top-level column. Sub-columns of an object column are the fields of its type."""
+
+    #: A stable id, unique in the table and never reused. The column's physical name on disk is ``c<oid>``.
+    oid: int
+    name: str
+    type: DataType
+    is_nullable: bool = True
+    default_sql: str | None = None
+    generated_sql: str | None = None
+    #: The generated expression in display form, such as ``(a + 1)``, for catalogs and error messages.
+    generated_shown: str | None = None
+    #: ``plain`` (default), ``off``, ``fulltext``, or for a geo_shape the requested kind of tree.
+    index: str = "plain"
+    analyzer: str | None = None
+    #: The options of a geo_shape's tree, as SHOW CREATE TABLE prints them.
+    index_options: tuple[tuple[str, str], ...] = ()
+    has_columnstore: bool = True
+    #: True if the type was guessed from values, so it must never alter a value. See :mod:`cratepy.model.catalog.guessed_types`.
+    is_guessed: bool = False
+    #: The keys of its objects whose types were guessed.
+    guessed_keys: tuple[Keys, ...] = ()
+    #: The guessed integers that have been given a value beyond 2**53, and can therefore never be widened.
+    large_integers: tuple[Keys, ...] = ()
+    identity: Identity | None = None
+    comment: str = ""
+
+
+class CheckConstraint(msgspec.Struct, frozen=True, gc=False):
+    name: str
+    sql: str
+
+
+class SubcolumnDefault(msgspec.Struct, frozen=True, gc=False):
+    """The DEFAULT of a sub-column. It applies when the enclosing object is present and lacks the key."""
+
+    path: str
+    sql: str
+
+
+class Partition(msgspec.Struct, frozen=True, gc=False):
+    """Identifies a partition by its table and the values of the PARTITIONED BY columns, as key strings."""
+
+    table_uuid: str
+    values: tuple[str | None, ...]
+
+
+class TableDefinition(msgspec.Struct, frozen=True, gc=False, kw_only=True, omit_defaults=True):
+    """The definition of a user table or of a partition.
+
+    ``uuid`` is its identity: a table that is dropped and created again under the same name is a different table. A
+    partitioned table has no shards. Each partition is a separate entry with its own shards, replicas and settings, but
+    uses the table's columns (:func:`cratepy.model.cluster.partitions.full_definition`).
+    """
+
+    name: RelationName
+    uuid: str
+    oid: int
+    columns: tuple[ColumnDefinition, ...]
+    #: Column names, in the order of the PRIMARY KEY clause; empty if there is none.
+    primary_key: tuple[str, ...] = ()
+    primary_key_name: str | None = None
+    #: The CLUSTERED BY column; None routes by ``_id``.
+    clustered_by: str | None = None
+    shards: int = 4
+    #: shard = floorMod(murmur3(routing), routing_shards) / (routing_shards / shards)
+    routing_shards: int = 4
+    #: The number of replicas as written, such as ``'0-1'`` or ``'2'``.
+    replicas: str = "0-1"
+    column_policy: str = "strict"
+    checks: tuple[CheckConstraint, ...] = ()
+    #: The paths of the NOT NULL sub-columns, and the sub-columns that have a default.
+    required_parts: tuple[str, ...] = ()
+    part_defaults: tuple[SubcolumnDefault, ...] = ()
+    #: Named indexes; a column's own index is in its definition.
+    indexes: tuple[IndexDefinition, ...] = ()
+    #: The custom analyzers of its indexes, as they were when the table was created. Redefining one affects no table.
+    analyzers: tuple[AnalyzerDefinition, ...] = ()
+    #: The partition columns. If there are any, ``shards``, ``replicas`` and ``settings`` apply to new partitions.
+    partitioned_by: tuple[str, ...] = ()
+    #: Set only for a partition.
+    partition: Partition | None = None
+    #: Explicitly given settings only, by CrateDB's names.
+    settings: dict[str, SettingValue] = {}
+    is_closed: bool = False
+    #: Rises with every change of this definition. A node that encounters a higher version waits for the newer state.
+    version: int = 1
+    #: During a restore, the source of the first primaries' rows. Without it they start empty.
+    restored_from: RestoreSource | None = None
+    #: The oid of the next new column; 0 until the master has given oids to the first columns.
+    next_column_oid: int = 0
+    #: The paths of columns and sub-columns in order of creation, if that differs from :func:`column_paths`; a
+    #: sub-column that is added later comes last. This determines only the ordinal positions that clients see.
+    ordinals: tuple[str, ...] = ()
+    #: For a mirror, the source of its rows.
+    mirror_of: MirrorSource | None = None
+    resize: Resize | None = None
+    #: Its identities before resizes: the last ``limits.FORMER_IDENTITIES_KEPT``, with the newest at the end.
+    formerly: tuple[FormerIdentity, ...] = ()
+    #: True if a publication includes the table.
+    is_published: bool = False
+    comment: str = ""
+
+    @property
+    def is_hidden(self) -> bool:
+        """True if this is the target of a running resize, which statements cannot see until it replaces its source."""
+        return self.mirror_of is not None and not self.mirror_of.subscription
+
+    @property
+    def is_relation(self) -> bool:
+        """True if the table name refers to this entry, that is, it is neither a partition nor a hidden
+        resize target.
+        """
+        return self.partition is None and not self.is_hidden
+
+    @property
+    def is_permanent(self) -> bool:
+        """True for a visible, non-temporary table, which snapshots and publications of all tables include."""
+        return self.is_relation and not is_temporary(self.name.schema)
+
+    @property
+    def running_resize(self) -> Resize | None:
+        return None if self.resize is None or self.resize.failure else self.resize
+
+    @property
+    def is_sealed(self) -> bool:
+        """True if writes and reads by key must wait because a resize is about to replace the shards."""
+        return self.resize is not None and self.resize.is_sealed
+
+    @property
+    def subscription(self) -> str:
+        """The name of the subscription that writes to this table, or empty if users do."""
+        return "" if self.mirror_of is None else self.mirror_of.subscription
+
+    @property
+    def uuids(self) -> tuple[str, ...]:
+        """The current uuid, followed by those from before resizes."""
+        return (self.uuid, *(former.uuid for former in self.formerly))
+
+    def make_standalone(self) -> TableDefinition:
+        """Return a copy of the definition without mirror, resize, publication and restore state or the full-disk block.
+
+        A copy of the table starts with this definition.
+        """
+        settings = {name: value for name, value in self.settings.items() if name != FULL_DISK_BLOCK}
+        return msgspec.structs.replace(
+            self, mirror_of=None, resize=None, formerly=(), is_published=False, restored_from=None, settings=settings
+        )
+
+    def column(self, name: str) -> ColumnDefinition | None:
+        for column in self.columns:
+            if column.name == name:
+                return column
+        return None
+
+
+def column_paths(columns: tuple[ColumnDefinition, ...]) -> list[str]:
+    """Return the paths of all columns and sub-columns (``o['a']['b']``), each column followed by its sub-columns."""
+    found: list[str] = []
+
+    def note(path: str, data_type: DataType) -> None:
+        found.append(path)
+        while data_type.element is not None:
+            data_type = data_type.element
+        for part in data_type.fields:
+            note(subcolumn_path(path, part.name), part.type)
+
+    for column in columns:
+        note(column.name, column.type)
+    return found
+
+
+def total_columns(columns: tuple[ColumnDefinition, ...]) -> int:
+    """Count the columns and sub-columns, which is what ``mapping.total_fields.limit`` restricts."""
+    return sum(1 + _count_subcolumns(column.type) for column in columns)
+
+
+def _count_subcolumns(data_type: DataType) -> int:
+    while data_type.element is not None:
+        data_type = data_type.element
+    return sum(1 + _count_subcolumns(part.type) for part in data_type.fields)
+
+
+def check_total_columns(definition: TableDefinition) -> None:
+    """Raise SQLParseError if the table has more columns than its setting (default 1,000) allows."""
+    if total_columns(definition.columns) > allowed_columns(definition):
+        raise too_many_columns(definition)
+
+
+def allowed_columns(definition: TableDefinition) -> int:
+    """Return how many columns and sub-columns the table may have."""
+    given = definition.settings.get("mapping.total_fields.limit")
+    return given if isinstance(given, int) and not isinstance(given, bool) else TABLE_COLUMNS_MAX
+
+
+def too_many_columns(definition: TableDefinition) -> SQLParseError:
+    """Return the error for a column or key beyond the table's limit."""
+    return SQLParseError(
+        f"Limit of total columns [{allowed_columns(definition)}] in table [{definition.name}] exceeded"
+    )
+
+
+class ViewDefinition(msgspec.Struct, frozen=True, gc=False):
+    name: RelationName
+    oid: int
+    sql: str
+    owner: str
+    #: The search path under which the view was defined.
+    search_path: tuple[str, ...] = ()
+    comment: str = ""
+
+
+def primary_key_name(definition: TableDefinition) -> str:
+    """Return the name of the primary key constraint, which clients also see as the name of its index."""
+    return definition.primary_key_name or f"{definition.name.name}_pkey"
+
+
+#: The analyzers that turn the whole string into one token.
+WHOLE_TEXT_ANALYZERS: Final = frozenset({"keyword", "plain"})
+
+
+def exact_indexes(definition: TableDefinition) -> tuple[tuple[str, str], ...]:
+    """Return (column source, index source) for each text column that has an index of its whole, untokenized values."""
+    found = {
+        f"c{column.oid}": f"c{column.oid}"
+        for column in definition.columns
+        if column.index == "fulltext" and column.analyzer in WHOLE_TEXT_ANALYZERS and column.type == TEXT
+    }
+    for index in definition.indexes:
+        column = definition.column(index.columns[0]) if len(index.columns) == 1 else None
+        is_whole = index.method == "plain" or index.analyzer in WHOLE_TEXT_ANALYZERS
+        if column is not None and is_whole and column.type == TEXT:
+            found.setdefault(f"c{column.oid}", f"c{index.oid}")
+    return tuple(found.items())
+
+
+#: The system columns of a user table, in CrateDB's order; not part of ``SELECT *``.
+SYSTEM_COLUMNS: Final[dict[str, DataType]] = {
+    "_doc": OBJECT,
+    "_id": TEXT,
+    "_raw": TEXT,
+    "_score": REAL,
+    "_uid": TEXT,
+    "_version": BIGINT,
+    "_seq_no": BIGINT,
+    "_primary_term": BIGINT,
+    "_docid": DataType("integer"),
+}
+
+#: Column ids of system columns in the expressions of a write, where a table column's id is its oid. Far above any oid.
+SYSTEM_COLUMN_IDS: Final[dict[str, int]] = {name: (1 << 30) + i for i, name in enumerate(SYSTEM_COLUMNS)}
+
+#: Column ids of the columns that an INSERT adds to a dynamic table: they have no oid yet.
+NEW_COLUMN_IDS: Final = 1 << 29

@@ -1,0 +1,154 @@
+"""Determines which scalar fields of an object column are stored as separate columns (sub-columns) in segments.
+
+Scans, statistics and plans refer to a sub-column by its physical name, such as ``c5['a']['b']``, with quotes in keys
+doubled. The planner and storage both use this module, so storage has every sub-column that a plan asks for.
+
+A sub-column is a declared scalar, or array of scalars, that is reached through objects that are not IGNORED. Inside an
+array of objects it is the array of the field's values, like the subscript expression. A field whose type is still
+unknown has no sub-column.
+"""
+
+from __future__ import annotations
+
+import re
+from collections.abc import Iterator
+from typing import Final
+
+import msgspec
+
+from cratepy.model.catalog.full_text import subcolumn_path
+from cratepy.model.catalog.schema import ColumnDefinition, TableDefinition
+from cratepy.types.data_types import DataType, array_of
+
+#: The scalar kinds that are worth storing as separate columns.
+_KINDS: Final = frozenset(
+    {
+        "boolean", "byte", "smallint", "integer", "bigint", "real", "double precision", "numeric",
+        "text", "character", "ip", "uuid", "timestamp with time zone", "timestamp without time zone", "date",
+    }
+)  # fmt: skip
+
+
+class Subcolumn(msgspec.Struct, frozen=True):
+    """A field of an object column that is stored as a separate column.
+
+    ``base`` is the object column's source, ``path`` the keys below it, and ``type`` the type of the subscript
+    expression. If the path crosses an array of objects, ``array_at`` is the number of keys before that array and the
+    type is an array.
+    """
+
+    base: str
+    path: tuple[str, ...]
+    type: DataType
+    array_at: int | None = None
+
+    @property
+    def source(self) -> str:
+        return subcolumn_path(self.base, *self.path)
+
+
+def subcolumns_of(column: ColumnDefinition) -> Iterator[Subcolumn]:
+    """Yield the sub-columns of a column in field order. A column that holds no objects has none."""
+    base = f"c{column.oid}"
+    data_type = column.type
+    if data_type.kind == "object":
+        yield from _walk_subcolumns(base, (), data_type, None)
+    elif data_type.element is not None and data_type.element.kind == "object":
+        yield from _walk_subcolumns(base, (), data_type.element, 0)
+
+
+def _walk_subcolumns(
+    base: str, path: tuple[str, ...], data_type: DataType, array_at: int | None
+) -> Iterator[Subcolumn]:
+    """Yield the sub-columns below the object type at ``path``, recursively."""
+    if data_type.policy == "ignored":
+        return
+    for part in data_type.fields:
+        inner = (*path, part.name)
+        if part.type.kind == "object":
+            yield from _walk_subcolumns(base, inner, part.type, array_at)
+        elif part.type.element is not None and part.type.element.kind == "object":
+            if array_at is None:
+                yield from _walk_subcolumns(base, inner, part.type.element, len(inner))
+        elif _is_subcolumn_type(part.type):
+            yield Subcolumn(base, inner, part.type if array_at is None else array_of(part.type), array_at)
+
+
+def _is_subcolumn_type(data_type: DataType) -> bool:
+    """Return True if a field of this type, a supported scalar or an array of one, is stored as a sub-column."""
+    if data_type.element is not None:
+        data_type = data_type.element
+    if data_type.kind == "numeric" and data_type.precision is None:
+        return False
+    return data_type.kind in _KINDS
+
+
+def subcolumn_at(base: str, data_type: DataType, path: tuple[str, ...]) -> Subcolumn | None:
+    """Return the sub-column at ``path`` in a column of this type, or None if there is none."""
+    array_at: int | None = None
+    for depth, key in enumerate(path):
+        if data_type.element is not None and array_at is None:
+            data_type, array_at = data_type.element, depth
+        part = data_type.field(key) if data_type.kind == "object" and data_type.policy != "ignored" else None
+        if part is None:
+            return None
+        data_type = part
+    if not path or not _is_subcolumn_type(data_type):
+        return None
+    return Subcolumn(base, path, data_type if array_at is None else array_of(data_type), array_at)
+
+
+class KeyColumn(msgspec.Struct, frozen=True, rename={"subcolumn": "leaf"}):
+    """A column or sub-column that is part of the primary key or that routes rows."""
+
+    name: str
+    #: The oid of the column, or of the object column that contains the sub-column.
+    oid: int
+    type: DataType
+    subcolumn: Subcolumn | None = None
+
+    @property
+    def source(self) -> str:
+        return f"c{self.oid}" if self.subcolumn is None else self.subcolumn.source
+
+
+_SUBSCRIPT: Final = re.compile(r"\['((?:[^']|'')*)'\]")
+
+
+def find_key_column(definition: TableDefinition, name: str) -> KeyColumn | None:
+    """Resolve a name such as ``id`` or ``o['id']`` in a key.
+
+    Return None if it is neither a column nor a scalar sub-column.
+    """
+    column = definition.column(name)
+    if column is not None:
+        return KeyColumn(name, column.oid, column.type)
+    base, path = split_path(name)
+    column = definition.column(base)
+    subcolumn = None if column is None else subcolumn_at(f"c{column.oid}", column.type, path)
+    if column is None or subcolumn is None or subcolumn.array_at is not None:
+        return None
+    return KeyColumn(name, column.oid, subcolumn.type, subcolumn)
+
+
+def get_key_column(definition: TableDefinition, name: str) -> KeyColumn:
+    """Resolve a name that is known to be in the table's key, like :func:`find_key_column`."""
+    found = find_key_column(definition, name)
+    assert found is not None, f"no column {name}"
+    return found
+
+
+def split_path(name: str) -> tuple[str, tuple[str, ...]]:
+    """Split a path such as ``o['a']['b']`` into the column name and the keys.
+
+    This is the inverse of ``subcolumn_path``.
+    """
+    found = _SUBSCRIPT.search(name)
+    if found is None:
+        return name, ()
+    return name[: found.start()], tuple(key.replace("''", "'") for key in _SUBSCRIPT.findall(name[found.start() :]))
+
+
+def is_subcolumn_source(source: str) -> bool:
+    """Return True if a physical column name refers to a sub-column."""
+    return source.startswith("c") and "[" in source

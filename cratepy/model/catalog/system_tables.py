@@ -1,0 +1,135 @@
+"""Loads the columns and types of the tables in sys, information_schema and pg_catalog from ``system_tables.txt``.
+
+The file has CrateDB's tables in CrateDB's (alphabetical) column order, with the additions of PostgreSQL 15, followed by
+PostgreSQL tables that CrateDB lacks and clients query (these are empty). A column that is never NULL is marked ``not
+null``. ``execution.system`` produces the rows.
+"""
+
+from __future__ import annotations
+
+import re
+from functools import cache
+from importlib import resources
+from typing import Final
+
+from cratepy.model.catalog.names import RelationName
+from cratepy.types.data_types import (
+    CATALOG_CHAR,
+    CATALOG_NAME_TYPE,
+    INT2VECTOR,
+    TYPE_NAMES,
+    DataType,
+    Field,
+    array_of,
+    object_of,
+)
+
+#: Tables in which each node reports its own state, so they are read on every node. The rest are read on the handler
+#: node.
+PER_NODE_TABLES: Final = frozenset(
+    RelationName("sys", name)
+    for name in (
+        "jobs",
+        "jobs_log",
+        "jobs_metrics",
+        "nodes",
+        "node_checks",
+        "object_conflicts",
+        "operations",
+        "operations_log",
+        "segments",
+        "sessions",
+        "shards",
+    )
+)
+
+SystemColumns = tuple[tuple[str, DataType], ...]
+
+_ENTRY = re.compile(r"^([a-z_]+)\.(\w+): ")
+_PATH = re.compile(r"\['([^']*)'\]")
+_NOT_NULL: Final = " not null"
+
+
+@cache
+def system_tables() -> dict[RelationName, SystemColumns]:
+    """Return the columns (name, type) of every system table, in order."""
+    return {
+        name: _parse_columns([line.removesuffix(_NOT_NULL) for line in lines])
+        for name, lines in _load_declarations().items()
+    }
+
+
+def with_postgres_types(columns: SystemColumns) -> SystemColumns:
+    """Return the columns of a pg_catalog table with PostgreSQL's types in the places where CrateDB's break clients."""
+    types = {
+        "indkey": INT2VECTOR,
+        "indoption": INT2VECTOR,
+        "attname": CATALOG_NAME_TYPE,
+        "enumlabel": CATALOG_NAME_TYPE,
+    }
+    return tuple((name, types.get(name, kind)) for name, kind in columns)
+
+
+@cache
+def required_system_columns() -> dict[RelationName, frozenset[str]]:
+    """Return the names of the NOT NULL columns of each system table."""
+    return {
+        name: frozenset(line.split(" ", 1)[0] for line in lines if line.endswith(_NOT_NULL))
+        for name, lines in _load_declarations().items()
+    }
+
+
+@cache
+def _load_declarations() -> dict[RelationName, list[str]]:
+    """Read ``system_tables.txt`` and return the column declarations of each table."""
+    text = resources.files("cratepy.model.catalog").joinpath("system_tables.txt").read_text(encoding="utf-8")
+    entries: dict[RelationName, list[str]] = {}
+    for entry in re.split(r"\n(?=\S)", text.strip()):
+        head = _ENTRY.match(entry)
+        assert head is not None, f"not a system table: {entry[:60]}"
+        entries[RelationName(head[1], head[2])] = re.sub(r"\s+", " ", entry[head.end() :]).split(", ")
+    return entries
+
+
+def _parse_columns(lines: list[str]) -> SystemColumns:
+    """Parse ``name type`` declarations into columns.
+
+    ``name['key'] type`` declares a field of the object column ``name``.
+    """
+    parts: dict[tuple[str, ...], tuple[str, ...]] = {}
+    types: dict[tuple[str, ...], str] = {}
+    for line in lines:
+        name, _, type_name = _split_line(line)
+        path = (name.split("[", 1)[0], *_PATH.findall(name))
+        types[path] = type_name
+        parts[path] = ()
+        if len(path) > 1:
+            parts[path[:-1]] = (*parts[path[:-1]], path[-1])
+    return tuple((path[0], _build_type(path, types, parts)) for path in types if len(path) == 1)
+
+
+def _split_line(line: str) -> tuple[str, str, str]:
+    """Split a column declaration into its name, a space and its type name."""
+    cut = line.rindex("'] ") + 2 if "'] " in line else line.index(" ")
+    return line[:cut], " ", line[cut + 1 :]
+
+
+def _build_type(
+    path: tuple[str, ...], types: dict[tuple[str, ...], str], parts: dict[tuple[str, ...], tuple[str, ...]]
+) -> DataType:
+    """Build the data type of the column or field at ``path`` from the parsed type names and child keys."""
+    name, depth = types[path], 0
+    while name.endswith("[]"):
+        name, depth = name[:-2], depth + 1
+    if name == "object":
+        fields = tuple(Field(part, _build_type((*path, part), types, parts)) for part in parts[path])
+        # An object without declared fields has whatever keys a row has, such as a node's attributes or a partition's
+        # values.
+        data_type = object_of(fields) if fields else object_of((), "ignored")
+        if depth:  # the fields of an array of objects are listed as arrays of their values
+            data_type = object_of(tuple(Field(f.name, f.type.element or f.type) for f in fields))
+    else:
+        data_type = CATALOG_CHAR if name == '"char"' else TYPE_NAMES[name]
+    for _ in range(depth):
+        data_type = array_of(data_type)
+    return data_type

@@ -1,0 +1,78 @@
+"""Checks whether a table's blocks (the settings ``blocks.*``, and being closed) allow an operation.
+
+Operations have CrateDB's names. The check runs twice: during analysis, to give the right error message, and on the
+primary, whose definition may be newer than the one that the statement was compiled with. ``read_only_allow_delete``
+allows the operations that free space. Sources: CrateDB's ``Operation``, and "blocks.*" in
+``sql/statements/create-table``.
+"""
+
+from __future__ import annotations
+
+from typing import Final
+
+from cratepy.errors import OperationOnInaccessibleRelation, PartitionBlocked
+from cratepy.model.catalog.schema import TableDefinition
+
+_READS: Final = frozenset({"READ", "COPY TO", "REFRESH", "OPTIMIZE"})
+_WRITES: Final = frozenset({"INSERT", "UPDATE", "DELETE"})
+#: ``ALTER BLOCKS`` changes only blocks, so it can lift one. ``ALTER ALLOCATION`` changes only the number and location
+#: of copies.
+_ALTERS: Final = frozenset({"ALTER", "ALTER RENAME", "ALTER BLOCKS", "ALTER ALLOCATION"})
+#: A closed table can be opened, altered and dropped. (CrateDB requires opening it before it can be dropped.)
+_REFUSED_WHEN_CLOSED: Final = _READS | _WRITES
+_ALLOWED_WHEN_SUBSCRIBED: Final = _READS | {"ALTER BLOCKS"}
+_ALLOWED: Final = {
+    "blocks.read_only": _READS | {"ALTER BLOCKS"},
+    "blocks.read_only_allow_delete": _READS | {"DELETE", "DROP", "ALTER BLOCKS", "ALTER ALLOCATION"},
+    "blocks.read": _WRITES | _ALTERS | {"DROP", "REFRESH", "OPTIMIZE"},
+    "blocks.write": _READS | _ALTERS,
+    "blocks.metadata": _READS - {"COPY TO"} | _WRITES | {"ALTER BLOCKS"},
+}
+
+
+def operation_display_name(operation: str) -> str:
+    """Return the operation's name for error messages.
+
+    CrateDB has no name for changes of allocation, so they are ALTER.
+    """
+    return operation.removesuffix(" ALLOCATION")
+
+
+def check_blocks(definition: TableDefinition, operation: str) -> None:
+    """Raise an error if the table or partition is closed or has a block that forbids the operation.
+
+    The error is PartitionBlocked for a partition's block, and otherwise OperationOnInaccessibleRelation.
+    """
+    if definition.is_closed and operation in _REFUSED_WHEN_CLOSED:
+        raise OperationOnInaccessibleRelation(
+            f'The relation "{definition.name}" doesn\'t support or allow {operation} operations, as it is currently closed.'
+        )
+    settings = definition.settings
+    if not settings:
+        return
+    for name, allowed in _ALLOWED.items():
+        if settings.get(name) is True and operation not in allowed:
+            operation = operation_display_name(operation)
+            if definition.partition is not None:
+                raise PartitionBlocked(
+                    f'A partition of the relation "{definition.name}" doesn\'t allow {operation} operations: [{name}] is set'
+                )
+            raise OperationOnInaccessibleRelation(
+                f'The relation "{definition.name}" doesn\'t support or allow {operation} operations'
+            )
+
+
+def check_replication(definition: TableDefinition, operation: str) -> None:
+    """Raise OperationOnInaccessibleRelation if a publication or subscription of the table forbids the operation to
+    users.
+    """
+    if definition.subscription and operation not in _ALLOWED_WHEN_SUBSCRIBED:
+        part = "subscription"
+    elif definition.is_published and operation == "ALTER RENAME":
+        part = "publication"
+    else:
+        return
+    raise OperationOnInaccessibleRelation(
+        f'The relation "{definition.name}" doesn\'t allow {operation} operations, because it is included in a logical '
+        f"replication {part}."
+    )

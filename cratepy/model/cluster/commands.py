@@ -1,0 +1,572 @@
+"""Defines the commands that nodes send to the master to change the cluster state.
+
+``cluster.commands.apply(state, command)`` is a pure function, so timestamps and random values (uuids) are part of the
+command.
+"""
+
+from __future__ import annotations
+
+from typing import Literal
+
+import msgspec
+
+from cratepy.model.catalog.catalog_objects import CatalogObject
+from cratepy.model.catalog.full_text import AnalyzerDefinition, IndexDefinition
+from cratepy.model.catalog.names import RelationName
+from cratepy.model.catalog.roles import JwtIdentity, Privilege, Role
+from cratepy.model.catalog.schema import (
+    CheckConstraint,
+    ColumnDefinition,
+    SequenceOptions,
+    SettingValue,
+    TableDefinition,
+    ViewDefinition,
+)
+from cratepy.model.catalog.sequences import Counter
+from cratepy.model.cluster.mirrors import MirrorCheckpoint
+from cratepy.model.cluster.publications import Publication, PublishedTables, Subscription
+from cratepy.model.cluster.repositories import Repository
+from cratepy.model.cluster.snapshots import RunningRestore, RunningSnapshot, SnapshotState
+
+
+class CreateTable(msgspec.Struct, frozen=True, tag_field="$", tag="create_table", kw_only=True):
+    """Creates a table. Fails with RelationAlreadyExists unless ``if_not_exists`` is set.
+
+    ``definition.oid`` is 0; the master assigns it.
+    """
+
+    definition: TableDefinition
+    if_not_exists: bool = False
+
+
+class DropTable(msgspec.Struct, frozen=True, tag_field="$", tag="drop_table", kw_only=True):
+    name: RelationName
+    if_exists: bool = False
+
+
+class NewPartition(msgspec.Struct, frozen=True, array_like=True):
+    """A partition to create: its uuid, and its partition values as key strings."""
+
+    uuid: str
+    values: tuple[str | None, ...]
+
+
+class CreatePartitions(msgspec.Struct, frozen=True, tag_field="$", tag="create_partitions", kw_only=True):
+    """Atomically creates those of the partitions that do not exist yet. A write is waiting for them."""
+
+    table_uuid: str
+    partitions: tuple[NewPartition, ...]
+
+
+class DropPartitions(msgspec.Struct, frozen=True, tag_field="$", tag="drop_partitions", kw_only=True):
+    """Drops partitions with their rows. Partitions that no longer exist are ignored."""
+
+    table_uuid: str
+    partitions: tuple[str, ...]
+
+
+class AddColumns(msgspec.Struct, frozen=True, tag_field="$", tag="add_columns", kw_only=True):
+    """Adds top-level columns, and sub-columns of object columns (``object_fields`` has each such column with its new
+    type).
+
+    A column that already exists with the same type is ignored, since two writers may have seen the same new key. With
+    another type the command fails with ColumnValidation. The oids of the columns are 0; the master assigns them.
+    """
+
+    table_uuid: str
+    columns: tuple[ColumnDefinition, ...] = ()
+    object_fields: tuple[ColumnDefinition, ...] = ()
+    #: The indexes of new sub-columns, and the custom analyzers that new columns and indexes use.
+    indexes: tuple[IndexDefinition, ...] = ()
+    analyzers: tuple[AnalyzerDefinition, ...] = ()
+    #: CHECK constraints of the new columns.
+    checks: tuple[CheckConstraint, ...] = ()
+    #: The new types were guessed by a write, and not declared by ALTER TABLE.
+    is_guessed: bool = False
+    #: The guessed integers that become double precision, and those that are about to get a value beyond 2**53.
+    widened: tuple[tuple[str, tuple[str, ...]], ...] = ()
+    large_integers: tuple[tuple[str, tuple[str, ...]], ...] = ()
+
+
+class ChangeTable(msgspec.Struct, frozen=True, tag_field="$", tag="change_table", kw_only=True):
+    """Replaces a table's definition, to drop or rename columns or to change constraints or defaults.
+
+    The command carries a whole definition because stored expressions change with the names in them, and only ``sql``
+    can parse them. It fails with VersionConflict if the table's version is no longer ``definition.version``; the
+    statement is then compiled again.
+    """
+
+    definition: TableDefinition
+
+
+class CreateView(msgspec.Struct, frozen=True, tag_field="$", tag="create_view", kw_only=True):
+    view: ViewDefinition
+    or_replace: bool = False
+
+
+class DropView(msgspec.Struct, frozen=True, tag_field="$", tag="drop_view", kw_only=True):
+    names: tuple[RelationName, ...]
+    if_exists: bool = False
+
+
+class CreateSchema(msgspec.Struct, frozen=True, tag_field="$", tag="create_schema", kw_only=True):
+    name: str
+    if_not_exists: bool = False
+
+
+class DropSchema(msgspec.Struct, frozen=True, tag_field="$", tag="drop_schema", kw_only=True):
+    names: tuple[str, ...]
+    if_exists: bool = False
+    cascade: bool = False
+
+
+class AlterTableSettings(msgspec.Struct, frozen=True, tag_field="$", tag="alter_settings", kw_only=True):
+    """Changes table settings. A value of None removes the setting.
+
+    For a partitioned table the settings apply to all existing and future partitions, except that ``number_of_shards``
+    applies only to future ones.
+    """
+
+    name: RelationName
+    settings: dict[str, SettingValue]
+    #: The uuid of the only partition to change, if any.
+    partition: str = ""
+    #: ALTER TABLE ONLY: existing partitions are not changed.
+    is_for_new: bool = False
+
+
+class RenameTable(msgspec.Struct, frozen=True, tag_field="$", tag="rename_table", kw_only=True):
+    """Renames a table or a view."""
+
+    name: RelationName
+    new_name: str
+
+
+class SwapTables(msgspec.Struct, frozen=True, tag_field="$", tag="swap_tables", kw_only=True):
+    """Atomically swaps the names of two tables.
+
+    With ``drops_source``, the table that is then named ``source`` is dropped.
+    """
+
+    source: RelationName
+    target: RelationName
+    drops_source: bool = False
+    #: How many copies of each shard must be active first: a number or ``all``. Empty means the primaries.
+    active_shards: str = ""
+
+
+class CreateAnalyzer(msgspec.Struct, frozen=True, tag_field="$", tag="create_analyzer"):
+    """Creates or replaces an analyzer. Existing tables keep the definition that they were created with."""
+
+    analyzer: AnalyzerDefinition
+
+
+class DropAnalyzer(msgspec.Struct, frozen=True, tag_field="$", tag="drop_analyzer"):
+    """Drops a custom analyzer. Fails with AnalyzerUnknown if it does not exist."""
+
+    name: str
+
+
+class SetClusterSettings(msgspec.Struct, frozen=True, tag_field="$", tag="set_settings", kw_only=True):
+    """Changes cluster settings. A value of None resets the setting."""
+
+    settings: dict[str, SettingValue]
+    is_persistent: bool = False
+
+
+class RetireNodes(msgspec.Struct, frozen=True, tag_field="$", tag="retire_nodes"):
+    """Sets the complete list of nodes that are being decommissioned. They may neither vote nor become master."""
+
+    node_ids: tuple[str, ...]
+
+
+class RetryFailedShards(msgspec.Struct, frozen=True, tag_field="$", tag="retry_failed"):
+    """Resets the failure counts of shard copies that could not be opened, so that they are tried again."""
+
+
+class StartedCopy(msgspec.Struct, frozen=True, kw_only=True):
+    """A shard copy that a node has opened, with the primary term that it was opened for."""
+
+    table_uuid: str
+    shard: int
+    allocation_id: str
+    primary_term: int
+    #: For a replica, the :attr:`ShardCopy.attempt` in which it became in-sync.
+    attempt: int | None = None
+
+
+class ShardsStarted(msgspec.Struct, frozen=True, tag_field="$", tag="shards_started"):
+    """Reports that a node has opened or recovered these shard copies."""
+
+    copies: tuple[StartedCopy, ...]
+
+
+class ShardFailed(msgspec.Struct, frozen=True, tag_field="$", tag="shard_failed", kw_only=True):
+    table_uuid: str
+    shard: int
+    allocation_id: str
+    primary_term: int
+    reason: str
+
+
+class CopyStale(msgspec.Struct, frozen=True, tag_field="$", tag="copy_stale", kw_only=True):
+    """A primary's request to remove from the in-sync set a shard copy that fails to apply its writes."""
+
+    table_uuid: str
+    shard: int
+    allocation_id: str
+    primary_allocation_id: str
+    primary_term: int
+    reason: str
+
+
+class CopyMove(msgspec.Struct, frozen=True, array_like=True):
+    """A shard copy to relocate, and the node to move it to."""
+
+    table_uuid: str
+    shard: int
+    allocation_id: str
+    node_id: str
+
+
+class MoveCopies(msgspec.Struct, frozen=True, tag_field="$", tag="move_copies"):
+    """Starts relocating shard copies. Moves that are no longer possible are skipped."""
+
+    moves: tuple[CopyMove, ...]
+
+
+class DiskFilled(msgspec.Struct, frozen=True, tag_field="$", tag="disk_filled"):
+    """Reports a node's disk usage. ``level`` is the highest watermark that it exceeds, or empty for none."""
+
+    node_id: str
+    level: str
+
+
+class RerouteShard(msgspec.Struct, frozen=True, tag_field="$", tag="reroute", kw_only=True):
+    """Executes ALTER TABLE … REROUTE.
+
+    ``action`` is move, allocate_replica, promote_replica, allocate_stale_primary, allocate_empty_primary or cancel.
+    """
+
+    table_uuid: str
+    shard: int
+    action: str
+    #: Node names or ids. Only a move has a ``target``.
+    node: str
+    target: str = ""
+    accepts_data_loss: bool = False
+    allows_primary: bool = False
+
+
+class FoundCopy(msgspec.Struct, frozen=True, kw_only=True):
+    """A shard copy on the disk of a node."""
+
+    table_uuid: str
+    shard: int
+    allocation_id: str
+
+
+class CopiesFound(msgspec.Struct, frozen=True, tag_field="$", tag="copies_found"):
+    """Reports copies on a node's disk that the cluster state does not list, for shards that have no primary."""
+
+    node_id: str
+    copies: tuple[FoundCopy, ...]
+
+
+class AllocateDelayed(msgspec.Struct, frozen=True, tag_field="$", tag="allocate_delayed"):
+    """Ends the wait for nodes that left, so that their replicas are allocated elsewhere.
+
+    ``tables`` limits this to certain tables; empty means all.
+    """
+
+    node_ids: tuple[str, ...]
+    tables: tuple[str, ...] = ()
+
+
+class CreateRole(msgspec.Struct, frozen=True, tag_field="$", tag="create_role"):
+    role: Role
+
+
+class AlterRole(msgspec.Struct, frozen=True, tag_field="$", tag="alter_role", kw_only=True):
+    """Changes a user or role.
+
+    ``password`` is a verifier; empty removes the password, and None leaves it unchanged. A setting whose value is None
+    is removed.
+    """
+
+    name: str
+    password: str | None = None
+    jwt: JwtIdentity | None = None
+    drops_jwt: bool = False
+    settings: dict[str, SettingValue] = {}
+    resets_settings: bool = False
+
+
+class DropRole(msgspec.Struct, frozen=True, tag_field="$", tag="drop_role", kw_only=True):
+    name: str
+    if_exists: bool = False
+
+
+class ChangePrivileges(msgspec.Struct, frozen=True, tag_field="$", tag="change_privileges", kw_only=True):
+    """Grants, denies or revokes privileges. Each privilege says whether it is a grant or a denial."""
+
+    privileges: tuple[Privilege, ...]
+    roles: tuple[str, ...]
+    is_revoked: bool = False
+
+
+class GrantRoles(msgspec.Struct, frozen=True, tag_field="$", tag="grant_roles", kw_only=True):
+    """Grants roles to other roles, or revokes them."""
+
+    granted: tuple[str, ...]
+    roles: tuple[str, ...]
+    grantor: str
+    is_revoked: bool = False
+
+
+class PutRepository(msgspec.Struct, frozen=True, tag_field="$", tag="put_repository", kw_only=True):
+    """Creates a repository, or changes the settings of ``replaced``.
+
+    Fails with VersionConflict if ``replaced`` is not the current definition.
+    """
+
+    repository: Repository
+    replaced: Repository | None = None
+
+
+class DropRepository(msgspec.Struct, frozen=True, tag_field="$", tag="drop_repository"):
+    """Unregisters a repository. Its contents are not deleted."""
+
+    name: str
+
+
+class BeginSnapshot(msgspec.Struct, frozen=True, tag_field="$", tag="begin_snapshot"):
+    snapshot: RunningSnapshot
+    #: The uuids of the tables for which the snapshot includes every partition that the master knows.
+    whole_tables: tuple[str, ...] = ()
+
+
+class AbortSnapshot(msgspec.Struct, frozen=True, tag_field="$", tag="abort_snapshot"):
+    """Aborts a running snapshot. The master deletes what has been written and then ends the snapshot."""
+
+    id: str
+
+
+class EndSnapshot(msgspec.Struct, frozen=True, tag_field="$", tag="end_snapshot", kw_only=True):
+    """Records that a snapshot is no longer running. No record is kept of one whose ``state`` is ABORTED."""
+
+    id: str
+    state: SnapshotState
+    ended_ms: int
+    reason: str = ""
+
+
+class RestoredTable(msgspec.Struct, frozen=True, kw_only=True):
+    """A table or partition to restore from a snapshot, with a new uuid.
+
+    ``definition.oid`` is 0; the master assigns it.
+    """
+
+    definition: TableDefinition
+    #: For each shard, the highest primary term under which its rows were written.
+    primary_terms: tuple[int, ...] = ()
+    #: True if its partitions may be added to an existing table of the same name.
+    may_join: bool = False
+    #: The uuid that the table had when the snapshot was made.
+    saved_uuid: str = ""
+
+
+class BeginRestore(msgspec.Struct, frozen=True, tag_field="$", tag="begin_restore", kw_only=True):
+    """Starts a restore by atomically creating all of its objects.
+
+    The tables must not exist. Other objects replace those of the same name.
+    """
+
+    restore: RunningRestore
+    #: Each table precedes its partitions.
+    tables: tuple[RestoredTable, ...] = ()
+    views: tuple[ViewDefinition, ...] = ()
+    roles: tuple[Role, ...] = ()
+    analyzers: tuple[AnalyzerDefinition, ...] = ()
+    objects: tuple[CatalogObject, ...] = ()
+    settings: dict[str, SettingValue] = {}
+
+
+class EndRestore(msgspec.Struct, frozen=True, tag_field="$", tag="end_restore", kw_only=True):
+    """Ends a restore. If ``reason`` is set, the restore has failed and its tables are dropped."""
+
+    id: str
+    reason: str = ""
+
+
+class BeginResize(msgspec.Struct, frozen=True, tag_field="$", tag="begin_resize", kw_only=True):
+    """Starts changing the number of shards of a table or partition. A running resize to another number is abandoned."""
+
+    table_uuid: str
+    shards: int
+    mirror_uuid: str
+    started_ms: int
+
+
+class AdvanceResize(msgspec.Struct, frozen=True, tag_field="$", tag="advance_resize", kw_only=True):
+    """Advances a resize that is still in ``step``: seals or unseals the table, or abandons the resize
+    with ``failure``.
+    """
+
+    mirror_uuid: str
+    step: int
+    failure: str = ""
+
+
+class MirrorReport(msgspec.Struct, frozen=True, array_like=True):
+    table_uuid: str
+    shard: int
+    primary_term: int
+    checkpoint: MirrorCheckpoint
+
+
+class ReportMirrors(msgspec.Struct, frozen=True, tag_field="$", tag="report_mirrors"):
+    """Reports the progress of mirror shards. A mirror that has all rows of a sealed table replaces that table."""
+
+    reports: tuple[MirrorReport, ...]
+
+
+class CreatePublication(msgspec.Struct, frozen=True, tag_field="$", tag="create_publication"):
+    publication: Publication
+
+
+class AlterPublication(msgspec.Struct, frozen=True, tag_field="$", tag="alter_publication", kw_only=True):
+    """Adds tables (given by oid) to a publication, removes them, or replaces its list of tables."""
+
+    name: str
+    action: Literal["add", "drop", "set"]
+    tables: tuple[int, ...]
+
+
+class DropPublication(msgspec.Struct, frozen=True, tag_field="$", tag="drop_publication"):
+    name: str
+
+
+class CreateSubscription(msgspec.Struct, frozen=True, tag_field="$", tag="create_subscription", kw_only=True):
+    """Atomically creates a subscription and a mirror of each table in ``published``."""
+
+    subscription: Subscription
+    published: PublishedTables | None = None
+
+
+class EnableSubscription(msgspec.Struct, frozen=True, tag_field="$", tag="enable_subscription", kw_only=True):
+    name: str
+    is_enabled: bool
+
+
+class SyncSubscription(msgspec.Struct, frozen=True, tag_field="$", tag="sync_subscription", kw_only=True):
+    """Applies the publisher's current tables, partitions and columns, or records the ``problem`` in fetching them."""
+
+    name: str
+    id: str
+    published: PublishedTables | None = None
+    problem: str = ""
+
+
+class DropSubscription(msgspec.Struct, frozen=True, tag_field="$", tag="drop_subscription"):
+    """Drops a subscription. Its tables remain and become writable."""
+
+    name: str
+
+
+class CreateSequence(msgspec.Struct, frozen=True, tag_field="$", tag="create_sequence", kw_only=True):
+    name: RelationName
+    options: SequenceOptions
+    if_not_exists: bool = False
+
+
+class DropSequences(msgspec.Struct, frozen=True, tag_field="$", tag="drop_sequences", kw_only=True):
+    """Drops sequences. With ``cascade``, the column defaults that use them are removed too."""
+
+    keys: tuple[str, ...]
+    cascade: bool = False
+
+
+class ReserveNumbers(msgspec.Struct, frozen=True, tag_field="$", tag="reserve_numbers", kw_only=True):
+    """Reserves sequence values by advancing the counter to ``last``.
+
+    Fails with VersionConflict unless it equals ``seen``.
+    """
+
+    key: str
+    seen: Counter | None
+    last: int
+
+
+class SetCounter(msgspec.Struct, frozen=True, tag_field="$", tag="set_counter", kw_only=True):
+    """Sets the counter of a sequence, for ``setval`` and RESTART."""
+
+    key: str
+    last: int
+    is_taken: bool
+
+
+class PutObjects(msgspec.Struct, frozen=True, tag_field="$", tag="put_objects", kw_only=True):
+    """Creates catalog objects. ``if_exists`` is ``fail``, ``skip`` or ``replace``."""
+
+    objects: tuple[CatalogObject, ...]
+    if_exists: str = "fail"
+
+
+class DropObjects(msgspec.Struct, frozen=True, tag_field="$", tag="drop_objects", kw_only=True):
+    """Drops catalog objects. Fails if any other object uses one of them."""
+
+    objects: tuple[CatalogObject, ...]
+
+
+SequenceCommand = CreateSequence | DropSequences | ReserveNumbers | SetCounter
+PublicationCommand = CreatePublication | AlterPublication | DropPublication
+SubscriptionCommand = CreateSubscription | EnableSubscription | SyncSubscription | DropSubscription
+Command = (
+    CreateTable
+    | DropTable
+    | CreatePartitions
+    | DropPartitions
+    | AddColumns
+    | ChangeTable
+    | CreateView
+    | DropView
+    | CreateSchema
+    | DropSchema
+    | AlterTableSettings
+    | RenameTable
+    | SwapTables
+    | CreateAnalyzer
+    | DropAnalyzer
+    | SetClusterSettings
+    | ShardsStarted
+    | RetireNodes
+    | RetryFailedShards
+    | ShardFailed
+    | CopyStale
+    | AllocateDelayed
+    | CopiesFound
+    | MoveCopies
+    | DiskFilled
+    | RerouteShard
+    | CreateRole
+    | AlterRole
+    | DropRole
+    | ChangePrivileges
+    | GrantRoles
+    | PutRepository
+    | DropRepository
+    | BeginSnapshot
+    | AbortSnapshot
+    | EndSnapshot
+    | BeginRestore
+    | EndRestore
+    | BeginResize
+    | AdvanceResize
+    | ReportMirrors
+    | PublicationCommand
+    | SubscriptionCommand
+    | SequenceCommand
+    | PutObjects
+    | DropObjects
+)

@@ -1,0 +1,290 @@
+"""Looks up the partitions of a table, their definitions and identifiers, and the shards that rows belong to.
+
+In the cluster state, each partition has its own entry next to its table's. This module also defines **shard keys**:
+integers that identify a shard of any partition, so that code which routes rows need not know about partitions. The low
+bits of a shard key are the shard number, and the high bits are the partition's oid. Oids are never reused, so a shard
+key always refers to the same partition.
+
+Results are cached for the most recent cluster states, and are recomputed only for tables that changed.
+"""
+
+from __future__ import annotations
+
+import base64
+import struct
+from collections import OrderedDict
+from collections.abc import Iterable, Iterator, Mapping, Sequence
+from dataclasses import field
+from typing import Any, Final
+
+import msgspec
+
+from cratepy import limits
+from cratepy.errors import PartitionUnknown
+from cratepy.model.catalog.names import RelationName
+from cratepy.model.catalog.schema import TableDefinition
+from cratepy.model.catalog.subcolumns import KeyColumn, get_key_column
+from cratepy.model.cluster.routing import decode_document_id, shard_of, vint
+from cratepy.model.cluster.state import ClusterState, TableState
+from cratepy.records import dataclass
+from cratepy.types.data_types import DataType
+
+replace = msgspec.structs.replace
+
+_SINGLE: Final = struct.Struct("<f")
+#: The values of the PARTITIONED BY columns, as key strings.
+PartitionValues = tuple[str | None, ...]
+
+
+@dataclass(frozen=True, slots=True)
+class Partitions:
+    """The uuids of one table's partitions, indexed by partition values and by oid, in order of creation.
+
+    ``entries`` caches the SQL values and the uuid of each partition. :mod:`cratepy.functions.partition_pruning` fills
+    it on first use.
+    """
+
+    by_values: Mapping[PartitionValues, str]
+    by_oid: Mapping[int, str]
+    entries: list[tuple[Any, ...]] = field(default_factory=list, compare=False)
+
+
+NO_PARTITIONS: Final = Partitions({}, {})
+
+_Tables = Mapping[str, TableState]
+#: The table maps of the most recently seen states, each with the partitions of every partitioned table.
+_RECENT_STATES: Final[list[tuple[_Tables, dict[str, Partitions]]]] = []
+#: The number of cached states. Calls alternate between the accepted and the visible state, and readers may lag by one.
+_RECENT_STATES_MAX: Final = 3
+
+
+def partitions_of(state: ClusterState, table_uuid: str) -> Partitions:
+    """Return the partitions of a table. The result is empty if the table is not partitioned."""
+    return _all_partitions(state.tables).get(table_uuid, NO_PARTITIONS)
+
+
+def _all_partitions(tables: _Tables) -> dict[str, Partitions]:
+    """Return the partitions of every partitioned table by table uuid, reusing the results for recent states."""
+    last = tuple(_RECENT_STATES)
+    for known, found in last:
+        if known is tables:
+            return found
+    known, found = last[0] if last else ({}, {})
+    gone, new = known.keys() - tables.keys(), tables.keys() - known.keys()
+    # A resized partition takes its mirror's uuid, which is not new; the change is detected because its old uuid is
+    # gone.
+    changed = {part.table_uuid for uuid in gone if (part := known[uuid].definition.partition) is not None}
+    changed |= {part.table_uuid for uuid in new if (part := tables[uuid].definition.partition) is not None}
+    if changed:
+        found = {uuid: partitions for uuid, partitions in found.items() if uuid not in changed}
+        found.update(_index_partitions(tables, changed))
+    _RECENT_STATES[:] = [(tables, found), *last[: _RECENT_STATES_MAX - 1]]
+    return found
+
+
+def _index_partitions(tables: _Tables, table_uuids: set[str]) -> dict[str, Partitions]:
+    """Build the partition index of each table whose uuid is in ``table_uuids``."""
+    by_values: dict[str, dict[PartitionValues, str]] = {}
+    by_oid: dict[str, dict[int, str]] = {}
+    for uuid, table in tables.items():
+        definition = table.definition
+        part = definition.partition
+        if part is not None and part.table_uuid in table_uuids:
+            by_values.setdefault(part.table_uuid, {})[part.values] = uuid
+            by_oid.setdefault(part.table_uuid, {})[definition.oid] = uuid
+    return {uuid: Partitions(by_values[uuid], by_oid[uuid]) for uuid in by_values}
+
+
+def tables_with_shards(state: ClusterState, table_uuid: str) -> Iterable[str]:
+    """Return the uuids of the entries that hold a table's shards: its own, or those of its partitions."""
+    table = state.tables.get(table_uuid)
+    if table is None or not table.definition.partitioned_by:
+        return (table_uuid,)
+    return partitions_of(state, table_uuid).by_oid.values()
+
+
+# --- definitions -----------------------------------------------------------------------------------------------------
+
+#: A cache by partition uuid: the table's definition, the partition's definition, and the result of merging them.
+_MERGED_DEFINITIONS: Final[OrderedDict[str, tuple[TableDefinition, TableDefinition, TableDefinition]]] = OrderedDict()
+
+
+def full_definition(state: ClusterState, table: TableState) -> TableDefinition:
+    """Return the complete definition by which the rows of a table, partition or mirror are stored.
+
+    A partition combines its table's columns with its own shards and settings. A hidden mirror takes the columns of its
+    source in the same way. The version rises whenever either definition changes; until then, the same object is
+    returned.
+    """
+    own = table.definition
+    if own.mirror_of is not None and own.is_hidden:
+        return merge_definitions(full_definition(state, state.tables[own.mirror_of.uuid]), own)
+    if own.partition is None:
+        return own
+    return merge_definitions(state.tables[own.partition.table_uuid].definition, own)
+
+
+def merge_definitions(table: TableDefinition, own: TableDefinition) -> TableDefinition:
+    """Return a table's definition with the identity, shards and settings of its partition or mirror ``own``.
+
+    It is cached.
+    """
+    known = _MERGED_DEFINITIONS.get(own.uuid)
+    if known is not None and known[0] is table and known[1] is own:
+        return known[2]
+    full = replace(
+        table,
+        uuid=own.uuid,
+        oid=own.oid,
+        shards=own.shards,
+        routing_shards=own.routing_shards,
+        replicas=own.replicas,
+        settings=own.settings,
+        is_closed=own.is_closed,
+        partition=own.partition,
+        restored_from=own.restored_from,
+        mirror_of=own.mirror_of,
+        resize=own.resize,
+        version=table.version + own.version,
+    )
+    _MERGED_DEFINITIONS[own.uuid] = (table, own, full)
+    while len(_MERGED_DEFINITIONS) > limits.PARTITION_DEFINITIONS_KEPT:
+        _MERGED_DEFINITIONS.popitem(last=False)
+    return full
+
+
+# --- shard keys ------------------------------------------------------------------------------------------------------
+
+#: A table or partition has at most 1,024 shards.
+_SHARD_BITS: Final = 16
+_SHARD_MASK: Final = (1 << _SHARD_BITS) - 1
+
+
+#: The shard key of a row whose partition does not exist. No partition has the oid 0.
+NO_SHARD: Final = 0
+
+
+def make_shard_key(oid: int, shard: int) -> int:
+    """Return the shard key for a shard of the partition with this oid."""
+    return oid << _SHARD_BITS | shard
+
+
+def resolve_shard_key(state: ClusterState, definition: TableDefinition, shard_key: int) -> tuple[TableDefinition, int]:
+    """Resolve a shard key of a table to the definition of its table or partition, and the shard number.
+
+    Raises PartitionUnknown if the partition was dropped. If it was resized, the returned definition has the old uuid,
+    which is no longer in the state: see :func:`find_resize_successor`.
+    """
+    if not definition.partitioned_by:
+        return definition, shard_key
+    uuid = partitions_of(state, definition.uuid).by_oid.get(shard_key >> _SHARD_BITS)
+    if uuid is not None:
+        return full_definition(state, state.tables[uuid]), shard_key & _SHARD_MASK
+    if shard_key != NO_SHARD:
+        for other in partitions_of(state, definition.uuid).by_oid.values():
+            for former in state.tables[other].definition.formerly:
+                if former.oid == shard_key >> _SHARD_BITS:
+                    return replace(
+                        full_definition(state, state.tables[other]), uuid=former.uuid
+                    ), shard_key & _SHARD_MASK
+    raise PartitionUnknown(f"A partition of table '{definition.name}' was dropped at the same time")
+
+
+def find_resize_successor(state: ClusterState, uuid: str) -> TableDefinition | None:
+    """Return the full definition of the table or partition that replaced this one in a resize.
+
+    Returns None if the uuid is still current, or if the table was dropped.
+    """
+    table = None if uuid in state.tables else state.current(uuid)
+    return None if table is None else full_definition(state, table)
+
+
+def shard_key_of_id(state: ClusterState, definition: TableDefinition, row_id: str) -> int:
+    """Return the shard key for a row id of a partitioned table, whose primary key includes the partition values.
+
+    Returns :data:`NO_SHARD` if the id is malformed or the partition does not exist.
+    """
+    try:
+        texts = dict(zip(definition.primary_key, decode_document_id(row_id, definition), strict=True))
+    except ValueError:
+        return NO_SHARD
+    values = tuple(texts[name] for name in definition.partitioned_by)
+    routing = row_id if definition.clustered_by is None else texts[definition.clustered_by]
+    return shard_key_of_row(state, definition, values, routing)
+
+
+def shard_key_of_row(state: ClusterState, definition: TableDefinition, values: PartitionValues, routing: str) -> int:
+    """Return the shard key for these partition values and routing value, or :data:`NO_SHARD` if there is no such
+    partition.
+    """
+    uuid = partitions_of(state, definition.uuid).by_values.get(values)
+    if uuid is None:
+        return NO_SHARD
+    own = state.tables[uuid].definition
+    return make_shard_key(own.oid, shard_of(routing, own))
+
+
+def all_shard_keys(state: ClusterState, definition: TableDefinition) -> list[int]:
+    """Return the shard keys of all shards of a table, across all its partitions."""
+    if not definition.partitioned_by:
+        return list(range(definition.shards))
+    partitions = partitions_of(state, definition.uuid).by_oid
+    return [
+        make_shard_key(oid, s) for oid, uuid in partitions.items() for s in range(state.tables[uuid].definition.shards)
+    ]
+
+
+# --- names and values ------------------------------------------------------------------------------------------------
+
+
+def partition_columns(definition: TableDefinition) -> tuple[KeyColumn, ...]:
+    """Return the PARTITIONED BY columns, in order."""
+    return tuple(get_key_column(definition, name) for name in definition.partitioned_by)
+
+
+def partition_ident(values: Sequence[str | None]) -> str:
+    """Return the identifier of a partition in the system tables: its values in lower-case base32hex, as in CrateDB."""
+    data = bytearray(vint(len(values)))
+    for value in values:
+        if value is None:
+            data += vint(0)
+        else:
+            encoded = value.encode()
+            data += vint(len(encoded) + 1)
+            data += encoded
+    return base64.b32hexencode(data).decode().rstrip("=").lower()
+
+
+def ident_of(definition: TableDefinition) -> str | None:
+    """Return the partition identifier of a definition, or None if it is not a partition."""
+    return None if definition.partition is None else partition_ident(definition.partition.values)
+
+
+def unknown_partition_error(table: RelationName, values: Sequence[str | None]) -> PartitionUnknown:
+    """Return the error for a partition that does not exist."""
+    return PartitionUnknown(f"No partition for table '{table}' with ident '{partition_ident(values)}' exists")
+
+
+def parse_key_string(text: str | None, data_type: DataType) -> Any:
+    """Convert a key string back to the SQL value of the given type."""
+    if text is None:
+        return None
+    if data_type.is_integer or data_type.is_timestamp or data_type.kind == "date":
+        return int(text)
+    match data_type.kind:
+        case "boolean":
+            return text == "t"
+        case "real":
+            single: float = _SINGLE.unpack(_SINGLE.pack(float(text)))[0]
+            return single
+        case "double precision":
+            return float(text)
+        case _:
+            return text
+
+
+def typed_values(table: TableDefinition, own: TableDefinition) -> Iterator[tuple[str, Any]]:
+    """Yield the name and SQL value of each partition column, for the partition ``own`` of ``table``."""
+    assert own.partition is not None
+    for column, text in zip(partition_columns(table), own.partition.values, strict=True):
+        yield column.name, parse_key_string(text, column.type)

@@ -1,0 +1,273 @@
+"""Computes a row's document id from its primary key, and its shard from the id or the CLUSTERED BY value.
+
+Writers, reads by key and the planner must compute exactly the same results, on every node and in every version: a row
+written under another id or to another shard is lost.
+- With one primary key column, ``_id`` is the value as a string. With several, it is the Base64 of ``vint(count)``
+  followed by ``vint(length)`` and the UTF-8 bytes of each value; the CLUSTERED BY value comes first and the others in
+  key order. Without a primary key, it is 20 generated characters.
+- shard = floorMod(murmur3_x86_32(routing as UTF-16LE, seed 0), routing_shards) / (routing_shards / shards), where
+  routing is the CLUSTERED BY value as a string, or ``_id`` if there is no such column or it is NULL.
+
+Sources: CrateDB's ``Id`` and ``OperationRouting``, and Elasticsearch's ``Murmur3HashFunction``.
+"""
+
+from __future__ import annotations
+
+import base64
+import threading
+from collections.abc import Callable, Sequence
+from typing import Any, Final
+
+import mmh3
+import numpy as np
+import pyarrow as pa
+
+from cratepy.clock import Clock
+from cratepy.model.catalog.schema import TableDefinition
+from cratepy.model.catalog.subcolumns import KeyColumn, get_key_column
+from cratepy.model.cluster.bulk_routing import hash_routing_values
+from cratepy.types.arrow import from_arrow
+from cratepy.types.data_types import DataType
+
+#: Below this many rows a Python loop is faster than the array operations.
+_VECTOR_ROWS_MIN: Final = 256
+
+
+# --- key values as strings -------------------------------------------------------------------------------------------
+
+
+def key_text(value: Any, data_type: DataType) -> str:
+    """Return a non-NULL key value as the string that a cast to text gives."""
+    if isinstance(value, str):
+        return value
+    if isinstance(value, bool):
+        return "t" if value else "f"
+    if isinstance(value, float):
+        return _float_text(value, single=data_type.kind == "real")
+    return str(value)
+
+
+def _float_text(value: float, *, single: bool) -> str:
+    """Format a float like Java's Double.toString or Float.toString: shortest digits, scientific
+    outside 10^-3 … 10^7.
+    """
+    if value != value:
+        return "NaN"
+    if value in (float("inf"), float("-inf")):
+        return "Infinity" if value > 0 else "-Infinity"
+    if value == 0:
+        return "-0.0" if str(value)[0] == "-" else "0.0"
+    shortest = np.format_float_scientific(np.float32(value) if single else np.float64(value), trim="0", exp_digits=1)
+    mantissa, exponent = shortest.split("e")
+    if -3 <= int(exponent) < 7:
+        number = np.float32(value) if single else np.float64(value)
+        return np.format_float_positional(number, trim="0")
+    return f"{mantissa}E{int(exponent)}"
+
+
+def key_texts(array: pa.Array, data_type: DataType) -> list[str]:
+    """Return :func:`key_text` of each value in an Arrow array without NULLs."""
+    texts: list[str] = key_array(array, data_type).to_pylist()
+    return texts
+
+
+def key_array(array: pa.Array, data_type: DataType) -> pa.StringArray:
+    """Convert a column of key values to an Arrow array of key strings. NULLs stay NULL."""
+    if data_type.is_integer:
+        return array.cast(pa.string())
+    if data_type.is_timestamp:
+        return array.cast(pa.int64()).cast(pa.string())
+    if data_type.kind == "text" and array.type == pa.string():
+        return array
+    values = from_arrow(array, data_type)
+    return pa.array([None if value is None else key_text(value, data_type) for value in values], pa.string())
+
+
+# --- document ids ----------------------------------------------------------------------------------------------------
+
+
+def vint(number: int) -> bytes:
+    """Encode a variable-length integer: seven bits per byte, lowest first, with the high bit set on all but the last
+    byte.
+    """
+    parts = bytearray()
+    while number >= 0x80:
+        parts.append(number & 0x7F | 0x80)
+        number >>= 7
+    parts.append(number)
+    return bytes(parts)
+
+
+def composite_id(texts: Sequence[str], clustered_position: int | None) -> str:
+    """Return the ``_id`` for a multi-column primary key.
+
+    ``clustered_position`` is the CLUSTERED BY column's index in it.
+    """
+    ordered = list(texts)
+    if clustered_position:
+        ordered.insert(0, ordered.pop(clustered_position))
+    encoded = bytearray(vint(len(ordered)))
+    for text in ordered:
+        data = text.encode()
+        encoded += vint(len(data))
+        encoded += data
+    return base64.b64encode(encoded).decode()
+
+
+def clustered_position(definition: TableDefinition) -> int | None:
+    """Return the index of the CLUSTERED BY column in the primary key, or None if it is not part of it."""
+    if definition.clustered_by in definition.primary_key:
+        return definition.primary_key.index(definition.clustered_by)
+    return None
+
+
+def document_id(values: Sequence[Any], definition: TableDefinition) -> str:
+    """Return the ``_id`` of the row with these primary key values, which are in key order and not NULL."""
+    key = definition.primary_key
+    assert key
+    assert len(values) == len(key)
+    types = [get_key_column(definition, name).type for name in key]
+    texts = [key_text(value, data_type) for value, data_type in zip(values, types, strict=True)]
+    return texts[0] if len(texts) == 1 else composite_id(texts, clustered_position(definition))
+
+
+def document_ids(columns: Sequence[pa.Array], definition: TableDefinition) -> list[str]:
+    """Return the ``_id`` of every row, given the primary key columns in key order and without NULLs."""
+    key = definition.primary_key
+    assert key
+    assert len(columns) == len(key)
+    types = [get_key_column(definition, name).type for name in key]
+    texts = [key_texts(array, data_type) for array, data_type in zip(columns, types, strict=True)]
+    if len(texts) == 1:
+        return texts[0]
+    position = clustered_position(definition)
+    return [composite_id(row, position) for row in zip(*texts, strict=True)]
+
+
+class IdGenerator:
+    """Generates ids for rows without a primary key: 72 random bits per process plus a counter, as 20 base64url
+    characters.
+    """
+
+    def __init__(self, clock: Clock) -> None:
+        seed = bytes.fromhex(clock.new_id().replace("-", ""))
+        # Bits 48-51 and 64-65 of a UUID are fixed, so use the random bytes at both ends.
+        self._prefix = base64.urlsafe_b64encode(seed[:6] + seed[-3:]).decode()
+        self._next = int.from_bytes(seed[9:13], "big")
+        self._lock = threading.Lock()
+
+    def take(self, count: int) -> list[str]:
+        """Return ``count`` new ids. Any thread may call this."""
+        with self._lock:
+            first = self._next
+            self._next += count
+        if count == 1:
+            return [self._prefix + base64.urlsafe_b64encode(first.to_bytes(6, "big")).decode()]
+        numbers: Any = np.arange(first, first + count, dtype=">u8").view(np.uint8).reshape(-1, 8)[:, 2:]
+        tails = base64.urlsafe_b64encode(numbers.tobytes()).decode()
+        prefix = self._prefix
+        return [prefix + tails[i : i + 8] for i in range(0, len(tails), 8)]
+
+
+# --- shards ----------------------------------------------------------------------------------------------------------
+
+
+def routing_shards_of(shards: int) -> int:
+    """Return the default number of routing shards, which lets the shard count double up to 1,024, as in CrateDB."""
+    bits = (shards - 1).bit_length()
+    return shards << max(1, 10 - bits)
+
+
+def routing_hash(routing: str) -> int:
+    """Return the murmur3 hash of a routing value as a signed 32-bit integer."""
+    return mmh3.hash(routing.encode("utf-16-le"), 0)
+
+
+def shard_of(routing: str, definition: TableDefinition) -> int:
+    """Return the number of the shard that holds rows with this routing value."""
+    factor = definition.routing_shards // definition.shards
+    return mmh3.hash(routing.encode("utf-16-le"), 0) % definition.routing_shards // factor
+
+
+def shard_router(definition: TableDefinition) -> Callable[[str], int]:
+    """Return a function that maps a routing value to its shard: :func:`shard_of`, bound to one table for hot paths."""
+    routing_shards = definition.routing_shards
+    factor = routing_shards // definition.shards
+    if definition.shards == 1:
+        return lambda _routing: 0
+    return lambda routing: mmh3.hash(routing.encode("utf-16-le"), 0) % routing_shards // factor
+
+
+def shards_of(
+    routings: Sequence[str] | pa.StringArray, definition: TableDefinition
+) -> np.ndarray[Any, np.dtype[np.int64]]:
+    """Return the shard number for each routing value."""
+    count = len(routings)
+    if definition.shards == 1:
+        return np.zeros(count, dtype=np.int64)
+    factor = definition.routing_shards // definition.shards
+    return routing_hashes(routings) % definition.routing_shards // factor
+
+
+def routing_column(definition: TableDefinition) -> KeyColumn | None:
+    """Return the CLUSTERED BY column, or None if rows are routed by ``_id``, as they are when it is the whole primary
+    key.
+    """
+    name = definition.clustered_by
+    if name is None or name == "_id" or definition.primary_key == (name,):
+        return None
+    return get_key_column(definition, name)
+
+
+def possible_shards(ids: Sequence[str], definition: TableDefinition) -> tuple[list[int], list[int]]:
+    """Return the shards that may hold each id, as two parallel lists: indexes into ``ids``, and shard numbers.
+
+    If the table is not routed by ``_id``, each id is paired with every shard.
+    """
+    if routing_column(definition) is None:
+        return list(range(len(ids))), shards_of(ids, definition).tolist()
+    count = definition.shards
+    return [position for position in range(len(ids)) for _ in range(count)], list(range(count)) * len(ids)
+
+
+def routing_hashes(routings: Sequence[str] | pa.StringArray) -> np.ndarray[Any, np.dtype[np.int64]]:
+    """Return :func:`routing_hash` of each routing value."""
+    if isinstance(routings, pa.Array) or len(routings) >= _VECTOR_ROWS_MIN:
+        return hash_routing_values(routings if isinstance(routings, pa.Array) else pa.array(routings, pa.string()))
+    return np.fromiter((mmh3.hash(text.encode("utf-16-le"), 0) for text in routings), np.int64, len(routings))
+
+
+def decode_document_id(row_id: str, definition: TableDefinition) -> list[str]:
+    """Decode an ``_id`` to the strings of its primary key values, in key order.
+
+    Raises ValueError if it is malformed.
+    """
+    key = definition.primary_key
+    if len(key) == 1:
+        return [row_id]
+    data = base64.b64decode(row_id, validate=True)
+    count, offset = _read_vint(data, 0)
+    texts = []
+    for _ in range(count):
+        length, offset = _read_vint(data, offset)
+        texts.append(data[offset : offset + length].decode())
+        offset += length
+    if count != len(key) or offset != len(data):
+        raise ValueError(f"[{row_id}] is not made of {len(key)} values")
+    position = clustered_position(definition)
+    if position:
+        texts.insert(position, texts.pop(0))
+    return texts
+
+
+def _read_vint(data: bytes, offset: int) -> tuple[int, int]:
+    """Decode the variable-length integer at ``offset``, and return it with the offset that follows it."""
+    number = shift = 0
+    while offset < len(data):
+        byte = data[offset]
+        offset += 1
+        number |= (byte & 0x7F) << shift
+        shift += 7
+        if byte < 0x80:
+            return number, offset
+    raise ValueError("the id ends in the middle of a variable-length integer")

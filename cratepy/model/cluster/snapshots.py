@@ -1,0 +1,71 @@
+"""Defines how the cluster state records running snapshots and restores.
+
+A completed snapshot exists only in its repository (:mod:`cratepy.storage.repository`). The cluster state has the
+running ones, so that a new master can continue them, and the outcomes of the most recent ones, for statements that wait
+for them.
+"""
+
+from __future__ import annotations
+
+from typing import Final, Literal
+
+import msgspec
+
+from cratepy.model.catalog.names import RelationName
+
+#: ``ABORTED`` means that DROP SNAPSHOT has stopped the snapshot and its files are being removed.
+SnapshotState = Literal["IN_PROGRESS", "ABORTED", "SUCCESS", "PARTIAL", "FAILED"]
+RestoreState = Literal["STARTED", "SUCCESS", "FAILURE"]
+#: The sections of a snapshot that RESTORE can name.
+SECTIONS: Final = ("TABLES", "VIEWS", "USERMANAGEMENT", "ANALYZERS", "UDFS")
+
+
+class RunningSnapshot(msgspec.Struct, frozen=True, gc=False, kw_only=True):
+    """A snapshot that is in progress or has recently ended."""
+
+    id: str
+    name: str
+    repository: str
+    started_ms: int
+    #: The uuids of the unpartitioned tables and the partitions. ``relations`` are the uuids of the tables they belong
+    #: to.
+    entries: tuple[str, ...]
+    relations: tuple[str, ...]
+    #: True if views, users, analyzers and settings are included.
+    has_global_state: bool
+    state: SnapshotState = "IN_PROGRESS"
+    ended_ms: int | None = None
+    reason: str = ""
+
+    @property
+    def is_running(self) -> bool:
+        return self.state in ("IN_PROGRESS", "ABORTED")
+
+
+class RestoreSource(msgspec.Struct, frozen=True, gc=False):
+    """The source of a restored table's rows: the id of the restore, and the table's uuid in the snapshot."""
+
+    restore_id: str
+    table_uuid: str
+
+
+class RunningRestore(msgspec.Struct, frozen=True, gc=False, kw_only=True):
+    """A restore that is in progress or has recently ended."""
+
+    id: str
+    repository: str
+    snapshot: str
+    #: The key of the repository object that lists the snapshot's contents.
+    snapshot_key: str
+    started_ms: int
+    #: The uuids of the restored tables and partitions that have shards, and of the tables that the restore created for
+    #: them.
+    entries: tuple[str, ...]
+    relations: tuple[str, ...]
+    names: tuple[RelationName, ...]
+    state: RestoreState = "STARTED"
+    reason: str = ""
+
+    @property
+    def is_running(self) -> bool:
+        return self.state == "STARTED"

@@ -1,0 +1,233 @@
+"""Defines the cluster state: nodes, tables, routing and settings. It is immutable, and only the master creates a new
+version.
+
+A change is ``cluster.commands.apply(state, command)``, and every node applies the committed states in order. ``sql``
+uses the state as its catalog and ``execution`` reads the routing from it, so it is defined here and not in ``cluster``.
+
+Structs that exist in thousands have ``gc=False``. Immutable values form no cycles, so the garbage collector, which can
+run on any thread including the event loop's, does not have to traverse them.
+"""
+
+from __future__ import annotations
+
+from typing import TypeVar
+
+import msgspec
+
+from cratepy.errors import ResourceUnknown
+from cratepy.model.catalog.catalog_objects import CatalogObject, ForeignServer, UserType, user_types_in
+from cratepy.model.catalog.full_text import AnalyzerDefinition
+from cratepy.model.catalog.names import RelationName
+from cratepy.model.catalog.roles import Role
+from cratepy.model.catalog.schema import SettingValue, TableDefinition, ViewDefinition
+from cratepy.model.catalog.sequences import Counter, SequenceDefinition, own_sequences
+from cratepy.model.cluster.mirrors import MirrorCheckpoint
+from cratepy.model.cluster.publications import Publication, Subscription
+from cratepy.model.cluster.repositories import Repository
+from cratepy.model.cluster.snapshots import RunningRestore, RunningSnapshot
+from cratepy.types.data_types import DataType, type_oid
+
+_Object = TypeVar("_Object", bound=CatalogObject)
+
+
+class NodeInfo(msgspec.Struct, frozen=True, gc=False, kw_only=True):
+    """A member of the cluster. ``ephemeral_id`` is new with every start of the process."""
+
+    id: str
+    name: str
+    ephemeral_id: str
+    host: str
+    transport_port: int
+    http_port: int
+    psql_port: int
+    is_master_eligible: bool = True
+    is_data: bool = True
+    version: str = ""
+    attributes: dict[str, str] = {}
+
+
+class ShardCopy(msgspec.Struct, frozen=True, gc=False, kw_only=True):
+    """One copy of a shard on a node. ``allocation_id`` identifies it permanently; a new copy gets a new id."""
+
+    allocation_id: str
+    #: None while unassigned.
+    node_id: str | None
+    is_primary: bool
+    #: ``unassigned``, ``initializing``, ``started`` or ``leaving``. A leaving copy is a former primary that has been
+    #: replaced, and whose node has not yet acknowledged that.
+    state: str
+    #: A readable reason why the copy is unassigned: ``node left``, ``table created``, or the cause of a failure.
+    reason: str = ""
+    #: While unassigned: the node whose disk holds this copy; only it can bring the copy back.
+    last_node_id: str | None = None
+    #: The number of consecutive failures. Above the limit, allocation is not retried until the node restarts.
+    failed_attempts: int = 0
+    #: How often the copy has lost its node. Reports from an earlier attempt are stale.
+    attempt: int = 0
+    #: For the target of a relocation, the copy that it replaces once it is in sync.
+    replaces: str = ""
+
+    @property
+    def is_extra(self) -> bool:
+        """True if the copy exists only because of a relocation, in addition to the table's configured copies."""
+        return bool(self.replaces) or self.state == "leaving"
+
+
+class ShardRouting(msgspec.Struct, frozen=True, gc=False, kw_only=True, omit_defaults=True):
+    """The copies of one shard. ``in_sync`` has the allocation ids of those that hold every acknowledged write."""
+
+    shard: int
+    primary_term: int
+    in_sync: tuple[str, ...]
+    copies: tuple[ShardCopy, ...]
+    #: For a shard of a mirror, its progress.
+    mirrored: MirrorCheckpoint | None = None
+
+    @property
+    def primary(self) -> ShardCopy | None:
+        """The started primary, or None."""
+        for copy in self.copies:
+            if copy.is_primary and copy.state == "started":
+                return copy
+        return None
+
+    @property
+    def opening(self) -> ShardCopy | None:
+        """The primary that is still initializing on its node, or None."""
+        for copy in self.copies:
+            if copy.is_primary and copy.state == "initializing" and copy.node_id is not None:
+                return copy
+        return None
+
+
+class TableState(msgspec.Struct, frozen=True, gc=False):
+    """A table's definition and where its shards are; ``routing[i].shard == i``."""
+
+    definition: TableDefinition
+    routing: tuple[ShardRouting, ...]
+
+
+class Coordination(msgspec.Struct, frozen=True, kw_only=True):
+    """The election term, voting configurations and cluster uuid, which the two-phase publication keeps in the state."""
+
+    term: int = 0
+    #: Sorted node ids.
+    committed_config: tuple[str, ...] = ()
+    accepted_config: tuple[str, ...] = ()
+    cluster_uuid: str = ""
+    is_cluster_uuid_committed: bool = False
+    #: The nodes that no longer vote because they are being decommissioned.
+    retired: tuple[str, ...] = ()
+
+
+class AppliedChange(msgspec.Struct, frozen=True, gc=False, array_like=True):
+    """The request id of an applied change, and the version of the first state that contains it."""
+
+    id: str
+    version: int
+
+
+class ClusterState(msgspec.Struct, frozen=True, kw_only=True):
+    """The complete cluster state.
+
+    ``tables`` is keyed by uuid and includes partitions; :meth:`table` looks up by name.
+    """
+
+    cluster_name: str = "crate"
+    version: int = 0
+    coordination: Coordination = Coordination()
+    master_id: str | None = None
+    nodes: dict[str, NodeInfo] = {}
+    tables: dict[str, TableState] = {}
+    views: dict[str, ViewDefinition] = {}
+    #: Schemas made by CREATE SCHEMA; ``doc`` and the system schemas always exist.
+    schemas: tuple[str, ...] = ()
+    settings_persistent: dict[str, SettingValue] = {}
+    settings_transient: dict[str, SettingValue] = {}
+    #: The analyzers of CREATE ANALYZER, by name.
+    analyzers: dict[str, AnalyzerDefinition] = {}
+    #: The uuids of recently dropped tables, newest last. A node that rejoins may delete their data.
+    dropped: tuple[str, ...] = ()
+    #: The most recent changes, newest last. They make a request idempotent when it is retried after a lost reply.
+    done: tuple[AppliedChange, ...] = ()
+    #: The watermark (``low``, ``high`` or ``flood_stage``) that each full node's disk exceeds, as the node reported it.
+    full_disks: dict[str, str] = {}
+    #: Users and roles by name, except the superuser.
+    roles: dict[str, Role] = {}
+    #: The snapshot repositories, by name.
+    repositories: dict[str, Repository] = {}
+    #: Running and recently ended snapshots by id, newest last.
+    snapshots: dict[str, RunningSnapshot] = {}
+    restores: dict[str, RunningRestore] = {}
+    #: Logical replication, by name.
+    publications: dict[str, Publication] = {}
+    subscriptions: dict[str, Subscription] = {}
+    #: The sequences of CREATE SEQUENCE by oid, and the counters of all sequences that have been used, by key.
+    sequences: dict[str, SequenceDefinition] = {}
+    counters: dict[str, Counter] = {}
+    objects: dict[str, CatalogObject] = {}
+    #: The next oid for a table or view. Oids are never reused.
+    next_oid: int = 16_384
+
+    def setting(self, name: str) -> SettingValue:
+        """Return the value of a cluster setting, preferring transient over persistent, or None if it is not set."""
+        value = self.settings_transient.get(name)
+        return self.settings_persistent.get(name) if value is None else value
+
+    def table(self, name: RelationName) -> TableState | None:
+        """Return the table with this name (never a partition), or None.
+
+        This is linear in the number of tables; ``sql`` keeps an index for each state version.
+        """
+        for table in self.tables.values():
+            if table.definition.name == name and table.definition.is_relation:
+                return table
+        return None
+
+    def objects_of_kind(self, kind: type[_Object]) -> list[_Object]:
+        """Return all catalog objects of the given class, such as UserType or ForeignTable."""
+        return [known for known in self.objects.values() if isinstance(known, kind)]
+
+    def server(self, name: str) -> ForeignServer:
+        """Return the foreign server with this name. Raises ResourceUnknown."""
+        found = next((known for known in self.objects_of_kind(ForeignServer) if known.name.name == name), None)
+        if found is None:
+            raise ResourceUnknown(f"Server `{name}` not found")
+        return found
+
+    def user_types(self) -> list[DataType]:
+        """Return all user-defined types: those of CREATE TYPE, and those that came with restored or
+        subscribed tables.
+        """
+        found = {type_oid(known.type): known.type for known in self.objects_of_kind(UserType)}
+        for table in self.tables.values():
+            for column in table.definition.columns if table.definition.is_relation else ():
+                for kind in user_types_in(column.type):
+                    found.setdefault(type_oid(kind), kind)
+        return list(found.values())
+
+    def all_sequences(self) -> list[SequenceDefinition]:
+        """Return all sequences, including those that belong to columns. This is linear in the number of columns."""
+        return [*self.sequences.values(), *own_sequences(table.definition for table in self.tables.values())]
+
+    def current(self, uuid: str) -> TableState | None:
+        """Return the table or partition with this uuid, or the one that replaced it in a resize, or None.
+
+        The second case is linear in the number of tables.
+        """
+        found = self.tables.get(uuid)
+        if found is not None:
+            return found
+        for table in self.tables.values():
+            for former in table.definition.formerly:
+                if former.uuid == uuid:
+                    return table
+        return None
+
+    def current_uuid(self, uuid: str) -> str:
+        """Return the uuid that a table or partition has now, after any resizes.
+
+        For a dropped table, return the given uuid.
+        """
+        table = self.current(uuid)
+        return uuid if table is None else table.definition.uuid

@@ -1,0 +1,61 @@
+"""Computes whether a table has all its configured shard copies, for ``sys.health`` and the readiness check.
+
+Source: CrateDB's ``sys.health``.
+"""
+
+from __future__ import annotations
+
+from cratepy.model.catalog.schema import TableDefinition
+from cratepy.model.cluster.state import ClusterState, ShardRouting
+from cratepy.records import dataclass
+
+
+@dataclass(frozen=True, slots=True, kw_only=True)
+class TableHealth:
+    """The numbers of a table's shards that have no started primary, and of its configured replicas that are not
+    started.
+    """
+
+    missing_primaries: int
+    missing_replicas: int
+
+    @property
+    def color(self) -> str:
+        if self.missing_primaries:
+            return "RED"
+        return "YELLOW" if self.missing_replicas else "GREEN"
+
+
+def table_health(state: ClusterState, table_uuid: str) -> TableHealth:
+    """Return the health of a table, which must exist."""
+    table = state.tables[table_uuid]
+    wanted = wanted_replicas(table.definition, sum(1 for node in state.nodes.values() if node.is_data))
+    return TableHealth(
+        missing_primaries=sum(1 for shard in table.routing if shard.primary is None),
+        missing_replicas=sum(max(wanted - _count_started_replicas(shard), 0) for shard in table.routing),
+    )
+
+
+def wanted_replicas(definition: TableDefinition, data_nodes: int) -> int:
+    """Return the number of replicas that a table should have.
+
+    A range such as ``0-1`` is limited by the available data nodes.
+    """
+    low, separator, high = definition.replicas.partition("-")
+    if not separator:
+        return int(low)
+    most = data_nodes - 1 if high in ("all", "") else int(high)
+    return max(int(low), min(most, data_nodes - 1))
+
+
+def has_active_copies(routing: ShardRouting, wanted: object) -> bool:
+    """Return True if a shard has as many started copies as ``write.wait_for_active_shards`` (a number or ``all``)
+    requires.
+    """
+    copies = [copy for copy in routing.copies if not copy.is_extra]
+    needed = len(copies) if wanted == "all" else int(str(wanted))
+    return sum(1 for copy in copies if copy.state == "started") >= needed
+
+
+def _count_started_replicas(shard: ShardRouting) -> int:
+    return sum(1 for copy in shard.copies if not copy.is_primary and copy.state == "started")

@@ -1,0 +1,54 @@
+"""Filters a cluster state to the objects that one user may see.
+
+System tables, catalog functions and the lookup of type names all use this filter.
+"""
+
+from __future__ import annotations
+
+from msgspec.structs import replace
+
+from cratepy.model.catalog.catalog_objects import CatalogObject, UserType, user_types_in
+from cratepy.model.catalog.roles import Access
+from cratepy.model.cluster.state import ClusterState
+from cratepy.types.data_types import type_oid
+
+
+def filter_visible(state: ClusterState, access: Access) -> ClusterState:
+    """Return the state without the objects on which the user has no privilege, and without the targets of running
+    resizes.
+
+    A type stays visible if a visible table, function or composite type uses it. The cost is linear in the number of
+    objects.
+    """
+    if access.is_superuser and not any(table.definition.is_hidden for table in state.tables.values()):
+        return state
+    tables = {
+        uuid: table
+        for uuid, table in state.tables.items()
+        if not table.definition.is_hidden and access.sees(table.definition.name.schema, table.definition.name.name)
+    }
+    return replace(
+        state,
+        tables=tables,
+        views={key: view for key, view in state.views.items() if access.sees(view.name.schema, view.name.name)},
+        schemas=tuple(filter(access.sees, state.schemas)),
+        sequences={
+            key: sequence for key, sequence in state.sequences.items() if access.sees(*sequence.privilege_target)
+        },
+        objects=_filter_objects(state, access),
+    )
+
+
+def _filter_objects(state: ClusterState, access: Access) -> dict[str, CatalogObject]:
+    # Servers and user mappings belong to no schema.
+    visible = {
+        key: known
+        for key, known in state.objects.items()
+        if (access.sees(known.name.schema, known.name.name) if known.name.schema else access.may("AL"))
+    }
+    used = {type_oid(kind) for known in visible.values() for outer in known.types for kind in user_types_in(outer)}
+    return {
+        key: known
+        for key, known in state.objects.items()
+        if key in visible or (isinstance(known, UserType) and type_oid(known.type) in used)
+    }

@@ -1,0 +1,55 @@
+"""Compares a disk's usage with the watermarks above which a node gets no new shard copies, loses them, or blocks
+writes.
+
+The settings are CrateDB's: either a used fraction or a number of free bytes. While a watermark has its default value,
+the disk must also be low on free bytes, because a tenth of a large disk is plenty of space.
+"""
+
+from __future__ import annotations
+
+import re
+from collections.abc import Iterator
+from typing import Final
+
+from cratepy import limits
+from cratepy.model.cluster.state import ClusterState
+
+#: From lowest to highest: the setting, its default percentage, and the free bytes above which the default does not
+#: apply.
+LEVELS: Final = {
+    "low": ("cluster.routing.allocation.disk.watermark.low", 85, 20 * limits.GIB),
+    "high": ("cluster.routing.allocation.disk.watermark.high", 90, 10 * limits.GIB),
+    "flood_stage": ("cluster.routing.allocation.disk.watermark.flood_stage", 95, 2 * limits.GIB),
+}
+_SIZE: Final = re.compile(r"(\d+(?:\.\d+)?)\s*(b|kb|mb|gb|tb)?\Z")
+_SIZE_BYTES: Final = {None: 1, "b": 1, "kb": 1 << 10, "mb": 1 << 20, "gb": 1 << 30, "tb": 1 << 40}
+
+
+def levels_reached(state: ClusterState, *, total: int, free: int) -> Iterator[str]:
+    """Yield the names of the watermarks that a disk exceeds, lowest first."""
+    if state.setting("cluster.routing.allocation.disk.threshold_enabled") is False:
+        return
+    for level, (name, percent, free_bytes_min) in LEVELS.items():
+        setting = state.setting(name)
+        is_reached = (
+            is_above(f"{percent}%", total=total, free=free) and free < free_bytes_min
+            if setting is None
+            else is_above(str(setting), total=total, free=free)
+        )
+        if is_reached:
+            yield level
+
+
+def is_above(watermark: str, *, total: int, free: int) -> bool:
+    """Return True if a disk exceeds a watermark, given as a used fraction (``85%``, ``0.85``) or as free bytes
+    (``5gb``).
+    """
+    text = watermark.strip().lower()
+    if text.endswith("%"):
+        return 100 * (total - free) > float(text[:-1]) * total
+    found = _SIZE.match(text)
+    assert found is not None, watermark  # SET GLOBAL accepts no other format
+    number = float(found[1])
+    if found[2] is None and number <= 1:
+        return total - free > number * total
+    return free < number * _SIZE_BYTES[found[2]]

@@ -1,0 +1,355 @@
+"""Checks a user's privileges against what a plan or a cluster command would change.
+
+The compiler calls :func:`authorize_plan` for every statement, so a statement whose analysis forgets a check is still
+refused. The executor calls it again if the cluster state has changed since. Each kind of plan and of command has a
+rule here: a kind without one fails mypy, and is refused at run time.
+
+Reads are checked where names are resolved (``sql.analyze.catalog``), because a view is read with its owner's
+privileges. An error names an object only if the statement named it or the user can see it.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Collection, Iterable
+from typing import Final, assert_never
+
+from cratepy.errors import MissingPrivilege, ObjectInUse
+from cratepy.model.catalog.catalog_objects import (
+    CatalogObject,
+    ForeignServer,
+    ForeignTable,
+    UserFunction,
+    UserMapping,
+    UserType,
+)
+from cratepy.model.catalog.names import SUPERUSER, RelationName
+from cratepy.model.catalog.roles import Access, Permission
+from cratepy.model.catalog.schema import TableDefinition
+from cratepy.model.catalog.sequences import SequenceDefinition
+from cratepy.model.cluster import commands
+from cratepy.model.cluster.dependencies import find_dependents, find_tables_with_default
+from cratepy.model.cluster.publications import OWNER_PERMISSIONS, Publication, Subscription
+from cratepy.model.cluster.state import ClusterState
+from cratepy.model.plan import plans
+
+#: The permissions that expose a table's rows. DML does so through RETURNING.
+_ROW_PERMISSIONS: Final[tuple[Permission, ...]] = ("DQL", "DML")
+
+
+def authorize_plan(plan: plans.Plan, state: ClusterState, access: Access) -> None:
+    """Raise an error if the plan changes something that the user may not change.
+
+    Raises MissingPrivilege or ObjectInUse, or RelationUnknown or SchemaUnknown if a named object is hidden from the
+    user.
+    """
+    if access.is_superuser:
+        return
+    match plan:
+        case plans.QueryPlan() | plans.DeclarePlan() | plans.ExplainPlan():
+            pass  # These only read.
+        case plans.InsertPlan() | plans.UpdatePlan() | plans.DeletePlan():
+            _require(access, "DML", plan.table)
+        case plans.MultiStepPlan():
+            for step in plan.steps:
+                authorize_plan(step, state, access)
+        case plans.CopyFromPlan():
+            access.require("FILES")
+            _require(access, "DML", plan.table)
+        case plans.CopyToPlan():
+            raise MissingPrivilege(f"Only '{SUPERUSER}' may write files")
+        case plans.CommandPlan() | plans.RolePlan() | plans.CreateTableAsPlan() | plans.ConstraintPlan():
+            authorize_command(plan.command, state, access)
+        case plans.RefreshPlan():
+            _require_on_tables(access, "DQL", state, plan.tables)
+        case plans.OptimizePlan():
+            _require_on_tables(access, "DDL", state, plan.tables)
+        case plans.ResizePlan():
+            _require_on_tables(access, "DDL", state, (plan.table_uuid,))
+        case plans.PutRepositoryPlan() | plans.DropSnapshotPlan():
+            access.require("DDL")
+        case plans.CreateSnapshotPlan():
+            access.require("DDL")
+            _require_on_tables(access, "DDL", state, plan.relations)
+        case plans.RestoreSnapshotPlan():
+            # The snapshot's contents are checked after it has been read: see authorize_restored_table.
+            access.require("DDL")
+            for table in plan.tables or ():
+                _require(access, "DDL", table.name)
+        case plans.ImportSchemaPlan():
+            access.require("AL")
+            refuse_denied_name(access, RelationName(plan.schema, ""))
+        case plans.ClusterPlan() | plans.SubscribePlan():
+            access.require("AL")
+        case plans.ScriptPlan() | plans.PreparePlan() | plans.ExecutePlan() | plans.CopyStreamPlan():
+            pass  # The session compiles the statements that these stand for.
+        case plans.KillPlan() | plans.ReadPublicationPlan() | plans.SessionCallsPlan():
+            pass  # The job, table or sequence is a run-time value, and is checked when it is known.
+        case (
+            plans.SetPlan()
+            | plans.ResetPlan()
+            | plans.ShowPlan()
+            | plans.TransactionPlan()
+            | plans.DeallocatePlan()
+            | plans.FetchPlan()
+            | plans.ClosePlan()
+            | plans.NoOperationPlan()
+        ):
+            pass  # These change only the user's own session.
+        case _:
+            assert_never(plan)
+
+
+def authorize_command(command: commands.Command, state: ClusterState, access: Access) -> None:
+    """Raise an error if the user may not run this cluster command. The errors are those of :func:`authorize_plan`."""
+    if access.is_superuser:
+        return
+    match command:
+        case commands.CreateTable():
+            _authorize_new_table(command.definition, state, access)
+        case commands.DropTable() | commands.AlterTableSettings() | commands.RenameTable():
+            _require(access, "DDL", command.name)
+        case commands.AddColumns() | commands.RerouteShard():
+            _require_on_tables(access, "DDL", state, (command.table_uuid,))
+        case commands.ChangeTable():
+            _require_on_tables(access, "DDL", state, (command.definition.uuid,))
+        case commands.SwapTables():
+            _authorize_swap(command, access)
+        case commands.CreateView(view=view):
+            is_replaced = command.or_replace and str(view.name) in state.views
+            access.require("DDL", view.name.schema, view.name.name if is_replaced else "")
+        case commands.DropView():
+            _require_on_all(access, "DDL", command.names)
+        case commands.CreateSchema():
+            access.require("DDL")
+            _require_on_all(access, "DDL", (RelationName(command.name, ""),))
+        case commands.DropSchema():
+            for schema in command.names:
+                _authorize_drop_schema(schema, state, access, cascade=command.cascade)
+        case commands.CreateSequence():
+            access.require("DDL", command.name.schema)
+        case commands.DropSequences():
+            _authorize_drop_sequences(_find_sequences(state, command.keys), state, access, cascade=command.cascade)
+        case commands.SetCounter():
+            for sequence in _find_sequences(state, (command.key,)):
+                access.require("DDL", *sequence.privilege_target)
+        case commands.PutObjects():
+            _authorize_new_objects(command.objects, access)
+        case commands.DropObjects():
+            _authorize_drop_objects(command.objects, state, access)
+        case commands.CreateAnalyzer() | commands.DropAnalyzer() | commands.DropRepository():
+            access.require("DDL")
+        case commands.BeginRestore():
+            _authorize_restore(command, state, access)
+        case commands.SetClusterSettings() | commands.CreateRole() | commands.DropRole() | commands.GrantRoles():
+            access.require("AL")
+        case commands.AlterRole():
+            if command.name != access.user:
+                access.require("AL")
+        case commands.ChangePrivileges():
+            access.require("AL")
+            for privilege in command.privileges:  # A grantor can only pass on what the grantor has.
+                access.require(privilege.permission, privilege.on.schema, privilege.on.relation)
+        case commands.CreatePublication(publication=publication):
+            _authorize_published_tables(publication.tables or (), state, access)
+        case commands.AlterPublication():
+            _require_owner(access, "publication", state.publications.get(command.name))
+            _authorize_published_tables(command.tables, state, access)
+        case commands.DropPublication():
+            _require_owner(access, "publication", state.publications.get(command.name))
+        case commands.EnableSubscription() | commands.DropSubscription():
+            _require_owner(access, "subscription", state.subscriptions.get(command.name))
+        case (
+            commands.CreatePartitions()
+            | commands.DropPartitions()
+            | commands.ReserveNumbers()
+            | commands.PutRepository()
+            | commands.BeginSnapshot()
+            | commands.AbortSnapshot()
+            | commands.EndSnapshot()
+            | commands.EndRestore()
+            | commands.BeginResize()
+            | commands.AdvanceResize()
+            | commands.ReportMirrors()
+            | commands.CreateSubscription()
+            | commands.SyncSubscription()
+            | commands.RetireNodes()
+            | commands.RetryFailedShards()
+            | commands.ShardsStarted()
+            | commands.ShardFailed()
+            | commands.CopyStale()
+            | commands.AllocateDelayed()
+            | commands.CopiesFound()
+            | commands.MoveCopies()
+            | commands.DiskFilled()
+        ):
+            # Nodes send these for themselves, or while they run a plan that has its own rule. No plan holds one.
+            raise MissingPrivilege(f"User '{access.user}' may not send the command {type(command).__name__}")
+        case _:
+            assert_never(command)
+
+
+def authorize_restored_table(
+    source: TableDefinition, target: RelationName, state: ClusterState, access: Access
+) -> None:
+    """Raise MissingPrivilege if the user may not restore this table, or if the target name would expose its rows.
+
+    Privileges follow a renamed table, so they are checked both for its current name and for its name in the snapshot.
+    """
+    present = state.current(source.uuid)
+    for name in (source.name,) if present is None else (source.name, present.definition.name):
+        _require_on_all(access, "DDL", (name,))
+        can_read_copy = any(access.may(permission, target.schema, target.name) for permission in _ROW_PERMISSIONS)
+        if name != target and (can_read_copy or access.is_denied("DQL", name.schema, name.name)):
+            _require_on_all(access, "DQL", (name,))
+
+
+def refuse_denied_name(access: Access, name: RelationName) -> None:
+    """Raise MissingPrivilege if the user is denied AL or DDL on the name of a foreign or subscribed table.
+
+    For any other name, AL on the cluster is sufficient.
+    """
+    permissions: tuple[Permission, ...] = ("AL", "DDL")
+    for permission in permissions:
+        if access.is_denied(permission, name.schema, name.name):
+            _require_on_all(access, permission, (name,))
+
+
+def _authorize_new_table(table: TableDefinition, state: ClusterState, access: Access) -> None:
+    access.require("DDL", table.name.schema)
+    # LIKE copies defaults, and each insert into the new table would advance their sequences.
+    defaults = {column.default_sql for column in table.columns if column.default_sql}
+    used = [sequence for sequence in state.all_sequences() if sequence.default_sql in defaults] if defaults else []
+    _require_on_all(access, "DML", (RelationName(*sequence.privilege_target) for sequence in used))
+
+
+def _authorize_swap(command: commands.SwapTables, access: Access) -> None:
+    """Check the privileges for swapping two tables.
+
+    Privileges stay with the names, so a swap must not move rows to a name on which the user has more privileges.
+    """
+    moves = [(command.source, command.target), (command.target, command.source)]
+    for name, _ in moves:
+        _require(access, "DDL", name)
+    for old, new in moves[:1] if command.drops_source else moves:
+        for permission in _ROW_PERMISSIONS:
+            if access.may(permission, new.schema, new.name):
+                _require(access, permission, old)
+
+
+def _authorize_drop_schema(schema: str, state: ClusterState, access: Access, *, cascade: bool) -> None:
+    access.require("DDL", schema)
+    if not cascade:
+        return  # The master drops the schema only if it is empty.
+    names = [table.definition.name for table in state.tables.values()] + [view.name for view in state.views.values()]
+    objects = [known for known in state.objects.values() if known.name.schema == schema]
+    names += [known.name for known in objects if isinstance(known, ForeignTable)]
+    _require_on_all(access, "DDL", (name for name in names if name.schema == schema))
+    sequences = [sequence for sequence in state.sequences.values() if sequence.name.schema == schema]
+    _authorize_drop_sequences(sequences, state, access, cascade=True)
+    _refuse_hidden_dependents(objects, state, access)
+
+
+def _find_sequences(state: ClusterState, keys: Collection[str]) -> list[SequenceDefinition]:
+    return [sequence for sequence in state.all_sequences() if sequence.key in keys]
+
+
+def _authorize_drop_sequences(
+    sequences: Collection[SequenceDefinition], state: ClusterState, access: Access, *, cascade: bool
+) -> None:
+    for sequence in sequences:
+        access.require("DDL", *sequence.privilege_target)
+    tables = [table.name for table in find_tables_with_default(state, sequences)]
+    if cascade:
+        _require_on_all(access, "DDL", tables)  # Their columns lose the default.
+    elif not all(access.sees(name.schema, name.name) for name in tables):
+        raise ObjectInUse("Cannot drop a sequence that the default of a column uses")
+
+
+def _authorize_new_objects(objects: Collection[CatalogObject], access: Access) -> None:
+    for known in objects:
+        _authorize_object(known, access)
+        if isinstance(known, UserFunction) and known.language == "python":
+            access.require("PYTHON")
+
+
+def _authorize_drop_objects(objects: Collection[CatalogObject], state: ClusterState, access: Access) -> None:
+    for known in objects:
+        _authorize_object(known, access)
+    _refuse_hidden_dependents(objects, state, access)
+
+
+def _authorize_object(known: CatalogObject, access: Access) -> None:
+    match known:
+        case UserType() | UserFunction():
+            _require_on_all(access, "DDL", (RelationName(known.name.schema, ""),))
+        case ForeignTable():
+            access.require("AL")
+            refuse_denied_name(access, known.name)
+        case ForeignServer() | UserMapping():
+            access.require("AL")
+        case _:
+            assert_never(known)
+
+
+def _refuse_hidden_dependents(objects: Iterable[CatalogObject], state: ClusterState, access: Access) -> None:
+    """Raise ObjectInUse if one of the objects is used by an object that the user cannot see.
+
+    The master also refuses to drop an object that is in use, but its error would name the hidden dependent.
+    """
+    for known in objects:
+        if not all(access.sees(name.schema, name.name) for name, _ in find_dependents(state, known)):
+            raise ObjectInUse(f"Cannot drop {known.key}. It is in use by another object")
+
+
+def _authorize_restore(command: commands.BeginRestore, state: ClusterState, access: Access) -> None:
+    access.require("DDL")
+    if command.roles or command.settings:
+        access.require("AL")
+    tables = [table.definition.name for table in command.tables]
+    _require_on_all(access, "DDL", (*tables, *(view.name for view in command.views)))
+    # A partition that is restored into an existing table adds rows to that table.
+    denied = (name for name in dict.fromkeys(tables) if access.is_denied("DML", name.schema, name.name))
+    _require_on_all(access, "DML", (name for name in denied if state.table(name) is not None))
+    _authorize_new_objects([known for known in command.objects if state.objects.get(known.key) != known], access)
+
+
+def _authorize_published_tables(oids: Collection[int], state: ClusterState, access: Access) -> None:
+    access.require("AL")
+    names = [table.definition.name for table in state.tables.values() if table.definition.oid in oids]
+    for permission in OWNER_PERMISSIONS:
+        _require_on_all(access, permission, names)
+
+
+def _require_owner(access: Access, kind: str, found: Publication | Subscription | None) -> None:
+    """Raise MissingPrivilege unless the user has AL and owns the publication or subscription, if it exists."""
+    access.require("AL")
+    if found is not None and found.owner != access.user:
+        raise MissingPrivilege(f"A {kind} can only be changed by the owner or a superuser")
+
+
+def _require(access: Access, permission: Permission, name: RelationName) -> None:
+    """Raise an error unless the user has the permission on a relation that the statement names.
+
+    The error may name it.
+    """
+    access.require(permission, name.schema, name.name)
+
+
+def _require_on_all(access: Access, permission: Permission, names: Iterable[RelationName]) -> None:
+    """Raise MissingPrivilege unless the user has the permission on all of the objects.
+
+    The statement may not have named them, so the error names none of them.
+    """
+    if not all(access.may(permission, name.schema, name.name) for name in names):
+        raise MissingPrivilege(
+            f"Missing '{permission}' privilege for user '{access.user}' on an object that the statement affects"
+        )
+
+
+def _require_on_tables(access: Access, permission: Permission, state: ClusterState, uuids: Iterable[str]) -> None:
+    """Raise MissingPrivilege unless the user has the permission on the tables or partitions with these uuids.
+
+    Tables that have been dropped are skipped.
+    """
+    tables = filter(None, map(state.current, uuids))
+    _require_on_all(access, permission, (table.definition.name for table in tables))

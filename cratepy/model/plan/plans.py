@@ -1,0 +1,695 @@
+"""Defines the plans that ``sql`` passes to ``execution``. They are immutable, cacheable and independent of parameter
+values.
+
+A query's plan is a list of **phases**. A phase is one fragment (a tree of operators whose leaves are scans, values or
+exchange inputs) that runs on one or more nodes and sends its rows to another phase or to the client::
+
+    phase 0  on n1,n2,n3   Aggregation (partial)        ── hash(origin) ──►  phase 1
+                           └ Scan doc.flights
+    phase 1  on n1,n2,n3   Aggregation (final)          ── gather ──►        phase 2
+                           └ ExchangeInput 0
+    phase 2  on n1         Limit                        ── client
+                           └ Sort
+                             └ ExchangeInput 1
+
+The last phase runs on the handler node, to which the client is connected.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Sequence
+from typing import Any, Final
+
+import msgspec
+
+from cratepy.model.catalog.catalog_facts import CatalogFacts
+from cratepy.model.catalog.names import RelationName
+from cratepy.model.catalog.schema import ColumnDefinition, SettingValue
+from cratepy.model.catalog.sequences import SequenceDefinition
+from cratepy.model.cluster.commands import AlterRole, Command, CreateRole
+from cratepy.model.cluster.repositories import Repository
+from cratepy.model.plan.copy_format import CopyFormat
+from cratepy.model.plan.expressions import Expression, Literal
+from cratepy.model.plan.relations import Item, KeyRead, Limit, OutputColumn, Project, Relation, RowCount, Sort
+from cratepy.types.data_types import DataType, Field
+
+
+class Gather(msgspec.Struct, frozen=True, tag_field="$", tag="gather"):
+    """An exchange that sends all rows to the single node of the receiving phase."""
+
+    phase: int
+
+
+class HashPartition(msgspec.Struct, frozen=True, tag_field="$", tag="hash"):
+    """An exchange that sends each row to the node chosen by the hash of its key columns, so equal keys go to the same
+    node.
+
+    ``keys`` are ids of output columns. Both sides of a join use keys of the same types in the same order.
+    """
+
+    phase: int
+    keys: tuple[int, ...]
+
+
+class Broadcast(msgspec.Struct, frozen=True, tag_field="$", tag="broadcast"):
+    """An exchange that sends all rows to every node of the receiving phase."""
+
+    phase: int
+
+
+Output = Gather | HashPartition | Broadcast
+
+
+class ShardSource(msgspec.Struct, frozen=True):
+    """The shards of one table or partition that a phase reads on one node."""
+
+    node_id: str
+    #: The uuid of the table or partition that has these shards.
+    table_uuid: str
+    shards: tuple[int, ...]
+    #: For a partition, the uuid of its table.
+    part_of: str = ""
+
+    @property
+    def scanned_uuid(self) -> str:
+        """The uuid by which scans refer to this source: the table's, even for a partition."""
+        return self.part_of or self.table_uuid
+
+
+class Phase(msgspec.Struct, frozen=True, kw_only=True):
+    """A plan fragment with the nodes that run it and the exchange that receives its rows.
+
+    ``nodes`` are sorted. ``output`` is None for the last phase, whose rows go to the client.
+    """
+
+    id: int
+    nodes: tuple[str, ...]
+    relation: Relation
+    output: Output | None
+    shards: tuple[ShardSource, ...] = ()
+
+
+#: The kind of a subplan that evaluates a materialized WITH query; its ``slot`` is that query's number.
+MATERIALIZED: Final = "materialized"
+#: The same in a step of a ChainPlan: the first step that has the subplan runs it, and later steps reuse its rows.
+MATERIALIZED_FOR_STEPS: Final = "materialized for all steps"
+
+
+class SubPlan(msgspec.Struct, frozen=True, kw_only=True):
+    """An uncorrelated subquery that runs first and stores its value in ``slot``.
+
+    ``kind`` is as in Apply, or MATERIALIZED.
+    """
+
+    slot: int
+    kind: str
+    plan: QueryPlan
+
+    @property
+    def is_materialized(self) -> bool:
+        return self.kind in (MATERIALIZED, MATERIALIZED_FOR_STEPS)
+
+
+class QueryPlan(msgspec.Struct, frozen=True, tag_field="$", tag="query", kw_only=True):
+    """The physical plan of a query. Each phase comes after the phases that it reads from.
+
+    ``columns`` are the output of the last phase. ``tables`` are the uuids of the tables read, for checking privileges
+    and staleness.
+    """
+
+    phases: tuple[Phase, ...]
+    columns: tuple[OutputColumn, ...]
+    subplans: tuple[SubPlan, ...] = ()
+    tables: tuple[str, ...] = ()
+
+
+def direct_leaf(plan: Plan) -> KeyRead | RowCount | None:
+    """Return the single leaf of a query whose rows the handler node fetches itself (a read by key or a row count).
+
+    Returns None for any other plan.
+    """
+    if type(plan) is not QueryPlan or len(plan.phases) != 1:
+        return None
+    relation = plan.phases[0].relation
+    while isinstance(relation, Project | Sort | Limit):
+        relation = relation.child
+    return relation if isinstance(relation, KeyRead | RowCount) else None
+
+
+def key_read(plan: Plan) -> KeyRead | None:
+    """Return the KeyRead leaf if the plan is a read by primary key, otherwise None."""
+    if type(plan) is QueryPlan and type(relation := plan.phases[0].relation) is KeyRead:
+        return relation  # the common case
+    leaf = direct_leaf(plan)
+    return leaf if type(leaf) is KeyRead else None
+
+
+class ConflictAction(msgspec.Struct, frozen=True, kw_only=True):
+    """The ON CONFLICT clause of an INSERT. No assignments means DO NOTHING.
+
+    The ``name`` of an assignment is its target column. In the expressions, a Column whose id is the oid of a table
+    column is the stored value, and one whose id is the negated oid is the value in ``excluded``.
+    """
+
+    assignments: tuple[Item, ...] = ()
+    #: The WHERE of DO UPDATE, over the same columns.
+    condition: Item | None = None
+
+
+class InsertPlan(msgspec.Struct, frozen=True, tag_field="$", tag="insert", kw_only=True):
+    """The plan of an INSERT. Exactly one of ``rows``, ``columns_data`` and ``query`` is set.
+
+    - ``rows``: for each row, one expression without column references per target (an ordinary VALUES list).
+    - ``columns_data``: for each target, the SQL values of all rows (the fast path for a VALUES list of literals).
+    - ``query``: a query whose output columns match the targets by position.
+
+    The values are already cast to the targets' types. The executor adds defaults and generated columns, checks NOT NULL
+    and CHECK constraints, and computes ``_id`` and the shard.
+    """
+
+    table_uuid: str
+    table: RelationName
+    #: Names of the target columns.
+    targets: tuple[str, ...]
+    rows: tuple[tuple[Expression, ...], ...] | None = None
+    columns_data: tuple[list[Any], ...] | None = None
+    query: QueryPlan | None = None
+    conflict: ConflictAction | None = None
+    returning: tuple[Item, ...] = ()
+    #: The defaults of columns that are not targets, as expressions without column references.
+    defaults: tuple[Item, ...] = ()
+    #: Generated columns: expressions in which a Column's id is the oid of a table column.
+    generated: tuple[Item, ...] = ()
+    #: CHECK constraints, with the same column ids. ``name`` is the constraint's name.
+    checks: tuple[Item, ...] = ()
+    #: Targets that a dynamic table does not have yet (or has only seen as ``[]``), with the types of their values. The
+    #: type is undefined if it must be inferred at run time. In DO UPDATE, the i-th is Column ``-(NEW_COLUMN_IDS + i)``.
+    new_columns: tuple[Field, ...] = ()
+    #: Columns whose NULLs are replaced by the next values of a sequence.
+    numbered: tuple[tuple[str, SequenceDefinition], ...] = ()
+    #: The columns that the table had when the statement was compiled.
+    table_columns: tuple[ColumnDefinition, ...] = ()
+
+
+class UpdatePlan(msgspec.Struct, frozen=True, tag_field="$", tag="update", kw_only=True):
+    """The plan of an UPDATE: find the rows, compute new values, and write each row if its version is unchanged.
+
+    A version conflict is retried. ``find`` is a query that returns ``_id``, ``_seq_no`` and ``_primary_term``, followed
+    by the columns that the assignments, generated columns, checks and RETURNING read. In all expressions, a Column's id
+    is the oid of a table column.
+    """
+
+    table_uuid: str
+    table: RelationName
+    find: QueryPlan
+    #: The new value of each target column. An item named ``o['a']`` sets a sub-column of the object column ``o``.
+    assignments: tuple[Item, ...]
+    generated: tuple[Item, ...] = ()
+    checks: tuple[Item, ...] = ()
+    returning: tuple[Item, ...] = ()
+    #: Set for WHERE _seq_no = x AND _primary_term = y. A mismatch then updates 0 rows and is not retried.
+    expects_version: bool = False
+    #: The columns that the table had when the statement was compiled.
+    table_columns: tuple[ColumnDefinition, ...] = ()
+
+
+class DeletePlan(msgspec.Struct, frozen=True, tag_field="$", tag="delete", kw_only=True):
+    """The plan of a DELETE. ``find`` returns ``_id``, ``_seq_no``, ``_primary_term`` and the columns that RETURNING
+    reads.
+
+    With ``refreshes`` (TRUNCATE), the table is refreshed before the delete, so that no row written so far survives, and
+    again after it. With ``drops_partitions``, the WHERE clause refers only to partition columns and whole partitions
+    are dropped; ``find`` is then a bare scan that selects them.
+    """
+
+    table_uuid: str
+    table: RelationName
+    find: QueryPlan
+    returning: tuple[Item, ...] = ()
+    expects_version: bool = False
+    refreshes: bool = False
+    drops_partitions: bool = False
+
+
+class CopyFromPlan(msgspec.Struct, frozen=True, tag_field="$", tag="copy_from", kw_only=True):
+    """The plan of a COPY FROM that reads files. ``uris`` evaluates to a string or an array of strings."""
+
+    table_uuid: str
+    table: RelationName
+    uris: Expression
+    #: ``json``, ``csv`` or ``parquet``. If None, the file name decides.
+    format: str | None
+    options: dict[str, SettingValue]
+    targets: tuple[str, ...] | None
+    insert: InsertPlan
+    returns_summary: bool
+    #: The PARTITION clause: columns and the SQL values that they get in every row, overriding the files.
+    partition: tuple[tuple[str, Any], ...] = ()
+    #: The nodes that match ``node_filters``, or None without that option.
+    nodes: tuple[str, ...] | None = None
+    #: Set once the readers are chosen: this reader's index, and the number of readers that divide the files.
+    share: tuple[int, int] | None = None
+    waits: bool = True
+
+
+class CopyToPlan(msgspec.Struct, frozen=True, tag_field="$", tag="copy_to", kw_only=True):
+    """The plan of COPY TO DIRECTORY.
+
+    For a table, the query returns the data to write, then the ``partition_columns``, then the routing value.
+    """
+
+    table_uuid: str
+    #: None if the statement has a query of its own, all of whose columns are written.
+    table: RelationName | None
+    query: QueryPlan
+    #: Evaluates to a string.
+    directory: Expression
+    #: True if whole rows are written, omitting NULL values.
+    is_whole: bool
+    partition_columns: int = 0
+    #: The keys of the object written on each line. If None, each line is an array.
+    names: tuple[str, ...] | None
+    compression: str | None = None
+    is_parquet: bool = False
+    #: True if Parquet files use native types instead of strings for objects, uuid, bytea and time.
+    has_native_types: bool = False
+    csv: CopyFormat | None = None
+    bucket: dict[str, str] = {}
+    waits: bool = True
+
+
+class CopyStreamPlan(msgspec.Struct, frozen=True, tag_field="$", tag="copy_stream", kw_only=True):
+    """The plan of COPY … FROM STDIN or TO STDOUT: a statement that inserts the client's rows or
+    produces rows for it.
+    """
+
+    #: An INSERT with a parameter for each column, or a query.
+    statement: str
+    is_from_client: bool
+    format: CopyFormat
+    #: The columns that the client sends, for error messages.
+    columns: tuple[str, ...] = ()
+    table: str = ""
+
+
+class CommandPlan(msgspec.Struct, frozen=True, tag_field="$", tag="command", kw_only=True):
+    """The plan of a DDL statement that sends one command to the master."""
+
+    command: Command
+
+
+class RolePlan(msgspec.Struct, frozen=True, tag_field="$", tag="role", kw_only=True):
+    """The plan of CREATE USER or ALTER USER.
+
+    The password's verifier is added to the command when the statement runs.
+    """
+
+    command: CreateRole | AlterRole
+    password: Expression | None = None
+
+
+class ResizePlan(msgspec.Struct, frozen=True, tag_field="$", tag="resize", kw_only=True):
+    """The plan for changing the number of shards of a table or partition.
+
+    The statement's other ``settings`` apply first.
+    """
+
+    table_uuid: str
+    shards: int
+    settings: Command | None = None
+    #: How long the statement waits for the resize, or None for no limit. The resize continues after a timeout.
+    timeout_ms: int | None = None
+
+
+class SubscribePlan(msgspec.Struct, frozen=True, tag_field="$", tag="subscribe", kw_only=True):
+    """The plan of CREATE SUBSCRIPTION, which first asks the publisher for its tables."""
+
+    name: str
+    connection: Expression
+    publications: tuple[str, ...]
+    is_enabled: bool
+
+
+class ReadPublicationPlan(msgspec.Struct, frozen=True, tag_field="$", tag="read_publication", kw_only=True):
+    """The plan of a subscriber's request to the publisher. See :mod:`cratepy.shards.mirroring.publisher`."""
+
+    request: Expression
+
+
+class ImportSchemaPlan(msgspec.Struct, frozen=True, tag_field="$", tag="import_schema", kw_only=True):
+    """The plan of IMPORT FOREIGN SCHEMA. It imports only ``tables`` if ``is_limited``, and otherwise all but those."""
+
+    server: str
+    remote_schema: str
+    schema: str
+    tables: tuple[str, ...]
+    is_limited: bool
+
+
+class CreateTableAsPlan(msgspec.Struct, frozen=True, tag_field="$", tag="create_as", kw_only=True):
+    """The plan of CREATE TABLE AS: run the command, wait for the table and its primaries, and then run the insert."""
+
+    command: Command
+    insert: InsertPlan
+
+
+class PutRepositoryPlan(msgspec.Struct, frozen=True, tag_field="$", tag="put_repository", kw_only=True):
+    """The plan of CREATE REPOSITORY, or of ALTER REPOSITORY if ``replaced`` is set.
+
+    Every node must be able to use it.
+    """
+
+    repository: Repository
+    replaced: Repository | None = None
+
+
+class CreateSnapshotPlan(msgspec.Struct, frozen=True, tag_field="$", tag="create_snapshot", kw_only=True):
+    """The plan of CREATE SNAPSHOT.
+
+    ``entries`` are the uuids of the tables and partitions that hold the shards. ``relations`` are the uuids of the
+    tables that those belong to.
+    """
+
+    repository: str
+    name: str
+    entries: tuple[str, ...]
+    relations: tuple[str, ...]
+    has_global_state: bool
+    waits: bool
+    #: Those of ``relations`` that were named without a PARTITION clause.
+    whole_tables: tuple[str, ...] = ()
+
+
+class DropSnapshotPlan(msgspec.Struct, frozen=True, tag_field="$", tag="drop_snapshot", kw_only=True):
+    repository: str
+    name: str
+
+
+class ChosenTable(msgspec.Struct, frozen=True):
+    """A table to restore from a snapshot, or only its partition with these values."""
+
+    name: RelationName
+    partition: tuple[tuple[str, Literal], ...] = ()
+
+
+class Renaming(msgspec.Struct, frozen=True):
+    """A regular expression replacement for the names of restored objects. Groups are written as ``$1``."""
+
+    pattern: str = "(.+)"
+    replacement: str = "$1"
+
+
+class RestoreSnapshotPlan(msgspec.Struct, frozen=True, tag_field="$", tag="restore_snapshot", kw_only=True):
+    repository: str
+    name: str
+    #: A subset of :data:`cratepy.model.cluster.snapshots.SECTIONS`.
+    sections: tuple[str, ...]
+    #: The tables to restore, or None for all.
+    tables: tuple[ChosenTable, ...] | None
+    #: True if cluster settings are restored too.
+    has_settings: bool
+    ignores_missing: bool
+    waits: bool
+    schemas: Renaming = Renaming()
+    names: Renaming = Renaming()
+
+
+class RefreshPlan(msgspec.Struct, frozen=True, tag_field="$", tag="refresh", kw_only=True):
+    tables: tuple[str, ...]
+
+
+class OptimizePlan(msgspec.Struct, frozen=True, tag_field="$", tag="optimize", kw_only=True):
+    tables: tuple[str, ...]
+    options: dict[str, SettingValue]
+
+
+class SetPlan(msgspec.Struct, frozen=True, tag_field="$", tag="set", kw_only=True):
+    """The plan of SET for session settings. A value of None means DEFAULT, and ``is_local`` means SET LOCAL."""
+
+    values: tuple[tuple[str, Expression | None], ...]
+    is_local: bool = False
+
+
+class ResetPlan(msgspec.Struct, frozen=True, tag_field="$", tag="reset", kw_only=True):
+    """The plan of RESET. A name of None means RESET ALL."""
+
+    name: str | None
+
+
+class ShowPlan(msgspec.Struct, frozen=True, tag_field="$", tag="show", kw_only=True):
+    """The plan of SHOW. A name of None means SHOW ALL, which has the columns name, setting and description."""
+
+    name: str | None
+
+
+class TransactionPlan(msgspec.Struct, frozen=True, tag_field="$", tag="transaction", kw_only=True):
+    """The plan of a transaction control statement.
+
+    ``action`` is begin, commit, rollback, savepoint, release or rollback_to, or set or set_default for transaction
+    modes.
+    """
+
+    action: str
+    name: str | None = None
+    is_read_only: bool | None = None
+
+
+class KillPlan(msgspec.Struct, frozen=True, tag_field="$", tag="kill", kw_only=True):
+    """The plan of KILL. A job id of None means KILL ALL."""
+
+    job_id: Expression | None
+
+
+class ClusterPlan(msgspec.Struct, frozen=True, tag_field="$", tag="cluster", kw_only=True):
+    """The plan of ALTER CLUSTER.
+
+    ``action`` is decommission, step_down, retry_failed or gc; ``node`` is a name or an id.
+    """
+
+    action: str
+    node: Expression | None = None
+
+
+class DeallocatePlan(msgspec.Struct, frozen=True, tag_field="$", tag="deallocate", kw_only=True):
+    """The plan of DEALLOCATE; a name of None means ALL. DISCARD ALL also closes cursors and resets settings."""
+
+    name: str | None
+    discards_session: bool = False
+
+
+class DeclarePlan(msgspec.Struct, frozen=True, tag_field="$", tag="declare", kw_only=True):
+    """The plan of DECLARE, which opens a cursor for a query."""
+
+    name: str
+    query: QueryPlan
+    is_scrollable: bool = False
+    is_holdable: bool = False
+
+
+class FetchPlan(msgspec.Struct, frozen=True, tag_field="$", tag="fetch", kw_only=True):
+    """The plan of FETCH or MOVE. A count of None means ALL.
+
+    ``direction`` is next, prior, first, last, absolute, relative, forward or backward.
+    """
+
+    name: str
+    direction: str
+    count: int | None
+    is_move: bool = False
+
+
+class ClosePlan(msgspec.Struct, frozen=True, tag_field="$", tag="close", kw_only=True):
+    """The plan of CLOSE. A name of None closes all cursors."""
+
+    name: str | None
+
+
+class ExplainPlan(msgspec.Struct, frozen=True, tag_field="$", tag="explain", kw_only=True):
+    """The plan of EXPLAIN, with the lines that the compiler rendered.
+
+    ``analyze`` is the plan to run and measure, if any.
+    """
+
+    lines: tuple[tuple[str, ...], ...]
+    analyze: QueryPlan | None = None
+
+
+class NoOperationPlan(msgspec.Struct, frozen=True, tag_field="$", tag="noop", kw_only=True):
+    """The plan of a statement that is accepted for compatibility and has no effect (LISTEN, ANALYZE, SET TRANSACTION
+    …).
+    """
+
+    notice: str | None = None
+    rowcount: int = 0
+
+
+class MultiStepPlan(msgspec.Struct, frozen=True, tag_field="$", tag="chain", kw_only=True):
+    """The plan of a multi-step write: a MERGE, or a WITH that modifies data. The steps run in order.
+
+    Later steps see the rows of step ``i`` as parameter ``first_parameter + i``. ``merge`` is the index of the step that
+    joins a MERGE's source with its target. Its first column is the target's ``_id``, and the row counts of the steps
+    after it are added up.
+    """
+
+    steps: tuple[QueryPlan | InsertPlan | UpdatePlan | DeletePlan, ...]
+    first_parameter: int
+    merge: int | None = None
+
+
+class ScriptPlan(msgspec.Struct, frozen=True, tag_field="$", tag="script", kw_only=True):
+    """Statements that the session runs in order. If ``are_independent``, all are compiled before the first one runs."""
+
+    texts: tuple[str, ...]
+    are_independent: bool = True
+
+
+class ConstraintPlan(msgspec.Struct, frozen=True, tag_field="$", tag="constraint", kw_only=True):
+    """The plan for adding a CHECK or NOT NULL constraint to a table that may have rows.
+
+    ``condition`` must hold for the existing rows. ``undo`` is the ALTER TABLE clause that removes the constraint again.
+    """
+
+    command: Command
+    table: RelationName
+    condition: str
+    undo: str
+    is_not_null: bool
+
+
+class PreparePlan(msgspec.Struct, frozen=True, tag_field="$", tag="prepare", kw_only=True):
+    name: str
+    types: tuple[DataType, ...]
+    text: str
+    #: How many of the types were written in PREPARE; the session adds those that it infers.
+    declared_count: int = 0
+
+
+class ExecutePlan(msgspec.Struct, frozen=True, tag_field="$", tag="execute", kw_only=True):
+    name: str
+    arguments: tuple[Expression, ...]
+
+
+class SessionCallsPlan(msgspec.Struct, frozen=True, tag_field="$", tag="session_calls", kw_only=True):
+    """The plan of a query whose select list calls functions that have to wait, such as ``nextval``.
+
+    ``calls`` has the column index and name of each such function. In that column the query returns the arguments as a
+    JSON array, and the session calls the function for each row.
+    """
+
+    query: QueryPlan
+    calls: tuple[tuple[int, str], ...]
+
+
+Plan = (
+    QueryPlan
+    | InsertPlan
+    | UpdatePlan
+    | DeletePlan
+    | CopyFromPlan
+    | CopyToPlan
+    | CopyStreamPlan
+    | CommandPlan
+    | CreateTableAsPlan
+    | ImportSchemaPlan
+    | RefreshPlan
+    | OptimizePlan
+    | SetPlan
+    | ResetPlan
+    | ShowPlan
+    | TransactionPlan
+    | KillPlan
+    | RolePlan
+    | ResizePlan
+    | SubscribePlan
+    | ReadPublicationPlan
+    | PutRepositoryPlan
+    | CreateSnapshotPlan
+    | DropSnapshotPlan
+    | RestoreSnapshotPlan
+    | ClusterPlan
+    | DeallocatePlan
+    | DeclarePlan
+    | FetchPlan
+    | ClosePlan
+    | ExplainPlan
+    | MultiStepPlan
+    | ScriptPlan
+    | ConstraintPlan
+    | PreparePlan
+    | ExecutePlan
+    | SessionCallsPlan
+    | NoOperationPlan
+)
+
+
+class CompiledStatement(msgspec.Struct, frozen=True, kw_only=True):
+    """The result of compiling one statement.
+
+    ``columns`` is None for a statement without a result set. ``tag`` is the command tag without its count (``SELECT``,
+    ``INSERT 0``, ``CREATE``). ``is_cacheable`` is False if the plan depends on something that is only valid at the
+    moment.
+    """
+
+    text: str
+    plan: Plan
+    columns: tuple[OutputColumn, ...] | None
+    parameter_types: tuple[DataType, ...]
+    tag: str
+    #: The parameters whose only use is to be stored under a guessed type. Their values must not be cast before that.
+    raw_parameters: frozenset[int] = frozenset()
+    is_cacheable: bool = True
+    #: The plan is valid while the cluster state has this version, since it depends on routing and schema.
+    state_version: int = 0
+    #: True if a function in the statement needs :attr:`StatementContext.catalog`.
+    reads_catalog: bool = False
+    calls_user_functions: bool = False
+    #: True if ``text`` is compiled again when the routing is stale. Otherwise the statement fails.
+    may_recompile: bool = True
+    #: True if the client may have received the types of ``columns``, so that recompiling must not change them.
+    is_described: bool = False
+    #: See :class:`SessionView`.
+    sees_blob_parts: bool = False
+    #: Notices that are sent with every result.
+    notices: tuple[str, ...] = ()
+
+
+class StatementContext(msgspec.Struct, frozen=True, kw_only=True):
+    """The context of a running statement, which is sent to every node that works on its job.
+
+    ``parameters`` and ``subquery_values`` are SQL values. ``now_ms`` (milliseconds since the epoch, UTC) is read once
+    per statement, so that all nodes agree. Deadlines are absolute on the handler node's clock and relative on the wire.
+    """
+
+    job_id: str
+    handler_id: str
+    user: str
+    text: str
+    now_ms: int
+    parameters: tuple[Any, ...] = ()
+    parameter_types: tuple[DataType, ...] = ()
+    subquery_values: tuple[Any, ...] = ()
+    search_path: tuple[str, ...] = ()
+    settings: dict[str, SettingValue] = {}
+    #: The number of the client's session, as sys.jobs shows it.
+    session_id: int = 0
+    #: The id by which PostgreSQL clients know their session. It is -1 over HTTP.
+    backend_pid: int = -1
+    #: The session's record of the last value that it obtained from each sequence, with the most recent at the end.
+    drawn: dict[str, int] | None = None
+    #: Set only for statements that look up names and definitions by oid (``regclass::text``, ``pg_get_indexdef``).
+    catalog: CatalogFacts | None = None
+    #: If True, none of the statement's expressions is evaluated on the event loop.
+    calls_user_functions: bool = False
+    #: Set for EXPLAIN ANALYZE: each node keeps the metrics of its phases until the handler node fetches them.
+    is_profiled: bool = False
+    #: The client's trace, in W3C Trace Context format.
+    traceparent: str = ""
+    #: The secrets that were masked in ``text``. The job and operation logs mask them in errors too.
+    secrets: tuple[str, ...] = ()
+    #: The values that ``set_config`` set on the handler node, each with its is-local flag. The session applies them
+    #: later.
+    written_settings: dict[str, tuple[str, bool]] = {}
+
+    def with_parameters(self, parameters: Sequence[Any]) -> StatementContext:
+        """Return a copy of the context with other parameters, for one row of a bulk request."""
+        return msgspec.structs.replace(self, parameters=tuple(parameters))

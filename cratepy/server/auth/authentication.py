@@ -1,0 +1,208 @@
+"""Authenticates clients with the method that the rules of :mod:`cratepy.server.auth.host_based` select.
+
+PostgreSQL clients prove their password with SCRAM-SHA-256, and HTTP clients send it. An unknown user is challenged and
+rejected exactly like a user with a wrong password, with the same message and after the same work.
+
+Each failure delays the next rejection of the same user from the same address, by a few seconds at most. That slows down
+guessing without letting an attacker lock a user out.
+"""
+
+from __future__ import annotations
+
+import hashlib
+import hmac
+import secrets
+from collections import OrderedDict
+from collections.abc import Callable, Mapping, Sequence
+from fnmatch import fnmatchcase
+from ipaddress import ip_address
+from typing import Final
+
+import trio
+
+from cratepy import limits
+from cratepy.clock import Clock
+from cratepy.errors import Unauthorized
+from cratepy.execution.external.access_policy import ExternalAccessPolicy
+from cratepy.model.catalog.names import SUPERUSER
+from cratepy.model.catalog.passwords import Verifier, parse_verifier, verify_password
+from cratepy.model.catalog.roles import Role
+from cratepy.protocols.postgres.scram import ScramServer
+from cratepy.records import dataclass
+from cratepy.server.auth.host_based import DEFAULT_RULES, Client, Rule
+from cratepy.server.auth.refused_logins import RefusedLogins
+from cratepy.server.auth.tokens import TokenChecker
+
+Roles = Callable[[], Mapping[str, Role]]
+_NONCE_BYTES: Final = 18
+
+
+@dataclass(slots=True)
+class _Failures:
+    count: int
+    last_at: float
+
+
+class Authenticator:
+    """Checks the credentials of a node's clients. If ``rules`` is None, every existing user is trusted."""
+
+    def __init__(
+        self,
+        *,
+        roles: Roles,
+        clock: Clock,
+        rules: Sequence[Rule] | None = DEFAULT_RULES,
+        cluster_uuid: Callable[[], str] = str,
+        http_default_user: str = SUPERUSER,
+        own_hosts: Sequence[str] = (),
+        outside: ExternalAccessPolicy | None = None,
+    ) -> None:
+        self._roles = roles
+        self._clock = clock
+        self._rules = rules
+        self._cluster_uuid = cluster_uuid
+        #: The user of an HTTP request without credentials.
+        self.http_default_user = http_default_user
+        #: The host names of this node under which a browser is trusted.
+        self._own_hosts = ("localhost", "*.localhost", *(host.lower().removesuffix(".") for host in own_hosts))
+        self.refused_logins = RefusedLogins(clock)
+        self._tokens = TokenChecker(
+            roles=roles, clock=clock, cluster_uuid=cluster_uuid, outside=outside or ExternalAccessPolicy()
+        )
+        self._failures: OrderedDict[tuple[str, str], _Failures] = OrderedDict()
+        #: Keyed digests of verified passwords, with their verifiers, so that a client that reconnects for each request
+        #: pays for the hashing once.
+        self._verified_passwords: OrderedDict[bytes, str] = OrderedDict()
+        self._key = secrets.token_bytes(32)
+        #: Logins have their own thread limits, so that they cannot delay statements.
+        self._checks = trio.CapacityLimiter(limits.PASSWORD_CHECKS_MAX)
+        self._lookups = trio.CapacityLimiter(limits.RESOLVER_LOOKUPS_MAX)
+
+    async def select_method(self, client: Client) -> str:
+        """Return the authentication method of the first rule that matches the client.
+
+        Raises Unauthorized if no rule matches.
+        """
+        if self._rules is None:
+            return "trust"
+        for rule in self._rules:
+            if rule.needs_dns_lookup:
+                with trio.move_on_after(limits.RESOLVER_WAIT_S) as scope:
+                    found = await trio.to_thread.run_sync(
+                        rule.matches, client, abandon_on_cancel=True, limiter=self._lookups
+                    )
+                if scope.cancelled_caught or not found:
+                    continue
+            elif not rule.matches(client):
+                continue
+            return rule.method
+        raise Unauthorized(
+            f'No rule of auth.host_based lets in user "{client.user}" from {client.address or "this machine"} by {client.protocol}'
+        )
+
+    def trusts_browser_at(self, host: str) -> bool:
+        """Return True if the method ``trust`` applies to a browser that requests this host. An empty host means a
+        client that is not a browser.
+
+        The owner of any other name can point it at this node (DNS rebinding), and a page of that name would then be
+        trusted like the person who opened it. An IP address cannot be pointed elsewhere.
+        """
+        if not host or any(fnmatchcase(host, own) for own in self._own_hosts):
+            return True
+        try:
+            ip_address(host)
+        except ValueError:
+            return False
+        return True
+
+    async def trust(self, client: Client) -> str:
+        """Return the client's user name without checking credentials. Raises Unauthorized if there is no such user."""
+        if client.user == SUPERUSER:
+            return client.user
+        role = self._roles().get(client.user)
+        if role is None or not role.is_user:
+            raise await self._record_failure(client)
+        return client.user
+
+    async def check_certificate(self, client: Client, name: str | None) -> str:
+        """Return the client's user name if it equals ``name``, the name in its verified certificate.
+
+        Raises Unauthorized otherwise.
+        """
+        if name is None or name != client.user:
+            raise await self._record_failure(client)
+        return await self.trust(client)
+
+    async def check_token(
+        self, token: str, address: str, *, is_encrypted: bool, browser_host: str = ""
+    ) -> tuple[str, float]:
+        """Authenticate a bearer token.
+
+        Return its user and the number of seconds for which it remains valid. Raises Unauthorized.
+        """
+        role = self._tokens.find_claimed_user(token)
+        client = Client(user=role.name, address=address, protocol="http", is_encrypted=is_encrypted)
+        match await self.select_method(client):
+            case "trust" if self.trusts_browser_at(browser_host):
+                return await self.trust(client), float("inf")
+            case "trust" | "jwt":
+                return role.name, await self._tokens.check(token, role)
+            case method:
+                raise Unauthorized(f'User "{role.name}" has to log in by {method}, not by a token')
+
+    async def check_password(self, client: Client, password: str | None) -> str:
+        """Return the client's user name if the password is correct. Raises Unauthorized otherwise."""
+        text, verifier = self._get_verifier(client.user)
+        proof = hmac.digest(self._key, f"{client.user}\0{password}".encode("utf-8", "surrogatepass"), "sha256")
+        if text is not None and self._verified_passwords.get(proof) == text:
+            return client.user
+        is_right = password is not None and await trio.to_thread.run_sync(
+            verify_password, password, verifier, limiter=self._checks
+        )
+        if text is None or not is_right:
+            raise await self._record_failure(client)
+        self._verified_passwords[proof] = text
+        if len(self._verified_passwords) > limits.PROVEN_PASSWORDS_MAX:
+            self._verified_passwords.popitem(last=False)
+        self._failures.pop((client.user, client.address), None)
+        return client.user
+
+    def start_scram(self, client: Client, binding: bytes | None) -> ScramServer:
+        """Start a SCRAM exchange for the client. It always fails for a user who does not exist or has no password."""
+        return ScramServer(self._get_verifier(client.user)[1], secrets.token_urlsafe(_NONCE_BYTES), binding)
+
+    async def finish_scram(self, client: Client, *, is_proven: bool) -> str:
+        """Finish a SCRAM exchange: return the client's user name if ``is_proven``, and raise Unauthorized otherwise."""
+        if not is_proven:
+            raise await self._record_failure(client)
+        self._failures.pop((client.user, client.address), None)
+        return client.user
+
+    def _get_verifier(self, user: str) -> tuple[str | None, Verifier]:
+        """Return the user's password verifier, as stored text and parsed. For a user without one, return None and a
+        dummy that no password matches.
+
+        The dummy's salt is the same on every attempt, like a real user's, so that it does not reveal that the user is
+        unknown.
+        """
+        role = self._roles().get(user)
+        if role is not None and role.is_user and role.password is not None:
+            return role.password, parse_verifier(role.password)
+        salt = hashlib.sha256(f"{self._cluster_uuid()} {user}".encode("utf-8", "surrogatepass")).digest()
+        return None, Verifier(salt, secrets.token_bytes(32), secrets.token_bytes(32), limits.PASSWORD_ITERATIONS)
+
+    async def _record_failure(self, client: Client) -> Unauthorized:
+        """Record a failed login and return the error to raise, after a delay that grows with the number of recent
+        failures.
+        """
+        now = self._clock.monotonic()
+        key = (client.user, client.address)
+        failures = self._failures.pop(key, None)
+        if failures is None or now - failures.last_at > limits.LOGIN_FAILURES_FORGOTTEN_S:
+            failures = _Failures(0, now)
+        failures.count, failures.last_at = failures.count + 1, now
+        self._failures[key] = failures
+        if len(self._failures) > limits.LOGIN_FAILURES_MAX:
+            self._failures.popitem(last=False)
+        await trio.sleep(min(limits.LOGIN_DELAY_FIRST_S * 2 ** min(failures.count - 1, 16), limits.LOGIN_DELAY_MAX_S))
+        return Unauthorized(f'password authentication failed for user "{client.user}"')

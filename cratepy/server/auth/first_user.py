@@ -1,0 +1,61 @@
+"""Creates a cluster's first user from environment variables, so that containers and scripts can set a password before
+any client connects.
+
+The password comes from ``CRATEPY_PASSWORD`` or ``CRATEPY_PASSWORD_FILE``, and the name from ``CRATEPY_USER`` (default
+``admin``). The user gets all privileges and is created once there is a master. An existing user is left unchanged, so
+the variables may stay set.
+"""
+
+from __future__ import annotations
+
+import logging
+from collections.abc import Mapping
+from pathlib import Path
+from typing import TYPE_CHECKING, Final
+
+import trio
+
+from cratepy.errors import BadRequest, CrateError, RoleAlreadyExists
+from cratepy.model.catalog.names import SUPERUSER
+from cratepy.model.catalog.passwords import make_verifier
+from cratepy.model.catalog.roles import PERMISSIONS, Privilege, Role, Securable
+from cratepy.model.cluster.commands import CreateRole
+
+if TYPE_CHECKING:
+    from cratepy.cluster.service import ClusterService
+
+log = logging.getLogger("cratepy.node")
+
+_DEFAULT_NAME: Final = "admin"
+
+
+def read_first_user(environment: Mapping[str, str]) -> Role | None:
+    """Return the user that the environment specifies, or None if it sets no password.
+
+    Raises BadRequest or OSError if the name or the password cannot be read or used.
+    """
+    password = environment.get("CRATEPY_PASSWORD")
+    file = environment.get("CRATEPY_PASSWORD_FILE")
+    if password is None and file:
+        password = Path(file).read_text(encoding="utf-8").rstrip("\r\n")
+    if password is None:
+        return None
+    name = environment.get("CRATEPY_USER") or _DEFAULT_NAME
+    if name == SUPERUSER:
+        raise BadRequest(f"[CRATEPY_USER] cannot be {SUPERUSER}, which has no password; choose another name")
+    privileges = tuple(Privilege(permission, Securable(), False, SUPERUSER) for permission in PERMISSIONS)
+    return Role(name=name, is_user=True, password=str(make_verifier(password)), privileges=privileges)
+
+
+async def create_first_user(user: Role, cluster: ClusterService) -> None:
+    """Ask the master to create the user, and retry until the user exists."""
+    while user.name not in cluster.state.roles:
+        await cluster.wait_for(lambda state: state.master_id is not None, timeout_s=float("inf"))
+        try:
+            await cluster.submit(CreateRole(user))
+            log.info("created user [%s] with all privileges and the password from the environment", user.name)
+        except RoleAlreadyExists:
+            return
+        except CrateError as error:
+            log.warning("could not create user [%s], will retry: %s", user.name, error.message)
+            await trio.sleep(1)

@@ -1,0 +1,153 @@
+"""The ``cratepy`` command: parses the command line and runs its subcommand. Start reading at :func:`main`.
+
+``cratepy start`` runs one node in the foreground and ``cratepy node`` repairs a stopped one. ``shell``, ``wait`` and
+``config`` are in ``commands``. ``-C key=value`` (or ``-Ckey=value``) may be repeated and overrides ``crate.yml``. The
+exit status is 0 after SIGTERM or SIGINT, 1 if the node could not start or had to stop, and 2 for an invalid command
+line.
+"""
+
+from __future__ import annotations
+
+import argparse
+import faulthandler
+import gc
+import logging
+import os
+import signal
+import sys
+from collections.abc import Sequence
+from pathlib import Path
+
+from cratepy import CRATEDB_VERSION, __version__, limits, machine
+from cratepy.clock import SystemClock
+from cratepy.config import load_config
+from cratepy.errors import CrateError
+from cratepy.server.cli.node_tools import add_parser, run_tool
+from cratepy.server.monitoring.logs import configure_logging, escape_unprintable
+from cratepy.server.node_names import random_node_name
+
+log = logging.getLogger("cratepy.node")
+_FIRST_STEPS = """first steps:
+  cratepy start                    one node, with its data in ./data
+  http://127.0.0.1:4200            its console, in a browser
+  cratepy shell                    SQL in a terminal
+  psql -h 127.0.0.1 -U crate doc   or any client of PostgreSQL"""
+
+
+def main(arguments: Sequence[str] | None = None) -> int:
+    """Run the ``cratepy`` command and return its exit status."""
+    parser = _build_parser()
+    parsed = parser.parse_args(arguments)
+    if parsed.command == "start":
+        return _start(parsed)
+    if parsed.command == "node":
+        return run_tool(parsed, SystemClock())
+    if parsed.command == "config":
+        return _list_settings(parsed.word)
+    if parsed.command in ("shell", "wait"):
+        return _run_client_command(parsed)
+    parser.print_help()
+    return 2
+
+
+def _build_parser() -> argparse.ArgumentParser:
+    parser = argparse.ArgumentParser(
+        prog="cratepy",
+        description="A shared-nothing distributed SQL database.",
+        epilog=_FIRST_STEPS,
+        formatter_class=argparse.RawDescriptionHelpFormatter,
+    )
+    version = f"cratepy {__version__} (speaks CrateDB {CRATEDB_VERSION})"
+    parser.add_argument("--version", "-v", action="version", version=version)
+    commands = parser.add_subparsers(dest="command", metavar="COMMAND")
+    start = commands.add_parser(
+        "start",
+        help="run one node in the foreground",
+        description="Run one node in the foreground. A single node needs no option at all; its data goes to ./data.",
+    )
+    start.add_argument(
+        "-C", dest="settings", metavar="key=value", action="append", default=[], help="a setting; may be repeated"
+    )
+    start.add_argument("--data", type=Path, metavar="DIR", help="data directory (setting path.data; default ./data)")
+    start.add_argument("--config", type=Path, metavar="FILE", help="settings file (crate.yml)")
+    shell = commands.add_parser("shell", help="send SQL to a node")
+    shell.add_argument("-c", dest="script", metavar="SQL", help="run this SQL and exit")
+    shell.add_argument("--json", action="store_true", help="print each result as a line of JSON")
+    wait = commands.add_parser("wait", help="wait until a node is ready and all shards have their copies")
+    wait.add_argument(
+        "level", nargs="?", default="green", choices=("joined", "master", "primaries", "green"), help="default: green"
+    )
+    wait.add_argument("--timeout", type=float, default=3600, metavar="SECONDS", help="default: 3600")
+    for client in (shell, wait):
+        client.add_argument("--url", default="http://127.0.0.1:4200", help="default: %(default)s")
+        client.add_argument("--user", "-U", help="the password is taken from CRATEPY_PASSWORD; the shell asks for it")
+    config = commands.add_parser("config", help="list the settings with type, default, unit and what reads them")
+    config.add_argument("word", nargs="?", default="", help="only settings with this in their name")
+    add_parser(commands)
+    start.add_argument("--verbose", action="store_true", help="log at level DEBUG")
+    return parser
+
+
+def _list_settings(word: str) -> int:
+    from cratepy.server.cli.commands.settings_list import Setting, all_settings
+    from cratepy.server.cli.commands.terminal import print_table
+
+    signal.signal(signal.SIGPIPE, signal.SIG_DFL)  # for `| head`
+    found = [setting for setting in all_settings() if word in setting.name]
+    print_table(Setting._fields, found)
+    return 0 if found else 1
+
+
+def _run_client_command(parsed: argparse.Namespace) -> int:
+    """Run the ``shell`` or ``wait`` command against a running node, and return the exit status."""
+    from cratepy.server.cli.commands.client import NodeClient, RequestFailed
+    from cratepy.server.cli.commands.shell import run_shell
+    from cratepy.server.cli.commands.waiting import wait_until_ready
+
+    login = parsed.url, parsed.user, os.environ.get("CRATEPY_PASSWORD", "")
+    try:
+        if parsed.command == "shell":
+            run_shell(NodeClient(*login), parsed.script, is_json=parsed.json)
+        else:
+            wait_until_ready(NodeClient(*login, limits.JOB_MESSAGE_TIMEOUT_S), parsed.level, parsed.timeout)
+    except (RequestFailed, CrateError, BrokenPipeError) as error:
+        print(f"cratepy: {escape_unprintable(str(error))}", file=sys.stderr)
+        return 1
+    except KeyboardInterrupt:
+        return 130
+    return 0
+
+
+def _start(parsed: argparse.Namespace) -> int:
+    """Load the configuration and run a node until it stops. Return the exit status."""
+    try:
+        config = load_config(parsed.settings, file=parsed.config, data=parsed.data)
+    except CrateError as error:
+        print(f"cratepy: {error.message}", file=sys.stderr)
+        return 2
+    sys.setswitchinterval(limits.THREAD_SWITCH_S)
+    clock = SystemClock()
+    node_name = config.node_name or random_node_name(clock)
+    configure_logging(
+        node_name, level=logging.DEBUG if parsed.verbose else logging.INFO, is_json=config.log_format == "json"
+    )
+    faulthandler.enable()  # print a traceback on a fatal signal, such as one caused by a truncated file
+    # Nothing here multiplies matrices. NumPy's BLAS threads would compete with the imports and use memory.
+    os.environ.setdefault("OPENBLAS_NUM_THREADS", "1")
+    if machine.memory_bytes(limit=config.memory_limit) <= limits.TIGHT_MEMORY_BYTES:
+        os.environ.setdefault(
+            "MIMALLOC_PURGE_DELAY", "0"
+        )  # Read by Arrow's and the engine's allocators when they are loaded.
+    gc.disable()  # imports create no garbage, and collecting takes a tenth of their time
+    from cratepy.functions.result_sizes import NODE_MEMORY
+    from cratepy.server.node import run_node  # imported late, so that an invalid option is rejected quickly
+
+    NODE_MEMORY.limit_bytes = machine.memory_bytes(limit=config.memory_limit)
+    gc.freeze()
+    gc.enable()
+    try:
+        run_node(config, node_name=node_name, clock=clock)
+    except CrateError as error:
+        log.error("%s", error.message)
+        return 1
+    return 0

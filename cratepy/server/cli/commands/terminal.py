@@ -1,0 +1,54 @@
+"""Prints tables and progress bars to a terminal, or plain lines if the output is not a terminal."""
+
+from __future__ import annotations
+
+import itertools
+import sys
+import time
+from collections.abc import Sequence
+from typing import Any
+
+from tqdm import tqdm
+
+from cratepy import limits
+from cratepy.server.monitoring.logs import escape_unprintable
+
+
+def print_table(names: Sequence[str], rows: Sequence[Sequence[str]]) -> None:
+    lines = [
+        list(map(escape_unprintable, line))
+        for row in (names, *rows)
+        for line in itertools.zip_longest(*(cell.split("\n") for cell in row), fillvalue="")
+    ]
+    widths = [max(map(len, column)) for column in zip(*lines, strict=True)]
+    lines.insert(1, ["-" * width for width in widths])
+    for line in lines:
+        print("  ".join(map(str.ljust, line, widths)).rstrip())
+
+
+class Progress:
+    """A progress display that stays silent for the first seconds.
+
+    It then shows a bar or, without a terminal, prints a line for every 10 %.
+    """
+
+    def __init__(self) -> None:
+        self._shown_from = time.monotonic() + limits.PROGRESS_AFTER_S
+        self._bar: Any = None
+        self._tenths = -1
+
+    def show(self, done: int, total: int, unit: str) -> None:
+        if not total or time.monotonic() < self._shown_from:
+            return
+        if sys.stderr.isatty():
+            if self._bar is None:
+                self._bar = tqdm(total=total, initial=done, unit=f" {unit}", unit_scale=unit == "bytes", leave=False)
+            self._bar.total, self._bar.n = total, done
+            self._bar.refresh()
+        elif self._tenths != done * 10 // total:
+            self._tenths = done * 10 // total
+            print(f"{done:,} of {total:,} {unit}", file=sys.stderr)
+
+    def close(self) -> None:
+        if self._bar is not None:
+            self._bar.close()

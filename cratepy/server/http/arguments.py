@@ -1,0 +1,192 @@
+"""Converts the JSON arguments of an HTTP request to SQL parameter values and types.
+
+JSON does not specify SQL types. If a value suggests a type, the compiler is given that type and implicit casts do the
+rest. If the values of a bulk column disagree or are null, the type is inferred from the statement and the values are
+converted here, once for all rows.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Sequence
+from decimal import Decimal
+from typing import Any, Final
+
+import numpy as np
+
+from cratepy.errors import ConversionError, SQLParseError
+from cratepy.model.plan.parameter_columns import ParameterColumn, ParameterColumns, values_of_column
+from cratepy.model.plan.plans import CompiledStatement
+from cratepy.protocols.http.statements import column_type, value_type
+from cratepy.protocols.postgres.parameters import parameter_decoder
+from cratepy.server.session.session import check_parameter_count
+from cratepy.types.canonical_strings import document_text
+from cratepy.types.casts import format_for_message
+from cratepy.types.client_format import double_text
+from cratepy.types.data_types import BIGINT, BOOLEAN, DOUBLE, INTEGER, JSON_TEXT_KINDS, UNDEFINED, DataType, innermost
+
+#: The non-array kinds whose values may be JSON arrays, and the kinds whose values are JSON objects.
+_KINDS_OF_LISTS: Final = frozenset({"geo_point", "float_vector", "oidvector"})
+_KINDS_OF_OBJECTS: Final = frozenset({"object", "geo_shape"})
+
+
+def argument_types(arguments: Sequence[Any]) -> tuple[DataType | None, ...]:
+    """Return the SQL type that each JSON argument suggests, or None where the compiler has to infer it."""
+    return tuple(map(value_type, arguments))
+
+
+def get_target_types(compiled: CompiledStatement, suggested: Sequence[DataType | None]) -> tuple[DataType, ...]:
+    """Return the types to convert the arguments to.
+
+    A parameter whose raw value goes to a column with a guessed type gets UNDEFINED, and stays unconverted.
+    """
+    if not compiled.raw_parameters:
+        return compiled.parameter_types
+    # Numerics are converted anyway, because messages between nodes cannot carry integers beyond 64 bits.
+    raw = {i for i, kind in enumerate(suggested) if kind is None or innermost(kind).kind != "numeric"}
+    raw &= compiled.raw_parameters
+    return tuple(UNDEFINED if i in raw else kind for i, kind in enumerate(compiled.parameter_types))
+
+
+def convert_arguments(
+    arguments: Sequence[Any], suggested: Sequence[DataType | None], inferred: Sequence[DataType]
+) -> tuple[Any, ...]:
+    """Convert the arguments to the statement's parameter types, and return one value per parameter.
+
+    Raises SQLParseError or ConversionError.
+    """
+    check_parameter_count(len(arguments), len(inferred))
+    return tuple(
+        coerce(value, data_type) if _needs_conversion(value, suggestion) or data_type.kind in JSON_TEXT_KINDS else value
+        for value, suggestion, data_type in zip(arguments, suggested, inferred, strict=False)
+    )
+
+
+def _needs_conversion(value: Any, suggestion: DataType | None) -> bool:
+    return suggestion is None or suggestion.kind == "numeric" or isinstance(value, list)
+
+
+class BulkArguments:
+    """The rows of ``bulk_args``, stored as columns with their suggested types.
+
+    Raises SQLParseError if the rows differ in length.
+    """
+
+    def __init__(self, rows: Sequence[Sequence[Any]]) -> None:
+        width = max(map(len, rows))
+        if any(len(row) != width for row in rows):
+            raise SQLParseError("mixed number of arguments inside bulk arguments")
+        self._count = len(rows)
+        read = [_build_column(values) for values in zip(*rows, strict=True)]
+        self._columns = [values for values, _ in read]
+        self.types: tuple[DataType | None, ...] = tuple(data_type for _, data_type in read)
+
+    @property
+    def value_count(self) -> int:
+        return self._count * len(self._columns)
+
+    def matches_types(self, inferred: Sequence[DataType]) -> bool:
+        """Return True if the values already have the inferred types, so that :meth:`convert` has nothing to do."""
+        return all(map(_matches_type, self.types, inferred))
+
+    def convert(self, inferred: Sequence[DataType]) -> ParameterColumns:
+        """Return the columns with every value converted to the type of its parameter."""
+        check_parameter_count(len(self.types), len(inferred))
+        columns: list[ParameterColumn] = []
+        for column, suggested, data_type in zip(self._columns, self.types, inferred, strict=False):
+            if _matches_type(suggested, data_type):
+                columns.append(column)
+            else:
+                columns.append([coerce(value, data_type) for value in values_of_column(column)])
+        return ParameterColumns(columns, self._count)
+
+
+def _build_column(values: Sequence[Any]) -> tuple[ParameterColumn, DataType | None]:
+    """Return one bulk column and the SQL type that its values suggest.
+
+    Uniform numbers and booleans become a NumPy array. Raises SQLParseError.
+    """
+    kinds = set(map(type, values))
+    if len(kinds) == 1:
+        (kind,) = kinds
+        if kind is float:
+            return np.fromiter(values, np.float64, len(values)), DOUBLE
+        if kind is bool:
+            return np.fromiter(values, np.bool_, len(values)), BOOLEAN
+        if kind is int:
+            try:
+                numbers = np.fromiter(values, np.int64, len(values))
+            except OverflowError:
+                return _build_generic_column(values)
+            is_short = numbers.min() >= -(2**31) and numbers.max() < 2**31
+            return numbers, INTEGER if is_short else BIGINT
+    return _build_generic_column(values)
+
+
+def _build_generic_column(values: Sequence[Any]) -> tuple[ParameterColumn, DataType | None]:
+    suggested = column_type(values)
+    if suggested is not None and suggested.kind == "numeric":
+        return [coerce(value, suggested) for value in values], suggested
+    return values, suggested
+
+
+def _matches_type(suggested: DataType | None, data_type: DataType) -> bool:
+    """Return True if values of the suggested type can be used as ``resolve_type_name`` without conversion."""
+    if data_type is UNDEFINED:
+        return True
+    return suggested is not None and (suggested == data_type or suggested.kind == data_type.kind == "object")
+
+
+def coerce(value: Any, data_type: DataType) -> Any:
+    """Convert a JSON value to a SQL value of the given type. Raises ConversionError."""
+    kind = data_type.kind
+    if value is None or kind == "undefined":
+        return value
+    if kind in JSON_TEXT_KINDS and not isinstance(value, str):
+        value = document_text(value)
+    if isinstance(value, str):
+        if kind in ("text", "character", "ip"):
+            return value
+        return parameter_decoder(data_type, 0, is_binary=False)(value.encode())
+    if kind == "array" and isinstance(value, list):
+        assert data_type.element is not None
+        return (
+            value if _all_match_type(value, data_type.element) else [coerce(item, data_type.element) for item in value]
+        )
+    if (
+        kind == "array"
+        or (isinstance(value, list) and kind not in _KINDS_OF_LISTS)
+        or (isinstance(value, dict) and kind not in _KINDS_OF_OBJECTS)
+    ):
+        raise ConversionError(f"Cannot cast value `{format_for_message(value)}` to type `{data_type.name}`")
+    if kind in ("real", "double precision") and isinstance(value, int):
+        return float(value)
+    if isinstance(value, bool):
+        text = "true" if value else "false"
+        return value if kind == "boolean" else coerce(text, data_type)
+    if isinstance(value, Decimal):
+        return coerce(format(value, "f"), data_type)
+    if isinstance(value, int | float) and kind not in ("real", "double precision"):
+        if isinstance(value, int) and data_type.is_timestamp:
+            return value
+        is_whole = isinstance(value, float) and value.is_integer() and data_type.is_integer
+        text = str(int(value)) if is_whole else double_text(value) if isinstance(value, float) else str(value)
+        return coerce(text, data_type)
+    return value
+
+
+def _all_match_type(values: list[Any], data_type: DataType) -> bool:
+    """Return True if all values already have the type.
+
+    This is a shortcut for long lists, since converting takes 3 µs per value.
+    """
+    types = set(map(type, values))
+    if types == {str}:
+        return data_type.kind == "text"
+    if types == {int}:
+        # Out-of-range integers are left for the decoder to reject.
+        bits = _INTEGER_BITS.get(data_type.kind)
+        return bits is not None and -(1 << bits) <= min(values) and max(values) < 1 << bits
+    return types == {float} and data_type.kind == "double precision"
+
+
+_INTEGER_BITS: Final = {"byte": 7, "smallint": 15, "integer": 31, "bigint": 63}

@@ -1,0 +1,490 @@
+"""Serves the requests of one HTTP connection in order. As in CrateDB, they all share one session.
+
+A small result is sent with a Content-Length. A result larger than ``limits.HTTP_STREAM_BYTES`` is streamed in chunks as
+it is produced, so a client that does not read pauses the query. An error after the first chunk aborts the connection,
+because the status has already been sent. Replies to pipelined requests are combined into one send.
+"""
+
+from __future__ import annotations
+
+import logging
+import traceback
+from collections.abc import Callable, Mapping
+from functools import partial
+from typing import assert_never
+from urllib.parse import parse_qsl
+
+import msgspec
+import pyarrow as pa
+import trio
+
+from cratepy import limits
+from cratepy.errors import CrateError, InternalError, NotJoined, ParsingError, Unauthorized, UnsupportedFeature
+from cratepy.execution.results import BulkItem, Result, run_length_encode
+from cratepy.functions.result_sizes import nested_too_deeply
+from cratepy.model.catalog.roles import Access
+from cratepy.protocols.http import replies
+from cratepy.protocols.http.requests import (
+    BodyRefused,
+    ContinueExpected,
+    Refusal,
+    Request,
+    RequestParser,
+    inflate,
+    is_forged,
+)
+from cratepy.protocols.http.service_info import root_body
+from cratepy.protocols.http.statements import SqlRequest, has_query_flag, parse_body
+from cratepy.records import dataclass
+from cratepy.server.auth.authentication import Authenticator
+from cratepy.server.auth.host_based import is_local
+from cratepy.server.console.serving import console_reply, is_for_console
+from cratepy.server.http.arguments import BulkArguments, argument_types, convert_arguments, get_target_types
+from cratepy.server.http.blobs import BLOB_PATH, handle_blob_request
+from cratepy.server.http.login import HttpLogin
+from cratepy.server.http.readiness import LEVELS, unready_reason
+from cratepy.server.http.uploads import UPLOAD_PATH, upload
+from cratepy.server.net.open_connections import OpenConnections
+from cratepy.server.net.slices import rows_per_slice
+from cratepy.server.net.sockets import ClientGone, ClientSocket
+from cratepy.server.session.session import BULK_PLANS, Session, SessionServices
+
+_log = logging.getLogger(__name__)
+
+
+@dataclass(frozen=True, slots=True, kw_only=True)
+class HttpSettings:
+    """The settings that all HTTP connections share. ``is_ready`` returns True if the node should receive requests."""
+
+    node_name: str
+    is_ready: Callable[[], bool]
+    body_bytes_max: int
+    metrics: Callable[[], bytes]
+
+
+class _ResponseAborted(Exception):
+    """A streamed response failed midway, so the connection has to be closed."""
+
+
+class HttpConnection:
+    """The request loop of one HTTP client.
+
+    The caller owns the socket and must close the session with :meth:`aclose`.
+    """
+
+    def __init__(
+        self,
+        client: ClientSocket,
+        services: SessionServices,
+        settings: HttpSettings,
+        authenticator: Authenticator,
+        open_connections: OpenConnections,
+        on_login: Callable[[], None],
+    ) -> None:
+        self.is_running = False
+        self._client = client
+        self._services = services
+        self._settings = settings
+        self._authenticator = authenticator
+        self._login = HttpLogin(client, services, authenticator, on_login)
+        self._open_connections = open_connections
+        self._session: Session | None = None
+
+    async def run(self) -> None:
+        """Read and answer requests until the client disconnects or HTTP requires the connection to close."""
+        parser = RequestParser(body_bytes_max=self._settings.body_bytes_max)
+        turns = 0
+        try:
+            while True:
+                self.is_running = False
+                await self._client.flush()
+                events = parser.feed(await self._client.receive())
+                self.is_running = True
+                for event in events:
+                    match event:
+                        case ContinueExpected():
+                            self._client.write(b"HTTP/1.1 100 Continue\r\n\r\n")
+                        case Request():
+                            turns += 1
+                            if turns % limits.CONNECTION_TURN_MAX == 0:
+                                await trio.lowlevel.checkpoint()
+                            if not await self._handle_request(event) or self._open_connections.is_stopping:
+                                await self._client.flush()
+                                self.is_running = False
+                                await self._client.linger()
+                                return
+                        case _:
+                            assert_never(event)
+                if not await self._check_partial_request(parser):
+                    await self._client.flush()
+                    self.is_running = False
+                    await self._client.linger()
+                    return
+        except _ResponseAborted:
+            return
+
+    async def aclose(self) -> None:
+        if self._session is not None:
+            await self._session.aclose()
+
+    def _refuse(self, refusal: Refusal, *, is_head: bool = False) -> None:
+        body, extra = refusal.text.encode(), "connection: close\r\n"
+        self._client.write(replies.reply(refusal.status, body, content_type="text/plain", extra=extra, is_head=is_head))
+
+    def _refuse_login(self, error: Unauthorized, headers: Mapping[str, str], *, is_head: bool = False) -> None:
+        if "authorization" in headers:  # a request without credentials is only a password prompt
+            self._authenticator.refused_logins.add(self._client.peer_address, error.message)
+        # With Basic, a browser would open its own dialog over the console's form.
+        scheme = "Form" if headers.get("x-requested-with") == "cratepy-console" else "Basic"
+        extra = f'www-authenticate: {scheme} realm="CrateDB Authenticator"\r\nconnection: close\r\n'
+        body = error.message.encode() + b"\n"
+        self._client.write(replies.reply(401, body, content_type=None, extra=extra, is_head=is_head))
+
+    async def _check_partial_request(self, parser: RequestParser) -> bool:
+        """Return True if the rest of a partly received request should be read.
+
+        If the request is malformed, or has a large body and fails authentication, write an error response and return
+        False.
+        """
+        if parser.refusal is not None:
+            self._refuse(parser.refusal)
+            return False
+        if parser.large_body_headers is not None:
+            try:
+                await self._login.authenticate(parser.large_body_headers)
+            except NotJoined as error:
+                self._refuse(Refusal(error.http_status, error.message))
+                return False
+            except Unauthorized as error:
+                self._refuse_login(error, parser.large_body_headers)
+                return False
+        return True
+
+    async def _handle_request(self, request: Request) -> bool:
+        """Route one request and write its response. Return False if the connection has to close afterwards."""
+        extra = ""
+        if request.is_http_1_0 and request.is_kept_alive:
+            extra = "connection: Keep-Alive\r\n"
+        elif not request.is_kept_alive or self._open_connections.is_stopping:
+            extra = "connection: close\r\n"
+        if request.path.startswith("/health/"):
+            self._handle_page(request, extra)
+            return request.is_kept_alive
+        if is_for_console(request):
+            self._client.write(await trio.to_thread.run_sync(console_reply, request, extra))
+            return request.is_kept_alive
+        try:
+            user = await self._login.authenticate(request.headers)
+        except NotJoined as error:
+            self._client.write(replies.reply(error.http_status, replies.error_body(error, None), extra=extra))
+            return request.is_kept_alive
+        except Unauthorized as error:
+            self._refuse_login(error, request.headers, is_head=request.method == "HEAD")
+            return False
+        if BLOB_PATH.fullmatch(request.path):
+            self._client.write(await handle_blob_request(self._services, user, request, extra))
+            return request.is_kept_alive
+        if request.path.startswith(("/_sql", UPLOAD_PATH)):
+            if request.method == "POST" and is_forged(request.headers):
+                self._refuse(Refusal(403, "Pages of other sites may not send statements"))
+                return False
+            return await self._handle_sql(request, user, extra)
+        if request.path == "/metrics" and request.method in ("GET", "HEAD"):
+            await self._handle_metrics(user, extra, is_head=request.method == "HEAD")
+        else:
+            self._handle_page(request, extra)
+        return request.is_kept_alive
+
+    # --- pages -------------------------------------------------------------------------------------------------------
+
+    async def _handle_metrics(self, user: str, extra: str, *, is_head: bool) -> None:
+        status, body = 403, b"/metrics needs DQL on sys.nodes\n"
+        if Access(self._services.cluster.state.roles, user).may("DQL", "sys", "nodes"):
+            status, body = 200, await trio.to_thread.run_sync(self._settings.metrics)
+        self._client.write(
+            replies.reply(
+                status, body, content_type="text/plain; version=0.0.4; charset=utf-8", extra=extra, is_head=is_head
+            )
+        )
+
+    def _handle_page(self, request: Request, extra: str) -> None:
+        is_head = request.method == "HEAD"
+        status, content_type, body = self._render_page(request)
+        if status == 405:
+            extra += "allow: GET, HEAD\r\n"
+        extra += state_header(self._services)
+        self._client.write(replies.reply(status, body, content_type=content_type, extra=extra, is_head=is_head))
+
+    def _render_page(self, request: Request) -> tuple[int, str | None, bytes]:
+        """Return the status, content type and body for the root page, a health check or an unknown path."""
+        settings = self._settings
+        path = request.path
+        if path == "/":
+            cluster = self._services.cluster
+            is_ok = cluster.is_joined
+            body = root_body(node_name=settings.node_name, cluster_name=cluster.state.cluster_name, is_ok=is_ok)
+            return (200 if is_ok else 503), "application/json", body
+        if request.method not in ("GET", "HEAD") and not path.startswith("/_blobs/"):
+            return 405, None, f"{request.method} method is not allowed for [{path}]".encode()
+        if path == "/health/live":
+            return 200, "application/json", b'{"status":"live"}'
+        if path == "/health/ready":
+            return self._render_readiness(request.query)
+        return 404, None, f"Requested file [{path.lstrip('/')}] was not found".encode()
+
+    def _render_readiness(self, query: str) -> tuple[int, str | None, bytes]:
+        level = dict(parse_qsl(query)).get("level", LEVELS[0])
+        if level not in LEVELS:
+            return 400, None, f"level must be one of {', '.join(LEVELS)}".encode()
+        reason = unready_reason(self._services.cluster, level)
+        if reason is not None and not is_local(self._client.peer_address):
+            # The reason may name a table, and this endpoint needs no login.
+            reason = "see GET /health/ready on the node's machine"
+        if reason is None and not self._settings.is_ready():
+            reason = "the node is starting"
+        if reason is None:
+            return 200, "application/json", msgspec.json.encode({"status": "ready", "level": level})
+        body = msgspec.json.encode({"status": "not ready", "level": level, "reason": reason})
+        return 503, "application/json", body
+
+    # --- /_sql -------------------------------------------------------------------------------------------------------
+
+    def _get_session(self, request: Request, user: str) -> Session:
+        """Return the connection's session, or a new one if there is none yet or the user has changed."""
+        if self._session is None or self._session.login_user != user:
+            if self._session is not None:
+                self._services.sessions.remove(self._session.id)
+            self._session = Session(
+                self._services,
+                user=user,
+                aborts_transactions=False,
+                protocol="http",
+                client_address=self._client.peer_address,
+                is_encrypted=self._client.is_encrypted,
+            )
+            schema = request.headers.get("default-schema")
+            if schema:
+                # Headers are decoded as latin-1 (RFC 9110), but clients send UTF-8.
+                name = schema.encode("latin-1").decode("utf-8", "replace").replace('"', '""')
+                self._session.settings.set("search_path", [f'"{name}"'])
+        return self._session
+
+    async def _handle_sql(self, request: Request, user: str, extra: str) -> bool:
+        """Handle a ``/_sql`` or upload request, including its errors.
+
+        Return False if the connection has to close afterwards.
+        """
+        started = self._services.clock.monotonic()
+        session = self._get_session(request, user)
+        session.traceparent = request.headers.get("traceparent", "")[: limits.TRACEPARENT_CHARS_MAX]
+        reply = _SqlReply(
+            client=self._client,
+            session=session,
+            extra=extra,
+            with_types=has_query_flag(request.query, "types"),
+            with_early_warnings=has_query_flag(request.query, "early_warnings"),
+            is_refreshed=has_query_flag(request.query, "refresh"),
+            is_head=request.method == "HEAD",
+            is_chunked=not request.is_http_1_0,
+            started=started,
+        )
+        try:
+            if request.path.startswith(UPLOAD_PATH):
+                await reply.write_result(await upload(session, request))
+                session.finish()
+                return request.is_kept_alive
+            body = await _decompress_body(request, self._settings.body_bytes_max)
+            if len(body) <= limits.HTTP_INLINE_BODY_BYTES:
+                read = _parse_request(body)
+            else:
+                read = await trio.to_thread.run_sync(_parse_request, body)
+            return await reply.execute(*read) and request.is_kept_alive
+        except BodyRefused as refused:
+            self._refuse(refused.refusal, is_head=reply.is_head)
+            return False
+        except (ClientGone, _ResponseAborted):
+            raise
+        except CrateError as error:
+            session.fail()
+            self._write_error(error, request, reply)
+        except RecursionError:
+            session.fail()
+            self._write_error(nested_too_deeply("the statement"), request, reply)
+        except Exception as error:  # a bug must end only its statement, not the server
+            job = session.running_job_id or "none"
+            _log.exception("statement failed unexpectedly, job %s", job)
+            session.fail()
+            self._write_error(
+                InternalError(f"internal error, job {job}").with_traceback(error.__traceback__), request, reply
+            )
+        return request.is_kept_alive
+
+    def _write_error(self, error: CrateError, request: Request, reply: _SqlReply) -> None:
+        """Write an error response, or abort the connection if streaming has already begun."""
+        if reply.is_streaming:
+            raise _ResponseAborted from error
+        trace = "".join(traceback.format_exception(error)) if has_query_flag(request.query, "error_trace") else None
+        body = replies.error_body(error, trace)
+        extra = reply.extra + state_header(self._services)
+        self._client.write(replies.reply(error.http_status, body, extra=extra, is_head=reply.is_head))
+
+
+def state_header(services: SessionServices) -> str:
+    """Return the header with this node's cluster state version.
+
+    A client can ask another node to wait for that version.
+    """
+    return f"X-Cratepy-State-Version: {services.cluster.state.version}\r\n"
+
+
+def _parse_request(body: bytes) -> tuple[SqlRequest, BulkArguments | None]:
+    """Parse a request body. Return the request and, for a bulk request, its arguments as columns. Raises CrateError."""
+    request = parse_body(body)
+    return request, BulkArguments(request.bulk_rows) if request.bulk_rows else None
+
+
+async def _decompress_body(request: Request, bytes_max: int) -> bytes:
+    encoding = request.headers.get("content-encoding", "").strip().lower()
+    if not encoding or encoding == "identity":
+        return request.body
+    if len(request.body) > limits.RESULT_CHUNK_BYTES:
+        return await trio.to_thread.run_sync(partial(inflate, request.body, encoding, bytes_max=bytes_max))
+    return inflate(request.body, encoding, bytes_max=bytes_max)
+
+
+@dataclass(slots=True, kw_only=True)
+class _SqlReply:
+    """Executes one ``/_sql`` request and writes its response."""
+
+    client: ClientSocket
+    session: Session
+    extra: str
+    with_types: bool
+    with_early_warnings: bool
+    is_refreshed: bool
+    is_head: bool
+    is_chunked: bool
+    started: float
+    is_streaming: bool = False
+
+    async def execute(self, request: SqlRequest, bulk: BulkArguments | None) -> bool:
+        """Execute the request and write the response. ``bulk`` holds its bulk arguments, if any.
+
+        Return False if the end of the response has to be signalled by closing the connection.
+        """
+        session = self.session
+        pieces = await session.split(request.text)
+        if not pieces:
+            self._reply(replies.count_body(0, self._duration_ms(), with_types=self.with_types, is_blank=True))
+            return True
+        if len(pieces) > 1:
+            line, column = _find_line_and_column(request.text, pieces[1][0])
+            word = pieces[1][1].split(None, 1)[0]
+            raise ParsingError(f"line {line}:{column}: mismatched input '{word}' expecting <EOF>")
+        if request.bulk_rows is not None:
+            await self._execute_bulk(pieces[0][1], bulk)
+            return True
+        types = argument_types(request.arguments)
+        compiled = await session.compile(pieces[0][1], types)
+        result = await session.execute(
+            compiled,
+            convert_arguments(request.arguments, types, get_target_types(compiled, types)),
+            is_refreshed=self.is_refreshed,
+        )
+        try:
+            is_kept = await self.write_result(result)
+        finally:
+            if result.rows is None:
+                await result.aclose()
+        session.finish()
+        return is_kept
+
+    async def _execute_bulk(self, text: str, arguments: BulkArguments | None) -> None:
+        if arguments is None:
+            self._reply(replies.bulk_body((), self._duration_ms()))
+            return
+        session = self.session
+        compiled = await session.compile(text, arguments.types)
+        if compiled.columns is not None:
+            raise UnsupportedFeature("Bulk operations for statements that return result sets is not supported")
+        if not isinstance(compiled.plan, BULK_PLANS):
+            raise UnsupportedFeature(f"Bulk operation not supported for {type(compiled.plan).__name__}")
+        inferred = get_target_types(compiled, arguments.types)
+        if arguments.value_count <= limits.BULK_INLINE_VALUES or arguments.matches_types(inferred):
+            values = arguments.convert(inferred)
+        else:
+            values = await trio.to_thread.run_sync(arguments.convert, inferred)
+        items: list[BulkItem] = await session.execute_bulk(compiled, values)
+        runs = ((item.rowcount, item.error, times) for item, times in run_length_encode(items))
+        self._reply(replies.bulk_body(runs, self._duration_ms(), compiled.notices))
+
+    def _duration_ms(self) -> float:
+        return (self.session.services.clock.monotonic() - self.started) * 1000
+
+    def _reply(self, body: bytes) -> None:
+        extra = self.extra + state_header(self.session.services)
+        self.client.write(replies.reply(200, body, extra=extra, is_head=self.is_head))
+
+    async def write_result(self, result: Result) -> bool:
+        """Write a result as JSON, streamed if it is large.
+
+        Return False if the connection has to close to end the response.
+        """
+        columns = result.columns
+        if columns is None:
+            count, warnings = result.rowcount, _collect_warnings(result)
+            self._reply(replies.count_body(count, self._duration_ms(), with_types=self.with_types, warnings=warnings))
+            return True
+        encoder = replies.JsonRows(columns)
+        early_warnings = _collect_warnings(result) if self.with_early_warnings else ()
+        parts = [replies.rows_head(columns, with_types=self.with_types, early_warnings=early_warnings)]
+        if result.rows is not None:
+            parts.append(encoder.encode(result.rows))
+            parts.append(replies.rows_tail(len(result.rows), self._duration_ms(), _collect_warnings(result)))
+            self._reply(b"".join(parts))
+            return True
+        count = size = 0
+        while (batch := await result.receive()) is not None:
+            step = rows_per_slice(batch, limits.TRANSPORT_FRAME_BYTES_MAX)
+            for start in range(0, batch.num_rows, step):
+                rows = await _encode(encoder, batch.slice(start, step))
+                parts.append(b"," + rows if count or start else rows)
+                size += len(rows)
+                if size >= limits.HTTP_STREAM_BYTES or self.is_streaming:
+                    await self._stream(b"".join(parts))
+                    parts.clear()
+            count += batch.num_rows
+        parts.append(replies.rows_tail(count, self._duration_ms(), _collect_warnings(result)))
+        if not self.is_streaming:
+            self._reply(b"".join(parts))
+            return True
+        await self._stream(b"".join(parts))
+        if self.is_chunked and not self.is_head:
+            self.client.write(replies.LAST_CHUNK)
+        return self.is_chunked
+
+    async def _stream(self, data: bytes) -> None:
+        if not self.is_streaming:
+            self.is_streaming = True
+            extra = (self.extra if self.is_chunked else "connection: close\r\n") + state_header(self.session.services)
+            self.client.write(replies.stream_head(extra=extra, is_chunked=self.is_chunked))
+        if not self.is_head:
+            self.client.write(replies.chunk(data) if self.is_chunked else data)
+        await self.client.flush()
+
+
+def _collect_warnings(result: Result) -> tuple[str, ...]:
+    """Return the notices and warnings that a result has so far. HTTP has one list for both."""
+    return result.notices + result.warnings
+
+
+async def _encode(encoder: replies.JsonRows, batch: pa.RecordBatch) -> bytes:
+    if batch.num_rows <= limits.ENCODE_INLINE_ROWS and batch.nbytes <= limits.RESULT_CHUNK_BYTES:
+        return encoder.encode_batch(batch)
+    return await trio.to_thread.run_sync(encoder.encode_batch, batch)
+
+
+def _find_line_and_column(text: str, offset: int) -> tuple[int, int]:
+    """Return the line and column, counted from 1, of an offset in the text."""
+    before = text[:offset]
+    return before.count("\n") + 1, offset - (before.rfind("\n") + 1) + 1

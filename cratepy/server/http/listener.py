@@ -1,0 +1,116 @@
+"""Accepts a node's HTTP connections, for ``/_sql``, the node information page and health checks.
+
+As in the PostgreSQL listener, each connection has one task that owns its socket and one session, and a running
+statement is cancelled when the client disconnects. A client that half-closes its connection during a statement counts
+as disconnected.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Callable
+from typing import Final
+
+import trio
+
+from cratepy import limits
+from cratepy.protocols.http import replies
+from cratepy.server.auth.authentication import Authenticator
+from cratepy.server.auth.client_tls import ClientTls
+from cratepy.server.http.connection import HttpConnection, HttpSettings
+from cratepy.server.net.listening import ClientListener
+from cratepy.server.net.sockets import ClientSocket
+from cratepy.server.session.session import SessionServices, default_authenticator
+
+#: The first byte of a TLS handshake.
+_TLS_HANDSHAKE: Final = b"\x16"
+_CONNECTION_CLOSE: Final = "connection: close\r\n"
+
+
+class HttpServer(ClientListener):
+    """The HTTP listener. ``await nursery.start(server.serve, sockets)`` runs it until cancelled.
+
+    ``is_ready`` decides ``/health/ready`` (default: the node has joined). ``metrics`` renders ``/metrics`` and is
+    called on a worker thread.
+    """
+
+    def __init__(
+        self,
+        services: SessionServices,
+        *,
+        node_name: str,
+        is_ready: Callable[[], bool] | None = None,
+        metrics: Callable[[], bytes] = bytes,
+        authenticator: Authenticator | None = None,
+        tls: Callable[[], ClientTls | None] = lambda: None,
+        connections_max: int = limits.CONNECTIONS_MAX,
+        body_bytes_max: int = limits.HTTP_BODY_BYTES_MAX,
+    ) -> None:
+        super().__init__(connections_max=connections_max)
+        self._services = services
+        self._settings = HttpSettings(
+            node_name=node_name,
+            is_ready=is_ready or (lambda: services.cluster.is_joined),
+            body_bytes_max=body_bytes_max,
+            metrics=metrics,
+        )
+        self._tls = tls
+        self._authenticator = authenticator or default_authenticator(services)
+
+    async def _serve_client(self, client: ClientSocket) -> None:
+        with trio.CancelScope() as scope:
+            forget = self._unauthenticated.add(scope, at_most=limits.STRANGERS_MAX)
+            try:
+                await self._admit_and_serve(client, on_login=forget)
+            finally:
+                forget()
+
+    async def _admit_and_serve(self, client: ClientSocket, *, on_login: Callable[[], None]) -> None:
+        """Negotiate TLS if it is enabled, enforce the connection limit, and then serve the client's requests."""
+        tls = self._tls()
+        if tls is not None and not await self._negotiate_tls(client, tls):
+            return
+        if self._is_full_for(client):
+            client.write(replies.reply(503, b"too many connections", content_type=None, extra=_CONNECTION_CLOSE))
+            await client.flush()
+        else:
+            await self._serve_requests(client, on_login)
+
+    async def _negotiate_tls(self, client: ClientSocket, tls: ClientTls) -> bool:
+        """Perform the TLS handshake and return True.
+
+        Return False on timeout, or after rejecting a plaintext request with status 400.
+        """
+        with trio.move_on_after(limits.TLS_HANDSHAKE_S):
+            first = await client.receive()
+            if first.startswith(_TLS_HANDSHAKE):
+                await client.start_tls(tls.context, first)
+                return True
+            client.write(
+                replies.reply(400, b"This port speaks HTTPS only\n", content_type="text/plain", extra=_CONNECTION_CLOSE)
+            )
+            await client.flush()
+            await client.linger()
+        return False
+
+    async def _serve_requests(self, client: ClientSocket, on_login: Callable[[], None]) -> None:
+        """Serve the client's requests until the connection ends, and cancel a running statement if the client
+        disconnects.
+        """
+        connection = HttpConnection(
+            client, self._services, self._settings, self._authenticator, self._open_connections, on_login
+        )
+        try:
+            with self._open_connections.track(connection) as scope, scope:
+
+                def hang_up() -> None:
+                    if connection.is_running:
+                        scope.cancel()
+
+                client.when_hung_up(hang_up)
+                try:
+                    await connection.run()
+                finally:
+                    client.when_hung_up(None)
+        finally:
+            with trio.CancelScope(shield=True, deadline=trio.current_time() + limits.CONNECTION_CLOSE_TIMEOUT_S):
+                await connection.aclose()

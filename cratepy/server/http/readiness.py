@@ -1,0 +1,56 @@
+"""Decides for ``GET /health/ready`` whether a node should receive requests, at the level that a load balancer or an
+operator asks for.
+
+Each level includes the ones before it:
+
+- ``joined`` (default): the node serves reads. It has applied a committed state since it started, and it has a master if
+  ``cluster.no_master_block`` refuses reads without one.
+- ``master``: it knows a master, so it accepts writes and schema changes.
+- ``primaries``: every shard has a started primary, so every row can be read.
+- ``green``: every table has all its replicas, so ``sys.health`` has nothing YELLOW or RED.
+"""
+
+from __future__ import annotations
+
+from typing import Final, Protocol
+
+from cratepy.model.cluster.state import ClusterState
+from cratepy.model.cluster.table_health import table_health
+
+LEVELS: Final = ("joined", "master", "primaries", "green")
+
+
+class ClusterFacts(Protocol):
+    """The subset of the cluster service that the readiness check reads."""
+
+    @property
+    def is_joined(self) -> bool: ...
+
+    @property
+    def refuses_reads(self) -> bool: ...
+
+    @property
+    def state(self) -> ClusterState: ...
+
+
+def unready_reason(cluster: ClusterFacts, level: str) -> str | None:
+    """Return the reason why the node is not ready at a level of :data:`LEVELS`, or None if it is ready."""
+    wanted = LEVELS.index(level)
+    if not cluster.is_joined:
+        return "the node has not joined the cluster"
+    if cluster.refuses_reads:
+        return "no master is known, and cluster.no_master_block refuses reads without one"
+    state = cluster.state
+    if wanted >= 1 and state.master_id is None:
+        return "no master is known"
+    if wanted >= 2:
+        for table in state.tables.values():
+            for shard in table.routing:
+                if shard.primary is None and not table.definition.is_hidden:
+                    return f"shard [{table.definition.name}][{shard.shard}] has no started primary"
+    if wanted >= 3:
+        for uuid, table in state.tables.items():
+            health = table_health(state, uuid)
+            if health.missing_replicas and not table.definition.is_hidden:
+                return f"table {table.definition.name} is missing {health.missing_replicas} replicas"
+    return None

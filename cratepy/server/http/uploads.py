@@ -1,0 +1,132 @@
+"""Serves ``POST /_upload/<table>``, which creates a table from the file in the request body or appends the file to it.
+
+The query string holds options for ``read_file``.
+"""
+
+from __future__ import annotations
+
+import re
+from typing import Final
+from urllib.parse import parse_qsl, unquote
+
+from msgspec.structs import replace
+
+from cratepy.errors import BadRequest
+from cratepy.execution.results import Result
+from cratepy.functions.catalog.pg_functions import split_qualified_name
+from cratepy.model.catalog.guessed_types import declared_type
+from cratepy.model.catalog.names import quoted_name
+from cratepy.model.catalog.schema import TableDefinition
+from cratepy.model.catalog.sql_text import quote_literal
+from cratepy.protocols.http.requests import Request
+from cratepy.server.session.nested_statements import run_text
+from cratepy.server.session.session import Session
+from cratepy.sql.analyze.catalog import CatalogView
+from cratepy.sql.analyze.query.shows import type_text
+from cratepy.types.data_types import DataType, Field, array_of, is_undetermined
+
+UPLOAD_PATH: Final = "/_upload/"
+_EXTENSIONS: Final = re.compile(
+    r"(?<=.)(?:\.(?:csv|tsv|psv|tab|txt|dat|log|json|jsonl|ndjson|geojson|parquet|pq|xlsx?|gz|gzip|zst|zstd))+\Z",
+    re.IGNORECASE,
+)
+
+
+async def upload(session: Session, request: Request) -> Result:
+    """Load the request body into the table that the path names.
+
+    This needs the privileges of CREATE TABLE AS or INSERT.
+    """
+    if request.method not in ("POST", "PUT") or request.headers.get("content-type", "").startswith("multipart/"):
+        raise BadRequest("The body of a POST or PUT has to be the file itself: curl --data-binary @file")
+    services = session.services
+    catalog = CatalogView(services.cluster.state, session.settings.search_path, session.user)
+    parts, warnings = _resolve_table_name(unquote(request.path.removeprefix(UPLOAD_PATH)), catalog)
+    uri, options = f"upload://{services.clock.new_id()}", dict(parse_qsl(request.query, keep_blank_values=True))
+    types = {name.removeprefix("types."): options.pop(name) for name in list(options) if name.startswith("types.")}
+    services.uploads[uri] = request.body
+    try:
+        if catalog.find(parts) is None:
+            result = await run_text(
+                session, f"CREATE TABLE {quoted_name(*parts)} AS {_build_read_query(uri, options, types)}"
+            )
+        else:
+            result = await _insert(session, catalog.table(parts, "INSERT"), uri, options, types)
+    finally:
+        del services.uploads[uri]
+    return Result(rowcount=result.rowcount, warnings=(*warnings, *result.notices, *result.warnings))
+
+
+def _resolve_table_name(given: str, catalog: CatalogView) -> tuple[tuple[str, ...], tuple[str, ...]]:
+    """Parse the table name of an upload into its components, and return them with a warning if the name was derived
+    from a file name.
+
+    ``sales.csv`` names the table ``sales``, unless the schema ``sales`` already has a table ``csv``.
+    """
+    parts, stem = split_qualified_name(given), _EXTENSIONS.sub("", given)
+    if stem == given or (len(parts) == 2 and catalog.find(parts) is not None):
+        return parts, ()
+    stem_parts = split_qualified_name(stem)
+    if '"' not in stem and not (len(stem_parts) == 2 and catalog.find(stem_parts) is not None):
+        stem_parts = (re.sub(r"[^\w-]+", "_", stem.lower()),)
+    table = quoted_name(*stem_parts)
+    return stem_parts, (f"{given} is taken for the name of a file, so its rows go to the table {table}",)
+
+
+async def _insert(
+    session: Session, table: TableDefinition, uri: str, options: dict[str, str], types: dict[str, str]
+) -> Result:
+    """Append the uploaded file to an existing table.
+
+    Columns are matched by name and read with the table's types. A column with a guessed type never alters a value to
+    fit.
+    """
+    from cratepy.execution.external.files.formats.csv_header import match_table_columns
+
+    described = await session.compile(_build_read_query(uri, {"sample_size": "-1", **options}, {}))
+    names = [column.name for column in described.columns or ()]
+    targets = match_table_columns(names, [column.name for column in table.columns])
+    guessed: dict[str, str] = {}
+    for name, column in zip(names, map(table.column, targets), strict=True):
+        if column is None or name in types or is_undetermined(column.type):
+            continue
+        if column.is_guessed:
+            guessed[name] = _type_sql(column.type)
+        elif column.type.kind in ("text", "character"):
+            types[name] = "text"
+        else:
+            types[name] = _type_sql(declared_type(column, column.type))
+    into = f"{quoted_name(table.name.schema, table.name.name)} ({', '.join(map(quoted_name, targets))})"
+    result = await run_text(session, f"INSERT INTO {into} {_build_read_query(uri, options, types, guessed)}")
+    await session.services.execution.refresh_best_effort([table.uuid])
+    return result
+
+
+def _type_sql(kind: DataType) -> str:
+    return type_text(_drop_untyped_keys(kind), 0, "", {}, {})
+
+
+def _drop_untyped_keys(kind: DataType) -> DataType:
+    """Return the type without the object keys that have only been NULL or empty so far, because SQL has no name for
+    their type.
+    """
+    if kind.element is not None:
+        return array_of(_drop_untyped_keys(kind.element))
+    fields = tuple(
+        Field(one.name, _drop_untyped_keys(one.type)) for one in kind.fields if not is_undetermined(one.type)
+    )
+    return replace(kind, fields=fields)
+
+
+def _build_read_query(
+    uri: str, options: dict[str, str], types: dict[str, str], guessed: dict[str, str] | None = None
+) -> str:
+    """Return the ``SELECT * FROM read_file(…)`` text for an upload, with its options and column types."""
+    given = "".join(
+        f", {quoted_name(name)} => {quote_literal(value)}{'::bigint' * (name == 'sample_size')}"
+        for name, value in options.items()
+    )
+    for option, kinds in (("types", types), ("guessed_types", guessed or {})):
+        pairs = ", ".join(f"{quoted_name(name)} = {quote_literal(kind)}" for name, kind in kinds.items())
+        given += f", {option} => {{{pairs}}}"
+    return f"SELECT * FROM read_file('{uri}'{given})"

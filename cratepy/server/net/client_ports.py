@@ -1,0 +1,91 @@
+"""Opens the ports on which a node listens for clients, on the configured address and on loopback.
+
+The user ``crate`` is trusted only on loopback. A node with another address therefore listens there too, so that a local
+administrator needs no password and can create the first user.
+"""
+
+from __future__ import annotations
+
+import contextlib
+import logging
+import socket
+from collections.abc import Iterator
+from ipaddress import ip_address
+
+from cratepy.cluster.transport.security import is_loopback
+from cratepy.config import NodeConfig, PortRange
+from cratepy.errors import CrateError
+from cratepy.records import dataclass
+from cratepy.server.net.sockets import listen_on
+
+log = logging.getLogger("cratepy.node")
+
+
+class StartError(CrateError):
+    """The node cannot start. The message says what to change."""
+
+    label = "StartException"
+
+
+@dataclass(frozen=True, slots=True)
+class ClientPort:
+    """The listening sockets of one port, on one or two addresses. The first has the configured address."""
+
+    listeners: tuple[socket.socket, ...]
+
+    @property
+    def number(self) -> int:
+        return int(self.listeners[0].getsockname()[1])
+
+    @property
+    def is_loopback_only(self) -> bool:
+        return all(is_loopback(listener.getsockname()[0]) for listener in self.listeners)
+
+
+@dataclass(frozen=True, slots=True)
+class ClientPorts:
+    """A node's HTTP and PostgreSQL ports. ``psql`` is None if that protocol is disabled."""
+
+    http: ClientPort
+    psql: ClientPort | None
+
+    @property
+    def are_loopback_only(self) -> bool:
+        return self.http.is_loopback_only and (self.psql is None or self.psql.is_loopback_only)
+
+
+@contextlib.contextmanager
+def open_client_ports(config: NodeConfig) -> Iterator[ClientPorts]:
+    """Open the client ports for the duration of the ``with`` block. Raises StartError."""
+    host = config.network_bind_host or config.network_host
+    with contextlib.ExitStack() as stack:
+
+        def listen(setting: str, host: str, ports: PortRange) -> ClientPort:
+            port = _listen(setting, host, ports, is_shared=config.network_tcp_reuse_port)
+            for listener in port.listeners:
+                stack.enter_context(listener)
+            return port
+
+        http = listen("http.port", config.http_bind_host or host, config.http_port)
+        yield ClientPorts(http, listen("psql.port", host, config.psql_port) if config.psql_enabled else None)
+
+
+def _listen(setting: str, host: str, ports: PortRange, *, is_shared: bool) -> ClientPort:
+    """Listen on the first free port of the range, and also on loopback if ``host`` does not cover it.
+
+    Raises StartError.
+    """
+    try:
+        first = listen_on(host, range(ports.first, ports.last + 1), is_shared=is_shared)
+    except OSError as error:
+        wanted = str(ports.first) if ports.first == ports.last else f"{ports.first}-{ports.last}"
+        raise StartError(f"cannot listen on {host}, port {wanted} ({setting}): {error.strerror or error}") from error
+    address, number = first.getsockname()[:2]
+    if is_loopback(address) or ip_address(address).is_unspecified:
+        return ClientPort((first,))
+    try:
+        return ClientPort((first, listen_on("127.0.0.1", [number], is_shared=is_shared)))
+    except OSError as error:
+        reason = error.strerror or error
+        log.info("local clients can reach port %d only at %s, not at 127.0.0.1: %s", number, address, reason)
+        return ClientPort((first,))

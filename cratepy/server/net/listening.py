@@ -1,0 +1,109 @@
+"""Provides the base class of both protocol listeners, which accepts and counts clients, detects disconnects and shuts
+down gracefully.
+
+Each connection has one task that owns its socket, so no connection can block another. Subclasses implement the
+protocol.
+"""
+
+from __future__ import annotations
+
+import logging
+import socket
+from abc import ABC, abstractmethod
+from collections.abc import Sequence
+
+import trio
+
+from cratepy import limits
+from cratepy.cluster.transport.acceptor import Acceptor
+from cratepy.cluster.transport.unauthenticated import UnauthenticatedConnections
+from cratepy.records import dataclass
+from cratepy.server.auth.host_based import is_local
+from cratepy.server.net.open_connections import OpenConnections
+from cratepy.server.net.sockets import ClientGone, ClientPoll, ClientSocket, open_client
+
+
+@dataclass(slots=True)
+class ConnectionCounts:
+    """The number of open connections of a protocol and their total since the start, as shown in ``sys.nodes``."""
+
+    open: int = 0
+    total: int = 0
+
+
+class ClientListener(ABC):
+    """The base class of the client listeners.
+
+    ``await nursery.start(listener.serve, sockets)`` runs one until cancelled.
+    """
+
+    def __init__(self, *, connections_max: int) -> None:
+        self._connections_max = connections_max
+        self._unauthenticated = UnauthenticatedConnections()
+        self.counts = ConnectionCounts()
+        self._poll = ClientPoll()
+        self._open_connections = OpenConnections()
+        self._accepting = trio.CancelScope()
+
+    def _is_full_for(self, client: ClientSocket) -> bool:
+        """Return True if the client exceeds the connection limit.
+
+        Local clients get a few extra slots, so that an operator can still investigate.
+        """
+        kept = limits.CONNECTIONS_KEPT if is_local(client.peer_address) else 0
+        return self.counts.open > self._connections_max + kept or client.uses_reserved_descriptor
+
+    @abstractmethod
+    async def _serve_client(self, client: ClientSocket) -> None:
+        """Speak the protocol on one connection until it ends."""
+
+    async def serve(
+        self, listeners: Sequence[socket.socket], *, task_status: trio.TaskStatus[None] = trio.TASK_STATUS_IGNORED
+    ) -> None:
+        """Accept and serve clients until cancelled, and then close the listening sockets."""
+        try:
+            async with trio.open_nursery() as nursery:
+                nursery.start_soon(self._poll.run)
+                nursery.start_soon(self._accept_all, listeners, nursery)
+                task_status.started()
+        finally:
+            for listener in listeners:
+                listener.close()
+
+    async def stop(self) -> None:
+        """Stop accepting clients, and wait until the running requests are answered and all connections are closed."""
+        self._accepting.cancel()
+        await self._open_connections.close_all()
+
+    async def _accept_all(self, listeners: Sequence[socket.socket], nursery: trio.Nursery) -> None:
+        """Accept clients until :meth:`stop`.
+
+        Then close the sockets, so that new clients are refused immediately and can try another node.
+        """
+        with self._accepting:
+            async with trio.open_nursery() as accepting:
+                for listener in listeners:
+                    accepting.start_soon(self._accept, listener, nursery)
+        for listener in listeners:
+            listener.close()
+
+    async def _accept(self, listener: socket.socket, nursery: trio.Nursery) -> None:
+        acceptor = Acceptor(listener)
+        while True:
+            client = open_client(await acceptor.accept(), self._poll)
+            if client is not None:
+                nursery.start_soon(self._run_client, client)
+
+    async def _run_client(self, client: ClientSocket) -> None:
+        """Count and serve one connection, and close it at the end. Unexpected errors are logged instead of raised."""
+        self.counts.open += 1
+        self.counts.total += 1
+        try:
+            await self._serve_client(client)
+        except ClientGone:
+            pass
+        except Exception:  # a bug must end only its connection, not the server
+            logging.getLogger(type(self).__module__).exception("connection ended unexpectedly")
+        finally:
+            self.counts.open -= 1
+            client.close()

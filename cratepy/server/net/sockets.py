@@ -1,0 +1,330 @@
+"""Provides listening sockets, buffered non-blocking client sockets, and the epoll set that watches them.
+
+trio's SocketStream costs more than a small statement, so a connection uses its socket directly and waits only when it
+would block. Writes are buffered and sent once per reply.
+
+All sockets of a protocol are in one edge-triggered epoll set, so nothing is registered per wait, and one task waits for
+that set (:class:`ClientPoll`). It wakes the tasks whose data has arrived, or lets a connection answer inline
+(:attr:`ClientSocket.on_readable`). It also detects a client that disconnects while its statement runs (EPOLLRDHUP).
+"""
+
+from __future__ import annotations
+
+import errno
+import logging
+import select
+import socket
+import ssl
+from collections.abc import Callable, Iterable
+from typing import Final
+
+import trio
+
+from cratepy import limits, machine
+from cratepy.cluster.transport.security import SecureChannel
+
+_log = logging.getLogger(__name__)
+
+_RECEIVE_BYTES: Final = 64 * limits.KIB
+_BACKLOG: Final = 512
+_HANGUP: Final = select.EPOLLRDHUP | select.EPOLLHUP | select.EPOLLERR
+
+
+def listen_on(host: str, ports: Iterable[int], *, is_shared: bool = False) -> socket.socket:
+    """Return a listening socket on the first free port, or raise OSError if there is none.
+
+    With ``is_shared`` (SO_REUSEPORT), a port also counts as free if other processes of the same system user are sharing
+    it.
+    """
+    failure: OSError | None = None
+    for port in ports:
+        try:
+            return _listen(host, port, is_shared=is_shared)
+        except OSError as error:
+            if error.errno not in (errno.EADDRINUSE, errno.EACCES):
+                raise
+            failure = error
+    raise OSError(errno.EADDRINUSE, f"no free port on {host}") from failure
+
+
+def _listen(host: str, port: int, *, is_shared: bool) -> socket.socket:
+    family, kind, protocol, _, address = socket.getaddrinfo(host, port, type=socket.SOCK_STREAM)[0]
+    listener = socket.socket(family, kind, protocol)
+    try:
+        listener.setsockopt(socket.SOL_SOCKET, socket.SO_REUSEADDR, 1)
+        if is_shared:
+            listener.setsockopt(socket.SOL_SOCKET, socket.SO_REUSEPORT, 1)
+        listener.setblocking(False)
+        listener.bind(address)
+        listener.listen(_BACKLOG)
+    except OSError:
+        listener.close()
+        raise
+    return listener
+
+
+class ClientGone(Exception):
+    """The client has closed its connection. This is an expected ending, which the connection's loop catches."""
+
+
+def _peer_address(client: socket.socket) -> str:
+    """Return the client's IP address, or an empty string if it has none or has already disconnected."""
+    try:
+        name = client.getpeername()
+    except OSError:
+        return ""
+    return str(name[0]) if isinstance(name, tuple) else ""
+
+
+def open_client(client: socket.socket, poll: ClientPoll) -> ClientSocket | None:
+    """Configure and wrap an accepted socket.
+
+    Close it and return None if it is already disconnected or the system is out of resources.
+    """
+    try:
+        if client.family != socket.AF_UNIX:
+            client.setsockopt(socket.IPPROTO_TCP, socket.TCP_NODELAY, 1)
+            client.setsockopt(socket.SOL_SOCKET, socket.SO_KEEPALIVE, 1)
+        return ClientSocket(client, poll)
+    except OSError as error:
+        _log.warning("a client's connection could not be used: %s", error)
+        client.close()
+        return None
+
+
+class ClientSocket:
+    """One client's non-blocking socket, optionally with TLS.
+
+    Writes are buffered until :meth:`flush`; :attr:`pending_bytes` is the buffered size.
+    """
+
+    def __init__(self, client: socket.socket, poll: ClientPoll) -> None:
+        self.peer_address = _peer_address(client)
+        #: True if the client got one of the file descriptors reserved for translogs and segments, so it must be
+        #: refused.
+        self.uses_reserved_descriptor = machine.is_reserved_descriptor(client.fileno())
+        self.pending_bytes = 0
+        #: True if :meth:`send_nowait` could not send everything, so :meth:`flush` has to be called.
+        self.has_unsent_data = False
+        #: True if the last read filled its buffer. More data may be waiting, which edge-triggered epoll will not
+        #: report.
+        self.may_have_more = False
+        #: Called when data arrives while :meth:`receive` is waiting. It returns True if it handled the data; otherwise
+        #: the waiting task is woken.
+        self.on_readable: Callable[[], bool] | None = None
+        self._socket = client
+        self._poll = poll
+        self._write_buffer: list[bytes | memoryview] = []
+        self._tls: SecureChannel | None = None
+        #: Encrypted bytes that are not sent yet, and decrypted bytes that are not delivered yet.
+        self._encrypted = b""
+        self._decrypted = b""
+        self._waiting: trio.lowlevel.Task | None = None
+        self._on_hangup: Callable[[], None] | None = None
+        self._is_hung_up = False
+        self._is_woken = False
+        poll.add(client.fileno(), self)
+
+    def when_hung_up(self, callback: Callable[[], None] | None) -> None:
+        """Register a callback for when the client closes its side of the connection.
+
+        It is called once, and immediately if that has already happened.
+        """
+        self._on_hangup = callback
+        if self._is_hung_up and callback is not None:
+            callback()
+
+    def on_events(self, events: int) -> None:
+        """Handle the epoll events of this socket: report a disconnect, and run the read callback or wake the waiting
+        task.
+        """
+        if events & _HANGUP and not self._is_hung_up:
+            self._is_hung_up = True
+            if self._on_hangup is not None:
+                self._on_hangup()
+        if self._waiting is None:
+            return
+        if self.on_readable is None:
+            self._reschedule()
+        elif not self.on_readable():
+            self.wake()
+
+    def wake(self) -> None:
+        """Make a waiting :meth:`receive` return an empty result."""
+        self._is_woken = self._waiting is not None
+        self._reschedule()
+
+    def _reschedule(self) -> None:
+        task, self._waiting = self._waiting, None
+        if task is not None:
+            trio.lowlevel.reschedule(task)
+
+    async def receive(self) -> bytes:
+        """Wait for data and return it. The result is empty after :meth:`wake`, or if :attr:`on_readable` left work for
+        the task.
+
+        Raises ClientGone at the end of the stream.
+        """
+        while (data := self.receive_nowait()) is None:
+            self._waiting = trio.lowlevel.current_task()
+            await trio.lowlevel.wait_task_rescheduled(self._stop_waiting)
+            if self._is_woken:
+                self._is_woken = False
+                return b""
+        return data
+
+    def _stop_waiting(self, _: object) -> trio.lowlevel.Abort:
+        self._waiting = None
+        return trio.lowlevel.Abort.SUCCEEDED
+
+    async def start_tls(self, context: ssl.SSLContext, received: bytes = b"") -> None:
+        """Perform the server's side of a TLS handshake.
+
+        ``received`` holds any bytes of the client's hello that were already read. Raises ClientGone.
+        """
+        channel = SecureChannel(context, is_server=True)
+        try:
+            reply, is_done = channel.handshake(received)
+            while not is_done:
+                if reply:
+                    self.write(reply)
+                    await self.flush()
+                reply, is_done = channel.handshake(await self.receive())
+            self.write(reply)
+            await self.flush()
+        except ssl.SSLError as error:
+            self.write(channel.alert)
+            await self.flush()
+            raise ClientGone from error
+        self._decrypted = channel.decrypt(b"")
+        self._tls = channel
+
+    @property
+    def is_encrypted(self) -> bool:
+        return self._tls is not None
+
+    @property
+    def alpn_protocol(self) -> str | None:
+        """The protocol that was negotiated with ALPN, or None."""
+        return None if self._tls is None else self._tls.protocol
+
+    @property
+    def certified_name(self) -> str | None:
+        """The common name of the client's verified certificate, or None if it presented none."""
+        return None if self._tls is None else self._tls.peer_name
+
+    def receive_nowait(self) -> bytes | None:
+        """Return the available data without waiting, or None if there is none. Raises ClientGone."""
+        while True:
+            if self._decrypted:
+                data, self._decrypted = self._decrypted, b""
+                return data
+            try:
+                data = self._socket.recv(_RECEIVE_BYTES)
+            except BlockingIOError:
+                return None
+            except OSError as error:
+                raise ClientGone from error
+            if not data:
+                raise ClientGone
+            self.may_have_more = len(data) == _RECEIVE_BYTES
+            if self._tls is None:
+                return data
+            self._decrypt(self._tls, data)
+
+    def _decrypt(self, channel: SecureChannel, data: bytes) -> None:
+        """Decrypt received data into the read buffer.
+
+        Any records that TLS has to send in response go out with the next reply.
+        """
+        try:
+            self._decrypted = channel.decrypt(data)
+        except ssl.SSLError as error:
+            raise ClientGone from error
+        self._encrypted += channel.take_pending_output()
+
+    def write(self, data: bytes | memoryview) -> None:
+        self._write_buffer.append(data)
+        self.pending_bytes += len(data)
+
+    def send_nowait(self) -> bool:
+        """Send as much buffered data as the socket accepts without blocking.
+
+        Return False if :meth:`flush` has to send the rest. Raises ClientGone.
+        """
+        parts = self._write_buffer
+        data: bytes | memoryview = parts[0] if len(parts) == 1 else b"".join(parts)
+        self._write_buffer = []
+        self.pending_bytes = 0
+        if self._tls is not None:
+            data, self._encrypted = self._encrypted + self._tls.encrypt((memoryview(data),)), b""
+        try:
+            sent = self._socket.send(data)
+        except BlockingIOError:
+            sent = 0
+        except OSError as error:
+            raise ClientGone from error
+        self.has_unsent_data = sent < len(data)
+        if self.has_unsent_data and self._tls is not None:
+            self._encrypted = bytes(data[sent:])
+            self.pending_bytes = len(self._encrypted)
+        elif self.has_unsent_data:
+            self.write(memoryview(data)[sent:])
+        return not self.has_unsent_data
+
+    async def flush(self) -> None:
+        """Send all buffered data, and wait if the client is not reading. Raises ClientGone."""
+        if not self._write_buffer and not self._encrypted:
+            return
+        while not self.send_nowait():
+            await trio.lowlevel.wait_writable(self._socket)
+
+    async def linger(self) -> None:
+        """Shut down the sending side and discard the client's input for a short time.
+
+        Closing immediately would reset the connection, and the client could lose the last reply.
+        """
+        try:
+            self._socket.shutdown(socket.SHUT_WR)
+        except OSError as error:
+            raise ClientGone from error
+        with trio.move_on_after(limits.CONNECTION_LINGER_S):
+            while True:
+                await self.receive()
+                await trio.lowlevel.checkpoint()
+
+    def close(self) -> None:
+        self._poll.remove(self._socket.fileno())
+        self._socket.close()
+
+
+class ClientPoll:
+    """The epoll set of one protocol's client sockets, and the task that dispatches their events."""
+
+    def __init__(self) -> None:
+        self._epoll = select.epoll()
+        self._clients: dict[int, ClientSocket] = {}
+
+    def add(self, descriptor: int, client: ClientSocket) -> None:
+        """Start watching a client's socket. Raises OSError if the kernel cannot watch any more."""
+        if self._epoll.closed:
+            return  # the server is stopping, and so are its tasks
+        self._epoll.register(descriptor, select.EPOLLIN | select.EPOLLET | _HANGUP)
+        self._clients[descriptor] = client
+
+    def remove(self, descriptor: int) -> None:
+        """Stop watching a socket. Must be called before the socket is closed."""
+        if self._clients.pop(descriptor, None) is not None and not self._epoll.closed:
+            self._epoll.unregister(descriptor)
+
+    async def run(self) -> None:
+        """Dispatch epoll events to the client sockets until cancelled."""
+        try:
+            while True:
+                await trio.lowlevel.wait_readable(self._epoll.fileno())
+                for descriptor, events in self._epoll.poll(0, limits.CLIENT_EVENTS_PER_TURN):
+                    client = self._clients.get(descriptor)
+                    if client is not None:
+                        client.on_events(events)
+        finally:
+            self._epoll.close()

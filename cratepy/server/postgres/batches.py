@@ -1,0 +1,251 @@
+"""Combines consecutive Bind/Execute pairs of one write statement into a bulk write.
+
+``executemany`` in asyncpg, psycopg and pgjdbc sends thousands of ``Bind [Describe] Execute`` sequences for one INSERT,
+UPDATE or DELETE before its Sync. They are collected as bytes, decoded column by column and run by ``execute_bulk``. The
+replies are those of single executions.
+
+The first error is reported at its item. Later items are skipped, like everything else up to the Sync, and earlier ones
+stay written because there are no transactions. A key that matches no row is an error in an HTTP bulk request, as in
+CrateDB. Here it affects zero rows, as it does for a single statement.
+"""
+
+from __future__ import annotations
+
+import struct
+from collections.abc import Iterator, Sequence
+from typing import Any
+
+import trio
+
+from cratepy import limits
+from cratepy.errors import CrateError, DocumentMissing
+from cratepy.execution.results import BulkItem, Result, run_length_encode
+from cratepy.model.plan.parameter_columns import ParameterColumn, ParameterColumns, concat_column_chunks
+from cratepy.model.plan.plans import CompiledStatement
+from cratepy.protocols.postgres import encoder
+from cratepy.protocols.postgres.decoder import FrontendDecoder
+from cratepy.protocols.postgres.messages import Bind
+from cratepy.protocols.postgres.repeated_binds import RepeatedBinds, RepeatedColumn
+from cratepy.server.net.sockets import ClientSocket
+from cratepy.server.postgres.portals import PreparedStatement, decode_parameters
+from cratepy.server.postgres.results import write_notices
+from cratepy.server.session.session import BULK_PLANS, Session, command_tag
+
+
+def is_batchable(compiled: CompiledStatement | None) -> bool:
+    """Return True if the statement is an INSERT, UPDATE or DELETE that returns no rows."""
+    return compiled is not None and compiled.columns is None and isinstance(compiled.plan, BULK_PLANS)
+
+
+class ExecuteBatch:
+    """Consecutive executions (items) of one statement through one portal, all with the same formats."""
+
+    def __init__(self, statement: PreparedStatement, compiled: CompiledStatement, bind: Bind) -> None:
+        self.statement = statement
+        self.compiled = compiled
+        self.bind = bind
+        #: The items in order, in groups that either arrived as decoded messages or were taken from the buffer in bulk.
+        self._groups: list[list[list[bytes | None]] | RepeatedBinds] = [[bind.parameters]]
+        #: The decoded columns of the leading groups, which were decoded while later items were still arriving.
+        self._decoded_groups: list[list[ParameterColumn]] = []
+        self._decodes_eagerly = True
+        self.count = 1
+        self._bytes = len(bind.head)
+        #: True if the last Bind has no Execute yet.
+        self.is_open = True
+        #: True if the client described the first item's portal. All items of a batch must agree in this.
+        self.is_described = False
+        self.is_item_described = False
+
+    def accepts(self, bind: Bind) -> bool:
+        """Return True if this Bind differs from the batch's first only in its values, and the previous item is
+        complete.
+        """
+        return not self.is_open and bind.head == self.bind.head and bind.tail == self.bind.tail
+
+    def add(self, bind: Bind) -> None:
+        last = self._groups[-1]
+        if isinstance(last, RepeatedBinds) or len(self._decoded_groups) == len(self._groups):
+            self._groups.append([bind.parameters])
+        else:
+            last.append(bind.parameters)
+        self.count += 1
+        self.is_open = True
+        self.is_item_described = False
+
+    def record_describe(self) -> None:
+        """Record that the client asked to describe the portal of the open item."""
+        self.is_item_described = True
+        if self.count == 1:
+            self.is_described = True
+
+    @property
+    def is_item_consistent(self) -> bool:
+        """True if the open item and the first item were both described, or neither was."""
+        return self.is_item_described == self.is_described
+
+    @property
+    def is_full(self) -> bool:
+        return self.count >= limits.PG_BATCH_EXECUTES_MAX or self._bytes >= limits.PG_BATCH_BYTES_MAX
+
+    def record_execute(self, decoder: FrontendDecoder) -> None:
+        """Record the Execute of the open item, and consume all similar items that follow it in the decoder's buffer.
+
+        Nothing is run yet.
+        """
+        self.is_open = False
+        portal = self.bind.portal.encode() + b"\0"
+        after = b"E" + struct.pack(">i", len(portal) + 8) + portal + b"\0\0\0\0"
+        if self.is_described:
+            after = b"D" + struct.pack(">i", len(portal) + 5) + b"P" + portal + after
+        before = decoder.buffered_bytes
+        taken = decoder.take_repeats(
+            head=self.bind.head,
+            tail=self.bind.tail,
+            after=after,
+            parameter_count=len(self.bind.parameters),
+            rows_max=limits.PG_BATCH_EXECUTES_MAX - self.count,
+        )
+        if taken is not None:
+            self._groups.append(taken)
+            self.count += taken.count
+            self._decode_eagerly(taken)
+        self._bytes += before - decoder.buffered_bytes
+
+    def pop_open_item(self) -> Bind | None:
+        """Remove and return the last Bind if it has no Execute, because a different message follows.
+
+        Return None otherwise.
+        """
+        if not self.is_open:
+            return None
+        self.is_open = False
+        last = self._groups[-1]
+        assert not isinstance(last, RepeatedBinds), "an open item came as a message"
+        self.count -= 1
+        return Bind(
+            self.bind.portal,
+            self.bind.statement,
+            self.bind.parameter_formats,
+            last.pop(),
+            self.bind.result_formats,
+            self.bind.head,
+            self.bind.tail,
+        )
+
+    async def run(self, session: Session, client: ClientSocket) -> None:
+        """Execute all items and write their replies.
+
+        If an item fails, write the replies before it and raise its error.
+        """
+        assert not self.is_open
+        if not self.count:
+            return
+        failure: CrateError | None = None
+        values: Sequence[Sequence[Any]]
+        try:
+            if self._undecoded_value_count <= limits.BULK_INLINE_VALUES:
+                values = self._decode()
+            else:
+                values = await trio.to_thread.run_sync(self._decode)
+        except CrateError:
+            values, failure = self._decode_until_error()
+        if len(values) == 1:
+            try:
+                result = await session.execute(self.compiled, values[0])
+            except CrateError:
+                client.write(self._reply_prefix)
+                raise
+            session.finish()
+            if result.notices or result.warnings:
+                write_notices(client, result, session.settings)
+            items = [BulkItem(result.rowcount)]
+        elif values:
+            if self.compiled.notices:
+                write_notices(client, Result(notices=self.compiled.notices), session.settings)
+            items = await session.execute_bulk(self.compiled, values, stops_at_error=True)
+            assert len(items) == len(values) or items[-1].error is not None, "a bulk write answered too few items"
+        else:
+            items = []
+        self._reply(items, session, client)
+        if failure is not None:
+            raise failure
+
+    def _decode(self) -> Sequence[Sequence[Any]]:
+        if not self.bind.parameters:
+            return ParameterColumns((), self.count)
+        if self.count == 1:
+            return [self.statement.decode_bind(self.bind)]
+        pieces = [*self._decoded_groups, *self._decode_groups(self._groups[len(self._decoded_groups) :])]
+        pieces = [piece for piece in pieces if piece]
+        return ParameterColumns([concat_column_chunks(parts) for parts in zip(*pieces, strict=True)], self.count)
+
+    def _decode_eagerly(self, taken: RepeatedBinds) -> None:
+        """Decode the collected items now if that is cheap, while the client is still sending more. Otherwise a worker
+        thread decodes them later.
+
+        Decoding errors are ignored here. They occur again, and are reported, when the batch runs.
+        """
+        count = taken.count * len(self.bind.parameters)
+        if count > limits.BULK_INLINE_VALUES and (
+            count > limits.PG_EAGER_VALUES
+            or not self.statement.has_vectorized_decoders(self.bind.parameter_formats, taken.columns)
+        ):
+            self._decodes_eagerly = False
+        if self._decodes_eagerly:
+            try:
+                self._decoded_groups += self._decode_groups(self._groups[len(self._decoded_groups) :])
+            except CrateError:
+                self._decodes_eagerly = False
+
+    def _decode_groups(self, parts: Sequence[list[list[bytes | None]] | RepeatedBinds]) -> list[list[ParameterColumn]]:
+        """Decode each group of items into parameter columns. A group without items yields an empty list."""
+        decoders = self.statement.make_column_decoders(self.bind.parameter_formats)
+        pieces: list[list[ParameterColumn]] = []
+        for part in parts:
+            columns: Sequence[Sequence[bytes | None] | RepeatedColumn]
+            columns = part.columns if isinstance(part, RepeatedBinds) else tuple(zip(*part, strict=True))
+            read = [decode(column) for decode, column in zip(decoders, columns, strict=True)] if columns else []
+            pieces.append(read)
+        return pieces
+
+    @property
+    def _undecoded_value_count(self) -> int:
+        """The number of parameter values that have not been decoded yet."""
+        unread = self._groups[len(self._decoded_groups) :]
+        return sum(part.count if isinstance(part, RepeatedBinds) else len(part) for part in unread) * len(
+            self.bind.parameters
+        )
+
+    def _rows(self) -> Iterator[list[bytes | None]]:
+        for part in self._groups:
+            yield from part.rows() if isinstance(part, RepeatedBinds) else part
+
+    def _decode_until_error(self) -> tuple[list[Any], CrateError]:
+        """Decode the items one by one, and return those before the first invalid one together with its error."""
+        decoders = self.statement.get_decoders(self.bind.parameter_formats)
+        values: list[Any] = []
+        for row in self._rows():
+            try:
+                values.append(decode_parameters(decoders, row))
+            except CrateError as error:
+                return values, error
+        raise AssertionError("decoding failed as a whole and worked row by row")
+
+    @property
+    def _reply_prefix(self) -> bytes:
+        """The messages that precede each item's result: BindComplete, and NoData if the portal was described."""
+        return encoder.BIND_COMPLETE + (encoder.NO_DATA if self.is_described else b"")
+
+    def _reply(self, items: list[BulkItem], session: Session, client: ClientSocket) -> None:
+        before = self._reply_prefix
+        replies: dict[int, bytes] = {}
+        for item, count in run_length_encode(items):
+            if item.error is not None and not isinstance(item.error, DocumentMissing):
+                client.write(before)
+                raise item.error
+            reply = replies.get(item.rowcount)
+            if reply is None:
+                tag = command_tag(self.compiled, item.rowcount, session.transaction_status)
+                reply = replies[item.rowcount] = before + encoder.command_complete(tag)
+            client.write(reply * count)

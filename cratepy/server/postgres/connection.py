@@ -1,0 +1,535 @@
+"""Runs the message loop of one PostgreSQL connection after its startup.
+
+The loop takes messages from the sans-io decoder and handles them in order. Buffered replies are sent at Sync, at Flush,
+at the end of a simple query, or when the buffer is large. After an error in the extended protocol, everything up to
+Sync is skipped and then answered with ReadyForQuery (CrateDB can hang here). Portals live until the end of their
+transaction, which outside BEGIN … COMMIT is the next Sync or the end of a simple query.
+
+Work that needs no waiting, such as a read by key or the start of an insert, is done as soon as its bytes arrive,
+without waking the connection's task (:mod:`cratepy.server.postgres.fast_path`).
+"""
+
+from __future__ import annotations
+
+import logging
+from collections.abc import Sequence
+from typing import assert_never
+
+import trio
+
+from cratepy import limits
+from cratepy.errors import (
+    CrateError,
+    CursorExists,
+    CursorIsForwardOnly,
+    DuplicateStatement,
+    InFailedTransaction,
+    InternalError,
+    InvalidCursorName,
+    InvalidStatementName,
+    NodeStopping,
+    ProtocolViolation,
+    SQLParseError,
+    TemporaryRelationLost,
+    TooManyRequests,
+    UnsupportedFeature,
+)
+from cratepy.execution.results import Result
+from cratepy.functions.result_sizes import nested_too_deeply
+from cratepy.model.plan.plans import (
+    CompiledStatement,
+    CopyFromPlan,
+    CopyStreamPlan,
+    FetchPlan,
+    QueryPlan,
+    ResetPlan,
+    SetPlan,
+    TransactionPlan,
+)
+from cratepy.protocols.postgres import encoder
+from cratepy.protocols.postgres.decoder import FrontendDecoder
+from cratepy.protocols.postgres.messages import (
+    Bind,
+    Close,
+    CopyMessage,
+    Describe,
+    Execute,
+    Flush,
+    FrontendMessage,
+    FunctionCall,
+    Parse,
+    PasswordMessage,
+    Query,
+    Sync,
+    Terminate,
+)
+from cratepy.protocols.postgres.rows import RowEncoder
+from cratepy.server.net.open_connections import OpenConnections
+from cratepy.server.net.sockets import ClientGone, ClientSocket
+from cratepy.server.postgres.batches import ExecuteBatch, is_batchable
+from cratepy.server.postgres.copy_streams import copy_from_client, copy_to_client
+from cratepy.server.postgres.fast_path import ExtendedFastPath
+from cratepy.server.postgres.portals import Portal, PreparedStatement, check_result_formats
+from cratepy.server.postgres.results import copy_with_notices, send_all, send_portal_rows, write_notices
+from cratepy.server.session.session import Session, check_parameter_count, command_tag
+
+_log = logging.getLogger(__name__)
+#: The reply to nearly every read by key.
+_SELECT_1 = encoder.command_complete("SELECT 1")
+
+
+class PostgresConnection:
+    """The protocol state of one PostgreSQL client.
+
+    The caller performs the startup, owns the socket, and closes the session with :meth:`aclose`.
+    """
+
+    def __init__(
+        self, client: ClientSocket, decoder: FrontendDecoder, session: Session, open_connections: OpenConnections
+    ) -> None:
+        self.session = session
+        self.is_gone = False
+        self._is_handling = False
+        self._client = client
+        self._decoder = decoder
+        self._open_connections = open_connections
+        self._statements: dict[str, PreparedStatement] = {}
+        self._portals: dict[str, Portal] = {}
+        self._batch: ExecuteBatch | None = None
+        self._skips_until_sync = False
+        self._is_ended = False
+        #: True during COPY FROM STDIN, when the client's messages carry rows instead of statements.
+        self._is_copying = False
+        self._fast_path = ExtendedFastPath(
+            client,
+            decoder,
+            session,
+            statements=self._statements,
+            portals=self._portals,
+            is_free=lambda: not (self._skips_until_sync or self._is_copying or self._batch is not None or self.is_gone),
+        )
+        session.on_deallocate(self._deallocate)
+
+    @property
+    def is_running(self) -> bool:
+        """True if a statement may be running, so that a disconnect of the client should cancel it."""
+        return self._is_handling or self._fast_path.awaits_answer
+
+    async def run(self) -> None:
+        """Handle messages until the client disconnects or violates the protocol, or the node stops."""
+        turns = 0
+        try:
+            while not self._is_ended:
+                message = self._fast_path.next_message()
+                if message is None:
+                    self._is_handling = False
+                    if self._client.has_unsent_data:
+                        await self._client.flush()
+                    if self._open_connections.is_stopping:
+                        await self._fast_path.wait_for_answer()
+                        return
+                    data = await self._client.receive()
+                    self._decoder.feed(data)
+                    continue
+                self._is_handling = True
+                await self._fast_path.wait_for_answer()
+                if self.is_gone:
+                    return
+                turns += 1
+                if turns % limits.CONNECTION_TURN_MAX == 0:
+                    await trio.lowlevel.checkpoint()
+                await self._handle(message)
+        except (ProtocolViolation, TemporaryRelationLost) as error:
+            # The stream, or the meaning of the session's table names, can no longer be trusted. Report that and
+            # disconnect.
+            self._client.write(encoder.error_response(error, severity="FATAL"))
+            await self._client.flush()
+            self._is_handling = False
+            await self._client.linger()
+
+    async def send_shutdown_error(self) -> None:
+        """Send a FATAL error that says the node is stopping, so that the client reconnects to another node."""
+        error = NodeStopping("terminating connection due to administrator command")
+        self._client.write(encoder.error_response(error, severity="FATAL"))
+        await self._client.flush()
+        # Unread input would make the kernel reset the connection before the client has read the error.
+        await self._client.linger()
+
+    async def aclose(self) -> None:
+        """Close the portals and the session, which cancels any running statement."""
+        await self._close_portals()
+        await self.session.aclose()
+
+    async def _handle(self, message: FrontendMessage) -> None:
+        if self._skips_until_sync and not isinstance(message, Sync | Terminate):
+            return
+        try:
+            self._fast_path.raise_failure()
+            # Check Bind and Execute first, because nearly all messages are one of them.
+            kind = type(message)
+            if kind is Bind:
+                await self._bind(message)  # type: ignore[arg-type]
+            elif kind is Execute:
+                await self._execute(message)  # type: ignore[arg-type]
+            else:
+                await self._dispatch(message)
+        except ClientGone:
+            raise
+        except CrateError as error:
+            await self._fail(error, message)
+        except RecursionError:
+            await self._fail(nested_too_deeply("the statement"), message)
+        except Exception:  # a bug must end only its statement, not the server
+            job = self.session.running_job_id or "none"
+            _log.exception("statement failed unexpectedly, job %s", job)
+            await self._fail(InternalError(f"internal error, job {job}"), message)
+
+    async def _fail(self, error: CrateError, message: FrontendMessage) -> None:
+        """Fail the statement and send its error. In the extended protocol, skip the following messages until Sync."""
+        self._batch = None
+        self.session.fail()
+        # The loss of a temporary relation ends the connection, whichever error it caused in the statement.
+        self.session.check_temporary_relations()
+        self._client.write(encoder.error_response(error))
+        if isinstance(message, Sync):
+            # The batch that this Sync ended failed.
+            await self._sync()
+        elif isinstance(message, Query | FunctionCall) and not self._skips_until_sync:
+            await self._send_ready_for_query()
+        else:
+            self._skips_until_sync = True
+            await self._client.flush()
+
+    async def _dispatch(self, message: FrontendMessage) -> None:
+        if isinstance(message, Describe) and self._try_describe_batch_item(message):
+            return
+        if self._batch is not None:
+            await self._run_batch()
+        match message:
+            case Sync():
+                await self._sync()
+            case Parse():
+                await self._parse(message)
+            case Bind():
+                await self._bind(message)
+            case Execute():
+                await self._execute(message)
+            case Describe():
+                await self._describe(message)
+            case Query():
+                await self._run_simple_query(message)
+            case Close():
+                await self._close(message)
+            case Flush():
+                await self._client.flush()
+            case Terminate():
+                self._is_ended = True
+            case CopyMessage():
+                pass
+            case FunctionCall():
+                raise UnsupportedFeature("Function calls by the fast-path protocol are not supported")
+            case PasswordMessage():
+                raise ProtocolViolation("unexpected password message")
+            case _:
+                assert_never(message)
+
+    # --- simple query ------------------------------------------------------------------------------------------------
+
+    async def _run_simple_query(self, message: Query) -> None:
+        session = self.session
+        self._statements.pop("", None)
+        pieces = await session.split(message.text)
+        if not pieces:
+            self._client.write(encoder.EMPTY_QUERY_RESPONSE)
+        for offset, text in pieces:
+            compiled = await session.compile(text, origin=(message.text, offset))
+            check_parameter_count(0, len(compiled.parameter_types))
+            await self._run_simple(compiled)
+        await self._send_ready_for_query()
+
+    async def _run_simple(self, compiled: CompiledStatement) -> None:
+        session = self.session
+        status = session.transaction_status
+        result = await self._run(compiled, ())
+        try:
+            count = result.rowcount
+            if result.columns is not None:
+                self._client.write(encoder.row_description(result.columns))
+                count = await send_all(self._client, result, RowEncoder(result.columns, (), session.settings.styles))
+        finally:
+            if result.rows is None:
+                await result.aclose()
+        self._write_command_complete(compiled, count, status, result)
+        if self._portals and _ends_transaction(compiled):
+            await self._close_portals()
+
+    async def _run(self, compiled: CompiledStatement, parameters: Sequence[object]) -> Result:
+        """Execute a statement and return its result.
+
+        For a COPY from or to the client, all rows have been transferred on return.
+        """
+        plan = compiled.plan
+        if isinstance(plan, FetchPlan) and plan.is_move and plan.name in self._portals:
+            return await self._move(self._portals[plan.name], plan)
+        if isinstance(plan, CopyFromPlan):
+            return await copy_with_notices(self._client, self.session, compiled, parameters)
+        if not isinstance(plan, CopyStreamPlan):
+            return await self.session.execute(compiled, parameters)
+        if self.session.transaction_status == "E":
+            raise InFailedTransaction("current transaction is aborted, commands ignored until end of transaction block")
+        if not plan.is_from_client:
+            return await copy_to_client(plan, self.session, self._client)
+        self._is_copying = True
+        try:
+            return await copy_from_client(plan, self.session, self._client, self._next_message)
+        finally:
+            self._is_copying = False
+
+    async def _move(self, portal: Portal, plan: FetchPlan) -> Result:
+        """Run MOVE on a portal by skipping rows. PostgreSQL treats portals as cursors, and asyncpg relies on that."""
+        count = 1 if plan.direction == "next" else 2**62 if plan.count is None else plan.count
+        if (
+            portal.compiled is None
+            or portal.compiled.columns is None
+            or plan.direction not in ("next", "forward")
+            or count < 1
+        ):
+            raise CursorIsForwardOnly("The portal of a query can only be moved forward")
+        if portal.is_complete:
+            return Result(rowcount=0)
+        await self._start_portal(portal, portal.compiled)
+        return Result(rowcount=(await send_portal_rows(self._client, portal, None, count))[0])
+
+    async def _next_message(self) -> FrontendMessage:
+        """Wait for the client's next message and return it. Raises ClientGone."""
+        while (message := self._fast_path.next_message()) is None:
+            self._decoder.feed(await self._client.receive())
+        return message
+
+    def _write_command_complete(
+        self, compiled: CompiledStatement, count: int, status: str, result: Result | None
+    ) -> None:
+        """Finish the statement, and write its notices, any changed parameters and CommandComplete."""
+        self.session.finish()
+        if result is not None and (result.notices or result.warnings):
+            write_notices(self._client, result, self.session.settings)
+        plan_type = type(compiled.plan)
+        if plan_type is SetPlan or plan_type is ResetPlan:
+            name = self.session.settings.show("application_name") or ""
+            self._client.write(encoder.parameter_status("application_name", name))
+        for name, value in self.session.settings.take_unreported_styles():
+            self._client.write(encoder.parameter_status(name, value))
+        if plan_type is QueryPlan and count == 1:
+            self._client.write(_SELECT_1)
+        else:
+            self._client.write(encoder.command_complete(command_tag(compiled, count, status)))
+
+    async def _send_ready_for_query(self) -> None:
+        """Send ReadyForQuery, after closing the portals unless a transaction block is in progress."""
+        if self._portals and self.session.transaction_status != "T":
+            await self._close_portals()
+        self._client.write(encoder.READY_FOR_QUERY[self.session.transaction_status])
+        await self._client.flush()
+
+    # --- extended query ----------------------------------------------------------------------------------------------
+
+    async def _parse(self, message: Parse) -> None:
+        if len(self._statements) >= limits.PG_STATEMENTS_MAX and message.name not in self._statements:
+            raise TooManyRequests(f"A session has at most {limits.PG_STATEMENTS_MAX} prepared statements")
+        pieces = await self.session.split(message.text)
+        if len(pieces) > 1:
+            raise SQLParseError("cannot insert multiple commands into a prepared statement")
+        text = pieces[0][1] if pieces else ""
+        statement = PreparedStatement(message.name, text, message.type_oids, self.session.services.cluster.state)
+        if pieces:
+            await statement.prepare(self.session)
+        if message.name and message.name in self._statements:
+            raise DuplicateStatement(f'prepared statement "{message.name}" already exists')
+        self._statements[message.name] = statement
+        self._client.write(encoder.PARSE_COMPLETE)
+
+    def _get_statement(self, name: str) -> PreparedStatement:
+        found = self._statements.get(name)
+        if found is None:
+            raise InvalidStatementName(f"No statement found with name: {name}")
+        return found
+
+    async def _bind(self, message: Bind) -> None:
+        batch = self._batch
+        if batch is not None:
+            if batch.accepts(message):
+                batch.add(message)
+                return
+            await self._run_batch()
+        if self._fast_path.try_execute(message):
+            if not self._fast_path.awaits_answer:
+                await self._client.flush()
+            return
+        statement = self._get_statement(message.statement)
+        compiled: CompiledStatement | None = None
+        if statement.text:
+            compiled = await statement.prepare(self.session)
+            statement.check_bind(message)
+            if not message.portal and is_batchable(compiled) and not message.result_formats[1:]:
+                self._batch = ExecuteBatch(statement, compiled, message)
+                return
+            check_result_formats(message.result_formats, self.session.get_result_columns(compiled))
+        await self._make_portal(message, statement, compiled)
+
+    async def _make_portal(
+        self, message: Bind, statement: PreparedStatement, compiled: CompiledStatement | None
+    ) -> None:
+        parameters: list[object] = []
+        if message.parameters and compiled is not None:
+            parameters = statement.decode_bind(message)
+        replaced = self._portals.get(message.portal)
+        if message.portal and (replaced is not None or message.portal in self.session.cursors):
+            raise CursorExists(f'cursor "{message.portal}" already exists')
+        if replaced is not None:
+            await replaced.aclose()
+        elif len(self._portals) >= limits.PG_PORTALS_MAX:
+            raise TooManyRequests(f"A session has at most {limits.PG_PORTALS_MAX} portals")
+        self._portals[message.portal] = Portal(statement, compiled, parameters, message.result_formats)
+        self._client.write(encoder.BIND_COMPLETE)
+
+    def _get_portal(self, name: str) -> Portal:
+        found = self._portals.get(name)
+        if found is None:
+            raise InvalidCursorName(f"Cannot find portal: {name}")
+        return found
+
+    def _try_describe_batch_item(self, message: Describe) -> bool:
+        """Return True, and record the Describe in the batch, if it targets the batch's open item.
+
+        Its NoData reply is sent with the batch's replies.
+        """
+        batch = self._batch
+        if batch is None or message.kind != "P" or not batch.is_open or message.name != batch.bind.portal:
+            return False
+        batch.record_describe()
+        return True
+
+    async def _describe(self, message: Describe) -> None:
+        if message.kind == "S":
+            statement = self._get_statement(message.name)
+            compiled = await statement.prepare(self.session) if statement.text else None
+            self._client.write(encoder.parameter_description(statement.parameter_oids() if compiled else ()))
+            formats: tuple[int, ...] = ()
+        elif message.name in self.session.cursors and message.name not in self._portals:
+            # A SQL cursor is a portal in PostgreSQL; psycopg describes its cursors that way.
+            self._client.write(encoder.row_description(self.session.cursors[message.name].columns))
+            return
+        else:
+            portal = self._get_portal(message.name)
+            compiled, formats = portal.compiled, portal.result_formats
+        columns = self.session.get_result_columns(compiled) if compiled is not None else None
+        if columns is None:
+            self._client.write(encoder.NO_DATA)
+        else:
+            self._client.write(encoder.row_description(columns, formats))
+
+    async def _execute(self, message: Execute) -> None:
+        batch = self._batch
+        if batch is not None:
+            if (
+                batch.is_open
+                and batch.is_item_consistent
+                and batch.bind.portal == message.portal
+                and not message.row_limit
+            ):
+                batch.record_execute(self._decoder)
+                if batch.is_full:
+                    await self._run_batch()
+                return
+            await self._run_batch()
+        portal = self._get_portal(message.portal)
+        compiled = portal.compiled
+        if compiled is None:
+            self._client.write(encoder.EMPTY_QUERY_RESPONSE)
+            return
+        if portal.is_complete:
+            if portal.result is None or portal.result.columns is None:
+                raise UnsupportedFeature(f'portal "{message.portal}" cannot be run')
+            self._write_command_complete(compiled, 0, portal.status_before, None)
+            return
+        await self._start_portal(portal, compiled)
+        await self._send_portal(portal, compiled, message.row_limit)
+
+    async def _start_portal(self, portal: Portal, compiled: CompiledStatement) -> None:
+        """Execute the portal's statement if it has not been started yet."""
+        if portal.result is None:
+            portal.status_before = self.session.transaction_status
+            portal.statement.mark_used()
+            portal.result = await self._run(compiled, portal.parameters)
+
+    async def _send_portal(self, portal: Portal, compiled: CompiledStatement, row_limit: int) -> None:
+        result = portal.result
+        assert result is not None
+        count = result.rowcount
+        if result.columns is not None:
+            rows = portal.statement.get_encoder(result.columns, portal.result_formats)
+            if row_limit or portal.rows or portal.batch is not None:
+                limit = row_limit or 2**62
+                count, is_suspended = await send_portal_rows(self._client, portal, rows, limit)
+                if is_suspended:
+                    # The client may never ask for the remaining rows, so it gets the notices now, and only once.
+                    write_notices(self._client, Result(notices=result.notices), self.session.settings)
+                    result.notices = ()
+                    self._client.write(encoder.PORTAL_SUSPENDED)
+                    return
+            else:
+                count = await send_all(self._client, result, rows)
+        portal.is_complete = True
+        self._write_command_complete(compiled, count, portal.status_before, result)
+        if _ends_transaction(compiled):
+            await self._close_portals()
+
+    async def _run_batch(self) -> None:
+        batch = self._batch
+        assert batch is not None
+        self._batch = None
+        unfinished = batch.pop_open_item()
+        try:
+            await batch.run(self.session, self._client)
+        except Exception:
+            # The failure belongs to an item of the batch, so the message that ended the batch is skipped.
+            self._skips_until_sync = True
+            raise
+        if self._client.pending_bytes >= limits.RESULT_CHUNK_BYTES:
+            await self._client.flush()
+        if unfinished is not None:
+            await self._make_portal(unfinished, batch.statement, batch.compiled)
+            if batch.is_item_described:
+                self._client.write(encoder.NO_DATA)
+
+    async def _close(self, message: Close) -> None:
+        if message.kind == "S":
+            self._statements.pop(message.name, None)
+        else:
+            portal = self._portals.pop(message.name, None) or self.session.cursors.pop(message.name, None)
+            if portal is not None:
+                await portal.aclose()
+        self._client.write(encoder.CLOSE_COMPLETE)
+
+    async def _sync(self) -> None:
+        self._skips_until_sync = False
+        await self._send_ready_for_query()
+
+    async def _close_portals(self) -> None:
+        portals = list(self._portals.values())
+        self._portals.clear()
+        for portal in portals:
+            await portal.aclose()
+
+    def _deallocate(self, name: str | None) -> bool:
+        """Remove one prepared statement, or all for None. Return False if the name is unknown."""
+        if name is None:
+            self._statements.clear()
+            return True
+        return self._statements.pop(name, None) is not None
+
+
+def _ends_transaction(compiled: CompiledStatement) -> bool:
+    """Return True for COMMIT and ROLLBACK, which close all portals."""
+    plan = compiled.plan
+    return isinstance(plan, TransactionPlan) and plan.action in ("commit", "rollback")

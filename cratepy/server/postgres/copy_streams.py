@@ -1,0 +1,204 @@
+"""Implements COPY … FROM STDIN and COPY … TO STDOUT on a PostgreSQL connection.
+
+COPY FROM runs the plan's INSERT as a bulk write, a few thousand rows at a time. It decodes values like the parameters
+of a Bind message, so a row means the same in both. As with any statement here, the rows written before a rejected row
+remain.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Awaitable, Callable, Sequence
+from functools import partial
+from typing import Any
+
+import trio
+
+from cratepy import limits
+from cratepy.errors import BadCopyData, CrateError, JobKilled, ProtocolViolation
+from cratepy.execution.results import BulkItem, Result
+from cratepy.model.plan.parameter_columns import ParameterColumns
+from cratepy.model.plan.plans import CopyStreamPlan
+from cratepy.protocols.postgres import encoder
+from cratepy.protocols.postgres.copy_input import Row, copy_input
+from cratepy.protocols.postgres.copy_output import BinaryOutput, LineOutput, copy_output
+from cratepy.protocols.postgres.messages import CopyMessage, Flush, FrontendMessage, Sync
+from cratepy.server.net.sockets import ClientSocket
+from cratepy.server.postgres.portals import PreparedStatement, decode_parameters
+from cratepy.server.session.session import Session
+
+#: Waits for the client's next message and returns it.
+NextMessage = Callable[[], Awaitable[FrontendMessage]]
+
+
+async def copy_to_client(plan: CopyStreamPlan, session: Session, client: ClientSocket) -> Result:
+    """Run COPY TO STDOUT: stream the rows of the plan's query to the client, as fast as it reads them."""
+    result = await session.execute(await session.compile(plan.statement))
+    try:
+        if result.columns is None:
+            raise ProtocolViolation("COPY TO STDOUT needs a query that returns rows")
+        output = copy_output(plan.format, result.columns)
+        client.write(encoder.copy_response(b"H", output.formats))
+        client.write(output.header())
+        count = await _send_rows(result, output, client)
+        client.write(output.end() + encoder.COPY_DONE)
+        return Result(rowcount=count, notices=result.notices, warnings=result.warnings)
+    finally:
+        await result.aclose()
+
+
+async def _send_rows(result: Result, output: BinaryOutput | LineOutput, client: ClientSocket) -> int:
+    if result.rows is not None:
+        client.write(output.rows(result.rows))
+        return len(result.rows)
+    count = 0
+    while (batch := await result.receive()) is not None:
+        for start in range(0, batch.num_rows, limits.ENCODE_SLICE_ROWS):
+            part = batch.slice(start, limits.ENCODE_SLICE_ROWS)
+            is_small = part.num_rows <= limits.ENCODE_INLINE_ROWS
+            client.write(output.batch(part) if is_small else await trio.to_thread.run_sync(output.batch, part))
+            count += part.num_rows
+            if client.pending_bytes >= limits.RESULT_CHUNK_BYTES:
+                await client.flush()
+    return count
+
+
+async def copy_from_client(
+    plan: CopyStreamPlan, session: Session, client: ClientSocket, next_message: NextMessage
+) -> Result:
+    """Run COPY FROM STDIN: insert the rows that the client sends.
+
+    If the statement skips errors, a warning gives the number of skipped rows. Otherwise the error of the first rejected
+    row is raised.
+    """
+    insert = PreparedStatement("", plan.statement, ())
+    await insert.prepare(session)
+    formats = (int(plan.format.name == "binary"),) * len(plan.columns)
+    client.write(encoder.copy_response(b"G", formats))
+    await client.flush()
+    writer = _CopyWriter(plan, session, insert)
+    pieces: list[bytes] = []
+    size = 0
+    while True:
+        message = await next_message()
+        if isinstance(message, Flush | Sync):
+            continue  # A client of the extended protocol sends these before it knows that this is a COPY.
+        if not isinstance(message, CopyMessage):
+            raise ProtocolViolation(f"unexpected {type(message).__name__} during COPY from stdin")
+        if message.kind == "f":
+            reason = message.data.rstrip(b"\0").decode("utf-8", "replace")
+            raise JobKilled(f"COPY from stdin failed: {reason}")
+        if message.kind == "c":
+            return await writer.end(b"".join(pieces))
+        pieces.append(message.data)
+        size += len(message.data)
+        if size >= limits.COPY_STREAM_BYTES:
+            await writer.add(b"".join(pieces))
+            pieces, size = [], 0
+
+
+class _CopyWriter:
+    """Parses COPY data and writes its rows with the plan's INSERT."""
+
+    def __init__(self, plan: CopyStreamPlan, session: Session, insert: PreparedStatement) -> None:
+        self._plan = plan
+        self._session = session
+        self._insert = insert
+        self._reader = copy_input(plan.format, plan.columns)
+        #: The number of rows received, and of rows written.
+        self._count = self._written = 0
+        self._first_error = ""
+
+    async def add(self, data: bytes) -> None:
+        """Parse more data and write the rows that it completes."""
+        await self._write(partial(self._reader.feed, data))
+
+    async def end(self, data: bytes) -> Result:
+        """Write the remaining rows and return the result, with a warning if any rows were skipped."""
+        await self.add(data)
+        await self._write(self._reader.end)
+        left_out = self._count - self._written
+        if not left_out:
+            return Result(rowcount=self._written)
+        warning = f"{left_out} of {self._count} rows were left out; the first: {self._first_error}"
+        return Result(rowcount=self._written, warnings=(warning,))
+
+    def _describe_position(self, row: int) -> str:
+        """Describe the position of a row (counted from 1) in the input, for error messages."""
+        header = int(self._plan.format.has_header)
+        return f"COPY {self._plan.table}, {'row' if self._plan.format.name == 'binary' else 'line'} {row + header}"
+
+    async def _write(self, read: Callable[[], list[Row]]) -> None:
+        try:
+            rows = await trio.to_thread.run_sync(read)
+        except BadCopyData as error:
+            raise BadCopyData(f"{error.message} (after {self._describe_position(self._count)})") from error
+        width = len(self._plan.columns)
+        other = next((index for index, row in enumerate(rows) if len(row) != width), len(rows))
+        for start in range(0, other, limits.COPY_STREAM_ROWS):
+            part = rows[start : min(start + limits.COPY_STREAM_ROWS, other)]
+            await self._write_batch(part, self._count)
+            self._count += len(part)
+        if other < len(rows):
+            found = len(rows[other])
+            what = (
+                f'missing data for column "{self._plan.columns[found]}"'
+                if found < width
+                else "extra data after the last column"
+            )
+            raise BadCopyData(f"{what} ({self._describe_position(self._count + 1)})")
+
+    async def _write_batch(self, rows: list[Row], before: int) -> None:
+        """Decode and insert one batch of rows. ``before`` is the number of earlier rows, for error messages."""
+        compiled = await self._insert.prepare(self._session)
+        values, refused = await trio.to_thread.run_sync(self._decode, rows)
+        indexes = [index for index in range(len(rows)) if index not in refused]
+        stops = not self._plan.format.skips_errors
+        if stops and refused:
+            indexes = indexes[: min(refused)]
+            values = values[: min(refused)]
+        items: list[BulkItem] = []
+        if indexes:
+            items = await self._session.execute_bulk(compiled, values, stops_at_error=stops)
+        for index, item in zip(indexes, items, strict=False):
+            if item.error is None:
+                self._written += item.rowcount
+            else:
+                refused[index] = item.error
+        if not refused:
+            return
+        first = min(refused)
+        message = f"{refused[first].message} ({self._describe_position(before + first + 1)})"
+        if stops:
+            raise type(refused[first])(message)
+        self._first_error = self._first_error or message
+
+    def _decode(self, rows: list[Row]) -> tuple[Sequence[Sequence[Any]], dict[int, CrateError]]:
+        """Decode rows into parameter values.
+
+        Return the values of the valid rows, and the error of each invalid row by index. Runs on a worker thread.
+        """
+        formats = (int(self._plan.format.name == "binary"),)
+        try:
+            decoders = self._insert.make_column_decoders(formats)
+            columns = [decode(column) for decode, column in zip(decoders, zip(*rows, strict=True), strict=True)]
+            return ParameterColumns(columns, len(rows)), {}
+        except CrateError:
+            pass  # the loop below finds the invalid rows
+        one_by_one = self._insert.get_decoders(formats)
+        values, refused = [], dict[int, CrateError]()
+        for index, row in enumerate(rows):
+            try:
+                values.append(decode_parameters(one_by_one, row))
+            except CrateError as error:
+                refused[index] = type(error)(f"{error.message}{self._describe_invalid_column(row)}")
+        return values, refused
+
+    def _describe_invalid_column(self, row: Row) -> str:
+        """Return the error message suffix that names the row's first undecodable column, or an empty string."""
+        decoders = self._insert.get_decoders((int(self._plan.format.name == "binary"),))
+        for name, decode, value in zip(self._plan.columns, decoders, row, strict=True):
+            try:
+                decode_parameters([decode], [value])
+            except CrateError:
+                return f", column {name}"
+        return ""

@@ -1,0 +1,173 @@
+"""Provides the fast path for prepared statements. It handles a complete Bind/Execute/Sync sequence in the socket's read
+callback, without waking the connection's task.
+
+Messages that it cannot handle are left for the task, in order. The task also offers it each Bind that it receives.
+Without this path, waking a task for every small statement, and again when its row is durable, takes half of the event
+loop's time.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Callable, Mapping
+
+import trio
+
+from cratepy import limits
+from cratepy.errors import CrateError
+from cratepy.execution.pending_jobs import Answer, Unanswered
+from cratepy.protocols.postgres.decoder import FrontendDecoder
+from cratepy.protocols.postgres.messages import Bind, FrontendMessage
+from cratepy.server.net.sockets import ClientGone, ClientSocket
+from cratepy.server.postgres.extended_queries import get_extended_query, peek_execution_frames
+from cratepy.server.postgres.portals import Portal, PreparedStatement, decode_parameters
+from cratepy.server.session.session import Session
+
+
+class ExtendedFastPath:
+    """The fast path of one connection.
+
+    ``statements`` and ``portals`` belong to the connection. ``is_free`` returns True if the connection is not in a
+    batch, a COPY or error recovery.
+    """
+
+    def __init__(
+        self,
+        client: ClientSocket,
+        decoder: FrontendDecoder,
+        session: Session,
+        *,
+        statements: Mapping[str, PreparedStatement],
+        portals: Mapping[str, Portal],
+        is_free: Callable[[], bool],
+    ) -> None:
+        #: True while a reply is pending, for example until a row is durable. No other message may be handled meanwhile.
+        self.awaits_answer = False
+        self._client = client
+        self._decoder = decoder
+        self._session = session
+        self._statements = statements
+        self._portals = portals
+        self._is_free = is_free
+        #: A decoded message that is left for the task, and the error, if any, from decoding or handling it.
+        self._pending_message: FrontendMessage | None = None
+        self._pending_error: Exception | None = None
+        self._was_answered: trio.Event | None = None
+        client.on_readable = self.on_readable
+
+    def next_message(self) -> FrontendMessage | None:
+        """Return the next message for the connection's task, or None if more bytes are needed.
+
+        Raises ProtocolViolation.
+        """
+        if self._pending_message is None:
+            if self._pending_error is not None:
+                raise self._pending_error
+            return self._decoder.next_message()
+        message, self._pending_message = self._pending_message, None
+        return message
+
+    def raise_failure(self) -> None:
+        """Re-raise the error, if any, that the fast path got while handling the message that :meth:`next_message`
+        returned.
+        """
+        raised, self._pending_error = self._pending_error, None
+        if raised is not None:
+            raise raised
+
+    def on_readable(self) -> bool:
+        """Read from the socket and answer what the fast path can, while the task is waiting.
+
+        Return False if the task must be woken for the rest.
+        """
+        if self.awaits_answer or not self._is_free():
+            return False
+        client, decoder = self._client, self._decoder
+        is_done = False
+        try:
+            data = client.receive_nowait()
+            if data is None:
+                return True
+            decoder.feed(data)
+            for _ in range(limits.CONNECTION_TURN_MAX):
+                self._pending_message = message = decoder.next_message()
+                if message is None:
+                    is_done = not client.may_have_more
+                    break
+                if type(message) is not Bind or self.awaits_answer or not self.try_execute(message):
+                    break
+                self._pending_message = None
+            if client.pending_bytes and not self.awaits_answer:
+                is_done = client.send_nowait() and is_done
+        except ClientGone:
+            return False  # the task will notice the disconnect too
+        except Exception as raised:  # re-raised when the task handles the message
+            self._pending_error = raised
+            return False
+        return is_done
+
+    def try_execute(self, bind: Bind) -> bool:
+        """Try to execute the Bind/Execute/Sync sequence that starts with this Bind, without waiting. Return False if
+        nothing was done.
+
+        The reply is written to the socket's buffer but not sent. If :attr:`awaits_answer` is set afterwards, it is sent
+        when the statement completes. Raises CrateError, and then leaves the frames after the Bind in the decoder.
+        """
+        statement = self._statements.get(bind.statement)
+        if statement is None or bind.portal or self._portals or statement.has_declined(bind):
+            return False
+        session, decoder = self._session, self._decoder
+        compiled = statement.get_valid_plan(session)
+        frames = None if compiled is None else peek_execution_frames(decoder)
+        if compiled is None or frames is None or session.transaction_status == "E":
+            return False
+        try:
+            query = get_extended_query(statement, compiled, bind)
+            parameters = decode_parameters(query.decoders, bind.parameters)
+        except CrateError:
+            return False  # the general path reports the error at the right message
+        head = query.get_reply_prefix(frames)
+
+        def reply_later(answer: Answer | CrateError) -> None:
+            self._send_pending_reply(head + query.complete_pending(answer, session))
+
+        self.awaits_answer = True
+        outcome: Answer | Unanswered = Unanswered.NEEDS_TASK
+        try:
+            outcome = session.start(compiled, parameters, reply_later)
+            if not isinstance(outcome, Unanswered):
+                self._client.write(head + query.encode_result(outcome, session.transaction_status))
+        except CrateError:
+            self._client.write(head)
+            raise
+        finally:
+            if outcome is not Unanswered.PENDING:
+                self.awaits_answer = False
+        if outcome is Unanswered.NEEDS_TASK:
+            statement.decline(bind, parameters)
+            return False
+        statement.mark_used()
+        # Consume the frames only now: after an error the task still has to see the Sync, or the client would wait
+        # forever.
+        decoder.skip(len(frames))
+        return True
+
+    async def wait_for_answer(self) -> None:
+        """Wait until the pending reply, if any, has been written."""
+        if self.awaits_answer:
+            self._was_answered = trio.Event()
+            await self._was_answered.wait()
+
+    def _send_pending_reply(self, reply: bytes) -> None:
+        """Send the reply of a pending statement from its completion callback, and wake the task if it
+        has to continue.
+        """
+        self.awaits_answer = False
+        self._client.write(reply)
+        if self._was_answered is not None:
+            self._was_answered.set()
+            self._was_answered = None
+        try:
+            if not self._client.send_nowait():
+                self._client.wake()
+        except ClientGone:
+            pass  # the disconnect will end the connection

@@ -1,0 +1,146 @@
+"""Accepts a node's PostgreSQL connections and handles cancel requests.
+
+Each connection is one task that owns its socket, so none can block another. A cancel request finds a connection of this
+node by the pid and secret of its BackendKeyData. If a client disconnects while its statement runs, the statement is
+cancelled immediately (``sockets.ClientPoll``).
+"""
+
+from __future__ import annotations
+
+import secrets
+import zlib
+from collections.abc import Callable
+from dataclasses import field
+
+import trio
+
+from cratepy import limits
+from cratepy.errors import CrateError, TooManyRequests, Unauthorized
+from cratepy.protocols.postgres.decoder import FrontendDecoder
+from cratepy.protocols.postgres.messages import CancelRequest
+from cratepy.records import dataclass
+from cratepy.server.auth.authentication import Authenticator
+from cratepy.server.auth.client_tls import ClientTls
+from cratepy.server.net.listening import ClientListener
+from cratepy.server.net.sockets import ClientSocket
+from cratepy.server.postgres.connection import PostgresConnection
+from cratepy.server.postgres.startup import (
+    BackendKey,
+    authenticate,
+    open_session,
+    read_startup,
+    send_fatal_error,
+    write_greeting,
+)
+from cratepy.server.session.session import SessionServices, default_authenticator
+
+
+@dataclass(slots=True)
+class _Registry:
+    next_process_id: int = 0
+    connections: dict[BackendKey, PostgresConnection] = field(default_factory=dict)
+
+
+class PostgresServer(ClientListener):
+    """The PostgreSQL listener. ``await nursery.start(server.serve, sockets)`` runs it until cancelled."""
+
+    def __init__(
+        self,
+        services: SessionServices,
+        *,
+        authenticator: Authenticator | None = None,
+        tls: Callable[[], ClientTls | None] = lambda: None,
+        connections_max: int = limits.CONNECTIONS_MAX,
+    ) -> None:
+        super().__init__(connections_max=connections_max)
+        self._services = services
+        self._tls = tls
+        self._authenticator = authenticator or default_authenticator(services)
+        # Nodes start from very different pids, so a pid that reaches the wrong node matches no session there.
+        self._registry = _Registry(next_process_id=zlib.crc32(services.cluster.node_id.encode()))
+
+    async def _serve_client(self, client: ClientSocket) -> None:
+        decoder = FrontendDecoder(message_bytes_max=limits.LOGIN_MESSAGE_BYTES_MAX)
+        started: tuple[PostgresConnection, BackendKey] | None = None
+        with trio.move_on_after(limits.PG_STARTUP_TIMEOUT_S) as scope:
+            forget = self._unauthenticated.add(scope, at_most=limits.STRANGERS_MAX)
+            try:
+                started = await self._start(client, decoder)
+            except CrateError as error:
+                if isinstance(error, Unauthorized):
+                    self._authenticator.refused_logins.add(client.peer_address, error.message)
+                await send_fatal_error(client, error)
+            finally:
+                forget()
+        if started is not None:
+            await self._serve_connection(client, *started)
+
+    async def _start(
+        self, client: ClientSocket, decoder: FrontendDecoder
+    ) -> tuple[PostgresConnection, BackendKey] | None:
+        """Run the startup handshake and authentication.
+
+        Return the connection and its key, or None for a cancel request.
+        """
+        tls = self._tls()
+        message = await read_startup(client, decoder, tls)
+        if isinstance(message, CancelRequest):
+            self._cancel(message)
+            return None
+        if self._is_full_for(client):
+            raise TooManyRequests("sorry, too many clients already")
+        user = await authenticate(client, decoder, message, self._services, self._authenticator, tls)
+        decoder.message_bytes_max = limits.PG_MESSAGE_BYTES_MAX
+        session = open_session(message, self._services, user, client)
+        key = self._new_key()
+        session.backend_pid = key.process_id
+        write_greeting(client, message, session, key)
+        await client.flush()
+        return PostgresConnection(client, decoder, session, self._open_connections), key
+
+    async def _serve_connection(self, client: ClientSocket, connection: PostgresConnection, key: BackendKey) -> None:
+        """Run a connection's message loop until it ends, cancel its statement if the client disconnects, and close its
+        session.
+        """
+        self._registry.connections[key] = connection
+        try:
+            with self._open_connections.track(connection) as scope:
+
+                def hang_up() -> None:
+                    connection.is_gone = True
+                    if connection.is_running:
+                        scope.cancel()
+
+                client.when_hung_up(hang_up)
+                connection.session.terminate = scope.cancel
+                with scope:
+                    try:
+                        await connection.run()
+                    finally:
+                        client.when_hung_up(None)
+                if (self._open_connections.is_stopping or scope.cancel_called) and not connection.is_gone:
+                    with trio.move_on_after(limits.GOODBYE_S):
+                        await connection.send_shutdown_error()
+        finally:
+            del self._registry.connections[key]
+            with trio.CancelScope(shield=True, deadline=trio.current_time() + limits.CONNECTION_CLOSE_TIMEOUT_S):
+                await connection.aclose()
+
+    def _new_key(self) -> BackendKey:
+        """Allocate a pid and a secret for cancel requests.
+
+        The secret must be unguessable, so it comes from the operating system and not from the clock.
+        """
+        registry = self._registry
+        registry.next_process_id = registry.next_process_id % (2**31 - 2) + 1
+        return BackendKey(process_id=registry.next_process_id, secret=secrets.randbits(32) - 2**31)
+
+    def _cancel(self, request: CancelRequest) -> None:
+        """Cancel the statement of the connection with this key, if there is one.
+
+        As in PostgreSQL, there is no reply in either case.
+        """
+        key = BackendKey(process_id=request.process_id, secret=request.secret)
+        connection = self._registry.connections.get(key)
+        if connection is not None:
+            connection.session.cancel()

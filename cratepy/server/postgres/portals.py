@@ -1,0 +1,319 @@
+"""Defines the prepared statements and portals of a PostgreSQL session.
+
+A prepared statement keeps its plan until the cluster state or the session's view changes. It also caches its parameter
+decoders and row encoders, so that a repeated Bind/Execute does not select them again.
+"""
+
+from __future__ import annotations
+
+from collections import deque
+from collections.abc import Sequence
+from decimal import Decimal
+from functools import partial
+from typing import Any, Final
+
+import msgspec
+import pyarrow as pa
+
+from cratepy.errors import ProtocolViolation, UnsupportedFeature
+from cratepy.execution.results import Result
+from cratepy.functions.exact_values import ValueChanged, keep_value, read_text
+from cratepy.model.catalog.guessed_types import is_widening
+from cratepy.model.cluster.state import ClusterState
+from cratepy.model.plan.plans import CompiledStatement
+from cratepy.model.plan.relations import OutputColumn
+from cratepy.protocols.postgres.encoder import column_formats
+from cratepy.protocols.postgres.messages import Bind
+from cratepy.protocols.postgres.oids import UNSPECIFIED_OIDS, parameter_type
+from cratepy.protocols.postgres.parameters import (
+    ColumnDecoder,
+    Decoder,
+    column_decoder,
+    is_vectorized_column,
+    parameter_decoder,
+)
+from cratepy.protocols.postgres.repeated_binds import RepeatedColumn
+from cratepy.protocols.postgres.rows import RowEncoder
+from cratepy.protocols.postgres.styles import Styles
+from cratepy.server.session.session import Session
+from cratepy.types.data_types import (
+    BYTEA,
+    NUMERIC_KINDS,
+    OBJECT,
+    TEXT,
+    TIMESTAMP_KINDS,
+    DataType,
+    array_of,
+    innermost,
+    type_oid,
+)
+
+_READ_AS_USED: Final = (OBJECT, BYTEA, array_of(BYTEA))
+#: The kinds whose normal decoders would alter a string by dropping leading zeros, trailing digits, or a time or offset.
+_READ_RAW: Final = NUMERIC_KINDS | TIMESTAMP_KINDS | {"date", "boolean"}
+
+
+def decode_parameters(decoders: Sequence[Decoder], values: Sequence[bytes | None]) -> list[object]:
+    """Decode the raw parameters of a Bind message, one decoder per value.
+
+    NULLs stay None, and decoder errors propagate.
+    """
+    return [None if value is None else decode(value) for decode, value in zip(decoders, values, strict=True)]
+
+
+def _decode_raw(decode_text: Decoder, data_type: DataType, data: bytes) -> Any:
+    """Decode a text parameter to ``resolve_type_name`` if that loses nothing.
+
+    Otherwise return the raw value, and leave the decision to the writer.
+    """
+    value = read_text(decode_text(data), data_type)
+    try:
+        return keep_value(value, data_type)
+    except ValueChanged:
+        # Messages between nodes cannot carry integers beyond 64 bits.
+        return Decimal(value) if type(value) is int else value
+
+
+def _decode_each(decode: Decoder, column: Sequence[bytes | None] | RepeatedColumn) -> list[Any]:
+    items = column.items() if isinstance(column, RepeatedColumn) else column
+    return [None if item is None else decode(item) for item in items]
+
+
+class PreparedStatement:
+    """A statement created by a Parse message. ``compiled`` is None for an empty statement."""
+
+    def __init__(self, name: str, text: str, type_oids: tuple[int, ...], state: ClusterState | None = None) -> None:
+        self.name = name
+        self.text = text
+        self.type_oids = type_oids
+        self.declared_types: tuple[DataType | None, ...] = tuple(parameter_type(oid, state) for oid in type_oids)
+        self.compiled: CompiledStatement | None = None
+        #: The result columns that may have been described to the client.
+        self._columns: tuple[OutputColumn, ...] | None = None
+        #: The parameter types that may have been described to the client.
+        self._described_types: tuple[DataType, ...] = ()
+        self._state_version = -1
+        self._view_key: tuple[Any, ...] = ()
+        self._is_used = False
+        self._decoders: dict[tuple[int, ...], list[Decoder]] = {}
+        self._encoders: dict[tuple[int, ...], RowEncoder] = {}
+        self._styles: Styles | None = None
+        #: The object that ``extended_queries`` caches between executions.
+        self.extended_query: object = None
+        #: The decoded values of the last Bind that the fast path declined, kept until the general path takes them.
+        self._declined: tuple[Bind, CompiledStatement, list[object]] | None = None
+
+    def get_valid_plan(self, session: Session) -> CompiledStatement | None:
+        """Return the cached plan if it is valid for the current cluster state and session view and may still be used,
+        otherwise None.
+        """
+        compiled = self.compiled
+        if (
+            compiled is not None
+            and self._state_version == session.services.cluster.state.version
+            and (self._view_key is session.view_key or self._view_key == session.view_key)
+            and (compiled.is_cacheable or not self._is_used)
+        ):
+            return compiled
+        return None
+
+    async def prepare(self, session: Session) -> CompiledStatement:
+        """Return the plan, and recompile it if the cluster state or the session's view has changed.
+
+        Raises UnsupportedFeature with PostgreSQL's message, which drivers match on, if the result columns have changed.
+        """
+        current = self.get_valid_plan(session)
+        if current is not None:
+            return current
+        compiled = self.compiled
+        state = session.services.cluster.state
+        # An enum may have gained labels.
+        self.declared_types = tuple(parameter_type(oid, state) for oid in self.type_oids)
+        self._styles = session.settings.styles
+        fresh = await session.compile(self.text, self.declared_types)
+        if compiled is not None:
+            if _get_client_visible_shape(fresh.columns) != _get_client_visible_shape(self._columns):
+                self.compiled = None
+                raise UnsupportedFeature("cached plan must not change result type")
+            if (fresh.parameter_types, fresh.raw_parameters) != (compiled.parameter_types, compiled.raw_parameters):
+                self._decoders.clear()
+        else:
+            self._columns, self._described_types = fresh.columns, fresh.parameter_types
+        if fresh.columns is not None:
+            fresh = msgspec.structs.replace(fresh, is_described=True)
+        self.compiled = fresh
+        self._state_version = state.version
+        self._view_key = session.view_key
+        self._is_used = False
+        return fresh
+
+    def mark_used(self) -> None:
+        """Record that the plan has been executed, so that a non-cacheable plan is recompiled next time."""
+        self._is_used = True
+
+    def parameter_oids(self) -> list[int]:
+        """Return the OIDs for ParameterDescription: the declared ones, or else those of the inferred types."""
+        assert self.compiled is not None
+        declared = self.type_oids
+        return [
+            declared[i] if i < len(declared) and declared[i] not in UNSPECIFIED_OIDS else type_oid(data_type)
+            for i, data_type in enumerate(self.compiled.parameter_types)
+        ]
+
+    def get_decoders(self, formats: tuple[int, ...]) -> list[Decoder]:
+        """Return one decoder per parameter, for the format codes of a Bind message. The result is cached."""
+        found = self._decoders.get(formats)
+        if found is None:
+            found = [
+                self._raw_decoder(i, data_type, is_binary=is_binary)
+                or parameter_decoder(data_type, self._declared_oid(i), is_binary=is_binary)
+                for i, (data_type, is_binary) in enumerate(self._wire_forms(formats))
+            ]
+            self._decoders[formats] = found
+        return found
+
+    def decline(self, bind: Bind, values: list[object]) -> None:
+        """Record that the fast path declined this Bind.
+
+        Its decoded values are kept for the general path, because arrays are slow to decode.
+        """
+        assert self.compiled is not None
+        self._declined = bind, self.compiled, values
+
+    def has_declined(self, bind: Bind) -> bool:
+        return self._declined is not None and self._declined[0] is bind
+
+    def decode_bind(self, bind: Bind) -> list[object]:
+        """Return the decoded parameters of a Bind message, reusing those that the fast path saved.
+
+        Decoder errors propagate.
+        """
+        declined, self._declined = self._declined, None
+        if declined is not None and declined[0] is bind and declined[1] is self.compiled:
+            return declined[2]
+        return decode_parameters(self.get_decoders(bind.parameter_formats), bind.parameters)
+
+    def make_column_decoders(self, formats: tuple[int, ...]) -> list[ColumnDecoder]:
+        """Return one decoder per parameter that converts that parameter's values from many Bind
+        messages in one call.
+        """
+        return [
+            column_decoder(data_type, self._declared_oid(i), is_binary=is_binary)
+            if (raw := self._raw_decoder(i, data_type, is_binary=is_binary)) is None
+            else partial(_decode_each, raw)
+            for i, (data_type, is_binary) in enumerate(self._wire_forms(formats))
+        ]
+
+    def has_vectorized_decoders(self, formats: tuple[int, ...], columns: Sequence[RepeatedColumn]) -> bool:
+        """Return True if all of these parameter columns have a fast, vectorized decoder."""
+        return all(
+            is_vectorized_column(data_type, self._declared_oid(i), column, is_binary=is_binary)
+            for i, ((data_type, is_binary), column) in enumerate(zip(self._wire_forms(formats), columns, strict=True))
+        )
+
+    def _wire_forms(self, formats: tuple[int, ...]) -> list[tuple[DataType, bool]]:
+        """Return the type that each parameter is read as, and whether it is binary.
+
+        A client that was given an integer type keeps sending that type in binary after the column has been widened.
+        """
+        types = self._wire_types()
+        codes = column_formats(formats, len(types))
+        return [
+            (described if code and is_widening(described, data_type) else data_type, bool(code))
+            for data_type, described, code in zip(types, self._described_types, codes, strict=True)
+        ]
+
+    def _raw_decoder(self, position: int, data_type: DataType, *, is_binary: bool) -> Decoder | None:
+        """Return a lossless decoder for a text parameter whose type comes only from a column with a guessed type.
+
+        Return None for any other parameter.
+        """
+        assert self.compiled is not None
+        is_raw = position in self.compiled.raw_parameters and self._declared_oid(position) in UNSPECIFIED_OIDS
+        if is_binary or not is_raw or innermost(data_type).kind not in _READ_RAW:
+            return None
+        return partial(_decode_raw, parameter_decoder(TEXT, 0, is_binary=False), data_type)
+
+    def _wire_types(self) -> tuple[DataType, ...]:
+        """Return the type that each parameter is read as: the declared one, except that for JSON and bytes the
+        statement's type wins.
+        """
+        assert self.compiled is not None
+        declared = self.declared_types
+        return tuple(
+            known if i < len(declared) and (known := declared[i]) and known not in _READ_AS_USED else data_type
+            for i, data_type in enumerate(self.compiled.parameter_types)
+        )
+
+    def _declared_oid(self, position: int) -> int:
+        return self.type_oids[position] if position < len(self.type_oids) else 0
+
+    def get_encoder(self, columns: tuple[OutputColumn, ...], formats: tuple[int, ...]) -> RowEncoder:
+        """Return the row encoder for these result columns and format codes. The result is cached."""
+        found = self._encoders.get(formats)
+        if found is None or found.columns != columns or found.styles != self._styles:
+            found = RowEncoder(columns, formats, self._styles)
+            self._encoders[formats] = found
+        return found
+
+    def check_bind(self, bind: Bind) -> None:
+        """Raise ProtocolViolation if the Bind message has the wrong number of parameters."""
+        assert self.compiled is not None
+        wanted = len(self.compiled.parameter_types)
+        if len(bind.parameters) != wanted:
+            raise ProtocolViolation(
+                f"bind message supplies {len(bind.parameters)} parameters, "
+                f'but prepared statement "{self.name}" requires {wanted}'
+            )
+
+
+def check_result_formats(formats: tuple[int, ...], columns: tuple[OutputColumn, ...] | None) -> None:
+    """Raise ProtocolViolation unless there is no result format code, a single one for all columns, or
+    one per column.
+    """
+    count = len(columns or ())
+    if len(formats) > 1 and len(formats) != count:
+        raise ProtocolViolation(f"bind message has {len(formats)} result formats but query has {count} columns")
+
+
+def _get_client_visible_shape(columns: tuple[OutputColumn, ...] | None) -> list[tuple[str, DataType | int]] | None:
+    """Return the names and types of the columns as a client sees them.
+
+    An enum is identified by its OID, so new labels do not count as a change.
+    """
+    if columns is None:
+        return None
+    return [(c.name, type_oid(c.type) if innermost(c.type).named else c.type) for c in columns]
+
+
+class Portal:
+    """A bound statement and, once it has been executed, the rest of its result.
+
+    ``rows`` and ``batch`` hold rows that have been produced but not sent yet. The portal owns the Result.
+    """
+
+    def __init__(
+        self,
+        statement: PreparedStatement,
+        compiled: CompiledStatement | None,
+        parameters: Sequence[Any],
+        result_formats: tuple[int, ...],
+    ) -> None:
+        self.statement = statement
+        self.compiled = compiled
+        self.parameters = parameters
+        self.result_formats = result_formats
+        self.result: Result | None = None
+        self.rows: deque[tuple[Any, ...]] = deque()
+        self.batch: pa.RecordBatch | None = None
+        self.is_complete = False
+        #: The transaction status before the statement ran, which its command tag depends on.
+        self.status_before = "I"
+
+    async def aclose(self) -> None:
+        """Discard the unsent rows and close the result if it is still running."""
+        self.rows.clear()
+        self.batch = None
+        result, self.result = self.result, None
+        if result is not None and not self.is_complete:
+            await result.aclose()

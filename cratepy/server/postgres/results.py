@@ -1,0 +1,162 @@
+"""Sends results to a PostgreSQL client as DataRow messages, with back-pressure.
+
+Rows are encoded in chunks and sent once ``limits.RESULT_CHUNK_BYTES`` are buffered. The next batch is fetched only
+after the client has accepted them. Large batches are encoded in slices on a worker thread.
+"""
+
+from __future__ import annotations
+
+from collections import deque
+from collections.abc import Sequence
+from typing import Any, Final
+
+import pyarrow as pa
+import trio
+
+from cratepy import limits
+from cratepy.errors import CrateError
+from cratepy.execution.results import Result
+from cratepy.model.plan.plans import CompiledStatement
+from cratepy.protocols.postgres.batches import encode_batch
+from cratepy.protocols.postgres.encoder import notice_response
+from cratepy.protocols.postgres.rows import RowEncoder
+from cratepy.server.net.slices import rows_per_slice
+from cratepy.server.net.sockets import ClientSocket
+from cratepy.server.postgres.portals import Portal
+from cratepy.server.session.session import Session
+from cratepy.server.session.session_settings import SessionSettings
+from cratepy.types.arrow import JSON_KINDS, from_arrow
+
+_ROWS_PER_CHUNK = 512
+#: Up to this many rows, a Python loop is faster than the dozens of Arrow kernels that encode a batch (10 rows: 0.1 ms
+#: against 1.4 ms).
+_FEW_ROWS: Final = 64
+#: The kinds whose values a batch already holds as the text that is sent.
+_PREFORMATTED_KINDS: Final = JSON_KINDS | {"array"}
+
+
+async def send_all(client: ClientSocket, result: Result, encoder: RowEncoder) -> int:
+    """Send all rows of a result and return their number."""
+    if result.rows is not None:
+        rows = result.rows
+        if len(rows) <= _ROWS_PER_CHUNK:
+            client.write(encoder.encode(rows))
+            return len(rows)
+        for start in range(0, len(rows), _ROWS_PER_CHUNK):
+            client.write(encoder.encode(rows[start : start + _ROWS_PER_CHUNK]))
+            await _flush_if_full(client)
+            await trio.lowlevel.checkpoint()
+        return len(rows)
+    count = 0
+    while (batch := await result.receive()) is not None:
+        count += batch.num_rows
+        await _send_batch(client, batch, encoder)
+    return count
+
+
+async def _send_batch(client: ClientSocket, batch: pa.RecordBatch, encoder: RowEncoder) -> None:
+    is_small = batch.nbytes <= limits.RESULT_CHUNK_BYTES
+    if (
+        is_small
+        and batch.num_rows <= _FEW_ROWS
+        and not any(c.type.kind in _PREFORMATTED_KINDS for c in encoder.columns)
+    ):
+        values = [from_arrow(batch.column(i), column.type) for i, column in enumerate(encoder.columns)]
+        client.write(encoder.encode(zip(*values, strict=True) if values else [()] * batch.num_rows))
+        await _flush_if_full(client)
+        return
+    if is_small and batch.num_rows <= limits.ENCODE_INLINE_ROWS:
+        client.write(encode_batch(encoder, batch))
+        await _flush_if_full(client)
+        return
+    # One slice's text stays far below the 2 GiB an Arrow binary array can hold.
+    step = rows_per_slice(batch, limits.TRANSPORT_FRAME_BYTES_MAX // 4)
+    for start in range(0, batch.num_rows, step):
+        client.write(await trio.to_thread.run_sync(encode_batch, encoder, batch.slice(start, step)))
+        await _flush_if_full(client)
+
+
+async def _flush_if_full(client: ClientSocket) -> None:
+    if client.pending_bytes >= limits.RESULT_CHUNK_BYTES:
+        await client.flush()
+
+
+async def send_portal_rows(
+    client: ClientSocket, portal: Portal, encoder: RowEncoder | None, row_limit: int
+) -> tuple[int, bool]:
+    """Send at most ``row_limit`` rows of a portal, or skip them if ``encoder`` is None. Return the row count and
+    whether more may follow.
+
+    Like PostgreSQL, this suspends the portal as soon as the limit is reached, even if no row is left.
+    """
+    result = portal.result
+    assert result is not None
+    assert row_limit > 0
+    if result.rows is not None and not portal.rows:
+        portal.rows = deque(result.rows)
+        result.rows = []
+    count = 0
+    while count < row_limit:
+        if portal.rows:
+            taken: list[tuple[Any, ...]] = []
+            while portal.rows and count < row_limit:
+                taken.append(portal.rows.popleft())
+                count += 1
+            if encoder is not None:
+                client.write(encoder.encode(taken))
+        elif portal.batch is not None:
+            batch = portal.batch
+            part = batch.slice(0, row_limit - count)
+            portal.batch = batch.slice(part.num_rows) if part.num_rows < batch.num_rows else None
+            count += part.num_rows
+            if encoder is not None:
+                await _send_batch(client, part, encoder)
+        elif result.rows is not None:
+            return count, False
+        else:
+            portal.batch = await result.receive()
+            if portal.batch is None:
+                return count, False
+        await _flush_if_full(client)
+    return count, True
+
+
+def write_notices(client: ClientSocket, result: Result, settings: SessionSettings) -> None:
+    """Write a result's notices and warnings, except those that ``client_min_messages`` suppresses."""
+    try:
+        level = (settings.show("client_min_messages") or "notice").lower()
+    except CrateError:
+        level = "notice"
+    if level in ("error", "fatal", "panic"):
+        return
+    for warning in result.warnings:
+        client.write(notice_response(warning, severity="WARNING", sqlstate="01000"))
+    for notice in result.notices if level != "warning" else ():
+        client.write(notice_response(notice, severity="NOTICE", sqlstate="00000"))
+
+
+async def copy_with_notices(
+    client: ClientSocket, session: Session, compiled: CompiledStatement, parameters: Sequence[Any]
+) -> Result:
+    """Run a COPY FROM, and periodically send the client a notice with this node's progress."""
+    is_done = trio.Event()
+
+    async def tell() -> None:
+        while not is_done.is_set():
+            with trio.move_on_after(limits.COPY_NOTICE_S):
+                await is_done.wait()
+            if progress := session.services.execution.progress(session.running_job_id or ""):
+                share = f", {progress.bytes_done / progress.bytes_total:.0%}" if progress.bytes_total else ""
+                write_notices(client, Result(notices=(f"COPY: {progress.rows} rows{share}",)), session.settings)
+                await client.flush()
+
+    try:
+        async with trio.open_nursery() as nursery:
+            nursery.start_soon(tell)
+            try:
+                result = await session.execute(compiled, parameters)
+            finally:
+                is_done.set()
+    except ExceptionGroup as errors:
+        raise errors.exceptions[0] from None
+    return result

@@ -1,0 +1,241 @@
+"""Compiles SQL text to statements, through the node's plan cache.
+
+A cache hit costs one dictionary lookup. The key holds everything that a plan depends on except the cluster state and
+the table sizes, whose versions are checked separately. A statement is compiled on the event loop only if that is quick.
+Otherwise it is compiled on a worker thread, where it can be cancelled. All sessions of a node share one compiler, and
+use it only on the event loop.
+"""
+
+from __future__ import annotations
+
+import re
+from collections import OrderedDict
+from collections.abc import Awaitable, Callable, Mapping, Sequence, Set
+from typing import Any, Final, Protocol, TypeVar
+
+import trio
+
+from cratepy import limits
+from cratepy.clock import Clock
+from cratepy.errors import CrateError, NotJoined, ParsingError, StatementTooLong
+from cratepy.model.cluster.state import ClusterState
+from cratepy.model.plan.compile_budget import CompileBudget, NeedsWorkerThread
+from cratepy.model.plan.expressions import Expression
+from cratepy.model.plan.plans import CompiledStatement
+from cratepy.model.settings.access_paths import AccessPath, is_open
+from cratepy.server.session.key_lookup_cache import KeyLookupCache
+from cratepy.sql.session_view import SessionView
+from cratepy.types.data_types import DataType
+
+_ERROR_POSITION: Final = re.compile(r"line (\d+):(\d+)")
+_T = TypeVar("_T")
+
+
+class ClusterView(Protocol):
+    """The subset of ``cluster.service.ClusterService`` that sessions read."""
+
+    @property
+    def node_id(self) -> str: ...
+    @property
+    def state(self) -> ClusterState: ...
+    @property
+    def is_joined(self) -> bool: ...
+    @property
+    def refuses_reads(self) -> bool: ...
+
+
+class RowEstimates(Protocol):
+    """The interface of ``shards.lifecycle.row_counts.RowCounts``: row counts by table uuid, and the busy nodes.
+
+    When ``version`` increases, earlier plans are based on outdated counts or busy nodes.
+    """
+
+    @property
+    def version(self) -> int: ...
+    @property
+    def rows(self) -> Mapping[str, int]: ...
+    @property
+    def busy_nodes(self) -> Set[str]: ...
+
+
+class CompileText(Protocol):
+    """The signature of ``sql.compiler.compile_text``."""
+
+    def __call__(
+        self,
+        text: str,
+        *,
+        parameter_types: Sequence[DataType | None],
+        session: SessionView,
+        state: ClusterState,
+        handler_id: str,
+        fold: Callable[[Sequence[Expression]], list[Expression]],
+        new_id: Callable[[], str],
+        now_ms: int,
+        estimates: Mapping[str, int],
+        busy_nodes: Set[str],
+    ) -> list[CompiledStatement]: ...
+
+
+class OffLoop(Protocol):
+    """A callback that runs ``work``, which compiles ``text``, through :meth:`Compiler.run_on_thread`.
+
+    A session registers this as a job.
+    """
+
+    def __call__(self, text: str, work: Callable[[], _T], /) -> Awaitable[_T]: ...
+
+
+class Compiler:
+    """A node's compiler, with an LRU plan cache keyed by SQL text, parameter types and session view."""
+
+    def __init__(
+        self,
+        compile_text: CompileText,
+        *,
+        cluster: ClusterView,
+        fold: Callable[[Sequence[Expression]], list[Expression]],
+        clock: Clock,
+        check_syntax: Callable[[str], Any] | None = None,
+        row_counts: RowEstimates | None = None,
+        entries_max: int = limits.PLAN_CACHE_ENTRIES_MAX,
+        chars_max: int = limits.STATEMENT_CHARS_MAX,
+    ) -> None:
+        self._chars_max = chars_max
+        self._compile_text = compile_text
+        self._cluster = cluster
+        self._fold = fold
+        self._clock = clock
+        self._check_syntax = check_syntax
+        self._row_counts = row_counts
+        self._entries_max = entries_max
+        self._cache: OrderedDict[tuple[Any, ...], CompiledStatement] = OrderedDict()
+        self._threads = trio.CapacityLimiter(limits.COMPILE_THREADS_MAX)
+        self._key_lookups = KeyLookupCache(entries_max)
+        #: The cluster state version, master id and row counts version for which the cache is valid.
+        self._cache_version: tuple[int, str | None, int] = (-1, None, -1)
+
+    async def compile(
+        self,
+        text: str,
+        *,
+        parameter_types: tuple[DataType | None, ...],
+        view: SessionView,
+        view_key: tuple[Any, ...],
+        origin: tuple[str, int] | None = None,
+        off_loop: OffLoop | None = None,
+    ) -> CompiledStatement:
+        """Compile text that holds exactly one statement, or return its cached plan. Raises the compiler's CrateErrors.
+
+        ``origin`` is the script that the statement was cut from and its offset there. Positions in error messages then
+        refer to the script.
+        """
+        if not self._cluster.is_joined:
+            raise NotJoined("node has not joined the cluster yet")
+        if len(text) > self._chars_max:
+            raise StatementTooLong(
+                f"Statement exceeds `statement_max_length` ({self._chars_max} allowed, {len(text)} provided). "
+                "Try replacing inline values with parameter placeholders (`?`)"
+            )
+        state = self._cluster.state
+        # Without a master a plan reads from fewer nodes, although the state's version is the same.
+        version = (state.version, state.master_id, 0 if self._row_counts is None else self._row_counts.version)
+        if version != self._cache_version:
+            self._cache.clear()
+            self._key_lookups.clear()
+            self._cache_version = version
+        may_cache = len(text) <= limits.PLAN_CACHE_TEXT_CHARS_MAX
+        key = (text, parameter_types, view_key)
+        if may_cache:
+            found = self._cache.get(key)
+            if found is not None:
+                self._cache.move_to_end(key)
+                return found
+            found = None if parameter_types else self._key_lookups.find(text, view_key)
+            if found is not None:
+                return found
+        try:
+            compiled = await self._compile_uncached(text, parameter_types, view, state, off_loop)
+        except CrateError as error:
+            if origin is not None and origin[1]:
+                _shift_error_position(error, *origin)
+            raise
+        if may_cache and compiled.is_cacheable and version == self._cache_version:
+            self._cache[key] = compiled
+            if not parameter_types and is_open(AccessPath.KEY_TEXTS, view.settings):
+                self._key_lookups.add(text, compiled, view_key, state)
+            while len(self._cache) > self._entries_max:
+                self._cache.popitem(last=False)
+        return compiled
+
+    async def check_syntax(self, text: str, off_loop: OffLoop) -> None:
+        """Raise ParsingError if any statement of the text does not parse, so that a script fails before its first
+        statement runs.
+        """
+        if (check := self._check_syntax) is not None:
+            await self.run(text, lambda: check(text), off_loop)
+
+    async def run(self, text: str, work: Callable[[], _T], off_loop: OffLoop | None = None) -> _T:
+        """Call ``work``, which compiles ``text``, on the event loop if that is quick and otherwise on a worker thread.
+
+        ``work`` may be interrupted and called again, so it must have no side effects.
+        """
+        if len(text) <= limits.COMPILE_INLINE_CHARS_MAX:
+            try:
+                return CompileBudget(is_inline=True).run(work)
+            except NeedsWorkerThread:
+                pass
+        return await (self.run_on_thread(work) if off_loop is None else off_loop(text, work))
+
+    async def run_on_thread(self, work: Callable[[], _T]) -> _T:
+        """Call ``work`` on a worker thread. If the caller is cancelled, the thread stops at the compiler's next step."""
+        budget = CompileBudget(is_inline=False)
+        try:
+            return await trio.to_thread.run_sync(budget.run, work, limiter=self._threads, abandon_on_cancel=True)
+        finally:
+            budget.cancel()
+
+    async def _compile_uncached(
+        self,
+        text: str,
+        parameter_types: tuple[DataType | None, ...],
+        view: SessionView,
+        state: ClusterState,
+        off_loop: OffLoop | None,
+    ) -> CompiledStatement:
+        """Compile one statement without the cache. Raises ParsingError if the text does not hold exactly one."""
+
+        def run() -> list[CompiledStatement]:
+            return self._compile_text(
+                text,
+                parameter_types=parameter_types,
+                session=view,
+                state=state,
+                handler_id=self._cluster.node_id,
+                fold=self._fold,
+                new_id=self._clock.new_id,
+                now_ms=self._clock.wall_ms(),
+                estimates={} if self._row_counts is None else self._row_counts.rows,
+                busy_nodes=frozenset() if self._row_counts is None else self._row_counts.busy_nodes,
+            )
+
+        compiled = await self.run(text, run, off_loop)
+        if len(compiled) != 1:
+            raise ParsingError(f"line 1:1: expected one statement, found {len(compiled)}")
+        return compiled[0]
+
+
+def _shift_error_position(error: CrateError, whole: str, offset: int) -> None:
+    """Adjust an error's position from a single statement to the script ``whole``, in which the statement starts at
+    ``offset``.
+    """
+    match = _ERROR_POSITION.match(error.message)
+    if match is not None:
+        line, column = int(match.group(1)), int(match.group(2))
+        before = whole[:offset]
+        if line == 1:
+            column += offset - (before.rfind("\n") + 1)
+        error.message = f"line {line + before.count(chr(10))}:{column}{error.message[match.end() :]}"
+        error.args = (error.message,)
+    if error.position is not None:
+        error.position += offset

@@ -1,0 +1,87 @@
+"""Keeps the registry of this node's open sessions, which assigns session ids and provides the rows of
+``sys.sessions``.
+"""
+
+from __future__ import annotations
+
+import itertools
+from collections import Counter
+from collections.abc import Iterator
+from typing import TYPE_CHECKING, Final
+
+from cratepy import limits
+from cratepy.errors import TooManyRequests
+from cratepy.execution.local_view import CursorEntry, SessionEntry
+
+if TYPE_CHECKING:
+    from cratepy.server.session.cursors import Cursor
+    from cratepy.server.session.session import Session
+
+
+_IDLE: Final = {"I": "idle", "T": "idle in transaction", "E": "idle in transaction (aborted)"}
+
+
+class SessionRegistry:
+    """The open sessions by id. It is changed on the event loop and may be listed from any thread."""
+
+    def __init__(self) -> None:
+        self._next_id = itertools.count(1)
+        self._sessions: dict[int, Session] = {}
+        self._by_user: Counter[str] = Counter()
+
+    def add(self, session: Session) -> int:
+        """Register a session and return its id. The caller must remove it when the client disconnects.
+
+        Raises TooManyRequests if the user already has the maximum number of sessions.
+        """
+        user = session.login_user
+        if self._by_user[user] >= limits.CONNECTIONS_PER_USER_MAX:
+            raise TooManyRequests(
+                f'user "{user}" already has the maximum of {limits.CONNECTIONS_PER_USER_MAX} connections'
+            )
+        self._by_user[user] += 1
+        number = next(self._next_id)
+        self._sessions[number] = session
+        return number
+
+    def remove(self, number: int) -> None:
+        session = self._sessions.pop(number, None)
+        if session is not None:
+            self._by_user[session.login_user] -= 1
+
+    def get(self, number: int) -> Session | None:
+        return self._sessions.get(number)
+
+    def __iter__(self) -> Iterator[Session]:
+        return iter(list(self._sessions.values()))
+
+    def entries(self) -> list[SessionEntry]:
+        """Return a description of each open session, for the system tables."""
+        return [
+            SessionEntry(
+                id=session.id,
+                username=session.user,
+                protocol=session.protocol,
+                client_address=session.client_address,
+                started_ms=session.started_ms,
+                last_statement=session.last_statement,
+                last_job_id=session.last_job_id,
+                is_ssl=session.is_encrypted,
+                backend_pid=session.backend_pid,
+                state="active" if session.running_job_id else _IDLE[session.transaction_status],
+                prepared=tuple(session.prepared.values()),
+                settings=tuple((name, str(value)) for name, value in session.settings.changed_values.items()),
+                cursors=tuple(_cursor_entry(name, cursor) for name, cursor in list(session.cursors.items())),
+            )
+            for session in self
+        ]
+
+
+def _cursor_entry(name: str, cursor: Cursor) -> CursorEntry:
+    return CursorEntry(
+        name=name,
+        statement=cursor.statement,
+        created_ms=cursor.created_ms,
+        is_holdable=cursor.is_holdable,
+        is_scrollable=cursor.is_scrollable,
+    )

@@ -1,0 +1,653 @@
+"""Defines a client's session, which is the same for every protocol: settings, transaction status, cursors and the
+running statement.
+
+Plans that affect only the session (SET, SHOW, BEGIN, FETCH and so on) are handled in ``session_plans``. All others go
+to the execution service with a StatementContext. The plan cache is in ``compiling``, and portals belong to the
+PostgreSQL protocol.
+
+There are no transactions. BEGIN and COMMIT maintain the status that clients expect, and ROLLBACK warns if rows were
+written since BEGIN. (CrateDB rejects ROLLBACK, which breaks most PostgreSQL drivers.)
+"""
+
+from __future__ import annotations
+
+from collections.abc import Callable, Collection, Mapping, Sequence
+from contextlib import AbstractContextManager
+from dataclasses import field
+from typing import Any, Final, Protocol, TypeVar
+
+import trio
+from msgspec.structs import replace
+
+from cratepy import limits
+from cratepy.clock import Clock
+from cratepy.errors import (
+    CLIENT_DISCONNECTED,
+    CrateError,
+    InFailedTransaction,
+    JobKilled,
+    NoTemporarySchema,
+    ReadOnlyTransaction,
+    RoleUnknown,
+    SQLParseError,
+    StatementTooComplex,
+    Unauthorized,
+)
+from cratepy.execution.local_view import JobProgress
+from cratepy.execution.pending_jobs import Answer, OnAnswer, Unanswered
+from cratepy.execution.results import BulkItem, Result
+from cratepy.execution.sequences import Sequences
+from cratepy.functions.catalog.pg_functions import visible_catalog
+from cratepy.model.catalog.names import SUPERUSER
+from cratepy.model.catalog.schema import SettingValue
+from cratepy.model.catalog.temporary_schemas import temporary_schema
+from cratepy.model.masking import split_secrets
+from cratepy.model.plan.expressions import Expression
+from cratepy.model.plan.external import FileCall, FilesWanted, FileTable
+from cratepy.model.plan.plans import (
+    CommandPlan,
+    CompiledStatement,
+    CopyFromPlan,
+    CopyToPlan,
+    CreateTableAsPlan,
+    DeletePlan,
+    ExecutePlan,
+    ExplainPlan,
+    FetchPlan,
+    ImportSchemaPlan,
+    InsertPlan,
+    MultiStepPlan,
+    NoOperationPlan,
+    Plan,
+    PreparePlan,
+    PutRepositoryPlan,
+    ResizePlan,
+    RestoreSnapshotPlan,
+    RolePlan,
+    ShowPlan,
+    StatementContext,
+    SubscribePlan,
+    TransactionPlan,
+    UpdatePlan,
+)
+from cratepy.model.plan.relations import OutputColumn
+from cratepy.model.plan.scanned_tables import find_scanned_tables, is_by_key
+from cratepy.model.settings.access_paths import CLOSED_PATHS, close_inline_paths
+from cratepy.model.settings.session_settings import CATALOG_TYPES, READ_OWN_WRITES, SQL_DIALECT, UNENFORCED
+from cratepy.records import dataclass
+from cratepy.server.auth.authentication import Authenticator
+from cratepy.server.session.compiling import ClusterView, Compiler
+from cratepy.server.session.cursors import Cursor
+from cratepy.server.session.nested_statements import describe_execute
+from cratepy.server.session.registry import SessionRegistry
+from cratepy.server.session.session_plans import SESSION_PLANS, show_columns
+from cratepy.server.session.session_settings import SessionSettings
+from cratepy.server.session.splitting import split_statements
+from cratepy.server.session.temporary_relations import TemporaryRelations
+from cratepy.server.session.transactions import TransactionBlock
+from cratepy.server.session.unrefreshed_writes import UnrefreshedWrites
+from cratepy.sql.session_view import SessionView
+from cratepy.types.data_types import DataType
+
+_T = TypeVar("_T")
+
+#: The plans whose executions with different parameters can be combined into one bulk write.
+BULK_PLANS: Final = (InsertPlan, UpdatePlan, DeletePlan)
+_WRITE_PLANS: Final = (
+    InsertPlan,
+    UpdatePlan,
+    DeletePlan,
+    CopyFromPlan,
+    CommandPlan,
+    MultiStepPlan,
+    CreateTableAsPlan,
+    RolePlan,
+    ResizePlan,
+    RestoreSnapshotPlan,
+    PutRepositoryPlan,
+    SubscribePlan,
+    ImportSchemaPlan,
+)
+#: The plans whose SQL text may contain passwords or keys.
+_PLANS_WITH_SECRETS: Final = (ExplainPlan, RolePlan, CopyFromPlan, CopyToPlan, PutRepositoryPlan, SubscribePlan)
+#: The settings that can change a plan. Only these are passed to the compiler and included in the cache key.
+_PLANNING_SETTINGS: Final = frozenset(
+    {
+        "error_on_unknown_object_key",
+        "enable_hashjoin",
+        "insert_select_fail_fast",
+        CLOSED_PATHS,
+        UNENFORCED,
+        CATALOG_TYPES,
+    }
+)
+
+
+class Execution(Protocol):
+    """The subset of ``execution.service.ExecutionService`` that sessions use."""
+
+    def start(
+        self, compiled: CompiledStatement, context: StatementContext, on_answer: OnAnswer, *, has_timeout: bool
+    ) -> Answer | Unanswered: ...
+
+    async def execute(
+        self, compiled: CompiledStatement, context: StatementContext, *, timeout_s: float | None
+    ) -> Result: ...
+
+    async def execute_bulk(
+        self,
+        compiled: CompiledStatement,
+        context: StatementContext,
+        parameter_rows: Sequence[Sequence[Any]],
+        *,
+        timeout_s: float | None,
+        stops_at_error: bool = False,
+    ) -> list[BulkItem]: ...
+
+    async def describe_files(
+        self, call: FileCall, context: StatementContext, *, timeout_s: float | None
+    ) -> FileTable: ...
+
+    def compile_job(self, context: StatementContext, *, timeout_s: float | None) -> AbstractContextManager[None]: ...
+
+    def progress(self, job_id: str) -> JobProgress | None: ...
+
+    async def refresh_best_effort(self, tables: Collection[str]) -> None: ...
+
+    def cancel(self, job_id: str, reason: CrateError | None = None) -> bool: ...
+
+    def log_compile_failure(self, context: StatementContext, error: CrateError) -> None: ...
+
+
+#: Evaluates expressions that have no columns (``execution.engine.constants.compute_constants``).
+ConstantValues = Callable[[Sequence[Expression], StatementContext], list[Any]]
+
+
+@dataclass(frozen=True, slots=True, kw_only=True)
+class SessionServices:
+    """The services of a node that its sessions use."""
+
+    clock: Clock
+    cluster: ClusterView
+    execution: Execution
+    compiler: Compiler
+    constant_values: ConstantValues | None = None
+    sequences: Sequences | None = None
+    #: The bodies of the HTTP uploads in progress, shared with :class:`ExternalAccessPolicy`.
+    uploads: dict[str, bytes] = field(default_factory=dict)
+    #: The tables that this node's sessions have written in committed transaction blocks.
+    committed: UnrefreshedWrites = field(default_factory=UnrefreshedWrites)
+    sessions: SessionRegistry = field(default_factory=SessionRegistry)
+
+
+def default_authenticator(services: SessionServices) -> Authenticator:
+    """Return an authenticator with CrateDB's default rules: ``crate`` is trusted on this machine, and other users need
+    passwords.
+    """
+    return Authenticator(roles=lambda: services.cluster.state.roles, clock=services.clock)
+
+
+class Session:
+    """The state of one client, and the methods that compile and run its statements.
+
+    If ``aborts_transactions`` is set, an error inside BEGIN … COMMIT rejects all statements until ROLLBACK, as in
+    PostgreSQL.
+    """
+
+    def __init__(
+        self,
+        services: SessionServices,
+        *,
+        user: str,
+        aborts_transactions: bool,
+        protocol: str = "psql",
+        client_address: str = "",
+        is_encrypted: bool = False,
+    ) -> None:
+        self.services = services
+        #: The user who logged in, and the user that statements run as. They differ after SET SESSION AUTHORIZATION.
+        self.login_user = self.user = user
+        self.protocol = protocol
+        self.client_address = client_address
+        self.is_encrypted = is_encrypted
+        self.started_ms = services.clock.wall_ms()
+        self.last_statement = ""
+        self.last_job_id: str | None = None
+        self.settings = SessionSettings(has_styles=protocol != "http")
+        #: ``I`` idle, ``T`` in a transaction block, ``E`` in a failed one.
+        self.transaction_status = "I"
+        self.cursors: dict[str, Cursor] = {}
+        #: The job id of the running statement, for cancel requests.
+        self.running_job_id: str | None = None
+        self._aborts_transactions = aborts_transactions
+        self.transaction_block = TransactionBlock()
+        #: The statements created by SQL PREPARE, by name.
+        self.prepared: dict[str, PreparePlan] = {}
+        #: The sequence values that this session allocated last, as passed to :class:`StatementContext`.
+        self.sequence_values: dict[str, int] = {}
+        self.backend_pid = -1
+        self.traceparent = ""
+        #: Closes the connection. The PostgreSQL listener sets it.
+        self.terminate: Callable[[], None] = lambda: None
+        #: Removes a protocol-level prepared statement by name, or all of them for None.
+        self.deallocate: Callable[[str | None], bool] = lambda name: False
+        #: None until the session creates its first temporary table or view.
+        self.temporary_relations: TemporaryRelations | None = None
+        self._written = UnrefreshedWrites()
+        self._view_version = -1
+        self._view = SessionView(user=user)
+        self._view_key: tuple[Any, ...] = ()
+        self._context_settings: dict[str, SettingValue] = {}
+        self.id = services.sessions.add(self)
+        role = services.cluster.state.roles.get(user)
+        for name, value in {} if role is None else role.settings.items():
+            self.settings.set(name, value)
+
+    def on_deallocate(self, deallocate: Callable[[str | None], bool]) -> None:
+        """Register the callback that removes a protocol-level prepared statement by name, or all of them for None."""
+        self.deallocate = deallocate
+
+    def set_authorization(self, user: str | None) -> None:
+        """Run SET SESSION AUTHORIZATION.
+
+        None switches back to the user who logged in. Raises Unauthorized or RoleUnknown.
+        """
+        user = self.login_user if user is None else user
+        if user != self.login_user and self.login_user != SUPERUSER:
+            raise Unauthorized(f'User "{self.login_user}" may not set the session authorization to another user')
+        role = self.services.cluster.state.roles.get(user)
+        if user != SUPERUSER and (role is None or not role.is_user):
+            raise RoleUnknown(f"User '{user}' does not exist")
+        self.user = user
+        self._view_version = -1
+
+    # --- compiling ---------------------------------------------------------------------------------------------------
+
+    def _update_view(self) -> None:
+        """Recompute the compiler's view of the session and the plan cache key if the settings have changed."""
+        if self._view_version != self.settings.version:
+            changed = self.settings.changed_values
+            planning: dict[str, SettingValue] = {
+                name: value
+                for name, value in changed.items()
+                if name in _PLANNING_SETTINGS or name.startswith("optimizer_")
+            }
+            self._view = SessionView(
+                user=self.user,
+                search_path=self.settings.search_path,
+                settings=planning,
+                sees_blob_parts=self.protocol == "blob",
+            )
+            self._view_key = (
+                self.user,
+                self.settings.search_path,
+                tuple(sorted(planning.items())),
+                self._view.sees_blob_parts,
+                self.settings.styles,
+            )
+            self._context_settings = changed
+            self._view_version = self.settings.version
+
+    @property
+    def view_key(self) -> tuple[Any, ...]:
+        """The session's part of the plan cache key: the user, search path and settings that a plan depends on."""
+        self._update_view()
+        return self._view_key
+
+    async def compile(
+        self,
+        text: str,
+        parameter_types: tuple[DataType | None, ...] = (),
+        *,
+        origin: tuple[str, int] | None = None,
+        files: Mapping[FileCall, FileTable] = {},
+    ) -> CompiledStatement:
+        """Compile one statement, or take it from the node's plan cache.
+
+        If it reads files, they are inspected and the statement is compiled again. ``files`` holds those inspected so
+        far.
+        """
+        self.check_temporary_relations()
+        self._update_view()
+        view = replace(self._view, files=files) if files else self._view
+        try:
+            compiled = await self.services.compiler.compile(
+                text,
+                parameter_types=parameter_types,
+                view=view,
+                view_key=self._view_key,
+                origin=origin,
+                off_loop=self._compile_as_job,
+            )
+        except FilesWanted as wanted:
+            if len(files) >= limits.FILE_CALLS_MAX:
+                raise StatementTooComplex(
+                    f"A statement has at most {limits.FILE_CALLS_MAX} calls that read files"
+                ) from None
+            context, timeout_s = self._make_unplanned_context(text), self.settings.statement_timeout_s
+            self.running_job_id = context.job_id
+            table = await self.services.execution.describe_files(wanted.call, context, timeout_s=timeout_s)
+            self.finish()
+            return await self.compile(text, parameter_types, origin=origin, files={**files, wanted.call: table})
+        except CrateError as error:
+            if isinstance(error, NoTemporarySchema) and self._begin_temporary_schema():
+                return await self.compile(text, parameter_types, origin=origin)
+            self._log_compile_error(text, error)
+            raise
+        return await describe_execute(self, compiled) if type(compiled.plan) is ExecutePlan else compiled
+
+    async def _compile_as_job(self, text: str, work: Callable[[], _T]) -> _T:
+        """Run a slow compilation on a worker thread, as a job that is listed in sys.jobs and can be stopped."""
+        compiler = self.services.compiler
+        if len(text) > limits.COMPILE_INLINE_CHARS_MAX:
+            # Masking secrets in a long text is slow too.
+            context = await trio.to_thread.run_sync(self._make_unplanned_context, text)
+        else:
+            context = self._make_unplanned_context(text)
+        outer_job_id, self.running_job_id = self.running_job_id, context.job_id
+        try:
+            with self.services.execution.compile_job(context, timeout_s=self.settings.statement_timeout_s):
+                return await compiler.run_on_thread(work)
+        finally:
+            self.running_job_id = outer_job_id
+
+    def _begin_temporary_schema(self) -> bool:
+        """Give the session a temporary schema. Return False if it already has one or cannot have one."""
+        cluster = self.services.cluster
+        node = cluster.state.nodes.get(cluster.node_id)
+        if self.protocol == "http" or node is None or self.settings.temporary_schema is not None:
+            return False
+        schema = temporary_schema(node.ephemeral_id, self.id, self.user)
+        self.settings.use_temporary_schema(schema)
+        self.temporary_relations = TemporaryRelations(schema)
+        return True
+
+    def check_temporary_relations(self) -> None:
+        """Raise TemporaryRelationLost if something other than this session removed one of its temporary relations."""
+        if self.temporary_relations is not None:
+            self.temporary_relations.check(self.services.cluster.state)
+
+    async def split(self, text: str) -> list[tuple[int, str]]:
+        """Split SQL text into (offset, statement) pairs, and translate it if the session uses another dialect.
+
+        If there are several statements, the syntax of all is checked before the first runs.
+        """
+        dialect = self.settings.changed_values.get(SQL_DIALECT, "crate")
+        if dialect != "crate":
+            if len(text) > limits.STATEMENT_CHARS_MAX:
+                # Do not fall back to our own dialect, in which its strings could end in different places.
+                raise StatementTooComplex(f"A text in {dialect} has at most {limits.STATEMENT_CHARS_MAX} characters")
+            translated = await self._compile_as_job(text, lambda: _translate(text, str(dialect)))
+            if translated is not None:
+                return translated
+        pieces = split_statements(text)
+        if len(pieces) > 1:
+            try:
+                await self.services.compiler.check_syntax(text, self._compile_as_job)
+            except CrateError as error:
+                self._log_compile_error(text, error)
+                raise
+        return pieces
+
+    def _log_compile_error(self, text: str, error: CrateError) -> None:
+        """Record a statement that failed to compile in ``sys.jobs_log``."""
+        if not isinstance(error, JobKilled):  # A cancelled compilation is logged under its own job id.
+            self.services.execution.log_compile_failure(self._make_unplanned_context(text), error)
+
+    def _make_unplanned_context(self, text: str) -> StatementContext:
+        """Return a new job context, with secrets masked, for a statement that has no plan yet."""
+        services = self.services
+        shown, secrets = split_secrets(text[: limits.STATEMENT_CHARS_MAX])
+        return StatementContext(
+            job_id=services.clock.new_id(),
+            session_id=self.id,
+            handler_id=services.cluster.node_id,
+            user=self.user,
+            text=shown,
+            secrets=secrets,
+            now_ms=services.clock.wall_ms(),
+        )
+
+    # --- running -----------------------------------------------------------------------------------------------------
+
+    async def execute(
+        self, compiled: CompiledStatement, parameters: Sequence[Any] = (), *, is_refreshed: bool = False
+    ) -> Result:
+        """Run one statement. The caller must drain or close the Result, and then call :meth:`finish`.
+
+        If ``is_refreshed`` is set, the tables it reads are refreshed first, so that it sees all earlier writes of any
+        client.
+        """
+        self.check_temporary_relations()
+        plan_type = type(compiled.plan)
+        if self.transaction_status == "E" and plan_type is not TransactionPlan:
+            raise InFailedTransaction("current transaction is aborted, commands ignored until end of transaction block")
+        self._check_writable(compiled)
+        if is_refreshed:
+            await self.services.execution.refresh_best_effort({uuid for _, uuid in find_scanned_tables(compiled.plan)})
+        elif unseen := self._find_tables_to_refresh(compiled.plan):
+            await self.services.execution.refresh_best_effort({uuid for _, uuid in unseen})
+            for refreshed, uuid in unseen:
+                refreshed.add(uuid)
+        handler = SESSION_PLANS.get(plan_type)
+        if handler is not None:
+            result = await handler(self, compiled, parameters)
+        else:
+            context, timeout_s = self.make_context(compiled, parameters), self.settings.statement_timeout_s
+            try:
+                result = await self.services.execution.execute(compiled, context, timeout_s=timeout_s)
+            except CrateError:
+                if isinstance(compiled.plan, (*BULK_PLANS, CopyFromPlan, MultiStepPlan)):
+                    self._record_write(compiled.plan)  # Some of its rows may have been written.
+                raise
+            self._apply_effects(context, compiled.plan)
+        if compiled.notices:
+            result.notices = tuple(dict.fromkeys((*compiled.notices, *result.notices)))
+        return result
+
+    def _check_writable(self, compiled: CompiledStatement) -> None:
+        """Raise ReadOnlyTransaction if the statement writes and the session is read-only."""
+        if self.settings.is_read_only and isinstance(compiled.plan, _WRITE_PLANS):
+            raise ReadOnlyTransaction(f"cannot execute {compiled.tag.removesuffix(' 0')} in a read-only transaction")
+
+    def start(self, compiled: CompiledStatement, parameters: Sequence[Any], on_answer: OnAnswer) -> Answer | Unanswered:
+        """Complete or start a statement without waiting, like ``Execution.start``. Raises CrateError.
+
+        If this returns NEEDS_TASK, the caller must use :meth:`execute` instead. If it returns PENDING, the caller calls
+        :meth:`finish` or :meth:`fail` once ``on_answer`` is called.
+        """
+        assert self.transaction_status != "E"
+        self.check_temporary_relations()
+        if type(compiled.plan) in SESSION_PLANS or compiled.notices or self._find_tables_to_refresh(compiled.plan):
+            return Unanswered.NEEDS_TASK
+        if self.settings.is_read_only:
+            self._check_writable(compiled)
+        context = self.make_context(compiled, parameters)
+        outcome: Answer | Unanswered = Unanswered.NEEDS_TASK
+        try:
+            has_timeout = self.settings.statement_timeout_s is not None
+            outcome = self.services.execution.start(compiled, context, on_answer, has_timeout=has_timeout)
+        finally:
+            if outcome is not Unanswered.PENDING:
+                self.running_job_id = None
+        if outcome is not Unanswered.NEEDS_TASK:
+            self._apply_effects(context, compiled.plan)
+        return outcome
+
+    def _find_tables_to_refresh(self, plan: Plan) -> list[tuple[set[str], str]]:
+        """Return the tables that must be refreshed so that the statement sees this session's writes and committed
+        transaction blocks.
+
+        Each table's uuid comes with the set in which to record the refresh.
+        """
+        own, committed = self._written, self.services.committed
+        if not (own.tables or committed.tables) or is_by_key(plan) or self.protocol == "http":
+            return []
+        if self.settings.show(READ_OWN_WRITES) not in ("on", "true"):
+            return []
+        return [*own.find_needed_refreshes(plan), *committed.find_needed_refreshes(plan)]
+
+    def _apply_effects(self, context: StatementContext, plan: Plan) -> None:
+        """Apply an executed statement's effects to the session: changed settings, written tables and temporary
+        relations.
+        """
+        for name, (value, is_local) in context.written_settings.items():
+            if not is_local:
+                self.settings.set(name, value)
+            elif self.transaction_status != "I":
+                self.settings.set_local(name, value)
+        if type(plan) in _WRITE_PLANS:
+            self._record_write(plan)
+            if self.temporary_relations is not None and isinstance(plan, CommandPlan | CreateTableAsPlan):
+                self.temporary_relations.record(plan.command, self.services.cluster.state)
+
+    def _record_write(self, plan: Plan) -> None:
+        """Record the tables that a plan writes, for read-your-writes and for the transaction block."""
+        if self.transaction_status != "I":
+            self.transaction_block.writes += 1
+        if self.protocol == "http":
+            # Otherwise an HTTP client that writes a lot would pay for a refresh on each query. There, a request asks
+            # for one.
+            return
+        if isinstance(plan, InsertPlan | UpdatePlan | DeletePlan | CopyFromPlan):
+            self._written.add(plan.table_uuid)
+            if self.transaction_status != "I":
+                self.transaction_block.written.add(plan.table_uuid)
+        elif isinstance(plan, CreateTableAsPlan):
+            self._record_write(plan.insert)
+        elif isinstance(plan, MultiStepPlan):
+            for step in plan.steps:
+                self._record_write(step)
+
+    async def execute_bulk(
+        self, compiled: CompiledStatement, parameter_rows: Sequence[Sequence[Any]], *, stops_at_error: bool = False
+    ) -> list[BulkItem]:
+        """Run one INSERT, UPDATE or DELETE for many rows of parameters.
+
+        With ``stops_at_error``, stop at the first row that fails.
+        """
+        assert isinstance(compiled.plan, BULK_PLANS)
+        self.check_temporary_relations()
+        if self.transaction_status == "E":
+            raise InFailedTransaction("current transaction is aborted, commands ignored until end of transaction block")
+        self._check_writable(compiled)
+        context = self.make_context(compiled, ())
+        try:
+            items = await self.services.execution.execute_bulk(
+                compiled,
+                context,
+                parameter_rows,
+                timeout_s=self.settings.statement_timeout_s,
+                stops_at_error=stops_at_error,
+            )
+        finally:
+            self.finish()
+        self._record_write(compiled.plan)
+        return items
+
+    def make_context(self, compiled: CompiledStatement, parameters: Sequence[Any]) -> StatementContext:
+        """Create the context of a new job for the statement, and make that job the target of cancel requests."""
+        self._update_view()
+        services = self.services
+        job_id = services.clock.new_id()
+        self.running_job_id = self.last_job_id = job_id
+        # Statements that read files or define objects are never cacheable.
+        has_secrets = not compiled.is_cacheable or isinstance(compiled.plan, _PLANS_WITH_SECRETS)
+        text, secrets = split_secrets(compiled.text, parameters) if has_secrets else (compiled.text, ())
+        self.last_statement = text
+        return StatementContext(
+            job_id=job_id,
+            session_id=self.id,
+            handler_id=services.cluster.node_id,
+            user=self.user,
+            text=text,
+            secrets=secrets,
+            now_ms=services.clock.wall_ms(),
+            parameters=tuple(parameters),
+            parameter_types=compiled.parameter_types,
+            search_path=self.settings.search_path,
+            settings=close_inline_paths(self._context_settings)
+            if compiled.calls_user_functions
+            else self._context_settings,
+            calls_user_functions=compiled.calls_user_functions,
+            backend_pid=self.backend_pid,
+            drawn=self.sequence_values,
+            traceparent=self.traceparent,
+            catalog=visible_catalog(services.cluster.state, self.user) if compiled.reads_catalog else None,
+        )
+
+    def finish(self) -> None:
+        """Record that the current statement has ended and its Result is no longer in use."""
+        self.running_job_id = None
+
+    def fail(self) -> None:
+        """Record that the current statement has failed.
+
+        This aborts an open transaction block, if the protocol does that.
+        """
+        self.running_job_id = None
+        if self.transaction_status == "T" and self._aborts_transactions:
+            self.transaction_status = "E"
+
+    def cancel(self) -> bool:
+        """Cancel the running statement at the client's request. Return False if there is none."""
+        if self.running_job_id is None:
+            return False
+        return self.services.execution.cancel(self.running_job_id, JobKilled("canceling statement due to user request"))
+
+    async def aclose(self) -> None:
+        """Close the session: cancel its running statement, unregister it and close its cursors."""
+        if self.running_job_id is not None:
+            self.services.execution.cancel(self.running_job_id, JobKilled(CLIENT_DISCONNECTED))
+            self.running_job_id = None
+        self.services.sessions.remove(self.id)
+        await self.close_cursors()
+
+    def get_result_columns(self, compiled: CompiledStatement) -> tuple[OutputColumn, ...] | None:
+        """Return a statement's result columns for Describe, or None if it returns no rows.
+
+        A FETCH has the columns of its cursor.
+        """
+        plan = compiled.plan
+        if isinstance(plan, FetchPlan) and not plan.is_move:
+            cursor = self.cursors.get(plan.name)
+            return cursor.columns if cursor is not None else compiled.columns
+        if isinstance(plan, ShowPlan) and compiled.columns is None:
+            return show_columns(plan)
+        return compiled.columns
+
+    async def close_cursors(self, *, holdable: bool = True) -> None:
+        """Close the session's cursors. With ``holdable=False``, those declared WITH HOLD stay open."""
+        for name in list(self.cursors):
+            if holdable or not self.cursors[name].is_holdable:
+                await self.cursors.pop(name).aclose()
+
+
+def check_parameter_count(given: int, wanted: int) -> None:
+    """Raise SQLParseError if fewer values are given than the statement has parameters."""
+    if wanted > given:
+        raise SQLParseError(
+            f"The query contains a parameter placeholder ${wanted}, but there are only {given} parameter values"
+        )
+
+
+def command_tag(compiled: CompiledStatement, result_rowcount: int, transaction_status: str) -> str:
+    """Return the command tag of a completed statement, with its row count. ``transaction_status`` is the status before
+    the statement ran.
+
+    Transaction commands have no count, as in PostgreSQL. All other tags are CrateDB's word and count, but DDL without a
+    count omits it (CrateDB sends ``ALTER -2``).
+    """
+    plan = compiled.plan
+    tag = compiled.tag
+    if isinstance(plan, TransactionPlan):
+        return "ROLLBACK" if plan.action == "commit" and transaction_status == "E" else tag
+    if isinstance(plan, NoOperationPlan) or result_rowcount < 0 or tag in ("TRUNCATE TABLE", "COMMENT"):
+        return tag
+    return f"{tag} {result_rowcount}"
+
+
+def _translate(text: str, dialect: str) -> list[tuple[int, str]] | None:
+    from cratepy.sql.dialects.translation import translate_statements  # It loads all of sqlglot.
+
+    return translate_statements(text, dialect)

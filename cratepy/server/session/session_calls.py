@@ -1,0 +1,72 @@
+"""Evaluates the functions that executors cannot, because they wait for the master or act on other sessions.
+
+These are ``nextval``, ``setval``, ``pg_cancel_backend`` and ``pg_terminate_backend``, planned as a
+:class:`SessionCallsPlan`.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Sequence
+from typing import TYPE_CHECKING, Any
+
+import msgspec
+import trio
+
+from cratepy.errors import MissingPrivilege, ReadOnlyTransaction
+from cratepy.execution.multi_step import collect_rows
+from cratepy.execution.results import Result
+from cratepy.functions.catalog.pg_functions import resolve_sequence
+from cratepy.model.catalog.names import SUPERUSER
+from cratepy.model.catalog.roles import Access
+from cratepy.model.plan.plans import CompiledStatement, SessionCallsPlan, StatementContext
+
+if TYPE_CHECKING:
+    from cratepy.server.session.session import Session
+
+
+async def run_session_calls(session: Session, compiled: CompiledStatement, parameters: Sequence[Any]) -> Result:
+    """Run the plan's query, and replace the encoded arguments in each row with the results of the function calls."""
+    plan = compiled.plan
+    assert isinstance(plan, SessionCallsPlan)
+    context = session.make_context(compiled, parameters)
+    query = msgspec.structs.replace(compiled, plan=plan.query, columns=plan.query.columns)
+    rows = []
+    for given in await collect_rows(await session.execute(query, parameters)):
+        row = list(given)
+        for index, name in plan.calls:
+            arguments = msgspec.json.decode(row[index])
+            row[index] = None if None in arguments else await _call(session, context, name, arguments)
+        rows.append(tuple(row))
+        await trio.lowlevel.checkpoint()
+    return Result(columns=compiled.columns, rows=rows)
+
+
+async def _call(session: Session, context: StatementContext, name: str, arguments: list[Any]) -> Any:
+    if name not in ("nextval", "setval"):
+        return _signal(session, arguments[0], terminates=name == "pg_terminate_backend")
+    if session.settings.is_read_only:
+        raise ReadOnlyTransaction(f"cannot execute {name}() in a read-only transaction")
+    sequence, sequences = resolve_sequence(context, arguments[0]), session.services.sequences
+    assert sequences is not None
+    Access(session.services.cluster.state.roles, session.user).require("DML", *sequence.privilege_target)
+    if name == "nextval":
+        return (await sequences.allocate(sequence, 1, session.sequence_values))[0]
+    await sequences.set(sequence, arguments[1], session.sequence_values, is_taken=all(arguments[2:]))
+    return arguments[1]
+
+
+def _signal(session: Session, pid: int, *, terminates: bool) -> bool:
+    """Cancel the statement of the local session with this pid, or terminate that session.
+
+    Return False if there is no such session.
+    """
+    other = next((one for one in session.services.sessions if one.backend_pid == pid > 0), None)
+    if other is None:
+        return False
+    if session.user not in (SUPERUSER, other.login_user):
+        raise MissingPrivilege(f"Only '{SUPERUSER}' may stop the sessions of other users")
+    if terminates:
+        other.terminate()
+    else:
+        other.cancel()
+    return True

@@ -1,0 +1,233 @@
+"""Executes the plans that affect only the session: SET, SHOW, transactions, cursors, DEALLOCATE and the text of
+EXPLAIN.
+
+``SESSION_PLANS`` maps each such plan type to its handler.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Awaitable, Callable, Sequence
+from typing import TYPE_CHECKING, Any, Final
+
+from cratepy import limits
+from cratepy.errors import (
+    CursorExists,
+    CursorUnknown,
+    TooManyRequests,
+    UnsupportedFeature,
+)
+from cratepy.execution.results import Result
+from cratepy.model.catalog.temporary_schemas import DISCARD_TEMPORARY
+from cratepy.model.plan.expressions import Cast, Expression, Literal
+from cratepy.model.plan.plans import (
+    ClosePlan,
+    CompiledStatement,
+    ConstraintPlan,
+    CopyStreamPlan,
+    DeallocatePlan,
+    DeclarePlan,
+    ExecutePlan,
+    ExplainPlan,
+    FetchPlan,
+    NoOperationPlan,
+    PreparePlan,
+    ResetPlan,
+    ScriptPlan,
+    SessionCallsPlan,
+    SetPlan,
+    ShowPlan,
+    TransactionPlan,
+)
+from cratepy.model.plan.relations import OutputColumn
+from cratepy.server.session import nested_statements
+from cratepy.server.session.cursors import Cursor
+from cratepy.server.session.session_calls import run_session_calls
+from cratepy.server.session.transactions import run_transaction_statement
+from cratepy.types.data_types import TEXT
+
+if TYPE_CHECKING:
+    from cratepy.server.session.session import Session
+
+Handler = Callable[["Session", CompiledStatement, Sequence[Any]], Awaitable[Result]]
+
+
+async def _set(session: Session, compiled: CompiledStatement, parameters: Sequence[Any]) -> Result:
+    plan = compiled.plan
+    assert isinstance(plan, SetPlan)
+    if plan.is_local and session.transaction_status == "I" and plan.values[0][0] != "session_authorization":
+        return Result(rowcount=0, warnings=("SET LOCAL can only be used in transaction blocks",))
+    change = session.settings.set_local if plan.is_local else session.settings.set
+    notices: list[str] = []
+    grouped: dict[str, list[Expression | None]] = {}
+    for name, expression in plan.values:
+        grouped.setdefault(name, []).append(expression)
+    for name, expressions in grouped.items():
+        values = [None if e is None else _evaluate_constant(session, e, compiled, parameters) for e in expressions]
+        if name == "session_authorization":
+            session.set_authorization(None if values[0] is None else str(values[0]))
+            continue
+        notice = change(name, values[0] if len(values) == 1 else values)
+        if notice is not None:
+            notices.append(notice)
+    return Result(rowcount=0, notices=tuple(notices))
+
+
+def _evaluate_constant(
+    session: Session, expression: Expression, compiled: CompiledStatement, parameters: Sequence[Any]
+) -> Any:
+    """Evaluate the value expression of a SET statement."""
+    if isinstance(expression, Literal):
+        return expression.value
+    if isinstance(expression, Cast) and isinstance(expression.argument, Literal):
+        return expression.argument.value
+    if session.services.constant_values is None:
+        raise UnsupportedFeature("SET takes constants only")
+    context = session.make_context(compiled, parameters)
+    session.finish()
+    return session.services.constant_values([expression], context)[0]
+
+
+async def _reset(session: Session, compiled: CompiledStatement, parameters: Sequence[Any]) -> Result:
+    plan = compiled.plan
+    assert isinstance(plan, ResetPlan)
+    if plan.name == "session_authorization":
+        session.set_authorization(None)
+    else:
+        session.settings.reset(plan.name)
+    return Result(rowcount=0)
+
+
+async def _show(session: Session, compiled: CompiledStatement, parameters: Sequence[Any]) -> Result:
+    plan = compiled.plan
+    assert isinstance(plan, ShowPlan)
+    columns = compiled.columns or show_columns(plan)
+    if plan.name is None:
+        return Result(columns=columns, rows=list(session.settings.show_all()))
+    name = plan.name
+    if name.lower() == "session_authorization":
+        return Result(columns=columns, rows=[(session.user,)])
+    return Result(columns=columns, rows=[(session.settings.show(name),)])
+
+
+async def _reject_copy_stream(_session: Session, _compiled: CompiledStatement, _parameters: Sequence[Any]) -> Result:
+    """Reject COPY FROM STDIN or TO STDOUT. A PostgreSQL connection handles these before they reach the session."""
+    raise UnsupportedFeature("COPY FROM STDIN and TO STDOUT need a client that speaks PostgreSQL's protocol")
+
+
+async def _declare(session: Session, compiled: CompiledStatement, parameters: Sequence[Any]) -> Result:
+    plan = compiled.plan
+    assert isinstance(plan, DeclarePlan)
+    if session.transaction_status == "I" and not plan.is_holdable:
+        raise UnsupportedFeature("DECLARE CURSOR can only be used in transaction blocks")
+    if plan.name in session.cursors:
+        raise CursorExists(f"Cursor `{plan.name}` already exists")
+    if len(session.cursors) >= limits.CURSORS_MAX:
+        raise TooManyRequests(f"A session has at most {limits.CURSORS_MAX} cursors")
+    query = CompiledStatement(
+        text=compiled.text,
+        plan=plan.query,
+        columns=plan.query.columns,
+        parameter_types=compiled.parameter_types,
+        tag="SELECT",
+        is_cacheable=False,
+        state_version=compiled.state_version,
+        reads_catalog=compiled.reads_catalog,
+    )
+    context = session.make_context(query, parameters)
+    # No statement timeout applies, because the cursor outlives its DECLARE.
+    result = await session.services.execution.execute(query, context, timeout_s=None)
+    session.cursors[plan.name] = Cursor(
+        result,
+        job_id=context.job_id,
+        is_scrollable=plan.is_scrollable,
+        is_holdable=plan.is_holdable,
+        statement=compiled.text,
+        created_ms=context.now_ms,
+    )
+    session.finish()
+    return Result(rowcount=0)
+
+
+async def _fetch(session: Session, compiled: CompiledStatement, parameters: Sequence[Any]) -> Result:
+    plan = compiled.plan
+    assert isinstance(plan, FetchPlan)
+    cursor = session.cursors.get(plan.name)
+    if cursor is None:
+        raise CursorUnknown(f"No cursor named `{plan.name}` available")
+    # The cursor's job does the work, so a cancel request during FETCH must target it.
+    session.running_job_id = cursor.job_id
+    rows = await cursor.fetch(plan)
+    session.finish()
+    if plan.is_move:
+        return Result(rowcount=len(rows), warnings=cursor.take_warnings())
+    return Result(columns=cursor.columns, rows=rows, warnings=cursor.take_warnings())
+
+
+async def _close(session: Session, compiled: CompiledStatement, parameters: Sequence[Any]) -> Result:
+    plan = compiled.plan
+    assert isinstance(plan, ClosePlan)
+    if plan.name is None:
+        await session.close_cursors()
+    else:
+        cursor = session.cursors.pop(plan.name, None)
+        if cursor is None:
+            raise CursorUnknown(f"No cursor named `{plan.name}` available")
+        await cursor.aclose()
+    return Result(rowcount=1)
+
+
+async def _deallocate_plan(session: Session, compiled: CompiledStatement, parameters: Sequence[Any]) -> Result:
+    plan = compiled.plan
+    assert isinstance(plan, DeallocatePlan)
+    session.deallocate(plan.name)
+    session.prepared = {name: known for name, known in session.prepared.items() if plan.name not in (None, name)}
+    if plan.discards_session:
+        await session.close_cursors()
+        session.settings.reset(None)
+        session.sequence_values.clear()
+        if session.settings.temporary_schema is not None:
+            await nested_statements.run_text(session, DISCARD_TEMPORARY)
+    return Result(rowcount=0)
+
+
+async def _explain(session: Session, compiled: CompiledStatement, parameters: Sequence[Any]) -> Result:
+    plan = compiled.plan
+    assert isinstance(plan, ExplainPlan)
+    if plan.analyze is not None:
+        context = session.make_context(compiled, parameters)
+        return await session.services.execution.execute(
+            compiled, context, timeout_s=session.settings.statement_timeout_s
+        )
+    return Result(columns=compiled.columns, rows=list(plan.lines))
+
+
+async def _no_operation(session: Session, compiled: CompiledStatement, parameters: Sequence[Any]) -> Result:
+    plan = compiled.plan
+    assert isinstance(plan, NoOperationPlan)
+    return Result(rowcount=plan.rowcount, notices=(plan.notice,) if plan.notice else ())
+
+
+def show_columns(plan: ShowPlan) -> tuple[OutputColumn, ...]:
+    if plan.name is not None:
+        return (OutputColumn(0, plan.name.lower(), TEXT),)
+    return tuple(OutputColumn(i, name, TEXT) for i, name in enumerate(("name", "setting", "description")))
+
+
+SESSION_PLANS: Final[dict[type, Handler]] = {
+    SetPlan: _set,
+    ResetPlan: _reset,
+    ShowPlan: _show,
+    TransactionPlan: run_transaction_statement,
+    PreparePlan: nested_statements.prepare,
+    ExecutePlan: nested_statements.execute,
+    ScriptPlan: nested_statements.run_script,
+    ConstraintPlan: nested_statements.add_constraint,
+    DeclarePlan: _declare,
+    CopyStreamPlan: _reject_copy_stream,
+    FetchPlan: _fetch,
+    ClosePlan: _close,
+    DeallocatePlan: _deallocate_plan,
+    ExplainPlan: _explain,
+    NoOperationPlan: _no_operation,
+    SessionCallsPlan: run_session_calls,
+}

@@ -1,0 +1,313 @@
+"""Stores and validates the settings of one session, for SET, RESET and SHOW.
+
+It also derives the search path, the statement timeout, and the non-default settings that the compiler and
+``StatementContext`` receive. As in CrateDB, unknown names are accepted. They are stored, so that SHOW returns what was
+set. The behaviour follows captured output of CrateDB's SessionSettingRegistry.
+"""
+
+from __future__ import annotations
+
+import re
+from collections.abc import Collection, Sequence
+from typing import Any, Final
+
+from cratepy import limits
+from cratepy.errors import SettingUnknown, SQLParseError, UnsupportedFeature
+from cratepy.model.catalog.names import DEFAULT_SEARCH_PATH, quoted_name
+from cratepy.model.catalog.schema import SettingValue
+from cratepy.model.settings.access_paths import CLOSED_PATHS, normalize_closed_paths
+from cratepy.model.settings.session_settings import (
+    CATALOG_TYPES,
+    DEFINITIONS,
+    READ_ONLY_SILENT,
+    SETTINGS,
+    SILENT_SETTINGS,
+    SQL_DIALECT,
+    SQL_DIALECTS,
+    UNENFORCED,
+)
+from cratepy.protocols.postgres.styles import DATE_ORDERS, DATE_STYLES, INTERVAL_STYLES, Styles
+
+_TRUE: Final = frozenset({"true", "on", "t", "yes", "y", "1"})
+_FALSE: Final = frozenset({"false", "off", "f", "no", "n", "0"})
+_PATH_ITEM: Final = re.compile(r'\s*"((?:[^"]|"")*)"\s*(?:,|$)|([^,]+)')
+_DURATION: Final = re.compile(r"\s*(\d+(?:\.\d+)?)\s*([a-z]*)\s*")
+_DURATION_MS: Final[dict[str, float]] = {
+    "": 1, "ms": 1, "msec": 1, "millisecond": 1, "s": 1000, "sec": 1000, "second": 1000,
+    "m": 60_000, "min": 60_000, "minute": 60_000, "h": 3_600_000, "hour": 3_600_000, "d": 86_400_000, "day": 86_400_000,
+}  # fmt: skip
+#: The time zone names that mean UTC.
+_UTC_NAMES: Final = frozenset(
+    {"utc", "gmt", "z", "zulu", "etc/utc", "default", "local", "0", "00:00", "+00:00", "-00:00"}
+)
+
+
+class SessionSettings:
+    """The settings of one session, by lower-case name. Only values that were set are stored."""
+
+    def __init__(self, *, has_styles: bool = False) -> None:
+        """Create default settings. ``has_styles`` is True if the protocol formats times according to DateStyle and
+        IntervalStyle.
+        """
+        self._has_styles = has_styles
+        #: The date and interval styles, or None for the defaults.
+        self.styles: Styles | None = None
+        self._reported_styles: Styles | None = None
+        self._values: dict[str, str] = {}
+        #: The values that SET LOCAL overrides until the transaction block ends. None stands for the default.
+        self._overridden: dict[str, str | None] = {}
+        #: The schema of the session's temporary tables, once it has created one. It comes first in the search path.
+        self.temporary_schema: str | None = None
+        #: Increases with every change, so that derived values can be recomputed.
+        self.version = 0
+        self.search_path: tuple[str, ...] = DEFAULT_SEARCH_PATH
+        self.statement_timeout_s: float | None = None
+        self.is_read_only = False
+
+    def set(self, name: str, value: Any) -> str | None:
+        """Validate and store a setting.
+
+        ``value`` is a SQL value, a list of them, or None for DEFAULT. Return a notice for the client, or None.
+        """
+        name = name.lower()
+        self._overridden.pop(name, None)
+        if value is None:
+            self.reset(name)
+            return None
+        if len(self._values) >= limits.SESSION_SETTINGS_MAX and name not in self._values:
+            raise UnsupportedFeature(f"A session has at most {limits.SESSION_SETTINGS_MAX} settings")
+        text = (
+            ", ".join(_format_value(item) for item in value)
+            if isinstance(value, Sequence) and not isinstance(value, str)
+            else _format_value(value)
+        )
+        notice = None
+        if name == "optimizer":
+            self._set_optimizer(text)
+        elif name == "timezone":
+            # Sessions have no time zone and values are in UTC. A notice is better than silently wrong times.
+            if text.strip().lower().strip("'") not in _UTC_NAMES:
+                notice = f"time zone {text} is ignored, sessions are always in UTC"
+        elif name == "datestyle" and self._has_styles:
+            self._values[name] = _parse_date_style(text, self.styles or Styles())
+        elif name == "intervalstyle" and self._has_styles:
+            self._values[name] = _check_choice(name, text.lower(), INTERVAL_STYLES)
+        elif name in ("intervalstyle", "bytea_output") and text.lower() != SILENT_SETTINGS[name]:
+            self._values[name] = text
+            notice = f"{name} {text} has no effect: values are written in the style {SILENT_SETTINGS[name]}"
+        else:
+            self._values[name] = _normalize_value(name, text)
+        self._on_change()
+        return notice
+
+    def set_local(self, name: str, value: Any) -> str | None:
+        """Change a setting like :meth:`set`, but only until :meth:`end_local` is called."""
+        hidden, before = dict(self._overridden), dict(self._values)
+        notice = self.set(name, value)
+        changed = (key for key in before | self._values if before.get(key) != self._values.get(key))
+        self._overridden = {key: before.get(key) for key in changed} | hidden
+        return notice
+
+    def end_local(self) -> None:
+        """Restore the values that SET LOCAL has overridden."""
+        if self._overridden:
+            self._values = {name: text for name, text in (self._values | self._overridden).items() if text is not None}
+            self._overridden = {}
+            self._on_change()
+
+    def take_unreported_styles(self) -> tuple[tuple[str, str], ...]:
+        """Return DateStyle and IntervalStyle as (name, value) pairs if they have changed since the last call, and mark
+        them as reported.
+        """
+        if self.styles == self._reported_styles:
+            return ()
+        self._reported_styles, styles = self.styles, self.styles or Styles()
+        return ("DateStyle", f"{styles.date}, {styles.order}"), ("IntervalStyle", styles.interval)
+
+    def use_temporary_schema(self, name: str) -> None:
+        self.temporary_schema = name
+        self._on_change()
+
+    def _set_optimizer(self, text: str) -> None:
+        for definition in SETTINGS:
+            if definition.name.startswith("optimizer_"):
+                self._values[definition.name] = _normalize_boolean(text)
+
+    def reset(self, name: str | None) -> None:
+        """Reset a setting to its default, or all settings if ``name`` is None."""
+        if name is None:
+            self._values.clear()
+        elif name.lower() == "optimizer":
+            self._values = {k: v for k, v in self._values.items() if not k.startswith("optimizer_")}
+        else:
+            self._values.pop(name.lower(), None)
+        self._on_change()
+
+    def show(self, name: str) -> str | None:
+        """Return a setting's value as SHOW prints it, or None if it has none. Raises SettingUnknown."""
+        lowered = name.lower()
+        if lowered in self._values:
+            return self._values[lowered]
+        if lowered in DEFINITIONS:
+            return DEFINITIONS[lowered].default
+        if lowered in SILENT_SETTINGS:
+            return SILENT_SETTINGS[lowered]
+        raise SettingUnknown(f"Unknown session setting name '{name}'.")
+
+    def show_all(self) -> list[tuple[str, str | None, str]]:
+        """Return the rows of SHOW ALL: name, value and description."""
+        return [
+            (definition.name, self._values.get(definition.name, definition.default), definition.description)
+            for definition in SETTINGS
+        ]
+
+    @property
+    def changed_values(self) -> dict[str, SettingValue]:
+        """The settings that differ from their defaults, with booleans and integers converted from strings."""
+        found: dict[str, SettingValue] = {}
+        for name, text in self._values.items():
+            definition = DEFINITIONS.get(name)
+            if definition is not None and text == definition.default:
+                continue
+            if definition is not None and definition.type == "boolean":
+                found[name] = text == "true"
+            elif definition is not None and definition.type == "integer":
+                found[name] = int(text)
+            else:
+                found[name] = text
+        return found
+
+    def _on_change(self) -> None:
+        """Increase ``version`` and recompute the search path, styles, read-only flag and statement timeout."""
+        self.version += 1
+        self.search_path = _parse_search_path(self._values.get("search_path"))
+        if self.temporary_schema is not None:
+            self.search_path = (self.temporary_schema, *self.search_path)
+        date, _, order = self._values.get("datestyle", "ISO").partition(", ")
+        styles = Styles(date, order or "MDY", self._values.get("intervalstyle", "postgres"))
+        self.styles = styles if self._has_styles and styles != Styles() else None
+        by_default = self._values.get("default_transaction_read_only", "off")
+        self.is_read_only = self._values.get("transaction_read_only", by_default).lower() in _TRUE
+        timeout = self._values.get("statement_timeout")
+        milliseconds = duration_ms(timeout) if timeout else 0
+        self.statement_timeout_s = milliseconds / 1000 if milliseconds else None
+
+
+def _format_value(value: Any) -> str:
+    if isinstance(value, bool):
+        return "true" if value else "false"
+    return str(value)
+
+
+def _check_choice(name: str, text: str, valid: Collection[str]) -> str:
+    if text not in valid:
+        listed = ", ".join(f'"{word}"' for word in valid)
+        raise SQLParseError(f'Invalid value for parameter "{name}": "{text}". Valid values include: [{listed}].')
+    return text
+
+
+def _parse_date_style(text: str, before: Styles) -> str:
+    """Parse a DateStyle value (a style, an order or both) and return its canonical form.
+
+    What it omits is taken from ``before``; ISO has no order.
+    """
+    words = [_check_choice("datestyle", word.strip(), DATE_STYLES | DATE_ORDERS) for word in text.lower().split(",")]
+    style = next((DATE_STYLES[word] for word in words if word in DATE_STYLES), before.date)
+    order = next(
+        (DATE_ORDERS[word] for word in words if word in DATE_ORDERS), "DMY" if "german" in words else before.order
+    )
+    return style if style == "ISO" else f"{style}, {order}"
+
+
+def _normalize_value(name: str, text: str) -> str:
+    """Validate a setting's value and return it in the form that SHOW prints."""
+    if name == CLOSED_PATHS:
+        return normalize_closed_paths(text)
+    if name == SQL_DIALECT:
+        return _check_choice(name, text, SQL_DIALECTS)
+    if name == CATALOG_TYPES:
+        return _check_choice(name, text, ("crate", "postgres"))
+    if name == UNENFORCED:
+        return _check_choice(name, text, ("error", "notice"))
+    definition = DEFINITIONS.get(name)
+    if definition is None:
+        if name in READ_ONLY_SILENT and text.lower() != SILENT_SETTINGS[name].lower():
+            raise UnsupportedFeature(f'"{name}" cannot be changed.')
+        return text
+    if definition.is_read_only:
+        if name == "standard_conforming_strings" and text.lower() in _TRUE:
+            return "on"
+        raise UnsupportedFeature(f'"{name}" cannot be changed.')
+    if name == "datestyle":
+        return _check_choice(name, text.partition(",")[0].strip().upper(), ("ISO",))
+    if name == "client_encoding":
+        # asyncpg sends the value in quotes. As in CrateDB, the encoding is UTF-8 whatever the client asks for.
+        return "UTF8"
+    if name == "search_path":
+        return ", ".join(map(_quote_path_item, _split_search_path(text))) or DEFAULT_SEARCH_PATH[-1]
+    if definition.type == "boolean":
+        return _normalize_boolean(text)
+    if definition.type == "integer":
+        if not text.strip().lstrip("-").isdigit():
+            raise SQLParseError(f'For input string: "{text}"')
+        return text.strip()
+    if definition.type == "interval":
+        return duration_text(duration_ms(text))
+    return text
+
+
+def _normalize_boolean(text: str) -> str:
+    word = text.strip().lower()
+    if word in _TRUE:
+        return "true"
+    if word in _FALSE:
+        return "false"
+    raise SQLParseError(f'Can\'t convert "{text}" to boolean')
+
+
+def duration_ms(text: str) -> int:
+    """Parse a duration such as ``500``, ``500ms``, ``1s`` or ``2 minutes`` into milliseconds. Raises SQLParseError."""
+    lowered = text.strip().lower()
+    total, position = 0.0, 0
+    while position < len(lowered):
+        match = _DURATION.match(lowered, position)
+        unit = match.group(2) if match else ""
+        weight = _DURATION_MS.get(unit, _DURATION_MS.get(unit.removesuffix("s"))) if match else None
+        if match is None or weight is None:
+            raise SQLParseError(f"Invalid interval format: {text}")
+        total += float(match.group(1)) * weight
+        position = match.end()
+    if not lowered or total > limits.STATEMENT_TIMEOUT_MS_MAX:
+        raise SQLParseError(f"Invalid interval format: {text}")
+    return round(total)
+
+
+def duration_text(milliseconds: int) -> str:
+    """Format a duration in the largest unit that divides it: ``0s``, ``500ms``, ``1s``, ``2m``."""
+    for unit, weight in (("d", 86_400_000), ("h", 3_600_000), ("m", 60_000), ("s", 1000)):
+        if milliseconds % weight == 0 and (milliseconds or unit == "s"):
+            return f"{milliseconds // weight}{unit}"
+    return f"{milliseconds}ms"
+
+
+def _split_search_path(text: str) -> list[str]:
+    """Split a comma-separated list of schema names. Commas and spaces inside double quotes belong to the name."""
+    items = []
+    for match in _PATH_ITEM.finditer(text):
+        quoted, plain = match.groups()
+        name = quoted.replace('""', '"') if quoted is not None else plain.strip()
+        if name:
+            items.append(name)
+    return items
+
+
+def _quote_path_item(name: str) -> str:
+    """Quote a schema name if it would otherwise not be parsed back as a single name."""
+    return quoted_name(name) if "," in name or '"' in name or name != name.strip() else name
+
+
+def _parse_search_path(text: str | None) -> tuple[str, ...]:
+    items = _split_search_path(text) if text else []
+    if not items:
+        return DEFAULT_SEARCH_PATH
+    return tuple(items) if "pg_catalog" in items else ("pg_catalog", *items)

@@ -1,0 +1,94 @@
+"""Tracks the temporary tables and views of one session, to notice when something else removes one.
+
+A temporary relation hides a permanent one of the same name. If it disappeared without the session's knowledge, the
+session's next statement would read or change the permanent relation. That happens when the master drops the temporary
+tables of a node that was paused or cut off, or when another session drops, renames or swaps one.
+"""
+
+from __future__ import annotations
+
+from typing import Final
+
+from cratepy.errors import RelationUnknown, TemporaryRelationLost
+from cratepy.model.catalog.names import RelationName
+from cratepy.model.cluster.commands import (
+    Command,
+    CreateTable,
+    CreateView,
+    DropSchema,
+    DropTable,
+    DropView,
+    RenameTable,
+    SwapTables,
+)
+from cratepy.model.cluster.state import ClusterState
+
+#: Stands for the oid of a relation that was removed before this node saw it in a cluster state.
+_NEVER_SEEN: Final = -1
+
+
+class TemporaryRelations:
+    """The relations that a session expects in its temporary schema. Used on the event loop."""
+
+    def __init__(self, schema: str) -> None:
+        self._schema = schema
+        self._expected_oids: dict[RelationName, int] = {}
+        self._checked_version = -1
+        #: The version of the cluster state in which the session itself last removed or renamed a relation.
+        self._removal_version = -1
+
+    def check(self, state: ClusterState) -> None:
+        """Raise TemporaryRelationLost if an expected relation is not in the state."""
+        if state.version == self._checked_version:
+            return
+        oids = self._find_oids(state)
+        for name, oid in self._expected_oids.items():
+            if oids.get(name) != oid:
+                raise TemporaryRelationLost(
+                    f'terminating connection because its temporary relation "{name.name}" was removed, by another '
+                    "session or because this node lost contact with the cluster"
+                )
+        self._expected_oids, self._checked_version = oids, state.version
+
+    def check_retry(self, state: ClusterState, *, compiled_version: int) -> None:
+        """Raise a CrateError if the names in a statement compiled at that version may now mean other relations."""
+        self.check(state)
+        if compiled_version < self._removal_version:
+            raise RelationUnknown("A temporary relation was dropped or renamed after the statement was planned")
+
+    def record(self, command: Command, state: ClusterState) -> None:
+        """Update the expected relations after a command of the session succeeded. ``state`` contains its effect."""
+        removed, added = self._find_changed_names(command)
+        for name in removed:
+            if self._expected_oids.pop(name, None) is not None:
+                self._removal_version = state.version
+        for name in added:
+            if name.schema == self._schema:
+                self._expected_oids.setdefault(name, self._find_oids(state).get(name, _NEVER_SEEN))
+        self._checked_version = -1
+
+    def _find_changed_names(self, command: Command) -> tuple[tuple[RelationName, ...], tuple[RelationName, ...]]:
+        """Return the relation names that the command removes, and those that it adds."""
+        match command:
+            case CreateTable():
+                return (), (command.definition.name,)
+            case CreateView():
+                return (), (command.view.name,)
+            case DropTable():
+                return (command.name,), ()
+            case DropView():
+                return command.names, ()
+            case DropSchema() if self._schema in command.names:
+                return tuple(self._expected_oids), ()
+            case RenameTable():
+                return (command.name,), (RelationName(command.name.schema, command.new_name),)
+            case SwapTables():
+                both = (command.source, command.target)
+                return both, (command.target,) if command.drops_source else both
+            case _:
+                return (), ()
+
+    def _find_oids(self, state: ClusterState) -> dict[RelationName, int]:
+        schema, definitions = self._schema, (table.definition for table in state.tables.values())
+        oids = {one.name: one.oid for one in definitions if one.name.schema == schema and one.is_relation}
+        return oids | {view.name: view.oid for view in state.views.values() if view.name.schema == schema}

@@ -1,0 +1,35 @@
+"""Provides read-your-writes: remembers the tables that were written, so that the next query refreshes them first.
+
+Writers pay nothing for it.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Iterator
+
+from cratepy import limits
+from cratepy.model.plan.plans import Plan
+from cratepy.model.plan.scanned_tables import find_scanned_tables
+
+
+class UnrefreshedWrites:
+    """The tables with writes that queries may not see yet."""
+
+    def __init__(self) -> None:
+        #: For each written table's uuid, the partitions (or the table itself) that have been refreshed since the write.
+        self.tables: dict[str, set[str]] = {}
+
+    def add(self, table_uuid: str) -> None:
+        # Use a new set, so that a refresh already in progress does not count for this write.
+        self.tables[table_uuid] = set()
+        if len(self.tables) > limits.SESSION_WRITTEN_TABLES_MAX:
+            del self.tables[next(iter(self.tables))]
+
+    def find_needed_refreshes(self, plan: Plan) -> Iterator[tuple[set[str], str]]:
+        """Yield each table or partition that must be refreshed before the plan runs, as (set to record the refresh in,
+        uuid).
+        """
+        for table, uuid in find_scanned_tables(plan):
+            refreshed = self.tables.get(table)
+            if refreshed is not None and uuid not in refreshed:
+                yield refreshed, uuid

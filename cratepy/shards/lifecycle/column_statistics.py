@@ -1,0 +1,107 @@
+"""Estimates column statistics from the block metadata of segments. No row is read, and the result is as of the last
+refresh.
+
+Rows are distributed by hash, so this node's shards are a sample of the table. A node without shards of a table has no
+statistics for it.
+"""
+
+from __future__ import annotations
+
+import math
+from collections.abc import Sequence
+from typing import Final, TypeVar
+
+import pyarrow as pa
+
+from cratepy import limits
+from cratepy.model.plan.statistics import ColumnStatistics
+from cratepy.storage.segment.encoding import ColumnChunk, Encoding
+from cratepy.storage.segment.segment import Segment
+from cratepy.storage.segment.sketches import distinct_count
+from cratepy.storage.shard import Shard
+from cratepy.types.arrow import MS_PER_DAY
+
+_T = TypeVar("_T")
+_FLAG_VALUES_MAX: Final = 4
+#: A sketch estimate above this fraction of the maximum possible is treated as the maximum. The margin is two standard
+#: errors.
+_SATURATION_RATIO: Final = 0.87
+
+
+def estimate_column_statistics(
+    shards: Sequence[Shard], source: str, table_rows: int | None = None
+) -> ColumnStatistics | None:
+    """Estimate the min/max, null fraction, distinct count and stored size of the column ``source``. Return None if no
+    sampled block has it.
+
+    ``table_rows`` is the table's row count across all nodes, if known.
+    """
+    all_segments = [segment for shard in _sample(shards) for segment in shard.segments()]
+    blocks = _sample([block for segment in _sample(all_segments) for block in _sample(segment.blocks)])
+    pieces = [(piece, block.row_count) for block in blocks if (piece := block.chunk_metadata(source))]
+    if not pieces:
+        return None
+    rows = sum(block.row_count for block in blocks)
+    filled = [(piece, count - piece.null_count) for piece, count in pieces if piece.null_count < count]
+    distinct = _estimate_distinct_from_encoding(*max(filled, key=lambda pair: pair[1])) if filled else 0.0
+    sketched = _estimate_distinct_from_sketches(
+        all_segments, source, table_rows or sum(segment.rows for segment in all_segments)
+    )
+    distinct = sketched or distinct
+    ends = [end for piece, _ in filled for end in (piece.minimum, piece.maximum)]
+    numbers = [end for end in ends if isinstance(end, int | float) and math.isfinite(end)]
+    bounds = (min(numbers), max(numbers)) if numbers else None
+    if bounds and isinstance(bounds[0], int):
+        is_date = any(block.schema.field(source).type == pa.date32() for block in blocks[-1:] if block.has(source))
+        span = (bounds[1] - bounds[0]) // (MS_PER_DAY if is_date else 1) + 1
+        distinct = span if distinct > span * (_SATURATION_RATIO if sketched else 1) else distinct
+    return ColumnStatistics(
+        bounds=bounds,
+        null_fraction=1 - sum(count for _, count in filled) / rows,
+        distinct=max(distinct, len(set(ends) - {None})),
+        stored_bytes=sum(piece.size for piece, _ in pieces) / rows,
+    )
+
+
+def _estimate_distinct_from_sketches(segments: Sequence[Segment], source: str, table_rows: int) -> float | None:
+    """Estimate the column's distinct count from the sketches. Return None unless most sampled rows are in blocks with a
+    sketch.
+
+    The count is extrapolated to the whole table: the fewer repeats the sample has, the more new values the other rows
+    add. A column that looks unique gets infinity.
+    """
+    blocks = _sample(
+        [block for segment in segments for block in _sample(segment.blocks, limits.SKETCHES_MAX)], limits.SKETCHES_MAX
+    )
+    pieces = [(piece, block.row_count) for block in blocks if (piece := block.chunk_metadata(source)) and piece.sketch]
+    rows = sum(count for _, count in pieces)
+    if 2 * rows <= sum(block.row_count for block in blocks):
+        return None
+    seen = distinct_count([piece.sketch for piece, _ in pieces])
+    share = seen / (rows - sum(piece.null_count for piece, _ in pieces))
+    return math.inf if share > _SATURATION_RATIO else round(seen * max(1, table_rows / rows) ** share)
+
+
+def _estimate_distinct_from_encoding(piece: ColumnChunk, values: int) -> float:
+    """Estimate the column's distinct count from one column chunk without a sketch. Infinity means that it is large or
+    unknown.
+
+    A dictionary that is short relative to its block holds nearly all of the column's values, and a long one holds few
+    of them.
+    """
+    if (
+        isinstance(piece.minimum, str)
+        and isinstance(piece.maximum, str)
+        and piece.encoding is Encoding.PLAIN
+        and (piece.width, piece.step) == (0, 1)
+    ):
+        # Single characters are stored without a dictionary, which is smaller. They are usually flags with few values.
+        return min(_FLAG_VALUES_MAX, ord(piece.maximum) - ord(piece.minimum) + 1)
+    if piece.encoding is not Encoding.DICTIONARY or piece.count >= values:
+        return math.inf
+    return round(piece.count / (1 - (piece.count / values) ** 2))
+
+
+def _sample(items: Sequence[_T], count: int = limits.STATISTICS_SAMPLE) -> Sequence[_T]:
+    """Return at most ``count`` evenly spaced items, including the first and the last."""
+    return items if len(items) <= count else [items[i * (len(items) - 1) // (count - 1)] for i in range(count)]

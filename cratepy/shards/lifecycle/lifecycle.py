@@ -1,0 +1,431 @@
+"""Applies cluster states to this node's shards: opens the assigned primaries, reports them to the master, and deletes
+dropped tables.
+
+The applier only records what changed and passes new definitions to the store before the state becomes visible, so any
+code that sees a new column can write it. All file access happens in tasks, on file threads. Only changed tables are
+inspected, and copies that are opened together are reported together, so the cost of a change does not depend on the
+number of shards. Copies of a new table are opened while its state is still being published
+(:mod:`cratepy.shards.lifecycle.early_copies`).
+
+A copy whose allocation id is in-sync has data. It must be found on this disk and is never created empty (rule M3 of the
+replication model, see ``cluster.allocation.allocation``). A shard that fails while it is open is also reported, and the master has
+it reopened from disk a limited number of times.
+
+Only primaries are opened here. :mod:`cratepy.shards.replication` handles replicas, relocations and the files of
+stale copies.
+"""
+
+from __future__ import annotations
+
+import logging
+from collections.abc import Awaitable, Callable, Iterable, Sequence
+from typing import TYPE_CHECKING
+
+import trio
+
+from cratepy import limits
+from cratepy.errors import CrateError, StaleRouting
+from cratepy.execution.distributed.query_context import QueryRegistry
+from cratepy.model.catalog.schema import TableDefinition
+from cratepy.model.cluster.commands import Command, ShardFailed, ShardsStarted, StartedCopy
+from cratepy.model.cluster.partitions import full_definition, tables_with_shards
+from cratepy.model.cluster.state import ClusterState, TableState
+from cratepy.shards.lifecycle.early_copies import Assignment, EarlyCopies, OpenResult, find_assigned_primaries
+from cratepy.shards.lifecycle.open_queue import OpenQueue
+from cratepy.shards.lifecycle.workers import Workers
+
+if TYPE_CHECKING:
+    from cratepy.cluster.service import ClusterService
+    from cratepy.storage.shard import Shard
+    from cratepy.storage.store import ShardStore
+
+logger = logging.getLogger(__name__)
+
+
+#: Downloads a copy from a snapshot. Raises StaleRouting if it is no longer wanted, and CrateError or OSError if that
+#: fails.
+FetchCopy = Callable[[TableDefinition, Assignment], Awaitable[None]]
+
+
+class ShardLifecycle:
+    """Opens and removes this node's shards to match the cluster state."""
+
+    def __init__(
+        self, *, cluster: ClusterService, store: ShardStore, workers: Workers, runs: QueryRegistry, fetch: FetchCopy
+    ) -> None:
+        """Register as an applier of cluster states.
+
+        ``fetch`` downloads the files of a copy that is restored from a snapshot.
+        """
+        self._cluster = cluster
+        self._fetch = fetch
+        self._store = store
+        self._workers = workers
+        self._runs = runs
+        self._changed = trio.Event()
+        #: The tables to inspect again, because a cluster state or a finished opening has changed them.
+        self._touched: dict[str, None] = {}
+        #: The copies that are assigned here and whose outcome the master has not received yet.
+        self._opening: set[Assignment] = set()
+        #: The copies that are waiting to be opened, and the results that have not been handled yet.
+        self._open_queue: OpenQueue[Assignment, OpenResult] = OpenQueue(
+            workers=workers, open_one=self._try_open, on_outcome=self._on_outcome
+        )
+        #: The copies of tables whose creation is not committed yet.
+        self._early = EarlyCopies()
+        self._early_assignments: list[Assignment] = []
+        self._has_opened = trio.Event()
+        self._ready: list[Assignment] = []
+        self._is_ready = trio.Event()
+        #: The tables whose local files may have to be deleted.
+        self._gone: set[str] = set()
+        #: True once the files from before the start have been compared with the first cluster state.
+        self._is_swept = False
+        #: The (allocation id, primary term) of each failure that is being reported.
+        self._failing: set[tuple[str, int]] = set()
+        self._failed: list[tuple[Assignment, str]] = []
+        cluster.add_applier(self.on_state)
+        cluster.on_new_tables(self.on_new_tables)
+
+    def on_state(self, old: ClusterState, new: ClusterState) -> None:
+        """Apply a committed cluster state: pass new definitions to the store and wake the main task. Never blocks."""
+        if new.tables is old.tables and self._is_swept:
+            return
+        for uuid, table in new.tables.items():
+            known = old.tables.get(uuid)
+            if known is table:
+                continue
+            self._touched[uuid] = None
+            if known is not None and known.definition is not table.definition and known.definition != table.definition:
+                for entry in tables_with_shards(new, uuid):
+                    self._store.update_definition(full_definition(new, new.tables[entry]))
+                    if (resize := new.tables[entry].definition.running_resize) is not None:
+                        self._store.update_definition(full_definition(new, new.tables[resize.mirror_uuid]))
+        self._gone.update(uuid for uuid in old.tables if uuid not in new.tables)
+        self._changed.set()
+
+    def on_new_tables(self, tables: Iterable[TableState], version: int) -> None:
+        """Start opening the copies of tables that are created by a cluster state that this node is persisting, and that
+        may never be committed.
+        """
+        state = self._cluster.state
+        for table in tables:
+            if table.definition.is_hidden:
+                continue  # No client waits for its first write, and its source may be just as new.
+            part = table.definition.partition
+            if table.definition.uuid not in state.tables and (part is None or part.table_uuid in state.tables):
+                definition = full_definition(state, table)
+                wanted = self._early.track_table(table, definition, version, self._cluster.node_id)
+                self._early_assignments.extend(wanted)
+                self._opening.update(wanted)
+        if self._early_assignments:
+            self._changed.set()
+
+    async def run(self) -> None:
+        """Open, report and remove shards as the cluster state changes, until cancelled."""
+        async with trio.open_nursery() as nursery:
+            nursery.start_soon(self._report_started, nursery)
+            self._changed.set()  # states may have been applied before this started
+            while True:
+                await self._changed.wait()
+                self._changed = trio.Event()
+                for assignment, reason in self._failed:
+                    nursery.start_soon(self._report_runtime_failure, assignment, reason)
+                self._failed.clear()
+                for uuid in sorted(self._gone):
+                    nursery.start_soon(self._remove, uuid)
+                self._gone.clear()
+                if not self._is_swept and self._cluster.state.version:
+                    self._is_swept = True
+                    nursery.start_soon(self.remove_dangling)
+                for assignment, outcome in self._open_queue.take_results():
+                    if not self._early.store_result(assignment, outcome):
+                        self._on_opened(assignment, outcome, nursery)
+                self._resolve_early_copies(nursery)
+                if not self._open_queue.pending:
+                    self._has_opened.set()
+                announced, self._early_assignments = self._early_assignments, []
+                self._open_queue.add([*announced, *self._start_restores(nursery)], nursery)
+
+    def _start_restores(self, nursery: trio.Nursery) -> list[Assignment]:
+        """Return the new assignments that can be opened immediately, and start a download for each one that is restored
+        from a snapshot.
+        """
+        openable = []
+        for assignment in self._take_new_assignments():
+            definition = self._get_definition_if_assigned(assignment)
+            if definition is None or definition.restored_from is None or assignment.must_exist:
+                openable.append(assignment)
+            else:
+                nursery.start_soon(self._restore, definition, assignment, nursery)
+        return openable
+
+    async def _restore(self, definition: TableDefinition, assignment: Assignment, nursery: trio.Nursery) -> None:
+        try:
+            await self._fetch(definition, assignment)
+        except StaleRouting:
+            self._finish_assignment(assignment)
+        except (CrateError, OSError) as error:
+            reason = error.message if isinstance(error, CrateError) else str(error)
+            logger.warning("cannot restore shard [%s][%d]: %s", definition.name, assignment.shard, reason)
+            self._on_opened(assignment, OpenResult(definition, reason), nursery)
+        else:
+            self._open_queue.add([assignment], nursery)
+
+    def _resolve_early_copies(self, nursery: trio.Nursery) -> None:
+        """Handle the copies that were opened early: report them if their table was committed, and delete them if it was
+        not.
+        """
+        state = self._cluster.state
+        for assignment, outcome in self._early.take_committed(state.version, state.tables):
+            self._touched[assignment.table_uuid] = None
+            self._on_opened(assignment, outcome, nursery)
+        for uuid, opened in self._early.take_abandoned(state.version, state.tables):
+            nursery.start_soon(self._discard_early_copies, uuid, opened)
+
+    async def _discard_early_copies(self, table_uuid: str, opened: Sequence[Assignment]) -> None:
+        """Delete the early copies of a table whose creation was never committed. They never held any data."""
+        try:
+            await self._workers.run_file_io(self._store.remove_table, table_uuid)
+        except OSError as error:
+            logger.error("cannot delete the files of table %s, whose creation was not committed: %s", table_uuid, error)
+        self._opening.difference_update(opened)
+        self._early.forget(table_uuid)
+        self._touched[table_uuid] = None
+        self._changed.set()
+
+    def _take_new_assignments(self) -> list[Assignment]:
+        """Return the assignments of the changed tables that are not being opened yet, and mark them as being opened."""
+        touched, self._touched = self._touched, {}
+        tables = self._cluster.state.tables
+        found = [
+            assignment
+            for uuid in touched
+            if uuid in tables and uuid not in self._early
+            for assignment in find_assigned_primaries(tables[uuid], self._cluster.node_id)
+            if assignment not in self._opening
+        ]
+        self._opening.update(found)
+        return found
+
+    def on_failed(self, shard: Shard) -> None:
+        """Queue a report to the master that an open shard has failed. The master may then have it reopened."""
+        table = self._cluster.state.tables.get(shard.table_uuid)
+        if table is None:
+            return
+        routing = table.routing[shard.shard]
+        key = (shard.allocation_id, routing.primary_term)
+        is_here = any(
+            copy.allocation_id == shard.allocation_id
+            and copy.node_id == self._cluster.node_id
+            and copy.state == "started"
+            for copy in routing.copies
+        )
+        if is_here and key not in self._failing:
+            self._failing.add(key)
+            assignment = Assignment(
+                table_uuid=shard.table_uuid,
+                shard=shard.shard,
+                allocation_id=shard.allocation_id,
+                primary_term=routing.primary_term,
+                must_exist=True,
+            )
+            self._failed.append((assignment, shard.failure or "failed"))
+            self._changed.set()
+
+    async def _report_runtime_failure(self, assignment: Assignment, reason: str) -> None:
+        if not await self._submit_failure(assignment, reason):
+            await trio.sleep(limits.SHARD_RETRY_S)
+        self._failing.discard((assignment.allocation_id, assignment.primary_term))
+
+    def _on_outcome(self) -> None:
+        self._changed.set()
+
+    def _on_opened(self, assignment: Assignment, outcome: OpenResult, nursery: trio.Nursery) -> None:
+        """Handle the result of opening a copy.
+
+        A success is reported in the next batch and a failure immediately. A copy that is no longer wanted is not
+        reported.
+        """
+        if outcome.definition is None:
+            self._finish_assignment(assignment)
+        elif outcome.failure is not None:
+            nursery.start_soon(self._report_open_failure, assignment, outcome.failure)
+        else:
+            table = self._cluster.state.tables.get(assignment.table_uuid)
+            definition = None if table is None else full_definition(self._cluster.state, table)
+            if definition is not None and definition is not outcome.definition:
+                self._store.update_definition(definition)  # it changed while the shard was being opened
+            logger.debug("opened shard [%s][%d]", outcome.definition.name, assignment.shard)
+            self._ready.append(assignment)
+            self._is_ready.set()
+
+    async def _report_open_failure(self, assignment: Assignment, reason: str) -> None:
+        """Report that a copy could not be opened, and retry until the cluster state no longer waits for it."""
+        while self._get_definition_if_assigned(assignment) is not None:
+            is_submitted = await self._submit_failure(assignment, reason)
+            if is_submitted and self._get_definition_if_assigned(assignment) is None:
+                break
+            await trio.sleep(limits.SHARD_RETRY_S)
+        self._finish_assignment(assignment)
+
+    async def _report_started(self, nursery: trio.Nursery) -> None:
+        """Report opened copies to the master in batches, until cancelled.
+
+        A batch waits briefly for copies that are still being opened.
+        """
+        while True:
+            await self._is_ready.wait()
+            with trio.move_on_after(limits.SHARD_REPORT_GATHER_S):
+                while self._open_queue.pending:
+                    self._has_opened = trio.Event()
+                    await self._has_opened.wait()
+            self._is_ready = trio.Event()
+            ready, self._ready = self._ready, []
+            for start in range(0, len(ready), limits.SHARD_REPORT_COPIES_MAX):
+                nursery.start_soon(self._submit_started, ready[start : start + limits.SHARD_REPORT_COPIES_MAX])
+
+    async def _submit_started(self, opened: list[Assignment]) -> None:
+        """Report copies as started, and retry until the cluster state no longer waits for any of them."""
+        while wanted := [
+            assignment for assignment in opened if self._get_definition_if_assigned(assignment) is not None
+        ]:
+            is_submitted = await self._submit(
+                ShardsStarted(
+                    tuple(
+                        StartedCopy(
+                            table_uuid=assignment.table_uuid,
+                            shard=assignment.shard,
+                            allocation_id=assignment.allocation_id,
+                            primary_term=assignment.primary_term,
+                        )
+                        for assignment in wanted
+                    )
+                )
+            )
+            if not is_submitted or any(
+                self._get_definition_if_assigned(assignment) is not None for assignment in wanted
+            ):
+                await trio.sleep(limits.SHARD_RETRY_S)
+        for assignment in opened:
+            self._finish_assignment(assignment)
+
+    def _finish_assignment(self, assignment: Assignment) -> None:
+        """Stop tracking an assignment, and have its table inspected again against the newest cluster state."""
+        self._opening.discard(assignment)
+        if assignment.table_uuid in self._cluster.state.tables:
+            self._touched[assignment.table_uuid] = None
+        else:
+            self._gone.add(assignment.table_uuid)
+        self._changed.set()
+
+    def _get_definition_if_assigned(self, assignment: Assignment) -> TableDefinition | None:
+        """Return the table's full definition if the copy is still initializing on this node in the same primary term,
+        otherwise None.
+        """
+        state = self._cluster.state
+        table = state.tables.get(assignment.table_uuid)
+        if table is None:
+            return None
+        routing = table.routing[assignment.shard]
+        if routing.primary_term != assignment.primary_term:
+            return None
+        for copy in routing.copies:
+            if copy.allocation_id == assignment.allocation_id:
+                is_here = copy.node_id == self._cluster.node_id and copy.state == "initializing"
+                return full_definition(state, table) if is_here else None
+        return None
+
+    def _try_open(self, assignment: Assignment) -> OpenResult:
+        """Open a copy and return the result instead of raising. Runs on a file thread."""
+        definition = self._early.get_definition(assignment.table_uuid) or self._get_definition_if_assigned(assignment)
+        if definition is None:
+            return OpenResult(None)
+        try:
+            self._open_shard(definition, assignment)
+        except StaleRouting:
+            return OpenResult(None)
+        except Exception as error:  # the master and the operator must learn of any error here
+            if not self._is_wanted(assignment):
+                return OpenResult(None)  # its table was dropped meanwhile and is being deleted
+            logger.error("cannot open shard [%s][%d]", definition.name, assignment.shard, exc_info=error)
+            return OpenResult(
+                definition, error.message if isinstance(error, CrateError) else f"{type(error).__name__}: {error}"
+            )
+        return OpenResult(definition)
+
+    def _is_wanted(self, assignment: Assignment) -> bool:
+        """Return True if the copy belongs to an uncommitted table or the cluster state still waits for it.
+
+        Thread-safe.
+        """
+        return (
+            self._early.get_definition(assignment.table_uuid) is not None
+            or self._get_definition_if_assigned(assignment) is not None
+        )
+
+    def _open_shard(self, definition: TableDefinition, assignment: Assignment) -> None:
+        self._store.open_shard(
+            definition,
+            assignment.shard,
+            assignment.allocation_id,
+            primary_term=assignment.primary_term,
+            create=not assignment.must_exist and definition.restored_from is None,
+            is_wanted=lambda: self._is_wanted(assignment),
+        )
+
+    async def _submit_failure(self, assignment: Assignment, reason: str) -> bool:
+        """Send a shard failure to the master once. Return False if that failed."""
+        return await self._submit(
+            ShardFailed(
+                table_uuid=assignment.table_uuid,
+                shard=assignment.shard,
+                allocation_id=assignment.allocation_id,
+                primary_term=assignment.primary_term,
+                reason=reason,
+            )
+        )
+
+    async def _submit(self, command: Command) -> bool:
+        try:
+            await self._cluster.submit(command)
+        except CrateError as error:
+            logger.warning("could not submit %s to the master: %s", command, error.message)
+            return False
+        return True
+
+    async def remove_dangling(self) -> int:
+        """Delete the local files of tables that were dropped while this node was away, and return the number of those
+        tables.
+
+        The directory of an unknown table is deleted only if the state records that it was dropped, because the cluster
+        may have been bootstrapped again from a node that never knew the table. Any other such directory is logged and
+        kept.
+        """
+        on_disk = await self._workers.run_file_io(self._store.table_uuids_on_disk)
+        # read after the listing, so every new directory belongs to a table in it or to an uncommitted one
+        state = self._cluster.state
+        unknown = [uuid for uuid in on_disk if uuid not in state.tables and uuid not in self._early]
+        return sum([await self._remove(uuid) for uuid in unknown])
+
+    async def _remove(self, table_uuid: str) -> bool:
+        """Delete a dropped table's local files, after waiting for its readers. Return True if they were deleted."""
+        with trio.move_on_after(limits.TABLE_READERS_WAIT_S):
+            await self._runs.wait_table_released(table_uuid)
+        state = self._cluster.state
+        if table_uuid in state.tables or table_uuid in self._early:
+            return False
+        try:
+            if table_uuid in state.dropped:
+                await self._workers.run_file_io(self._store.remove_table, table_uuid)
+                return True
+            await self._workers.run_file_io(self._store.close_table, table_uuid)
+        except OSError as error:
+            logger.error("cannot delete the files of table %s: %s", table_uuid, error)
+            return False
+        logger.warning(
+            "the files of table %s are kept in %s: this cluster has no such table, but also no record that it was dropped. Delete the directory by hand if it is not needed",
+            table_uuid,
+            self._store.table_path(table_uuid),
+        )
+        return False

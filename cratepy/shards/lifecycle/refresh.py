@@ -1,0 +1,265 @@
+"""Schedules the background work of open shards: refresh, flush, translog sync and merge.
+
+:class:`Schedule` decides what is due, without I/O. :class:`Refresher` runs the work on worker threads and through the
+store's committer. A node without writes only does an in-memory check once a second. The rules are CrateDB's (docs:
+general/refresh, sql/statements/create-table "WITH"):
+
+- ``refresh_interval`` (1,000 ms): refresh this often if something was written; 0 or less means never. If the table does
+  not set it, a shard that was not searched for ``limits.SEARCH_IDLE_S`` is left alone, and the next search refreshes it
+  first. Replicas are refreshed when their primary was, so that queries see the same rows on every copy.
+- ``translog.flush_threshold_size`` (512 MB): flush above this size, even if refreshing is off. A shard without writes
+  for ``limits.SHARD_INACTIVE_S`` is flushed so that a restart has little to replay. A shard whose write found the disk
+  full is flushed to free its translog's space.
+- ``translog.sync_interval`` (5 s): writes with ``translog.durability`` ASYNC are made durable this often.
+- Small and large merges have one thread each. Small merges run as they come. Large ones run one at a time and are
+  throttled to ``limits.MERGE_BYTES_PER_S``, unless a shard has so many segments that reads suffer.
+"""
+
+from __future__ import annotations
+
+import logging
+import re
+from collections.abc import Callable, Iterable, Mapping
+from dataclasses import field
+from typing import TYPE_CHECKING, Final
+
+import trio
+
+from cratepy import limits
+from cratepy.clock import Clock
+from cratepy.errors import CopiesBehind, DiskFull, TooManyRequests
+from cratepy.model.catalog.schema import SettingValue
+from cratepy.records import dataclass
+from cratepy.shards.lifecycle.workers import Workers
+
+if TYPE_CHECKING:
+    from cratepy.storage.shard import Shard
+    from cratepy.storage.store import ShardStore
+
+logger = logging.getLogger(__name__)
+
+_DURATION: Final = re.compile(r"(-?\d+(?:\.\d+)?)\s*(ms|s|m|h|d)?")
+_UNIT_MS: Final = {"ms": 1, "s": 1_000, "m": 60_000, "h": 3_600_000, "d": 86_400_000}
+#: The shortest and the longest interval between two checks.
+_TICK_S_MIN: Final = 0.05
+_TICK_S_MAX: Final = 1.0
+#: The check interval for a replica that is being searched and written to, which is refreshed when its primary was.
+_REPLICA_TICK_S: Final = 0.2
+
+
+def duration_ms(settings: Mapping[str, SettingValue], name: str, default: float) -> float:
+    """Return a table's duration setting in milliseconds, or ``default`` if it is missing or malformed."""
+    value = settings.get(name)
+    if isinstance(value, int | float):
+        return value
+    match = _DURATION.fullmatch(value.strip().lower()) if isinstance(value, str) else None
+    if match is None:
+        return default
+    return float(match[1]) * _UNIT_MS[match[2] or "ms"]
+
+
+def refresh_interval_ms(settings: Mapping[str, SettingValue]) -> float:
+    """Return the table's ``refresh_interval`` in milliseconds. Zero or less means that periodic refresh is off."""
+    return duration_ms(settings, "refresh_interval", limits.REFRESH_INTERVAL_MS)
+
+
+@dataclass(slots=True)
+class DueWork:
+    """The shards that need each kind of background work now."""
+
+    refresh: list[Shard] = field(default_factory=list)
+    flush: list[Shard] = field(default_factory=list)
+    sync: list[Shard] = field(default_factory=list)
+    merge: list[Shard] = field(default_factory=list)
+
+
+@dataclass(slots=True)
+class _ShardTimes:
+    """The schedule's timestamps and last observed translog position for one shard."""
+
+    refreshed_at: float
+    synced_at: float
+    written_at: float
+    position: int
+    #: True if there is nothing to do until the next write or the next version of the table definition.
+    is_idle: bool = False
+    version: int = 0
+
+
+class Schedule:
+    """Decides which background work is due.
+
+    It does no I/O, and uses only the shards' properties and its own timestamps.
+    """
+
+    def __init__(self) -> None:
+        self._seen: dict[int, _ShardTimes] = {}
+
+    def find_due_work(self, shards: Iterable[Shard], now: float) -> tuple[DueWork, float]:
+        """Return the work that is due, and the number of seconds until the next check."""
+        due = DueWork()
+        wait_s = _TICK_S_MAX
+        known, self._seen = self._seen, {}
+        for shard in shards:
+            if shard.failure is not None or shard.is_closed:
+                continue
+            seen = known.get(id(shard)) or _ShardTimes(now, now, now, shard.position)
+            self._seen[id(shard)] = seen
+            if seen.is_idle and shard.position == seen.position and shard.definition.version == seen.version:
+                continue  # a thousand idle shards cost one millisecond per second
+            wait_s = min(wait_s, self._check_shard(shard, seen, now, due))
+            seen.version = shard.definition.version
+            seen.is_idle = (
+                shard.buffered_bytes == 0
+                and shard.synced_position >= shard.position
+                and not shard.wants_merge
+                and not shard.is_unflushed
+            )
+        return due, max(wait_s, _TICK_S_MIN)
+
+    def _check_shard(self, shard: Shard, seen: _ShardTimes, now: float, due: DueWork) -> float:
+        """Add the shard to the lists of ``due`` that apply, and return the seconds until it should be checked again."""
+        settings = shard.definition.settings
+        if shard.position != seen.position:
+            seen.position, seen.written_at = shard.position, now
+        if not shard.is_maintenance_deferred:
+            is_quiet = now - seen.written_at >= limits.SHARD_INACTIVE_S
+            is_long = shard.translog_bytes > shard.flush_bytes
+            if is_long or shard.wants_space or (is_quiet and shard.is_unflushed):
+                due.flush.append(shard)
+            if shard.wants_merge:
+                due.merge.append(shard)
+        sync_s = duration_ms(settings, "translog.sync_interval", limits.TRANSLOG_SYNC_INTERVAL_MS) / 1000
+        if shard.synced_position >= shard.position:
+            seen.synced_at = now
+        elif now - seen.synced_at >= sync_s:
+            seen.synced_at = now
+            due.sync.append(shard)
+        if shard.needs_refresh and shard.was_searched_recently and not shard.is_maintenance_deferred:
+            due.refresh.append(shard)
+        if shard.is_replica:
+            return _REPLICA_TICK_S if shard.was_searched_recently else _TICK_S_MAX
+        interval_s = refresh_interval_ms(settings) / 1000
+        if interval_s <= 0 or shard.is_search_idle or shard.is_maintenance_deferred:
+            seen.refreshed_at = now
+            return _TICK_S_MAX
+        if now - seen.refreshed_at >= interval_s:
+            seen.refreshed_at = now
+            if shard.buffered_bytes > 0:
+                due.refresh.append(shard)
+        return seen.refreshed_at + interval_s - now
+
+
+class Refresher:
+    """The loop that runs a node's background shard work.
+
+    ``on_failed`` is called for every failed shard in every round.
+    """
+
+    def __init__(
+        self, *, store: ShardStore, workers: Workers, clock: Clock, on_failed: Callable[[Shard], None]
+    ) -> None:
+        self._store = store
+        self._workers = workers
+        self._clock = clock
+        self._on_failed = on_failed
+        #: The running jobs by (kind, shard), so that a long flush or merge blocks nothing else and is not started
+        #: twice.
+        self._running: set[tuple[str, int]] = set()
+        self._small_merges = trio.CapacityLimiter(1)
+        self._big_merges = trio.CapacityLimiter(1)
+
+    async def run(self) -> None:
+        schedule = Schedule()
+        async with trio.open_nursery() as nursery:
+            while True:
+                shards = self._store.shards()
+                for shard in shards:
+                    if shard.failure is not None:
+                        self._on_failed(shard)
+                due, wait_s = schedule.find_due_work(shards, self._clock.monotonic())
+                for what, wanted in (
+                    (self._refresh, due.refresh),
+                    (self._flush, due.flush),
+                    (self._merge_small, due.merge),
+                    (self._merge_big, due.merge),
+                ):
+                    for shard in wanted:
+                        key = (what.__name__, id(shard))
+                        if key not in self._running:
+                            self._running.add(key)
+                            nursery.start_soon(self._run_job, what, key, shard)
+                for shard in due.sync:
+                    self._sync(shard)
+                await trio.sleep(wait_s)
+
+    def _sync(self, shard: Shard) -> None:
+        try:
+            self._store.when_durable(shard, shard.position, _ignore)
+        except TooManyRequests:
+            logger.warning("the disk is too slow to sync shard [%s][%d]", shard.definition.name, shard.shard)
+
+    async def _run_job(self, job: Callable[..., object], key: tuple[str, int], shard: Shard) -> None:
+        """Run one background job on a shard, and log its errors instead of raising them."""
+        try:
+            await job(shard)  # type: ignore[misc]
+        except DiskFull as error:
+            logger.warning("%s", error.message)
+        except CopiesBehind as error:
+            logger.info("the refresh of [%s][%d] is postponed: %s", shard.definition.name, shard.shard, error.message)
+        except Exception as error:
+            # Either the shard has marked itself failed, rejects everything and is reported to the master in the next
+            # round, or it has deferred the work. The other shards continue in both cases.
+            if not shard.is_closed:
+                name = shard.definition.name
+                logger.error("background work on shard [%s][%d] failed", name, shard.shard, exc_info=error)
+        finally:
+            self._running.discard(key)
+
+    async def _refresh(self, shard: Shard) -> None:
+        if shard.needs_refresh and shard.is_replica:
+            await self._workers.run_file_io(shard.catch_up)
+        await self._workers.run_file_io(shard.refresh)
+
+    async def _flush(self, shard: Shard) -> None:
+        await self._workers.run_file_io(shard.flush)
+
+    async def _merge_small(self, shard: Shard) -> None:
+        def merge() -> bool:
+            return shard.merge(bytes_max=limits.MERGE_SMALL_BYTES_MAX)
+
+        # The merged segment may immediately qualify for another merge.
+        while await trio.to_thread.run_sync(merge, limiter=self._small_merges):
+            continue
+
+    async def _merge_big(self, shard: Shard) -> None:
+        ready_at = self._clock.monotonic()
+
+        def pause(written_bytes: int) -> None:
+            nonlocal ready_at
+            now = self._clock.monotonic()
+            ready_at = max(ready_at, now - _TICK_S_MAX) + written_bytes / limits.MERGE_BYTES_PER_S
+            if ready_at > now and shard.segment_count < limits.SEGMENTS_MAX // 2:
+                trio.from_thread.run(trio.sleep, ready_at - now)
+
+        def merge() -> bool:
+            return shard.merge(bytes_min=limits.MERGE_SMALL_BYTES_MAX, pause=pause)
+
+        if await trio.to_thread.run_sync(merge, limiter=self._big_merges):
+            # The replaced files stay on disk until a new manifest omits them.
+            await self._workers.run_file_io(shard.flush)
+
+
+def _ignore(failure: BaseException | None) -> None:
+    """Ignore the result of a sync. The shard records a failure itself, and the next round detects it."""
+
+
+async def prepare_for_search(shard: Shard) -> None:
+    """Prepare a shard for a query: record the activity, and refresh the shard first if it is search-idle.
+
+    Call on the event loop.
+    """
+    if shard.is_search_idle:
+        await trio.to_thread.run_sync(shard.prepare_for_search)
+    else:
+        shard.prepare_for_search()

@@ -1,0 +1,231 @@
+"""Shares approximate row counts and loads between nodes. The planner uses the counts to choose between broadcast and
+partitioned joins.
+
+Once a second, each node sends the counts that have changed significantly. A newly connected node receives all of them.
+A node reports (rows, shards) for the copies it holds, and the total is scaled to all shards of the table. So replicas
+are not counted twice, and a node that has not reported yet is assumed to be like the others.
+
+``version`` increases when a count changes by an order of magnitude or the set of busy nodes
+(:mod:`cratepy.shards.lifecycle.busy_nodes`) changes, so that cached plans are compiled again. A count may be seconds
+old or missing. It only affects where rows are sent, never the result of a query.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Callable, Iterator, Mapping
+from typing import TYPE_CHECKING, Any, Final
+
+import msgspec
+import trio
+
+from cratepy.model.cluster.partitions import tables_with_shards
+from cratepy.model.plan.statistics import ColumnStatistics
+from cratepy.shards.lifecycle.busy_nodes import BusyNodes, LoadMeter
+from cratepy.shards.lifecycle.column_statistics import estimate_column_statistics
+
+if TYPE_CHECKING:
+    from cratepy.cluster.service import ClusterService
+    from cratepy.storage.store import ShardStore
+
+COUNTS: Final = "rows/counts"
+_INTERVAL_S: Final = 1.0
+#: A count is sent again when it has changed by more than this fraction.
+_PUBLISH_MIN_CHANGE: Final = 0.1
+#: Plans are invalidated when a count differs by this factor from the one they were made with.
+_REPLAN_FACTOR: Final = 4
+#: Differences below this many rows do not change a plan.
+_FEW_ROWS: Final = 1_000
+
+#: Table uuid → (rows, number of shard copies that hold them).
+Counts = dict[str, tuple[int, int]]
+
+
+class RowCountReport(msgspec.Struct, frozen=True):
+    """The row counts of the sender's copies.
+
+    If ``is_whole`` is set they replace all earlier ones. A count with 0 shards means that the sender no longer holds
+    the table.
+    """
+
+    counts: Counts
+    is_whole: bool
+    #: The sender's load in percent, or None if it is unchanged. Earlier versions do not send it.
+    load: int | None = None
+
+
+class _LazyTotals(Mapping[str, int]):
+    """A mapping from table uuid to row count that computes each total on lookup, because a statement needs few of the
+    tables.
+    """
+
+    def __init__(self, total: Callable[[str], int | None], reported: Mapping[str, Counts]) -> None:
+        self._total = total
+        self._reported = reported
+
+    def __getitem__(self, table_uuid: str) -> int:
+        rows = self._total(table_uuid)
+        if rows is None:
+            raise KeyError(table_uuid)
+        return rows
+
+    def __iter__(self) -> Iterator[str]:
+        return iter({uuid for counts in list(self._reported.values()) for uuid in counts})
+
+    def __len__(self) -> int:
+        return sum(1 for _ in self)
+
+
+class RowCounts:
+    """One node's view of the cluster's row counts.
+
+    Any thread may read it (statements compile on several); only the event loop changes it.
+    """
+
+    def __init__(self, *, cluster: ClusterService, store: ShardStore) -> None:
+        self._cluster = cluster
+        self._store = store
+        self._reported: dict[str, Counts] = {}
+        self._sent: Counts = {}
+        self._needs_full_report: set[str] = set()
+        #: The counts that cached plans were made with. None means that the count was unknown.
+        self._planned: dict[str, int | None] = {}
+        #: The cached totals of partitioned tables, cleared after each round.
+        self._partitioned: dict[str, int | None] = {}
+        self._busy = BusyNodes(cluster.node_id)
+        #: Increases when a count differs by an order of magnitude from what plans assumed, or the set of busy nodes
+        #: changes.
+        self.version = 0
+        #: Row counts by table uuid. Only the tables that were looked up here can cause a change of ``version``.
+        self.rows: Mapping[str, int] = _LazyTotals(self._look_up_for_plan, self._reported)
+
+    @property
+    def busy_nodes(self) -> frozenset[str]:
+        """The nodes that are much busier than the others."""
+        return self._busy.nodes
+
+    def statistics(self, table_uuid: str, source: str) -> ColumnStatistics | None:
+        """Estimate the statistics of a table's column from this node's shards, or return None if there are none."""
+        state = self._cluster.state
+        parts = set(tables_with_shards(state, table_uuid)) if table_uuid in state.tables else ()
+        return estimate_column_statistics(
+            [shard for shard in self._store.shards() if shard.table_uuid in parts],
+            source,
+            self._estimate_total(table_uuid),
+        )
+
+    def _look_up_for_plan(self, table_uuid: str) -> int | None:
+        """Return a table's estimated row count, and remember it as the count that plans are based on."""
+        rows = self._estimate_total(table_uuid)
+        self._planned.setdefault(table_uuid, rows)
+        return rows
+
+    def _estimate_total(self, table_uuid: str) -> int | None:
+        table = self._cluster.state.tables.get(table_uuid)
+        if table is None or not table.definition.partitioned_by:
+            return self._estimate_entry_total(table_uuid)
+        if table_uuid not in self._partitioned:
+            rows = [self._estimate_entry_total(uuid) for uuid in tables_with_shards(self._cluster.state, table_uuid)]
+            known = [count for count in rows if count is not None]
+            # Partitions that no node has reported yet are assumed to be like the others.
+            self._partitioned[table_uuid] = sum(known) * len(rows) // len(known) if known else None if rows else 0
+        return self._partitioned[table_uuid]
+
+    def _estimate_entry_total(self, table_uuid: str) -> int | None:
+        """Estimate the rows of one unpartitioned table or one partition by scaling the reported counts to all its
+        shards.
+        """
+        table = self._cluster.state.tables.get(table_uuid)
+        parts = [counts[table_uuid] for counts in list(self._reported.values()) if table_uuid in counts]
+        shards = sum(part[1] for part in parts)
+        if table is None or not shards:
+            return None
+        return sum(part[0] for part in parts) * len(table.routing) // shards
+
+    # --- exchange with other nodes ---
+
+    def start(self) -> None:
+        """Register the handlers for other nodes' counts and for connection changes."""
+        transport = self._cluster.transport
+        transport.register(COUNTS, RowCountReport, self._on_counts)
+        transport.on_connect(self._needs_full_report.add)
+        transport.on_disconnect(self._forget)
+
+    async def run(self) -> None:
+        """Count the local rows and publish the changes once a second, until cancelled."""
+        self.start()
+        meter = LoadMeter()
+        self.run_round()
+        while True:
+            await trio.sleep(_INTERVAL_S)
+            self.run_round(busy_share=meter.measure(_INTERVAL_S))
+
+    def run_round(self, *, busy_share: float = 0.0) -> None:
+        """Run one round: count the local rows, publish the changes and update ``version``.
+
+        ``busy_share`` is the fraction of the time since the last call in which this node was busy.
+        """
+        self._publish(self._busy.own_load if self._busy.record_own_load(busy_share) else None)
+        self._partitioned.clear()
+        self._invalidate_stale_plans()
+        if self._busy.recompute():
+            self.version += 1
+
+    def _forget(self, node_id: str) -> None:
+        self._reported.pop(node_id, None)
+        self._busy.forget(node_id)
+
+    def _publish(self, load: int | None) -> None:
+        """Send the changed counts to each peer, and all counts to new peers.
+
+        ``load`` is this node's load if it has changed.
+        """
+        counted = self._count_local_rows()
+        self._reported[self._cluster.node_id] = counted
+        changed = {uuid: now for uuid, now in counted.items() if _has_changed_significantly(self._sent.get(uuid), now)}
+        changed |= {uuid: (0, 0) for uuid in self._sent if uuid not in counted}
+        self._sent = {uuid: changed.get(uuid, self._sent.get(uuid, now)) for uuid, now in counted.items()}
+        transport = self._cluster.transport
+        for node_id in transport.peers:
+            if node_id in self._needs_full_report:
+                if transport.notify(
+                    node_id, COUNTS, RowCountReport(self._sent, is_whole=True, load=self._busy.own_load)
+                ):
+                    self._needs_full_report.discard(node_id)
+            elif (changed or load is not None) and not transport.notify(
+                node_id, COUNTS, RowCountReport(changed, is_whole=False, load=load)
+            ):
+                self._needs_full_report.add(node_id)
+
+    def _count_local_rows(self) -> Counts:
+        counts: Counts = {}
+        for shard in self._store.shards():
+            if shard.failure is None and not shard.is_closed:
+                rows, shards = counts.get(shard.table_uuid, (0, 0))
+                counts[shard.table_uuid] = (rows + shard.row_count(), shards + 1)
+        return counts
+
+    def _on_counts(self, source: str, request: RowCountReport) -> Any:
+        known = {} if request.is_whole else self._reported.get(source, {})
+        merged = {**known, **request.counts}
+        self._reported[source] = {uuid: count for uuid, count in merged.items() if count[1]}
+        if request.load is not None:
+            self._busy.record_load(source, request.load)
+
+    def _invalidate_stale_plans(self) -> None:
+        """Increase ``version`` if a count that plans are based on has changed by an order of magnitude."""
+        for uuid, planned in self._planned.copy().items():
+            now = self._estimate_total(uuid)
+            if now is not None and _needs_replanning(planned, now):
+                self._planned.clear()
+                self.version += 1
+                return
+            if uuid not in self._cluster.state.tables:
+                del self._planned[uuid]
+
+
+def _has_changed_significantly(sent: tuple[int, int] | None, now: tuple[int, int]) -> bool:
+    return sent is None or sent[1] != now[1] or abs(sent[0] - now[0]) > _PUBLISH_MIN_CHANGE * sent[0]
+
+
+def _needs_replanning(planned: int | None, now: int) -> bool:
+    return planned is None or max(now, planned) > max(_FEW_ROWS, _REPLAN_FACTOR * min(now, planned))

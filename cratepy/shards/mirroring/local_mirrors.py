@@ -1,0 +1,130 @@
+"""Runs a :class:`ShardMirror` for each local primary of a mirror table, and reports their checkpoints to the master in
+batches.
+"""
+
+from __future__ import annotations
+
+import logging
+import math
+from collections.abc import Awaitable, Callable
+from typing import TYPE_CHECKING
+from weakref import WeakValueDictionary
+
+import trio
+
+from cratepy import limits
+from cratepy.errors import CrateError
+from cratepy.model.cluster.commands import MirrorReport, ReportMirrors
+from cratepy.model.cluster.mirrors import MirrorSource
+from cratepy.model.cluster.state import ClusterState, ShardRouting
+from cratepy.shards.mirroring.change_requests import ReadChanges, ShardChanges
+from cratepy.shards.mirroring.shard_mirror import MirrorServices, ShardMirror
+from cratepy.shards.primary.durability import Durability
+from cratepy.shards.primary.primary_routing import newer_than
+from cratepy.shards.primary.writer import PrimaryWriter
+
+if TYPE_CHECKING:
+    from cratepy.cluster.service import ClusterService
+    from cratepy.storage.shard import Shard
+    from cratepy.storage.store import ShardStore
+
+logger = logging.getLogger(__name__)
+
+
+class LocalMirrors:
+    """Starts and stops this node's shard mirrors to match the cluster state."""
+
+    def __init__(
+        self,
+        *,
+        cluster: ClusterService,
+        store: ShardStore,
+        fetch: Callable[[MirrorSource, ReadChanges], Awaitable[ShardChanges]],
+        wait_visible_on_replicas: Callable[[Shard], Awaitable[bool]],
+    ) -> None:
+        self._cluster = cluster
+        self._store = store
+        self._running: dict[Shard, ShardMirror] = {}
+        #: Limits the pages in flight per subscription, so that a hanging publisher does not block other mirrors.
+        self._page_limiters: WeakValueDictionary[str, trio.CapacityLimiter] = WeakValueDictionary()
+        self._report_requested = trio.Event()
+        self._services = MirrorServices(
+            fetch=fetch,
+            writer=PrimaryWriter(store=store, durability=Durability(store)),
+            wait_visible_on_replicas=wait_visible_on_replicas,
+            request_report=lambda: self._report_requested.set(),
+            poll_s=lambda: max(limits.MIRROR_POLL_S, len(self._running) / limits.MIRROR_POLLS_PER_S),
+        )
+
+    async def run(self) -> None:
+        """Keep the running mirrors in line with the cluster state and report their checkpoints, until cancelled."""
+        async with trio.open_nursery() as nursery:
+            nursery.start_soon(self._report_checkpoints)
+            while True:
+                state = self._cluster.state
+                await self._apply_state(state, nursery)
+                await self._cluster.wait_for(newer_than(state), timeout_s=math.inf)
+
+    def _find_mirrored_primaries(self, state: ClusterState) -> dict[Shard, tuple[MirrorSource, ShardRouting]]:
+        """Return the local primaries that should be mirroring a source, each with its source and routing."""
+        wanted = {}
+        for uuid, table in state.tables.items():
+            source = table.definition.mirror_of
+            if source is None or (source.subscription and not state.subscriptions[source.subscription].is_enabled):
+                continue
+            for routing in table.routing:
+                copy, primary = self._store.shard(uuid, routing.shard), routing.primary
+                if copy is not None and primary is not None and primary.allocation_id == copy.allocation_id:
+                    wanted[copy] = source, routing
+        return wanted
+
+    async def _apply_state(self, state: ClusterState, nursery: trio.Nursery) -> None:
+        """Stop the mirrors that are no longer wanted or whose source or term changed, and start the missing ones."""
+        wanted = self._find_mirrored_primaries(state)
+        terms = {copy: (source, routing.primary_term) for copy, (source, routing) in wanted.items()}
+        for copy, mirror in list(self._running.items()):
+            if terms.get(copy) != (mirror.source, mirror.primary_term):
+                # Its last write must finish before a new mirror inspects the shard.
+                await self._running.pop(copy).stop()
+        for copy, (source, routing) in wanted.items():
+            if copy not in self._running:
+                pages = self._page_limiters.setdefault(
+                    source.subscription, trio.CapacityLimiter(limits.MIRROR_PAGES_IN_FLIGHT)
+                )
+                self._running[copy] = ShardMirror(
+                    copy,
+                    source,
+                    primary_term=routing.primary_term,
+                    checkpoint=routing.mirrored,
+                    pages=pages,
+                    services=self._services,
+                )
+                nursery.start_soon(self._running[copy].run)
+            resize = None if source.subscription else state.tables[source.uuid].definition.resize
+            if resize is not None:
+                self._running[copy].set_resize_step(resize.step)
+
+    async def _report_checkpoints(self) -> None:
+        """Send changed checkpoints to the master, periodically or when a mirror asks for it, until cancelled."""
+        while True:
+            with trio.move_on_after(limits.MIRROR_CHECKPOINT_S):
+                await self._report_requested.wait()
+            self._report_requested = trio.Event()
+            tables = self._cluster.state.tables
+            reports = tuple(
+                MirrorReport(copy.table_uuid, copy.shard, mirror.primary_term, mirror.checkpoint)
+                for copy, mirror in self._running.items()
+                if copy.table_uuid in tables
+                and tables[copy.table_uuid].routing[copy.shard].mirrored != mirror.checkpoint
+            )
+            if reports:
+                try:
+                    await self._cluster.submit(ReportMirrors(reports))
+                except CrateError as error:
+                    logger.info(
+                        "could not report the checkpoints of %d mirrored shards to the master, will retry: %s",
+                        len(reports),
+                        error.message,
+                    )
+                    await trio.sleep(limits.SHARD_RETRY_S)
+                    self._report_requested.set()

@@ -1,0 +1,65 @@
+"""Wires together the services of one node for resizes and logical replication. This is the package's entry point.
+
+::
+
+      source shard ─ change_feed ─► change_requests ────────────────────────────────────────► shard_mirror
+                                      └─► publisher ═ PostgreSQL protocol ═► publisher_client ─┘
+
+      resizing, subscriber (master) ─► cluster state ─► local_mirrors (every node) starts, stops shard mirrors
+"""
+
+from __future__ import annotations
+
+from collections.abc import Awaitable, Callable
+from typing import TYPE_CHECKING
+
+import trio
+
+from cratepy.clock import Clock
+from cratepy.execution.external.access_policy import ExternalAccessPolicy
+from cratepy.model.cluster.mirrors import MirrorSource
+from cratepy.shards.mirroring.change_requests import ChangeRequests, ReadChanges, ShardChanges
+from cratepy.shards.mirroring.local_mirrors import LocalMirrors
+from cratepy.shards.mirroring.publisher import Publisher
+from cratepy.shards.mirroring.resizing import Resizer
+from cratepy.shards.mirroring.subscriber import Subscriber
+
+if TYPE_CHECKING:
+    from cratepy.cluster.service import ClusterService
+    from cratepy.storage.shard import Shard
+    from cratepy.storage.store import ShardStore
+
+
+class MirrorService:
+    """Owns a node's resizer, publisher, subscriber and shard mirrors."""
+
+    def __init__(
+        self,
+        *,
+        cluster: ClusterService,
+        store: ShardStore,
+        clock: Clock,
+        outside: ExternalAccessPolicy,
+        wait_visible_on_replicas: Callable[[Shard], Awaitable[bool]],
+    ) -> None:
+        self._changes = ChangeRequests(cluster=cluster, store=store)
+        self._mirrors = LocalMirrors(
+            cluster=cluster, store=store, fetch=self._fetch, wait_visible_on_replicas=wait_visible_on_replicas
+        )
+        self.resizer = Resizer(cluster=cluster, clock=clock)
+        self.publisher = Publisher(cluster=cluster, changes=self._changes)
+        self.subscriber = Subscriber(cluster=cluster, clock=clock, outside=outside)
+
+    async def run(self) -> None:
+        """Register the request handler and run the background tasks until cancelled."""
+        self._changes.register()
+        async with trio.open_nursery() as nursery:
+            nursery.start_soon(self._mirrors.run)
+            nursery.start_soon(self.resizer.run)
+            nursery.start_soon(self.subscriber.run)
+
+    async def _fetch(self, source: MirrorSource, request: ReadChanges) -> ShardChanges:
+        """Fetch a page of changes from the publisher of a subscription or, for a resize, from this cluster."""
+        if source.subscription:
+            return await self.subscriber.read_changes(source.subscription, request)
+        return await self._changes.read(request)

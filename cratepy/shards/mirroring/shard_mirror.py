@@ -1,0 +1,257 @@
+"""Keeps one shard of a mirror table up to date. Its primary pulls pages of changes from the source and applies them as
+ordinary writes.
+
+The changes therefore reach the replicas like any write, and a former primary is fenced in the usual way. A new primary
+resumes from the checkpoint in the cluster state. If there is no checkpoint, or the source cannot resume from it, all
+rows are copied again over the existing ones. Rows that this pass did not overwrite no longer exist at the source and
+are deleted. Readers see a complete table throughout.
+"""
+
+from __future__ import annotations
+
+import logging
+from collections.abc import Awaitable, Callable
+from typing import Literal
+
+import msgspec
+import pyarrow as pa
+import trio
+
+from cratepy import limits
+from cratepy.errors import BadRequest, CrateError, DiskFull, StaleRouting
+from cratepy.model.catalog.schema import TableDefinition
+from cratepy.model.catalog.subcolumns import subcolumns_of
+from cratepy.model.cluster.mirrors import HashRange, MirrorCheckpoint, MirrorSource
+from cratepy.records import dataclass
+from cratepy.shards.mirroring.change_requests import ReadChanges, ShardChanges
+from cratepy.shards.primary.write_requests import decode_rows
+from cratepy.shards.primary.writer import PrimaryWriter
+from cratepy.storage.buffer.ids import IdArray
+from cratepy.storage.operations import WriteBatch
+from cratepy.storage.replica.change_feed import DOUBLE_SUBCOLUMNS
+from cratepy.storage.segment.blocks import ID, VERSION
+from cratepy.storage.shard import Shard
+from cratepy.types.arrow import stored_type
+from cratepy.types.data_types import DOUBLE, innermost
+
+logger = logging.getLogger(__name__)
+replace = msgspec.structs.replace
+
+
+@dataclass(frozen=True, slots=True, kw_only=True)
+class MirrorServices:
+    """The dependencies that all shard mirrors of a node share."""
+
+    #: Fetches a page of changes from the source. Raises CrateError.
+    fetch: Callable[[MirrorSource, ReadChanges], Awaitable[ShardChanges]]
+    writer: PrimaryWriter
+    wait_visible_on_replicas: Callable[[Shard], Awaitable[bool]]
+    #: Requests that changed checkpoints be reported to the master immediately.
+    request_report: Callable[[], None]
+    poll_s: Callable[[], float]
+
+
+class ShardMirror:
+    """The task that copies the changes of the overlapping source shards into one local primary."""
+
+    def __init__(
+        self,
+        copy: Shard,
+        source: MirrorSource,
+        *,
+        primary_term: int,
+        checkpoint: MirrorCheckpoint | None,
+        pages: trio.CapacityLimiter,
+        services: MirrorServices,
+    ) -> None:
+        """Create a mirror that resumes from ``checkpoint`` if possible.
+
+        A slot of ``pages`` is held while a page is in memory.
+        """
+        self.copy = copy
+        self.source = source
+        self.primary_term = primary_term
+        self._scope = trio.CancelScope()
+        self._has_stopped = trio.Event()
+        self._page_limiter = pages
+        self._services = services
+        self._woken = trio.Event()
+        own = copy.definition
+        self._range = HashRange.of_shard(copy.shard, shards=own.shards, routing_shards=own.routing_shards)
+        self._source_shards = [
+            shard
+            for shard in range(source.shards)
+            if self._range.may_overlap(
+                HashRange.of_shard(shard, shards=source.shards, routing_shards=source.routing_shards)
+            )
+        ]
+        if checkpoint is None or not self._can_resume(checkpoint):
+            checkpoint = self._make_initial_checkpoint()
+        #: The progress so far. Everything that it covers is durable on all in-sync copies.
+        self.checkpoint = checkpoint
+        #: The latest step of the resize that this node knows of.
+        self._step = 0
+
+    def _can_resume(self, checkpoint: MirrorCheckpoint) -> bool:
+        """Return True if the checkpoint has a cursor for every source shard and its writes are in this copy's history.
+
+        If a cursor is missing, rows of that source shard may have been written since, and their deletes would be
+        missed.
+        """
+        has_cursors = checkpoint.source_uuid == self.source.uuid and len(checkpoint.cursors) == len(self._source_shards)
+        return has_cursors and self.copy.changes.has(checkpoint.written)
+
+    def _make_initial_checkpoint(self) -> MirrorCheckpoint:
+        """Return a checkpoint that copies everything from the start and treats all existing rows as stale."""
+        end = self.copy.changes.end
+        return MirrorCheckpoint(source_uuid=self.source.uuid, written=end, stale_until=end.seq_no)
+
+    def set_resize_step(self, step: int) -> None:
+        """Record the resize's current step and wake the mirror if it changed, because clients may be waiting for it to
+        catch up.
+        """
+        if step != self._step:
+            self._step = step
+            self._woken.set()
+
+    async def run(self) -> None:
+        """Pull and apply changes until :meth:`stop` is called. Failures are retried with exponential backoff."""
+        retry_s = limits.MIRROR_RETRY_FIRST_S
+        with self._scope:
+            while True:
+                self._woken = trio.Event()
+                try:
+                    has_more = await self._pull()
+                except (CrateError, StaleRouting) as error:
+                    pause_s = retry_s = min(2 * retry_s, limits.MIRROR_RETRY_MAX_S)
+                    self._record_problem(error, is_lasting=retry_s == limits.MIRROR_RETRY_MAX_S)
+                else:
+                    retry_s = limits.MIRROR_RETRY_FIRST_S
+                    is_behind = self.checkpoint.caught_up < self._step
+                    pause_s = 0.0 if has_more else retry_s if is_behind else self._services.poll_s()
+                with trio.move_on_after(pause_s):
+                    await self._woken.wait()
+        self._has_stopped.set()
+
+    async def stop(self) -> None:
+        """Cancel the mirror and wait until it has stopped writing."""
+        self._scope.cancel()
+        await self._has_stopped.wait()
+
+    def _record_problem(self, error: Exception, *, is_lasting: bool) -> None:
+        """Log the error and record it in the checkpoint, if it is persistent or caused by a full disk."""
+        is_flooded = self.copy.definition.settings.get("blocks.read_only_allow_delete") is True
+        lacks_space = isinstance(error, DiskFull) or is_flooded
+        if (is_lasting or lacks_space) and str(error) != self.checkpoint.problem:
+            logger.warning("%s cannot copy changes: %s", self.copy, error)
+            self.checkpoint = replace(self.checkpoint, problem=str(error), lacks_space=lacks_space)
+            self._services.request_report()
+
+    async def _pull(self) -> bool:
+        """Apply one page from each source shard. Return True if more pages are waiting."""
+        steps = []
+        for shard in self._source_shards:
+            async with self._page_limiter:
+                steps.append(await self._pull_page(shard))
+        if self.checkpoint.problem:
+            self.checkpoint = replace(self.checkpoint, problem="", lacks_space=False)
+            self._services.request_report()
+        if None in steps:
+            return True
+        await self._delete_stale_rows()
+        step = min(step for step in steps if step is not None)
+        if step > self.checkpoint.caught_up:
+            # Queries that switch to this shard must see at least what queries on the source saw.
+            await trio.to_thread.run_sync(self.copy.refresh)
+            if not await self._services.wait_visible_on_replicas(self.copy):
+                raise StaleRouting(f"{self.copy} is no longer the primary")
+            self.checkpoint = replace(self.checkpoint, caught_up=step)
+            self._services.request_report()
+        return False
+
+    async def _pull_page(self, shard: int) -> int | None:
+        """Fetch and apply one page of a source shard. Return None if more pages follow.
+
+        After the last page, return the resize step that the source was in: 0 for a subscription, and -1 if the source
+        does not know of this resize.
+        """
+        cursor = self.checkpoint.cursors.get(shard)
+        request = ReadChanges(table_uuid=self.source.uuid, shard=shard, cursor=cursor, wanted=self._range)
+        page = await self._services.fetch(self.source, request)
+        if page.cursor is None:
+            logger.warning("%s missed changes of its source and will copy all rows again", self.copy)
+            self.checkpoint = self._make_initial_checkpoint()
+            self._services.request_report()
+            return None
+        if cursor is None:
+            # Save a cursor first: if the page is written and then fails, later deletes of its rows must still arrive.
+            cursors = {**self.checkpoint.cursors, shard: replace(page.cursor, rows=-1)}
+            self.checkpoint = replace(self.checkpoint, cursors=cursors)
+        if page.deleted:
+            await self._write(self._make_batch("delete", page.deleted))
+        if page.rows is not None:
+            await self._write(await trio.to_thread.run_sync(self._decode_rows, page.rows))
+        cursors = {**self.checkpoint.cursors, shard: page.cursor}
+        done = sum((c.rows + 2) / (c.seen.seq_no + 2) for c in cursors.values()) / len(self._source_shards)
+        self.checkpoint = replace(self.checkpoint, cursors=cursors, percent=round(100 * done, 1))
+        if not page.is_last:
+            return None
+        if self.source.subscription:
+            return 0
+        return page.resize.step if page.resize is not None and page.resize.mirror_uuid == self.copy.table_uuid else -1
+
+    def _decode_rows(self, encoded: bytes) -> WriteBatch:
+        """Decode and validate the rows of a page, and return them as a write batch.
+
+        Raises StaleRouting if the source has different columns, which means that one side has not applied a schema
+        change yet.
+        """
+        try:
+            page = decode_rows(encoded)
+            page.validate(full=True)
+            ids, versions, rows = page.column(ID), page.column(VERSION), page.drop_columns([ID, VERSION])
+            doubles = msgspec.json.decode(
+                (page.schema.metadata or {}).get(DOUBLE_SUBCOLUMNS, b"[]"), type=frozenset[str]
+            )
+        except (pa.ArrowException, msgspec.DecodeError, OSError, KeyError, StopIteration) as error:
+            raise BadRequest(f"the source has sent rows that cannot be read: {error}") from error
+        if (ids.type, versions.type) != (pa.string(), pa.int64()) or ids.null_count or versions.null_count or not ids:
+            raise BadRequest("the source has sent rows without ids or versions")
+        types = {f"c{column.oid}": stored_type(column.type) for column in self.copy.definition.columns}
+        # A segment written before an object key is widened to double here would truncate that sub-column's fractions
+        # permanently.
+        lacks_doubles = doubles and not doubles <= _find_double_subcolumns(self.copy.definition)
+        if lacks_doubles or any(types.get(field.name) != field.type for field in rows.schema):
+            raise StaleRouting(f"the source has other columns than {self.copy.definition.name}")
+        return self._make_batch("index", IdArray(ids), rows.replace_schema_metadata(None), versions.to_numpy().tolist())
+
+    def _make_batch(
+        self,
+        kind: Literal["index", "delete"],
+        ids: list[str] | IdArray,
+        rows: pa.RecordBatch | None = None,
+        versions: list[int] | None = None,
+    ) -> WriteBatch:
+        return WriteBatch(
+            kind=kind, ids=ids, rows=rows, primary_term=self.primary_term, is_mirrored=True, versions=versions
+        )
+
+    async def _write(self, batch: WriteBatch) -> None:
+        """Write a batch, wait until it is durable, and advance the checkpoint's write position."""
+        result = await self._services.writer.write(self.copy, batch)
+        await self._services.writer.wait_durable([(self.copy, result.position)])
+        self.checkpoint = replace(self.checkpoint, written=self.copy.changes.end)
+
+    async def _delete_stale_rows(self) -> None:
+        """Delete the rows that a full copy did not overwrite, because the source no longer has them."""
+        until = self.checkpoint.stale_until
+        if until >= 0:
+            while ids := await trio.to_thread.run_sync(lambda: self.copy.changes.oldest_ids(until=until)):
+                await self._write(self._make_batch("delete", ids))
+            self.checkpoint = replace(self.checkpoint, stale_until=-1)
+
+
+def _find_double_subcolumns(definition: TableDefinition) -> set[str]:
+    """Return the physical names of the table's sub-columns that hold doubles."""
+    leaves = (leaf for column in definition.columns for leaf in subcolumns_of(column))
+    return {leaf.source for leaf in leaves if innermost(leaf.type) == DOUBLE}

@@ -1,0 +1,149 @@
+"""Implements the subscriber's side of logical replication: executes CREATE SUBSCRIPTION and, on the master, polls each
+publisher's list of tables.
+"""
+
+from __future__ import annotations
+
+import importlib
+import logging
+import math
+from functools import partial
+from typing import TYPE_CHECKING
+
+import trio
+
+from cratepy import limits
+from cratepy.clock import Clock
+from cratepy.errors import CrateError, SubscriptionUnknown
+from cratepy.execution.external.access_policy import ExternalAccessPolicy
+from cratepy.execution.results import Result
+from cratepy.model.cluster.commands import CreateSubscription, SyncSubscription
+from cratepy.model.cluster.publications import Subscription, parse_publisher_address
+from cratepy.model.plan.plans import SubscribePlan
+from cratepy.shards.mirroring.change_requests import ReadChanges, ShardChanges
+from cratepy.shards.mirroring.publisher import ListTables
+from cratepy.shards.primary.primary_routing import newer_than
+
+if TYPE_CHECKING:
+    from cratepy.cluster.service import ClusterService
+    from cratepy.execution.engine.loop import LoopThread
+    from cratepy.shards.mirroring.publisher_client import PublisherClient
+
+logger = logging.getLogger(__name__)
+
+
+class Subscriber:
+    """Manages this node's connections to publishers and keeps the subscribed tables in line with the publications."""
+
+    def __init__(self, *, cluster: ClusterService, clock: Clock, outside: ExternalAccessPolicy) -> None:
+        self._outside = outside
+        self._cluster = cluster
+        self._clock = clock
+        self._loop: LoopThread | None = None
+        #: Keyed by subscription id.
+        self._clients: dict[str, PublisherClient] = {}
+
+    async def subscribe(self, plan: SubscribePlan, connection: str, user: str) -> Result:
+        """Create a subscription and return once its tables exist.
+
+        Their rows are copied afterwards. Raises CrateError.
+        """
+        subscription = Subscription(
+            id=self._clock.new_id(),
+            name=plan.name,
+            owner=user,
+            address=parse_publisher_address(connection),
+            publications=plan.publications,
+            is_enabled=plan.is_enabled,
+        )
+        published = None
+        if plan.is_enabled:
+            client = await self._new_client(subscription)
+            try:
+                published = await client.list_tables(ListTables(publications=plan.publications))
+            finally:
+                client.close()
+        await self._cluster.submit(CreateSubscription(subscription=subscription, published=published))
+        if published is not None and published.withheld:
+            return Result(rowcount=1, warnings=("Some published tables are left out for lack of privileges on them",))
+        return Result(rowcount=1)
+
+    async def read_changes(self, name: str, request: ReadChanges) -> ShardChanges:
+        """Fetch a page of changes from the publisher of the named subscription. Raises CrateError."""
+        subscription = self._cluster.state.subscriptions.get(name)
+        if subscription is None:
+            raise SubscriptionUnknown(f"Subscription '{name}' unknown")
+        return await (await self._get_client(subscription)).read_changes(request)
+
+    async def run(self) -> None:
+        """Run a polling task for each enabled subscription and close the clients of the others, until cancelled."""
+        watched: dict[str, trio.CancelScope] = {}
+        async with trio.open_nursery() as nursery:
+            while True:
+                state = self._cluster.state
+                enabled = {one.id: one for one in state.subscriptions.values() if one.is_enabled}
+                for gone in sorted(self._clients.keys() - enabled):
+                    self._clients.pop(gone).close()
+                for gone in sorted(watched.keys() - enabled):
+                    watched.pop(gone).cancel()
+                for new in sorted(enabled.keys() - watched):
+                    watched[new] = trio.CancelScope()
+                    nursery.start_soon(self._watch, enabled[new], watched[new])
+                await self._cluster.wait_for(newer_than(state), timeout_s=math.inf)
+
+    async def _watch(self, subscription: Subscription, scope: trio.CancelScope) -> None:
+        """Periodically synchronize a subscription's tables with its publisher while this node is the master."""
+        version = -1
+        with scope:
+            while True:
+                try:
+                    version = await self._sync(subscription, version) if self._cluster.is_master else -1
+                except CrateError as error:
+                    version = -1
+                    await self._record_problem(subscription, error.message)
+                await trio.sleep(limits.PUBLISHER_WATCH_S)
+
+    async def _sync(self, subscription: Subscription, version: int) -> int:
+        """Fetch the publisher's table list and apply it to the cluster state if it is newer than ``version``.
+
+        Return the version that is now fully applied, or -1 if something has to be retried.
+        """
+        client = await self._get_client(subscription)
+        published = await client.list_tables(ListTables(publications=subscription.publications, known_version=version))
+        if published is None:
+            return version
+        await self._cluster.submit(SyncSubscription(name=subscription.name, id=subscription.id, published=published))
+        return -1 if self._get_problem(subscription) else published.version
+
+    def _get_problem(self, subscription: Subscription) -> str:
+        return self._cluster.state.subscriptions.get(subscription.name, subscription).problem
+
+    async def _record_problem(self, subscription: Subscription, problem: str) -> None:
+        """Log a subscription's problem and store it in the cluster state, unless it is already there."""
+        if problem != self._get_problem(subscription):
+            logger.warning("subscription [%s]: %s", subscription.name, problem)
+            try:
+                await self._cluster.submit(
+                    SyncSubscription(name=subscription.name, id=subscription.id, problem=problem)
+                )
+            except CrateError as error:
+                logger.info(
+                    "could not record the problem of subscription [%s], will retry: %s",
+                    subscription.name,
+                    error.message,
+                )
+
+    async def _get_client(self, subscription: Subscription) -> PublisherClient:
+        known = self._clients.get(subscription.id)
+        return known or self._clients.setdefault(subscription.id, await self._new_client(subscription))
+
+    async def _new_client(self, subscription: Subscription) -> PublisherClient:
+        # Most nodes never need asyncpg, and importing it would block the event loop for too long.
+        await trio.to_thread.run_sync(importlib.import_module, "cratepy.shards.mirroring.publisher_client")
+        from cratepy.execution.engine.loop import LoopThread
+        from cratepy.shards.mirroring.publisher_client import PublisherClient
+
+        self._loop = self._loop or LoopThread("subscriber-loop")
+        return PublisherClient(
+            subscription.address, self._loop, partial(self._outside.resolve_database, user=subscription.owner)
+        )

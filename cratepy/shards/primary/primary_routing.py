@@ -1,0 +1,50 @@
+"""Locates a shard's primary in the cluster state, and provides the conditions that a retry waits for while there is
+none.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Callable, Iterable, Sequence
+
+from cratepy.errors import RelationUnknown, ShardUnavailable
+from cratepy.model.catalog.names import RelationName
+from cratepy.model.cluster.state import ClusterState, ShardCopy
+
+
+def primary_of(state: ClusterState, table_uuid: str, shard: int, table: RelationName) -> ShardCopy:
+    """Return the shard's started primary.
+
+    Raise RelationUnknown if the table is gone, or ShardUnavailable if there is no primary.
+    """
+    known = state.tables.get(table_uuid)
+    if known is None:
+        raise RelationUnknown(f"Relation '{table}' unknown")
+    primary = known.routing[shard].primary
+    if primary is None or primary.node_id is None:
+        raise ShardUnavailable(f"[{table}][{shard}] has no started copy on a live node")
+    return primary
+
+
+def any_opening(state: ClusterState, shards: Iterable[tuple[str, int]]) -> bool:
+    """Return True if a node is still opening one of the (table uuid, shard number) shards, so that waiting is
+    worthwhile.
+    """
+    for table_uuid, shard in shards:
+        table = state.tables.get(table_uuid)
+        if table is not None and table.routing[shard].opening is not None:
+            return True
+    return False
+
+
+def newer_and_opened(state: ClusterState, shards: Sequence[tuple[str, int]]) -> Callable[[ClusterState], bool]:
+    """Return a predicate for cluster states that are newer than ``state`` and in which none of these shards is being
+    opened.
+    """
+    is_newer = newer_than(state)
+    return lambda newer: is_newer(newer) and not any_opening(newer, shards)
+
+
+def newer_than(state: ClusterState) -> Callable[[ClusterState], bool]:
+    """Return a predicate for cluster states that are newer than ``state``. A retry waits for such a state."""
+    version = state.version
+    return lambda newer: newer.version > version

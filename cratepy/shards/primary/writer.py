@@ -1,0 +1,309 @@
+"""Applies writes to the primaries on this node: waits for buffer capacity, writes, and waits for durability.
+
+Batches come from this node's own statements or from other nodes (:mod:`cratepy.shards.primary.remote_writes`). A row's
+outcome is reported once it is on disk and on all in-sync copies. The order follows Elasticsearch's write path (version
+check, translog, fsync, acknowledge), with group commit as in PostgreSQL's ``commit_delay``.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Callable, Sequence
+from typing import Final
+
+import pyarrow as pa
+import trio
+
+from cratepy import limits
+from cratepy.errors import CopiesBehind, CrateError, DiskFull, OutcomeUnknown, StaleRouting, TooManyRequests
+from cratepy.model.catalog.schema import TableDefinition
+from cratepy.model.catalog.table_blocks import check_blocks
+from cratepy.shards.primary.durability import Durability, Waiter
+from cratepy.storage.buffer.tuple_rows import TupleRow
+from cratepy.storage.operations import WriteBatch, WriteResult
+from cratepy.storage.shard import Shard
+from cratepy.storage.store import ShardStore
+
+#: The number of small writes, or of their bytes, between two checks of the write buffer's size.
+_CHECK_EVERY_WRITES: Final = 64
+_CHECK_EVERY_BYTES: Final = 4 * limits.MIB
+#: The operation name that table blocks use for each kind of batch.
+_OPERATIONS: Final = {"insert": "INSERT", "index": "UPDATE", "delete": "DELETE"}
+
+
+class PrimaryWriter:
+    """Writes to the primaries on this node."""
+
+    def __init__(self, *, store: ShardStore, durability: Durability) -> None:
+        self._store = store
+        self._durability = durability
+        self._threads = trio.CapacityLimiter(limits.WRITE_THREADS_MAX)
+        self._unchecked_writes = 0
+        self._unchecked_bytes = 0
+        #: For each kind of write, the last table definition found to have no block against it.
+        self._unblocked: dict[str, TableDefinition] = {}
+        self._refresh_limiter = trio.CapacityLimiter(1)
+        #: The allocation ids of the shard copies that a small write is currently refreshing.
+        self._refreshing: set[str] = set()
+
+    def local_shard(self, table_uuid: str, shard: int, allocation_id: str) -> Shard:
+        """Return the open shard copy with this allocation id. Raises StaleRouting if it is not on this node."""
+        copy = self._store.shard(table_uuid, shard)
+        if copy is None or copy.allocation_id != allocation_id:
+            raise StaleRouting(f"[{table_uuid}][{shard}] {allocation_id} is not open here")
+        return copy
+
+    async def write(self, copy: Shard, batch: WriteBatch) -> WriteResult:
+        """Write a batch to a local primary, without waiting for durability. Raises CrateError or StaleRouting."""
+        (result,) = await self.write_all([(copy, batch)])
+        if isinstance(result, BaseException):
+            raise result
+        return result
+
+    def write_nowait(self, copy: Shard, batch: WriteBatch) -> WriteResult | None:
+        """Write a small batch inline, without waiting for durability.
+
+        Return None, writing nothing, if the buffer is full.
+        """
+        if copy.is_over_quota or self._looks_full(is_small=True):
+            return None
+        return self._write_row(copy, batch)
+
+    def insert_nowait(
+        self, copy: Shard, id: str, row: TupleRow, *, primary_term: int, operation: str = ""
+    ) -> tuple[int, bool] | None:
+        """Insert one row inline, and return its translog position and whether it was rejected as a duplicate.
+
+        Return None, writing nothing, if the buffer is full.
+        """
+        if copy.is_over_quota or self._looks_full(is_small=True):
+            return None
+        self._check_blocks(copy.definition, "insert")
+        before = copy.position
+        written = copy.write_row(
+            id, row, primary_term=primary_term, is_awaited=copy.is_synchronous, operation=operation
+        )
+        if written is None:
+            batch = WriteBatch(kind="insert", ids=(id,), rows=row, primary_term=primary_term, operation=operation)
+            result = self._write_row(copy, batch)
+            return result.position, bool(result.failures)
+        self._unchecked_bytes += written[0] - before
+        return written[0], False
+
+    def _write_row(self, copy: Shard, batch: WriteBatch) -> WriteResult:
+        self._check_blocks(copy.definition, batch.kind)
+        before = copy.position
+        result = copy.write(batch, is_awaited=copy.is_synchronous)
+        self._unchecked_bytes += result.position - before
+        return result
+
+    def _check_blocks(self, definition: TableDefinition, kind: str) -> None:
+        """Raise an error if a table block or a restore forbids this kind of write.
+
+        The check is cached per table definition.
+        """
+        if self._unblocked.get(kind) is not definition:
+            _check_writable(definition, kind)
+            self._unblocked[kind] = definition
+
+    async def write_all(
+        self, batches: Sequence[tuple[Shard, WriteBatch]]
+    ) -> list[WriteResult | CrateError | StaleRouting]:
+        """Write batches to several local primaries, and return a result or an error for each.
+
+        This first waits for buffer capacity. Small writes run on the event loop and others on a worker thread.
+        """
+        rows = sum(len(batch.ids) for _, batch in batches)
+        is_small = rows <= limits.WRITE_INLINE_ROWS and _fit_inline(batches)
+        for copy, _ in batches if is_small else batches[:1]:
+            await self._wait_for_capacity(copy, is_small=is_small)
+        if is_small:
+            return _write_each(batches, self._begin_no_sync)
+        # A write that has started is never abandoned, because its outcome would be unknown.
+        return await trio.to_thread.run_sync(_write_each, batches, self._begin_sync, limiter=self._threads)
+
+    @property
+    def has_capacity(self) -> bool:
+        """Return True if the node's write buffer can take rows without waiting for a refresh."""
+        return not self._is_full()
+
+    def write_on_current_thread(
+        self, batches: Sequence[tuple[Shard, WriteBatch]]
+    ) -> list[WriteResult | CrateError | StaleRouting]:
+        """Write batches to local primaries on the calling worker thread.
+
+        The caller must have checked `has_capacity`.
+        """
+        return _write_each(batches, self._begin_sync)
+
+    def _begin_sync(self, copy: Shard, position: int) -> None:
+        """Start syncing a shard's translog now, so that it overlaps with writing the next shard.
+
+        Waiters are notified as usual.
+        """
+        if copy.is_synchronous:
+            try:
+                self._store.when_durable(copy, position, _ignore_sync_result)
+            except TooManyRequests:
+                # The same limit will reject the caller when it waits for durability.
+                return
+
+    @staticmethod
+    def _begin_no_sync(_copy: Shard, _position: int) -> None:
+        """Do nothing. For small writes the sync starts a moment later, when the caller waits for it."""
+
+    async def wait_durable(self, written: Sequence[tuple[Shard, int]]) -> None:
+        """Wait until every (shard copy, translog position) pair is durable. Any failure is raised as OutcomeUnknown."""
+        try:
+            await self._durability.wait(written)
+        except CrateError as error:
+            raise as_outcome_unknown(error) from error
+
+    def when_durable(self, copy: Shard, position: int, waiter: Waiter) -> None:
+        """Complete ``waiter`` once a translog position is durable. See `Durability.when_durable`."""
+        self._durability.when_durable(copy, position, waiter)
+
+    async def _wait_for_capacity(self, copy: Shard, *, is_small: bool) -> None:
+        """Apply back-pressure before a write if the node's buffer is full or the shard is over its quota."""
+        if self._looks_full(is_small=is_small):
+            await self._wait_for_buffer(copy)
+        if is_small and copy.is_over_quota:
+            await self._refresh_over_quota(copy)
+
+    def _looks_full(self, *, is_small: bool) -> bool:
+        """Return True if the node's write buffer is full.
+
+        Small writes check only periodically and otherwise get False, because summing over all shards is too slow for
+        every row.
+        """
+        self._unchecked_writes += 1
+        is_due = self._unchecked_writes >= _CHECK_EVERY_WRITES or self._unchecked_bytes >= _CHECK_EVERY_BYTES
+        if is_small and not is_due:
+            return False
+        self._unchecked_writes = self._unchecked_bytes = 0
+        return self._is_full()
+
+    async def _refresh_over_quota(self, copy: Shard) -> None:
+        """Refresh or flush, on a thread, a shard that is over its buffer quota. Raises TooManyRequests if that takes
+        too long.
+
+        Only the first writer waits. The others continue until the shard is 50% over its quota and then wait too, so
+        that no write on the event loop ever has to refresh inline.
+        """
+        is_first = copy.allocation_id not in self._refreshing
+        if not is_first and not _is_far_over_quota(copy):
+            return
+        self._refreshing.add(copy.allocation_id)
+        try:
+            with trio.move_on_after(limits.WRITE_BUFFER_WAIT_S):
+                while is_first or _is_far_over_quota(copy):
+                    is_first = False
+                    await trio.to_thread.run_sync(
+                        _refresh_or_flush, copy, limiter=self._refresh_limiter, abandon_on_cancel=True
+                    )
+                    if copy.is_maintenance_deferred:
+                        # The disk is full. The write itself will find out whether there is space for the row.
+                        return
+                return
+        finally:
+            self._refreshing.discard(copy.allocation_id)
+        if _is_far_over_quota(copy):
+            what = f"[write_buffer] Rows of [{copy.definition.name}][{copy.shard}] that wait for a refresh"
+            raise _overload_error(what, self._store.buffered_bytes_max)
+
+    async def _wait_for_buffer(self, copy: Shard) -> None:
+        """Apply back-pressure until the node's write buffer has capacity, refreshing this shard while other writers
+        refresh theirs.
+
+        Raises TooManyRequests after a timeout. A refresh that hangs on the disk is abandoned at the same timeout.
+        """
+        with trio.move_on_after(limits.WRITE_BUFFER_WAIT_S):
+            while self._is_full():
+                await trio.to_thread.run_sync(
+                    self._refresh_if_full, copy, limiter=self._refresh_limiter, abandon_on_cancel=True
+                )
+                await trio.sleep(limits.WRITE_BUFFER_POLL_S)
+            return
+        raise _overload_error("[write_buffer] Rows that wait for a refresh", self._store.buffered_bytes_max)
+
+    def _is_full(self) -> bool:
+        return self._store.buffered_bytes > self._store.buffered_bytes_max
+
+    def _refresh_if_full(self, copy: Shard) -> None:
+        """Refresh a shard copy if the node's write buffer is still full. Runs on a worker thread."""
+        if self._is_full():
+            try:
+                copy.refresh()
+            except CopiesBehind:
+                assert copy.is_maintenance_deferred, "a refresh that waits for replicas is deferred and retried"
+
+
+def as_outcome_unknown(error: CrateError) -> OutcomeUnknown:
+    """Convert an error from after a write reached the translog into OutcomeUnknown.
+
+    The row may survive on another copy, or on this one after a restart.
+    """
+    return error if isinstance(error, OutcomeUnknown) else OutcomeUnknown(error.message)
+
+
+def _check_writable(definition: TableDefinition, kind: str) -> None:
+    """Raise an error if a table block forbids this kind of write, or StaleRouting while the table or partition is being
+    restored.
+    """
+    check_blocks(definition, _OPERATIONS[kind])
+    if definition.restored_from is not None:
+        # A restore that fails drops its shards. The writer waits for a newer cluster state and tries again.
+        raise StaleRouting(f"{definition.name} is being restored")
+
+
+def _is_far_over_quota(copy: Shard) -> bool:
+    """Return True if a shard's buffer or translog is 50% over its limit.
+
+    A write might then have to refresh or flush first, which must not happen on the event loop.
+    """
+    return 2 * copy.buffered_bytes > 3 * copy.buffer_bytes_max or 2 * copy.translog_bytes > 3 * copy.flush_bytes
+
+
+def _overload_error(what: str, limit: int) -> TooManyRequests:
+    return TooManyRequests(
+        f"{what} exceed the limit of [{limit}/{limit // limits.MIB}mb] of the node, or their share of it, since "
+        f"{limits.WRITE_BUFFER_WAIT_S:g}s; nothing was written, try again later"
+    )
+
+
+def _refresh_or_flush(copy: Shard) -> None:
+    """Flush or refresh a shard copy that is over its quota, unless that has been deferred."""
+    if copy.is_maintenance_deferred or not copy.is_over_quota:
+        return
+    try:
+        copy.flush() if copy.translog_bytes > copy.flush_bytes else copy.refresh()
+    except (DiskFull, CopiesBehind):
+        assert copy.is_maintenance_deferred, "a failed refresh or flush is deferred and retried"
+
+
+def _fit_inline(batches: Sequence[tuple[Shard, WriteBatch]]) -> bool:
+    """Return True if the batches are small enough in bytes to write on the event loop. Even a few rows can be huge."""
+    rows = [batch.rows for _, batch in batches if isinstance(batch.rows, pa.RecordBatch)]
+    return sum(batch.get_total_buffer_size() for batch in rows) <= limits.WRITE_INLINE_BYTES
+
+
+def _write_each(
+    batches: Sequence[tuple[Shard, WriteBatch]], begin_sync: Callable[[Shard, int], None]
+) -> list[WriteResult | CrateError | StaleRouting]:
+    """Write each batch to its shard in turn, and return a result or an error for each.
+
+    An error affects only its own shard.
+    """
+    results: list[WriteResult | CrateError | StaleRouting] = []
+    for copy, batch in batches:
+        try:
+            _check_writable(copy.definition, batch.kind)
+            result = copy.write(batch)
+            results.append(result)
+            begin_sync(copy, result.position)
+        except (CrateError, StaleRouting) as error:
+            results.append(error)
+    return results
+
+
+def _ignore_sync_result(_failure: BaseException | None) -> None:
+    """Ignore the result of an early sync. The caller that waits for durability gets any failure itself."""

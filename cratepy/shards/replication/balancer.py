@@ -1,0 +1,78 @@
+"""Rebalances shards from the master. After a state change, it submits ``MoveCopies`` for a few of the relocations that
+:mod:`cratepy.cluster.allocation.balance` proposes.
+
+A failed relocation is retried a limited number of times. The count restarts when the set of nodes or their disk
+watermark levels change.
+"""
+
+from __future__ import annotations
+
+import logging
+from collections import Counter
+from collections.abc import Mapping
+from typing import TYPE_CHECKING
+
+import trio
+
+from cratepy import limits
+from cratepy.cluster.allocation.balance import next_moves
+from cratepy.errors import CrateError
+from cratepy.model.cluster.commands import CopyMove, MoveCopies
+from cratepy.model.cluster.state import ClusterState, NodeInfo
+from cratepy.shards.lifecycle.workers import Workers
+from cratepy.shards.primary.primary_routing import newer_than
+
+if TYPE_CHECKING:
+    from cratepy.cluster.service import ClusterService
+
+logger = logging.getLogger(__name__)
+
+
+class Balancer:
+    """The background task that starts shard relocations while this node is the master."""
+
+    def __init__(self, *, cluster: ClusterService, workers: Workers) -> None:
+        self._cluster = cluster
+        self._workers = workers
+        #: The number of unsuccessful attempts for each relocation (table uuid, shard, target node).
+        self._attempts: Counter[tuple[str, int, str]] = Counter()
+        self._nodes: Mapping[str, NodeInfo] = {}
+        self._full_disks: Mapping[str, str] = {}
+
+    async def run(self) -> None:
+        """Look for relocations after each change of the cluster state, until cancelled."""
+        state = self._cluster.state
+        while True:
+            await trio.sleep(limits.BALANCE_PAUSE_S)
+            state = await self._cluster.wait_for(newer_than(state), timeout_s=float("inf"))
+            if self._cluster.is_master:
+                await self._balance(state)
+
+    async def _balance(self, state: ClusterState) -> None:
+        if (state.nodes, state.full_disks) != (self._nodes, self._full_disks):
+            self._attempts.clear()
+            self._nodes, self._full_disks = state.nodes, state.full_disks
+        for key in [key for key in self._attempts if _is_relocation_finished(state, *key)]:
+            del self._attempts[key]
+        moves = await self._workers.compute(next_moves, state, self._has_exhausted_retries)
+        if not moves:
+            return
+        for move in moves:
+            self._attempts[move.table_uuid, move.shard, move.node_id] += 1
+            table, node = state.tables[move.table_uuid], state.nodes[move.node_id]
+            logger.info("relocating shard [%s][%d] to node %s", table.definition.name, move.shard, node.name)
+        try:
+            await self._cluster.submit(MoveCopies(tuple(moves)))
+        except CrateError as error:
+            logger.warning("could not start relocating shards: %s", error.message)
+
+    def _has_exhausted_retries(self, move: CopyMove) -> bool:
+        return self._attempts[move.table_uuid, move.shard, move.node_id] >= limits.ALLOCATION_RETRIES_MAX
+
+
+def _is_relocation_finished(state: ClusterState, table_uuid: str, shard: int, node_id: str) -> bool:
+    """Return True if the shard has a started copy on the node, or its table was dropped."""
+    table = state.tables.get(table_uuid)
+    return table is None or any(
+        copy.node_id == node_id and copy.state == "started" for copy in table.routing[shard].copies
+    )

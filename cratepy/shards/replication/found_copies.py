@@ -1,0 +1,123 @@
+"""Reports to the master the copies on this node's disk of shards that have lost their primary.
+
+The cluster state forgets where a replica is when its node stays away, or when ``number_of_replicas = '0-1'`` asks for
+fewer copies. If the primary is lost afterwards, that replica may be the only data left. Once the master knows of it, it
+is promoted if it is still in sync, and an operator can promote it otherwise.
+"""
+
+from __future__ import annotations
+
+import logging
+from collections.abc import Mapping
+from typing import TYPE_CHECKING, Final
+
+import trio
+
+from cratepy import limits
+from cratepy.cluster.allocation.shard_copies import lacks_primary
+from cratepy.errors import CrateError
+from cratepy.model.cluster.commands import CopiesFound, FoundCopy
+from cratepy.model.cluster.state import ClusterState, ShardRouting
+from cratepy.shards.lifecycle.workers import Workers
+from cratepy.storage.replica.incoming import INCOMING_SUFFIX
+
+if TYPE_CHECKING:
+    from cratepy.cluster.service import ClusterService
+    from cratepy.storage.store import ShardStore
+
+logger = logging.getLogger(__name__)
+
+#: The lowest protocol level at which a master understands ``CopiesFound``.
+_MESSAGES_NEEDED: Final = 4
+#: Table uuid, shard number and primary term. The disk is searched once for each.
+_LostPrimary = tuple[str, int, int]
+
+
+class FoundCopyReporter:
+    """The background task that reports such copies.
+
+    It runs on every node, and reads the disk only when a shard has lost its primary.
+    """
+
+    def __init__(self, *, cluster: ClusterService, store: ShardStore, workers: Workers) -> None:
+        self._cluster = cluster
+        self._store = store
+        self._workers = workers
+
+    async def run(self) -> None:
+        """Report copies until cancelled."""
+        reported: set[_LostPrimary] = set()
+        known: object = None
+
+        def has_changed(state: ClusterState) -> bool:
+            return state.tables is not known and state.master_id is not None
+
+        while True:
+            state = await self._cluster.wait_for(has_changed, timeout_s=float("inf"))
+            lost = _find_lost_primaries(state)
+            new = {key: routing for key, routing in lost.items() if key not in reported}
+            if not new or await self._report(state, new):
+                reported, known = set(lost), state.tables
+            await trio.sleep(limits.FOUND_COPIES_WATCH_S)
+
+    async def _report(self, state: ClusterState, lost: Mapping[_LostPrimary, ShardRouting]) -> bool:
+        """Report the local copies of the ``lost`` shards to the master.
+
+        Return False if the report has to be retried.
+        """
+        if self._cluster.transport.message_version(state.master_id or "") < _MESSAGES_NEEDED:
+            return False
+        try:
+            found = await self._workers.run_file_io(self._find_copies, lost)
+            if found:
+                await self._cluster.submit(CopiesFound(self._cluster.node_id, found))
+        except (CrateError, OSError) as error:
+            logger.info("could not report the copies of shards without a primary, will retry: %s", error)
+            return False
+        return True
+
+    def _find_copies(self, lost: Mapping[_LostPrimary, ShardRouting]) -> tuple[FoundCopy, ...]:
+        """Return the best local copy of each lost shard, unless the routing already locates it.
+
+        Runs on a worker thread.
+        """
+        on_disk: dict[tuple[str, int], list[str]] = {}
+        for table_uuid, shard, name in sorted(self._store.copies_on_disk()):
+            if not name.endswith(INCOMING_SUFFIX):
+                on_disk.setdefault((table_uuid, shard), []).append(name)
+        found = []
+        for (table_uuid, shard, _), routing in lost.items():
+            located = {copy.allocation_id for copy in routing.copies if copy.node_id or copy.last_node_id}
+            # An in-sync copy that the master knows of would be the primary by now, if it could be opened.
+            names = [
+                name
+                for name in on_disk.get((table_uuid, shard), ())
+                if name not in located or name not in routing.in_sync
+            ]
+            if located.issuperset(names):
+                continue
+            best = self._choose_best(table_uuid, routing, names)
+            if best is not None and best not in located:
+                found.append(FoundCopy(table_uuid=table_uuid, shard=shard, allocation_id=best))
+        return tuple(found)
+
+    def _choose_best(self, table_uuid: str, routing: ShardRouting, allocation_ids: list[str]) -> str | None:
+        """Return a copy that is in sync, else the readable one with the most operations."""
+        last_seq_nos = {}
+        for allocation_id in allocation_ids:
+            if allocation_id in routing.in_sync:
+                return allocation_id
+            try:
+                last_seq_nos[allocation_id] = self._store.read_last_seq_no(table_uuid, routing.shard, allocation_id)
+            except (CrateError, OSError) as error:
+                logger.warning("copy %s of [%s][%d] is unreadable: %s", allocation_id, table_uuid, routing.shard, error)
+        return max(last_seq_nos, key=last_seq_nos.__getitem__, default=None)
+
+
+def _find_lost_primaries(state: ClusterState) -> dict[_LostPrimary, ShardRouting]:
+    return {
+        (uuid, routing.shard, routing.primary_term): routing
+        for uuid, table in state.tables.items()
+        for routing in table.routing
+        if lacks_primary(routing)
+    }

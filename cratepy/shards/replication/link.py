@@ -1,0 +1,371 @@
+"""Recovers one replica from a local primary, and then keeps sending it the primary's new operations.
+
+The link reads the primary's translog and passes the replica's progress to the
+:class:`~cratepy.shards.replication.group.ReplicationGroup`. Only one message with operations is in flight at a time.
+Whatever is written meanwhile goes into the next message, so a busy shard needs no more fsyncs on its replica than on
+the primary.
+
+A replica that was away receives the operations it missed. If the translogs do not reach back that far, it first
+receives the files of the last flush. Those files and all later operations are retained until it has caught up.
+"""
+
+from __future__ import annotations
+
+import logging
+import math
+from collections.abc import AsyncIterator, Callable
+from contextlib import asynccontextmanager
+from typing import TYPE_CHECKING, Final
+
+import trio
+
+from cratepy import limits
+from cratepy.errors import Condition, CrateError
+from cratepy.shards.lifecycle.workers import Workers
+from cratepy.shards.replication.group import ReplicationGroup
+from cratepy.shards.replication.recovery_throttle import RecoveryThrottle
+from cratepy.shards.replication.replica_messages import (
+    FILE_CHUNK,
+    FINISH_FILE_TRANSFER,
+    REPLICATE_OPERATIONS,
+    START_FILE_TRANSFER,
+    START_RECOVERY,
+    FileChunk,
+    FinishFileTransfer,
+    ReplicaId,
+    ReplicateOperations,
+    Reply,
+    StartFileTransfer,
+    StartRecovery,
+)
+from cratepy.storage.manifest import Manifest
+from cratepy.storage.replica.incoming import files_of
+from cratepy.storage.replica.log_batches import HistoryTrimmed, LogBatch
+from cratepy.storage.replica.log_reader import LogReader
+
+if TYPE_CHECKING:
+    import msgspec
+
+    from cratepy.cluster.transport.transport import Transport
+
+logger = logging.getLogger(__name__)
+
+
+_LAST_OPERATION_PAUSES: Final = 50
+
+
+class _Interrupted(Exception):
+    """The replica cannot accept anything right now, or recovery has to restart by asking what it has."""
+
+
+class _Failed(Exception):
+    """The replica's node reported that its copy is unusable."""
+
+
+class ReplicaLink:
+    """The primary's side of replication to one replica. :meth:`run` is its task, and the other methods are called on
+    the event loop.
+    """
+
+    def __init__(
+        self,
+        group: ReplicationGroup,
+        allocation_id: str,
+        node_id: str,
+        attempt: int = 0,
+        *,
+        transport: Transport,
+        workers: Workers,
+        recoveries: RecoveryThrottle,
+        on_complete: Callable[[ReplicaLink], None],
+        on_failed: Callable[[ReplicaLink], None],
+    ) -> None:
+        """Create a link. ``on_complete`` is called when the replica has caught up and ``on_failed`` when its copy
+        fails, so that the master can be informed.
+        """
+        self.group = group
+        self.allocation_id = allocation_id
+        self.node_id = node_id
+        self.attempt = attempt
+        self.scope = trio.CancelScope()
+        #: The seq_no up to which operations are visible to queries on the replica, and an event that is set when it
+        #: advances.
+        self.visible_seq_no = -1
+        self.visible_advanced = trio.Event()
+        #: The reason why the last attempt ended.
+        self.problem = "it was not reached yet"
+        self._transport = transport
+        self._workers = workers
+        self._recoveries = recoveries
+        self._on_complete = on_complete
+        self._on_failed = on_failed
+        self._has_caught_up = False
+        self._wakeup = trio.Event()
+        #: True while a message is in flight whose reply is handled by a callback instead of the task.
+        self._is_sending = False
+        #: The error that such a message ended with.
+        self._failure: Exception | None = None
+        #: The last global checkpoint that the replica has received.
+        self._sent_checkpoint = -1
+
+    def wake(self) -> None:
+        """Wake the link's task because writes are waiting for replication, unless a message is already in flight."""
+        if not self._is_sending:
+            self._wakeup.set()
+
+    async def run(self) -> None:
+        """Replicate until ``scope`` is cancelled, and retry with exponential backoff after each error."""
+        pause_s = limits.REPLICA_RETRY_FIRST_S
+        with self.scope:
+            while True:
+                try:
+                    await self._recover_and_stream()
+                except (Condition, CrateError, OSError, _Interrupted) as error:
+                    # Includes StaleRouting: the local copy was demoted, and this link is about to be cancelled.
+                    self._record_problem(error)
+                except _Failed as error:
+                    self._record_problem(error)
+                    self._on_failed(self)
+                if self._has_caught_up:
+                    self._has_caught_up, pause_s = False, limits.REPLICA_RETRY_FIRST_S
+                await trio.sleep(pause_s)
+                pause_s = min(pause_s * 2, limits.REPLICA_RETRY_MAX_S)
+
+    def _record_problem(self, error: Exception) -> None:
+        """Record why an attempt ended, and log the reason unless it is the same as last time."""
+        problem = str(error)
+        if problem != self.problem:
+            logger.info("replica %s of %s: %s", self.allocation_id, self.group.shard, problem)
+        self.problem = problem
+
+    async def _recover_and_stream(self) -> None:
+        """Recover the replica and then stream new operations to it. Ends only by raising an exception."""
+        self.visible_seq_no = -1
+        async with self._retain_history() as manifest:
+            reached = await self._start_recovery(manifest)
+            reader = self.group.shard.replication.log_reader(after=reached)
+            complete_at: int | None = None
+            pauses = 0
+            while complete_at is None or self.group.get_local_checkpoint(self.allocation_id) < complete_at:
+                frame = await self._read_next_batch(reader)
+                if frame is not None:
+                    await self._send(frame)
+                elif complete_at is None:
+                    complete_at = self.group.start_tracking(self.allocation_id)
+                elif (pauses := pauses + 1) <= _LAST_OPERATION_PAUSES:
+                    await trio.sleep(limits.REPLICA_RETRY_FIRST_S)  # The last operation is still being logged.
+                else:
+                    raise _Interrupted(f"the replica lacks operations up to {complete_at} that are not in the translog")
+            await self._send(None)  # The replica serves queries from now on.
+        self._has_caught_up = True
+        self._on_complete(self)
+        await self._stream_operations(reader)
+
+    async def _stream_operations(self, reader: LogReader) -> None:
+        """Send each new operation as soon as it is logged and the replica has the previous ones.
+
+        Consecutive messages are sent from reply callbacks, without waking this task. The task sends the first message,
+        and a checkpoint update after the last.
+        """
+        self._sent_checkpoint, self._is_sending, self._failure = -1, False, None
+        while True:
+            self._wakeup = trio.Event()
+            if self._failure is not None:
+                raise self._failure
+            if not self._is_sending:
+                frame = await self._read_next_batch(reader)
+                if (frame is not None or self._is_visibility_behind) and not self._send_nowait(frame, reader):
+                    self._sent_checkpoint = await self._send(frame)
+                    continue
+            # Usually the next operations carry the new global checkpoint, so no separate message is needed.
+            has_update = self._is_sending or self._sent_checkpoint < self.group.global_checkpoint
+            with trio.move_on_after(limits.REPLICA_NEWS_S if has_update else math.inf) as pause:
+                await self._wakeup.wait()
+            if pause.cancelled_caught and not self._is_sending and self._sent_checkpoint < self.group.global_checkpoint:
+                self._sent_checkpoint = await self._send(None)
+
+    @property
+    def _is_visibility_behind(self) -> bool:
+        """True if queries on the replica see fewer operations than queries on the primary."""
+        return self.visible_seq_no < min(self.group.shard.visible_seq_no, self.group.global_checkpoint)
+
+    def _send_nowait(self, frame: LogBatch | None, reader: LogReader) -> bool:
+        """Send operations without waiting, and let the reply's callback send the next ones.
+
+        Return False if the transport cannot take the message now.
+        """
+        request = self._make_replicate_request(frame)
+        reply = self._transport.request_nowait(self.node_id, REPLICATE_OPERATIONS, request, reply_type=Reply)
+        if reply is None:
+            return False
+        self._is_sending = True
+
+        def arrive(answer: Reply, error: BaseException | None) -> None:
+            if self.scope.cancel_called:
+                return
+            is_sending = False
+            try:
+                if error is not None:
+                    raise error
+                self._sent_checkpoint = self._handle_acknowledgement(request, _check_reply(answer))
+                frame = reader.read_nowait(limits.REPLICA_FRAME_BYTES)
+                if frame is not None or self._is_visibility_behind:
+                    is_sending = self._send_nowait(frame, reader)
+                    if not is_sending:
+                        raise _Interrupted(f"the send queue to node [{self.node_id}] is full")
+            except HistoryTrimmed:
+                self._wakeup.set()  # The task will read the operations from disk.
+            except Exception as failure:  # the task raises it
+                self._failure = failure
+                self._wakeup.set()
+            self._is_sending = is_sending
+
+        reply.when_complete(arrive)
+        return True
+
+    async def _read_next_batch(self, reader: LogReader) -> LogBatch | None:
+        """Return the next batch of operations from memory or else from disk, or None if there are no new ones."""
+        try:
+            return reader.read_nowait(limits.REPLICA_FRAME_BYTES)
+        except HistoryTrimmed:
+            pass
+        try:
+            return await self._workers.run_file_io(reader.read, limits.REPLICA_FRAME_BYTES)
+        except HistoryTrimmed as error:
+            raise _Interrupted(f"the replica is too far behind: {error}") from error
+
+    async def _send(self, frame: LogBatch | None) -> int:
+        """Send operations (or only a checkpoint update, for None) and wait for the reply.
+
+        Return the global checkpoint that was sent.
+        """
+        request = self._make_replicate_request(frame)
+        return self._handle_acknowledgement(request, await self._request(REPLICATE_OPERATIONS, request))
+
+    def _make_replicate_request(self, frame: LogBatch | None) -> ReplicateOperations:
+        confirmed = self.group.global_checkpoint
+        return ReplicateOperations(
+            self._make_replica_id(), confirmed, frame, min(self.group.shard.visible_seq_no, confirmed)
+        )
+
+    def _handle_acknowledgement(self, request: ReplicateOperations, reply: Reply) -> int:
+        """Record the progress that a reply acknowledges. Return the global checkpoint that the request carried."""
+        self.group.update_local_checkpoint(self.allocation_id, reply.last_seq_no)
+        if reply.is_searched:
+            self.group.shard.record_search()
+        if request.shown > self.visible_seq_no:
+            self.visible_seq_no = request.shown
+            self.visible_advanced.set()
+            self.visible_advanced = trio.Event()
+        return request.confirmed
+
+    async def _request(self, action: str, request: msgspec.Struct) -> Reply:
+        reply: Reply = await self._transport.request(
+            self.node_id, action, request, reply_type=Reply, timeout_s=limits.REQUEST_TIMEOUT_S
+        )
+        return _check_reply(reply)
+
+    def _make_replica_id(self) -> ReplicaId:
+        shard = self.group.shard
+        return ReplicaId(
+            shard.table_uuid, shard.shard, self.allocation_id, self.group.primary_term, shard.definition.version
+        )
+
+    # --- recovery ---
+
+    @asynccontextmanager
+    async def _retain_history(self) -> AsyncIterator[Manifest]:
+        """Retain the files of the last flush and all later operations during the ``with`` block, and yield their
+        manifest.
+        """
+        shard = self.group.shard
+        manifest = await self._workers.run_file_io(shard.replication.pin_files)
+        try:
+            yield manifest
+        finally:
+            with trio.CancelScope(shield=True):
+                await self._workers.run_file_io(shard.replication.unpin_files)
+
+    async def _start_recovery(self, manifest: Manifest) -> int:
+        """Start recovery and return the replica's local checkpoint.
+
+        Send it files first if the translogs cannot bring it up to date.
+        """
+        reply = await self._request(START_RECOVERY, self._make_recovery_request())
+        if reply.status == "done" and reply.last_seq_no >= manifest.max_seq_no:
+            return self._record_local_checkpoint(reply)
+        if reply.status == "done" and await self._has_history(reply.last_seq_no):
+            return self._record_local_checkpoint(reply)
+        async with self._recoveries.acquire_slot():
+            await self._send_files(manifest)
+        reply = await self._request(START_RECOVERY, self._make_recovery_request())
+        if reply.status != "done":
+            raise _Interrupted(f"the replica did not accept the files: {reply.reason}")
+        return self._record_local_checkpoint(reply)
+
+    def _make_recovery_request(self) -> StartRecovery:
+        shard = self.group.shard
+        return StartRecovery(self._make_replica_id(), shard.replication.term_history(), self.group.global_checkpoint)
+
+    def _record_local_checkpoint(self, reply: Reply) -> int:
+        self.group.update_local_checkpoint(self.allocation_id, reply.last_seq_no)
+        return reply.last_seq_no
+
+    async def _has_history(self, after: int) -> bool:
+        """Return True if the translogs still contain the operation that follows ``after``.
+
+        That operation must have been written.
+        """
+        reader = self.group.shard.replication.log_reader(after=after)
+        try:
+            return await self._workers.run_file_io(reader.read, 1) is not None
+        except HistoryTrimmed:
+            return False
+
+    async def _send_files(self, manifest: Manifest) -> None:
+        """Send the manifest's files that the replica lacks, several at a time, and then ask it to install them."""
+        shard, replica = self.group.shard, self._make_replica_id()
+        reply = await self._request(START_FILE_TRANSFER, StartFileTransfer(replica, manifest))
+        sizes = {name: entry.size for name, entry in files_of(manifest)}
+        total = sum(sizes[name] for name in reply.wanted)
+        logger.info("sending %d bytes of %s to replica %s", total, shard, self.allocation_id)
+        waiting = iter(reply.wanted)
+        failures: list[Exception] = []
+
+        async def send_files(siblings: trio.CancelScope) -> None:
+            try:
+                for name in waiting:
+                    await self._send_file(replica, name, sizes[name])
+            except Exception as error:  # re-raised below, because the nursery would wrap it in a group
+                failures.append(error)
+                siblings.cancel()
+
+        async with trio.open_nursery() as nursery:
+            for _ in range(limits.RECOVERY_FILES_IN_FLIGHT):
+                nursery.start_soon(send_files, nursery.cancel_scope)
+        if failures:
+            raise failures[0]
+        await self._request(FINISH_FILE_TRANSFER, FinishFileTransfer(replica))
+
+    async def _send_file(self, replica: ReplicaId, name: str, size: int) -> None:
+        pieces = self.group.shard.replication.file_chunks(name, limits.RECOVERY_PIECE_BYTES)
+        sent = 0
+        while sent < size or not size:
+            data = await self._workers.run_file_io(next, pieces, b"")
+            await self._recoveries.pace(len(data))
+            await self._request(FILE_CHUNK, FileChunk(replica, name, data))
+            sent += len(data)
+            if not data:
+                break
+
+
+def _check_reply(reply: Reply) -> Reply:
+    """Return the reply if its status is ``done`` or ``files``.
+
+    Raise _Failed for ``failed`` and _Interrupted otherwise.
+    """
+    if reply.status == "failed":
+        raise _Failed(reply.reason)
+    if reply.status not in ("done", "files"):
+        raise _Interrupted(f"{reply.status}: {reply.reason}")
+    return reply

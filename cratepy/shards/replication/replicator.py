@@ -1,0 +1,443 @@
+"""Coordinates replication on one node: manages its primaries' replicas, and promotes and demotes its copies.
+
+On every committed cluster state it maintains a replication group for each local primary that has other copies, and a
+link to each replica. It reports to the master when a replica has caught up or does not respond.
+
+A copy changes its role inside the applier, before any other code on this node can see the new state. So a request that
+finds a primary in the state finds it ready, and a write to a former primary is rejected.
+"""
+
+from __future__ import annotations
+
+import logging
+import threading
+from collections.abc import Mapping
+from dataclasses import field
+from functools import partial
+from typing import TYPE_CHECKING
+
+import trio
+
+from cratepy import limits
+from cratepy.clock import Clock
+from cratepy.cluster.allocation.shard_copies import MOVED
+from cratepy.errors import CopiesBehind, CrateError, StaleRouting
+from cratepy.execution.distributed.query_context import QueryRegistry
+from cratepy.execution.local_view import RecoveryProgress
+from cratepy.model.cluster.commands import CopyStale, StartedCopy
+from cratepy.model.cluster.state import ClusterState, ShardCopy, ShardRouting, TableState
+from cratepy.records import dataclass
+from cratepy.shards.lifecycle.workers import Workers
+from cratepy.shards.primary.durability import Durability, primary_changed_error
+from cratepy.shards.replication.balancer import Balancer
+from cratepy.shards.replication.delayed_allocation import DelayedAllocator
+from cratepy.shards.replication.disk_reporter import DiskReporter
+from cratepy.shards.replication.found_copies import FoundCopyReporter
+from cratepy.shards.replication.group import ReplicationGroup
+from cratepy.shards.replication.link import ReplicaLink
+from cratepy.shards.replication.recovery_throttle import RecoveryThrottle
+from cratepy.shards.replication.replicas import ReplicaHost
+from cratepy.shards.replication.reports import CopyReports
+from cratepy.shards.replication.stale_copies import StaleCopyCleaner
+
+if TYPE_CHECKING:
+    from cratepy.cluster.service import ClusterService
+    from cratepy.storage.shard import Shard
+    from cratepy.storage.store import ShardStore
+
+logger = logging.getLogger(__name__)
+
+_Key = tuple[str, int]
+
+
+@dataclass(frozen=True, slots=True)
+class _Primary:
+    """The replication state of a local primary that has other copies."""
+
+    group: ReplicationGroup
+    links: dict[str, ReplicaLink] = field(default_factory=dict)
+    #: Former primaries that stay tracked until their nodes report that they know of the handover.
+    leaving: set[str] = field(default_factory=set)
+
+
+class Replicator:
+    """The replication service of a node. Use only on the event loop."""
+
+    def __init__(
+        self,
+        *,
+        cluster: ClusterService,
+        store: ShardStore,
+        workers: Workers,
+        runs: QueryRegistry,
+        durability: Durability,
+        clock: Clock,
+    ) -> None:
+        self._cluster = cluster
+        self._store = store
+        self._workers = workers
+        self._runs = runs
+        self._clock = clock
+        self._stale_copy_cleaner = StaleCopyCleaner(cluster=cluster, store=store, workers=workers, runs=runs)
+        self._host = ReplicaHost(
+            cluster=cluster,
+            store=store,
+            workers=workers,
+            runs=runs,
+            durability=durability,
+            clock=clock,
+            on_written=self._stale_copy_cleaner.add,
+        )
+        self._recovery_throttle = RecoveryThrottle(cluster)
+        self._primaries: dict[_Key, _Primary] = {}
+        #: Links whose task has not started yet, and demoted copies that have to be closed.
+        self._new_links: list[ReplicaLink] = []
+        self._demoted: list[Shard] = []
+        #: Links to replicas that have caught up and are about to replace their primaries.
+        self._successors: list[ReplicaLink] = []
+        self._changed = trio.Event()
+        self._reports = CopyReports(cluster)
+        self._loop = threading.get_ident()
+        self._token: trio.lowlevel.TrioToken | None = None
+        cluster.add_applier(self.on_state)
+
+    def recoveries(self) -> Mapping[tuple[str, int], RecoveryProgress]:
+        """Return the progress of the latest file-based recovery of each local copy, keyed by table uuid and shard."""
+        return self._host.recoveries
+
+    async def run(self) -> None:
+        """Serve replication requests and run the links and background tasks, until cancelled."""
+        self._token = trio.lowlevel.current_trio_token()
+        self._host.register()
+        try:
+            await self._run_tasks()
+        finally:
+            # No replica will reply any more, and a refresh that waits for one would block the shutdown.
+            for primary_state in self._primaries.values():
+                primary_state.group.confirmation.end(primary_changed_error(primary_state.group.shard))
+
+    async def _run_tasks(self) -> None:
+        """Start the background tasks, then keep starting tasks for new links, demoted copies and handovers."""
+        async with trio.open_nursery() as nursery:
+            nursery.start_soon(self._reports.run)
+            nursery.start_soon(DelayedAllocator(cluster=self._cluster, clock=self._clock).run)
+            nursery.start_soon(Balancer(cluster=self._cluster, workers=self._workers).run)
+            nursery.start_soon(DiskReporter(cluster=self._cluster, workers=self._workers, path=self._store.path).run)
+            nursery.start_soon(self._stale_copy_cleaner.run)
+            nursery.start_soon(FoundCopyReporter(cluster=self._cluster, store=self._store, workers=self._workers).run)
+            nursery.start_soon(self._watch_slow_replicas)
+            while True:
+                links, self._new_links = self._new_links, []
+                for link in links:
+                    nursery.start_soon(link.run)
+                resigned, self._demoted = self._demoted, []
+                for copy in resigned:
+                    nursery.start_soon(self._close, copy)
+                successors, self._successors = self._successors, []
+                for link in successors:
+                    nursery.start_soon(self._hand_over, link)
+                await self._changed.wait()
+                self._changed = trio.Event()
+
+    # --- cluster states ---
+
+    def on_state(self, old: ClusterState, new: ClusterState) -> None:
+        """Apply a committed cluster state: promote, demote and link the local copies of the tables that changed."""
+        if new.tables is old.tables:
+            return
+        for uuid, table in new.tables.items():
+            if old.tables.get(uuid) is not table:
+                self._apply_routing(table)
+        for key in [key for key in self._primaries if key[0] not in new.tables]:
+            # Its rows may live on in the shards of a resize, built from another copy. If it stayed primary, it would
+            # acknowledge writes that only it has.
+            self._primaries[key].group.shard.replication.demote()
+            self._close_group(key)
+
+    def _apply_routing(self, table: TableState) -> None:
+        """Bring the roles of the local copies of one table in line with its routing."""
+        uuid, me = table.definition.uuid, self._cluster.node_id
+        for routing in table.routing:
+            copy = self._store.copy(uuid, routing.shard)
+            if copy is None:
+                primary = routing.primary
+                if primary is not None and primary.node_id == me:
+                    # A replica was promoted while it was not open. Once informed, the master has it opened again.
+                    self._reports.report_missing_primary(uuid, routing, partial(self._is_closed, uuid, routing.shard))
+                self._report_replaced_primaries(uuid, routing)
+                continue
+            key = (uuid, routing.shard)
+            here = next((c for c in routing.copies if c.allocation_id == copy.allocation_id and c.node_id == me), None)
+            if here is None or (copy.is_primary and not here.is_primary):
+                self._demote(key, copy)
+                self._report_replaced_primaries(uuid, routing)
+            elif here.is_primary and here.state == "started":
+                self._update_primary(key, copy, routing, here)
+
+    def _is_closed(self, table_uuid: str, shard: int) -> bool:
+        return self._store.copy(table_uuid, shard) is None
+
+    def _report_replaced_primaries(self, uuid: str, routing: ShardRouting) -> None:
+        """Report each former primary on this node that was replaced by a relocation.
+
+        It serves no requests now, so it can leave the in-sync set.
+        """
+        for copy in routing.copies:
+            if copy.state == "leaving" and copy.node_id == self._cluster.node_id:
+                self._reports.report_stale(
+                    CopyStale(
+                        table_uuid=uuid,
+                        shard=routing.shard,
+                        allocation_id=copy.allocation_id,
+                        primary_allocation_id=routing.copies[0].allocation_id,
+                        primary_term=routing.primary_term,
+                        reason=MOVED,
+                    )
+                )
+
+    def _demote(self, key: _Key, copy: Shard) -> None:
+        """Demote a copy and schedule it to be closed, because another copy is the primary or this one is no longer
+        assigned here.
+        """
+        copy.replication.demote()
+        self._close_group(key)
+        self._demoted.append(copy)
+        self._changed.set()
+
+    def _update_primary(self, key: _Key, copy: Shard, routing: ShardRouting, here: ShardCopy) -> None:
+        """Promote the copy if it is still a replica, and update its replication group and links from the routing."""
+        confirmed = copy.replication.checkpoint_at_open
+        if copy.is_replica:
+            try:
+                confirmed = copy.replication.promote(routing.primary_term)
+            except (CrateError, StaleRouting) as error:
+                copy.fail(f"it cannot be promoted to primary: {error}")
+                return
+            logger.info("%s is promoted to primary in term %d", copy, routing.primary_term)
+        leaving = {c.allocation_id for c in routing.copies if c.state == "leaving"}
+        others = {
+            c.allocation_id: c
+            for c in routing.copies
+            if c is not here and c.node_id is not None and c.allocation_id not in leaving
+        }
+        in_sync = [name for name in routing.in_sync if name != here.allocation_id]
+        primary_state = self._primaries.get(key)
+        if primary_state is not None and (
+            primary_state.group.shard is not copy or primary_state.group.primary_term != routing.primary_term
+        ):
+            self._close_group(key)
+            primary_state = None
+        if primary_state is None:
+            if not others and not in_sync:
+                copy.replication.mark_only_in_sync_copy()
+                return
+            if not in_sync:
+                confirmed = copy.last_seq_no  # It had no in-sync replica until now.
+            group = ReplicationGroup(copy, routing.primary_term, confirmed=confirmed, on_wanted=lambda: self._wake(key))
+            primary_state = self._primaries[key] = _Primary(group)
+        primary_state.leaving.clear()
+        primary_state.leaving.update(leaving)
+        self._update_links(primary_state, others)
+        primary_state.group.update(in_sync, others)
+        if others or in_sync:
+            self._report_unassigned_copies(primary_state)
+        else:
+            self._close_group(key)
+            copy.replication.mark_only_in_sync_copy()
+
+    def _update_links(self, primary_state: _Primary, others: Mapping[str, ShardCopy]) -> None:
+        """Keep exactly one link to each replica in ``others``.
+
+        A replica that was marked stale and reassigned gets a new link and loses its recorded progress.
+        """
+        for name, link in [*primary_state.links.items()]:
+            copy = others.get(name)
+            if copy is None or (copy.node_id, copy.attempt) != (link.node_id, link.attempt):
+                primary_state.links.pop(name).scope.cancel()
+                primary_state.group.forget_replica(name)
+        for name, copy in others.items():
+            if name not in primary_state.links:
+                assert copy.node_id is not None
+                primary_state.links[name] = ReplicaLink(
+                    primary_state.group,
+                    name,
+                    copy.node_id,
+                    copy.attempt,
+                    transport=self._cluster.transport,
+                    workers=self._workers,
+                    recoveries=self._recovery_throttle,
+                    on_complete=self._on_caught_up,
+                    on_failed=lambda link: self._report_stale(link.group, link.allocation_id, link.problem),
+                )
+                self._new_links.append(primary_state.links[name])
+                self._changed.set()
+
+    def _close_group(self, key: _Key) -> None:
+        """Cancel the shard's links and close its replication group.
+
+        Writes that are still waiting fail with an unknown outcome.
+        """
+        primary_state = self._primaries.pop(key, None)
+        if primary_state is not None:
+            for link in primary_state.links.values():
+                link.scope.cancel()
+            primary_state.group.end(primary_changed_error(primary_state.group.shard))
+
+    async def _close(self, copy: Shard) -> None:
+        """Close a demoted copy once the queries that read it have ended.
+
+        Its files are deleted later if they are no longer needed.
+        """
+        key = (copy.table_uuid, copy.shard)
+        with trio.move_on_after(limits.TABLE_READERS_WAIT_S):
+            await self._runs.wait_released(copy)
+        await self._workers.run_shard_opener(self._store.close_copy, copy)
+        self._stale_copy_cleaner.add(*key, copy.allocation_id)
+
+    async def wait_visible_on_replicas(self, copy: Shard) -> bool:
+        """Wait until everything that is now visible on this primary is also visible on all in-sync replicas.
+
+        Return False if the copy is no longer the primary. Raises CopiesBehind on timeout.
+        """
+        key, seq_no = (copy.table_uuid, copy.shard), copy.visible_seq_no
+        begun = self._clock.monotonic()
+        while (primary_state := self._primaries.get(key)) is not None and primary_state.group.shard is copy:
+            links = primary_state.links
+            late = [
+                name
+                for name in sorted(primary_state.group.tracked)
+                if name not in links or links[name].visible_seq_no < seq_no
+            ]
+            if not late:
+                return True
+            waited_s = self._clock.monotonic() - begun
+            if self._is_overdue(waited_s):
+                raise CopiesBehind(f"[{copy.definition.name}][{copy.shard}]: {len(late)} replicas do not answer")
+            for name in late:
+                if name not in links and name not in primary_state.leaving:
+                    self._report_stale(primary_state.group, name, "its node is gone")
+                elif name in links and waited_s >= limits.REPLICA_PATIENCE_S:
+                    self._report_stale(primary_state.group, name, f"it did not answer a refresh for {waited_s:.1f} s")
+            self._wake_links(key)
+            with trio.move_on_after(limits.REPLICA_WATCH_S):
+                await (links[late[0]].visible_advanced if late[0] in links else trio.Event()).wait()
+        return copy.is_primary
+
+    # --- waiting -----------------------------------------------------------------------------------------------------
+
+    def _is_overdue(self, waited_s: float) -> bool:
+        """Return True if it is time to stop waiting for replicas.
+
+        A node that is cut off from the master has its own limit, because it cannot get an unresponsive replica marked
+        stale.
+        """
+        return waited_s >= (limits.NO_MASTER_PATIENCE_S if self._cluster.is_cut_off else limits.CONFIRMED_TIMEOUT_S)
+
+    def _wake(self, key: _Key) -> None:
+        """Wake the shard's links because a caller is waiting for replication. Thread-safe."""
+        if threading.get_ident() == self._loop:
+            self._wake_links(key)
+        elif self._token is not None:
+            self._token.run_sync_soon(self._wake_links, key)
+
+    def _wake_links(self, key: _Key) -> None:
+        primary_state = self._primaries.get(key)
+        if primary_state is not None:
+            for link in primary_state.links.values():
+                link.wake()
+            self._report_unassigned_copies(primary_state)
+
+    def _report_unassigned_copies(self, primary_state: _Primary) -> None:
+        """Report as stale the in-sync copies without a node that a write is waiting for.
+
+        No write is acknowledged until the master removes them.
+        """
+        if primary_state.group.in_sync.issubset(primary_state.links):
+            return
+        for name in primary_state.group.find_lagging_replicas():
+            if name not in primary_state.links and name not in primary_state.leaving:
+                self._report_stale(primary_state.group, name, "its node is gone")
+
+    def _report_stale(self, group: ReplicationGroup, allocation_id: str, reason: str) -> None:
+        shard = group.shard
+        self._reports.report_stale(
+            CopyStale(
+                table_uuid=shard.table_uuid,
+                shard=shard.shard,
+                allocation_id=allocation_id,
+                primary_allocation_id=shard.allocation_id,
+                primary_term=group.primary_term,
+                reason=reason,
+            )
+        )
+
+    def _on_caught_up(self, link: ReplicaLink) -> None:
+        """Handle a replica that has caught up: start a handover if it replaces the primary, otherwise report it as
+        started.
+        """
+        shard = link.group.shard
+        table = self._cluster.state.tables.get(shard.table_uuid)
+        copies = () if table is None else table.routing[shard.shard].copies
+        if any(c.allocation_id == link.allocation_id and c.replaces == shard.allocation_id for c in copies):
+            self._successors.append(link)
+            self._changed.set()
+        else:
+            self._report_started(link)
+
+    async def _hand_over(self, link: ReplicaLink) -> None:
+        """Pause writes, wait until those in flight are replicated, and then report the replica that will replace this
+        primary.
+
+        After the handover this node could not learn the outcome of a write in flight.
+        """
+        shard = link.group.shard
+        shard.replication.block_writes(limits.HANDOVER_S)
+        with trio.move_on_after(limits.HANDOVER_DRAIN_S):
+            while link.group.global_checkpoint < shard.last_seq_no:
+                self._wake((shard.table_uuid, shard.shard))
+                await trio.sleep(limits.HANDOVER_POLL_S)
+        self._report_started(link)
+
+    def _report_started(self, link: ReplicaLink) -> None:
+        """Ask the master to mark the link's replica as started and in-sync."""
+        shard = link.group.shard
+        self._reports.report_started(
+            StartedCopy(
+                table_uuid=shard.table_uuid,
+                shard=shard.shard,
+                allocation_id=link.allocation_id,
+                primary_term=link.group.primary_term,
+                attempt=link.attempt,
+            )
+        )
+
+    async def _watch_slow_replicas(self) -> None:
+        """Watch for writes that wait too long for a replica: first report the replica as stale, and in the end fail the
+        writes.
+        """
+        since: dict[_Key, tuple[int, float]] = {}
+        while True:
+            await trio.sleep(limits.REPLICA_WATCH_S)
+            now = self._clock.monotonic()
+            before, since, is_cut_off = since, {}, self._cluster.is_cut_off
+            for key, primary_state in self._primaries.items():
+                awaited = primary_state.group.confirmation.first_awaited
+                if awaited < 0 and is_cut_off:
+                    awaited = (
+                        primary_state.group.confirmation.last_awaited
+                    )  # A refresh on a thread would also wait in vain.
+                if awaited < 0:
+                    continue
+                begun, at = before.get(key, (awaited, now))
+                since[key] = (begun, at) if begun == awaited else (awaited, now)
+                waited_s = now - since[key][1]
+                if self._is_overdue(waited_s):
+                    primary_state.group.confirmation.fail_waiters(primary_changed_error(primary_state.group.shard))
+                elif waited_s >= limits.REPLICA_PATIENCE_S:
+                    for name in primary_state.group.find_lagging_replicas():
+                        problem = (
+                            primary_state.links[name].problem if name in primary_state.links else "its node is gone"
+                        )
+                        self._report_stale(
+                            primary_state.group, name, f"it took no write for {waited_s:.1f} s: {problem}"
+                        )

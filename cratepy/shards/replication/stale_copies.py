@@ -1,0 +1,103 @@
+"""Deletes the directories of shard copies that were relocated or rebuilt on another node.
+
+A copy is kept while the cluster state names it, and while any copy of its shard is not started, because the old copy
+may be the only one that still has the rows.
+"""
+
+from __future__ import annotations
+
+import logging
+from typing import TYPE_CHECKING
+
+import trio
+
+from cratepy import limits
+from cratepy.execution.distributed.query_context import QueryRegistry
+from cratepy.model.cluster.state import ClusterState
+from cratepy.shards.lifecycle.workers import Workers
+
+if TYPE_CHECKING:
+    from cratepy.cluster.service import ClusterService
+    from cratepy.storage.store import ShardStore
+
+logger = logging.getLogger(__name__)
+
+
+class StaleCopyCleaner:
+    """The background task that deletes the shard copies on this node's disk that are no longer needed."""
+
+    def __init__(self, *, cluster: ClusterService, store: ShardStore, workers: Workers, runs: QueryRegistry) -> None:
+        self._cluster = cluster
+        self._store = store
+        self._workers = workers
+        self._runs = runs
+        #: Copies (table uuid, shard, allocation id) that may have to be deleted.
+        self._candidates: set[tuple[str, int, str]] = set()
+
+    def add(self, table_uuid: str, shard: int, allocation_id: str) -> None:
+        """Schedule a copy for deletion once it is no longer needed.
+
+        It was closed, or its creation may have been abandoned.
+        """
+        self._candidates.add((table_uuid, shard, allocation_id))
+
+    async def run(self) -> None:
+        """Periodically check the candidates for deletion, until cancelled.
+
+        At startup, every copy on the disk is a candidate.
+        """
+        await self._cluster.wait_for(lambda state: state.version > 0, timeout_s=float("inf"))
+        self._candidates.update(await self._workers.run_file_io(self._store.copies_on_disk))
+        while True:
+            if self._candidates and self._cluster.has_master:
+                for candidate in sorted(self._candidates):
+                    await self._examine(candidate)
+            await trio.sleep(limits.LEFTOVERS_WATCH_S)
+
+    async def _examine(self, candidate: tuple[str, int, str]) -> None:
+        """Delete the copy if it is not needed, and stop watching it if it is deleted or in use."""
+        state = self._cluster.state
+        # The copies of a dropped table are deleted with it. The replicator adds an open copy again when it closes that
+        # copy.
+        if candidate[0] not in state.tables or (
+            self._is_open(*candidate) and self._is_assigned_here(state, *candidate)
+        ):
+            self._candidates.discard(candidate)
+        elif not is_needed(state, *candidate):
+            self._candidates.discard(candidate)
+            await self._remove(*candidate)
+
+    def _is_assigned_here(self, state: ClusterState, table_uuid: str, shard: int, allocation_id: str) -> bool:
+        copies = state.tables[table_uuid].routing[shard].copies
+        return any(copy.allocation_id == allocation_id and copy.node_id == self._cluster.node_id for copy in copies)
+
+    def _is_open(self, table_uuid: str, shard: int, allocation_id: str) -> bool:
+        copy = self._store.copy(table_uuid, shard)
+        return copy is not None and copy.allocation_id == allocation_id
+
+    async def _remove(self, table_uuid: str, shard: int, allocation_id: str) -> None:
+        """Delete a copy's files, after waiting a limited time for the queries that read it."""
+        copy = self._store.copy(table_uuid, shard)
+        if copy is not None and copy.allocation_id == allocation_id:
+            with trio.move_on_after(limits.TABLE_READERS_WAIT_S):
+                await self._runs.wait_released(copy)
+        try:
+            if await self._workers.run_file_io(self._store.remove_copy, table_uuid, shard, allocation_id):
+                logger.info(
+                    "deleted copy %s of [%s][%d], which is not needed any more", allocation_id, table_uuid, shard
+                )
+        except OSError as error:
+            logger.error("cannot delete a copy that is not needed any more: %s", error)
+
+
+def _is_in_routing(state: ClusterState, table_uuid: str, shard: int, allocation_id: str) -> bool:
+    routing = state.tables[table_uuid].routing[shard]
+    return allocation_id in routing.in_sync or any(copy.allocation_id == allocation_id for copy in routing.copies)
+
+
+def is_needed(state: ClusterState, table_uuid: str, shard: int, allocation_id: str) -> bool:
+    """Return True if the copy must be kept: the routing names it, or some copy of its shard is not started."""
+    routing = state.tables[table_uuid].routing[shard]
+    return _is_in_routing(state, table_uuid, shard, allocation_id) or any(
+        copy.state != "started" for copy in routing.copies
+    )

@@ -1,0 +1,340 @@
+"""Creates snapshots on the master: asks each primary to upload its shard, writes the snapshot's metadata, and records
+the outcome in the cluster state.
+
+All progress is in the cluster state and the repository, so a new master starts over, finds the files already uploaded
+and quickly catches up. A shard whose node is lost is uploaded by its next primary. A shard that cannot be uploaded at
+all makes the snapshot PARTIAL, with the reason.
+"""
+
+from __future__ import annotations
+
+import logging
+from collections.abc import Awaitable, Callable
+from typing import TYPE_CHECKING
+
+import trio
+
+from cratepy import CRATEDB_VERSION, limits
+from cratepy.clock import Clock
+from cratepy.errors import CrateError, PeerUnavailable, RepositoryFailed, RequestTimeout
+from cratepy.model.cluster.commands import EndSnapshot
+from cratepy.model.cluster.snapshots import RunningSnapshot, SnapshotState
+from cratepy.model.cluster.state import ClusterState
+from cratepy.records import dataclass
+from cratepy.shards.snapshots.contents import SnapshotHistory, gather_contents
+from cratepy.shards.snapshots.repositories import Repositories
+from cratepy.shards.snapshots.sending import SEND_ACTION, SendShard, ShardSent
+from cratepy.storage.manifest import Manifest
+from cratepy.storage.repository.cleaning import Claim, clean
+from cratepy.storage.repository.layout import (
+    SnapshotHead,
+    SnapshotLibrary,
+    SnapshotPart,
+    head_key,
+)
+
+if TYPE_CHECKING:
+    from cratepy.cluster.service import ClusterService
+
+logger = logging.getLogger(__name__)
+
+
+@dataclass(slots=True)
+class _UploadResult:
+    """The outcome of uploading the shards of a snapshot."""
+
+    manifests: list[Manifest]
+    #: Pairs of a table's or partition's uuid and the failure message.
+    failures: list[tuple[str, str]]
+    total: int
+
+
+class SnapshotCreator:
+    """The background task that creates running snapshots and cleans up aborted ones, while this node is the master."""
+
+    def __init__(self, *, cluster: ClusterService, repositories: Repositories, clock: Clock) -> None:
+        self._cluster = cluster
+        self._repositories = repositories
+        self._clock = clock
+        #: The cancel scopes of the running tasks, by snapshot id and state. Aborting a snapshot starts a different
+        #: task.
+        self._tasks: dict[tuple[str, SnapshotState], trio.CancelScope] = {}
+        #: The history of each snapshot in progress, by id.
+        self._histories: dict[str, SnapshotHistory] = {}
+        cluster.add_applier(self._on_state)
+
+    def _on_state(self, old: ClusterState, new: ClusterState) -> None:
+        """Record the changes to the tables of running snapshots."""
+        running = [snapshot for snapshot in new.snapshots.values() if snapshot.state == "IN_PROGRESS"]
+        self._histories = {one.id: self._histories.get(one.id) or SnapshotHistory(new) for one in running}
+        for snapshot in running:
+            self._histories[snapshot.id].record_drops(snapshot, old, new)
+
+    async def run(self) -> None:
+        """Run a task for each running snapshot while this node is the master, until cancelled."""
+        async with trio.open_nursery() as nursery:
+            while True:
+                state = self._cluster.state
+                wanted = {
+                    (snapshot.id, snapshot.state): snapshot
+                    for snapshot in (state.snapshots.values() if self._cluster.is_master else ())
+                    if snapshot.is_running
+                }
+                for key in [key for key in self._tasks if key not in wanted]:
+                    self._tasks.pop(key).cancel()
+                for key, snapshot in wanted.items():
+                    if key not in self._tasks:
+                        scope = self._tasks[key] = trio.CancelScope()
+                        work = self._create if snapshot.state == "IN_PROGRESS" else self._clean_up_aborted
+                        nursery.start_soon(self._run_cancellable, scope, work, snapshot)
+                await self._cluster.wait_for(other_than(state), timeout_s=float("inf"))
+
+    async def _run_cancellable(
+        self, scope: trio.CancelScope, work: Callable[[RunningSnapshot], Awaitable[None]], snapshot: RunningSnapshot
+    ) -> None:
+        with scope:
+            await work(snapshot)
+
+    # --- ending a snapshot ---
+
+    async def _record_outcome(self, snapshot: RunningSnapshot, state: SnapshotState, reason: str = "") -> None:
+        """Record the snapshot's final state in the cluster state, and retry until that succeeds.
+
+        The task is cancelled if this node stops being the master.
+        """
+        logger.info("snapshot [%s:%s]: %s %s", snapshot.repository, snapshot.name, state, reason)
+        command = EndSnapshot(id=snapshot.id, state=state, ended_ms=self._clock.wall_ms(), reason=reason)
+        while True:
+            try:
+                await self._cluster.submit(command)
+                return
+            except CrateError as error:
+                logger.warning(
+                    "could not record the outcome of snapshot [%s], will retry: %s", snapshot.name, error.message
+                )
+            await trio.sleep(limits.SNAPSHOT_RETRY_S)
+
+    async def _clean_up_aborted(self, snapshot: RunningSnapshot) -> None:
+        """Delete the uploaded files of an aborted snapshot, and record that it has ended."""
+        try:
+            library = await self._repositories.run_in_thread(self._repositories.get_library, snapshot.repository)
+            await self._repositories.run_in_thread(self._delete_files, library, snapshot)
+        except CrateError as error:
+            logger.warning(
+                "could not delete the files of snapshot [%s]; they remain until another snapshot is dropped: %s",
+                snapshot.name,
+                error.message,
+            )
+        await self._record_outcome(snapshot, "ABORTED")
+
+    def _delete_files(self, library: SnapshotLibrary, snapshot: RunningSnapshot) -> None:
+        # The snapshot may have been completed just before it was aborted.
+        library.store.delete([head_key(snapshot.name, snapshot.id)])
+        cleaned = clean(library, id=self._clock.new_id(), clock=self._clock)
+        if cleaned.skip_reason:
+            logger.info("the cleanup of repository [%s] is postponed: %s", snapshot.repository, cleaned.skip_reason)
+
+    # --- creating a snapshot ---
+
+    async def _create(self, snapshot: RunningSnapshot) -> None:
+        """Create a snapshot, retrying after repository errors, and record its outcome."""
+        logger.info("snapshot [%s:%s] begins", snapshot.repository, snapshot.name)
+        history = self._histories.get(snapshot.id)
+        if history is None:
+            return  # The snapshot ended before this task started.
+        problem = ""
+        for _ in range(limits.SNAPSHOT_SHARD_ATTEMPTS):
+            try:
+                state, reason = await self._try_create(snapshot, history)
+            except RepositoryFailed as error:
+                problem = error.message
+                logger.warning("snapshot [%s:%s]: %s", snapshot.repository, snapshot.name, problem)
+                await trio.sleep(limits.SNAPSHOT_RETRY_S)
+            except CrateError as error:
+                problem = error.message
+                break
+            else:
+                await self._record_outcome(snapshot, state, reason)
+                return
+        await self._record_outcome(snapshot, "FAILED", problem)
+
+    async def _try_create(self, snapshot: RunningSnapshot, history: SnapshotHistory) -> tuple[SnapshotState, str]:
+        """Make one attempt to create the snapshot. Return its final state and a description of any failures.
+
+        Raises RepositoryFailed if the attempt may be retried, and another CrateError otherwise.
+        """
+        ask = self._repositories.run_in_thread
+        library = await ask(self._repositories.get_library, snapshot.repository)
+        key = head_key(snapshot.name, snapshot.id)
+        if key in await ask(library.head_keys):
+            head = await ask(library.head, key)  # An earlier master finished it but could not record that.
+            return ("PARTIAL" if head.failures else "SUCCESS"), "; ".join(head.failures)
+        attempt = self._clock.new_id()
+        claim = Claim(library.store, "snapshot", id=f"{snapshot.id}-{attempt}", clock=self._clock)
+        try:
+            await self._wait_for_cleanup(claim)
+            sent = await self._upload_shards(snapshot, attempt, claim)
+            return await self._write_metadata(snapshot, history, library, attempt, claim, sent)
+        finally:
+            with trio.CancelScope(shield=True):
+                await ask(_release, claim)
+
+    async def _wait_for_cleanup(self, claim: Claim) -> None:
+        """Wait until no cleanup is deleting files from the repository. Raises RepositoryFailed on timeout."""
+        deadline = trio.current_time() + limits.REPOSITORY_CLEANING_WAIT_S
+        while others := await self._repositories.run_in_thread(claim.other_claims, "cleaning"):
+            if trio.current_time() > deadline:
+                raise RepositoryFailed(f"the repository is still being cleaned ({others[0]}); try again later")
+            await trio.sleep(limits.REPOSITORY_CLAIM_LOOK_S)
+
+    async def _upload_shards(self, snapshot: RunningSnapshot, attempt: str, claim: Claim) -> _UploadResult:
+        """Have all shards uploaded, several at a time, and keep renewing the claim on the repository meanwhile."""
+        state = self._cluster.state
+        waiting = [
+            SendShard(snapshot.id, attempt, entry, routing.shard)
+            for entry in snapshot.entries
+            if entry in state.tables
+            for routing in state.tables[entry].routing
+        ]
+        sent = _UploadResult([], [], len(waiting))
+        remaining = iter(waiting)
+
+        async def send() -> None:
+            for request in remaining:
+                name = _shard_name(state, request)
+                outcome = await self._upload_shard(request)
+                if isinstance(outcome, Manifest):
+                    sent.manifests.append(outcome)
+                else:
+                    sent.failures.append((request.table_uuid, f"{name}: {outcome}"))
+
+        async def keep_claim() -> None:
+            while True:
+                await trio.sleep(limits.REPOSITORY_CLAIM_LOOK_S)
+                if claim.is_due:
+                    try:
+                        await self._repositories.run_in_thread(claim.renew)
+                    except RepositoryFailed as error:
+                        logger.warning("%s", error.message)  # ``check`` detects a claim that was not renewed in time.
+
+        async with trio.open_nursery() as keepers:
+            keepers.start_soon(keep_claim)
+            async with trio.open_nursery() as senders:
+                for _ in range(min(limits.SNAPSHOT_SHARDS_IN_FLIGHT, len(waiting))):
+                    senders.start_soon(send)
+            keepers.cancel_scope.cancel()
+        return sent
+
+    async def _upload_shard(self, request: SendShard) -> Manifest | str:
+        """Ask the primary to upload one shard, with retries. Return its manifest, or the reason for the failure."""
+        problem = ""
+        for number in range(limits.SNAPSHOT_SHARD_ATTEMPTS):
+            if number:
+                await trio.sleep(limits.SNAPSHOT_RETRY_S)
+            node_id = await self._wait_for_primary_node(request)
+            if node_id is None:
+                return (
+                    "primary shard is not allocated" if request.table_uuid in self._cluster.state.tables else "dropped"
+                )
+            try:
+                while True:
+                    reply: ShardSent = await self._cluster.transport.request(
+                        node_id, SEND_ACTION, request, reply_type=ShardSent
+                    )
+                    if reply.manifest is not None:
+                        return reply.manifest
+                    if reply.problem:
+                        problem = reply.problem
+                        break
+            except (PeerUnavailable, RequestTimeout, CrateError) as error:
+                problem = str(error)
+        return problem
+
+    async def _wait_for_primary_node(self, request: SendShard) -> str | None:
+        """Return the id of the node with the shard's primary, waiting a limited time for one.
+
+        Return None if there is none.
+        """
+
+        def is_known(state: ClusterState) -> bool:
+            table = state.tables.get(request.table_uuid)
+            return table is None or table.routing[request.shard].primary is not None
+
+        try:
+            state = await self._cluster.wait_for(is_known, timeout_s=limits.SNAPSHOT_PRIMARY_WAIT_S)
+        except RequestTimeout:
+            return None
+        table = state.tables.get(request.table_uuid)
+        primary = None if table is None else table.routing[request.shard].primary
+        return None if primary is None else primary.node_id
+
+    async def _write_metadata(
+        self,
+        snapshot: RunningSnapshot,
+        history: SnapshotHistory,
+        library: SnapshotLibrary,
+        attempt: str,
+        claim: Claim,
+        sent: _UploadResult,
+    ) -> tuple[SnapshotState, str]:
+        """Write the snapshot's metadata to the repository. Return its final state and a description of any failures."""
+        state = self._cluster.state
+        contents, failures = gather_contents(snapshot, history, state, sent.manifests)
+        kept = {definition.uuid for definition in contents.tables}
+        failures = sorted([*failures, *(message for uuid, message in sent.failures if uuid in kept)])
+        reason = "; ".join(failures)
+        if failures and not contents.shards:
+            return "FAILED", reason
+        parts = tuple(
+            SnapshotPart(
+                definition.name,
+                definition.uuid,
+                None if definition.partition is None else definition.partition.values,
+            )
+            for definition in contents.tables
+            if not definition.partitioned_by or definition.partition is not None
+        )
+
+        def describe(name: str, size: int) -> SnapshotHead:
+            return SnapshotHead(
+                id=snapshot.id,
+                name=snapshot.name,
+                version=CRATEDB_VERSION,
+                cluster_uuid=state.coordination.cluster_uuid,
+                started_ms=snapshot.started_ms,
+                ended_ms=self._clock.wall_ms(),
+                state="PARTIAL" if failures else "SUCCESS",
+                relations=tuple(definition.name for definition in contents.tables if definition.partition is None),
+                parts=parts,
+                total_shards=sent.total,
+                failures=tuple(failures),
+                has_global_state=snapshot.has_global_state,
+                contents=name,
+                contents_bytes=size,
+            )
+
+        def write() -> None:
+            library.write(contents, snapshot_id=snapshot.id, attempt=attempt, describe=describe, check=claim.check)
+            library.write_index()
+
+        await self._repositories.run_in_thread(claim.renew)
+        await self._repositories.run_in_thread(write)
+        return ("PARTIAL" if failures else "SUCCESS"), reason
+
+
+def other_than(state: ClusterState) -> Callable[[ClusterState], bool]:
+    """Return a predicate that is true for any cluster state object other than ``state``, even if only the master
+    differs.
+    """
+    return lambda other: other is not state
+
+
+def _shard_name(state: ClusterState, request: SendShard) -> str:
+    return f"[{state.tables[request.table_uuid].definition.name}][{request.shard}]"
+
+
+def _release(claim: Claim) -> None:
+    try:
+        claim.release()
+    except RepositoryFailed as error:
+        logger.info("could not release a claim on a repository; it will expire: %s", error.message)

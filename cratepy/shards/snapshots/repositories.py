@@ -1,0 +1,151 @@
+"""Opens the cluster's repositories on this node, and runs calls to them on dedicated threads with rate limits.
+
+A slow repository server blocks only these threads. File transfers use one pool and metadata requests another.
+"""
+
+from __future__ import annotations
+
+import weakref
+from collections.abc import Callable, Sequence
+from typing import TYPE_CHECKING, Literal, TypeVar, TypeVarTuple
+
+import trio
+
+from cratepy import limits
+from cratepy.clock import Clock
+from cratepy.cluster.metadata.snapshots import get_repository
+from cratepy.errors import RepositoryFailed
+from cratepy.execution.external.access_policy import ExternalAccessPolicy
+from cratepy.model.cluster.repositories import Repository
+from cratepy.shards.lifecycle.throttle import Throttle
+from cratepy.shards.snapshots.locations import RepositoryLocations
+from cratepy.storage.repository.directories import DirectoryStore
+from cratepy.storage.repository.layout import SnapshotLibrary
+from cratepy.storage.repository.object_store import ObjectStore
+from cratepy.storage.repository.remote import RemoteStore
+from cratepy.storage.repository.transfer import Pace
+
+if TYPE_CHECKING:
+    from cratepy.cluster.service import ClusterService
+
+_R = TypeVar("_R")
+_T = TypeVar("_T")
+_Args = TypeVarTuple("_Args")
+Direction = Literal["max_snapshot_bytes_per_sec", "max_restore_bytes_per_sec"]
+
+
+class Repositories:
+    """This node's cache of open repositories, with their thread pools and throttles."""
+
+    def __init__(
+        self, *, cluster: ClusterService, clock: Clock, places: RepositoryLocations, outside: ExternalAccessPolicy
+    ) -> None:
+        self._outside = outside
+        self._cluster = cluster
+        self._clock = clock
+        self._locations = places
+        #: The open repositories by name, each with the definition that it was opened with.
+        self._opened: dict[str, tuple[Repository, SnapshotLibrary]] = {}
+        self._throttles: dict[tuple[str, str], Throttle] = {}
+        self._metadata_threads = trio.CapacityLimiter(limits.REPOSITORY_THREADS_MAX)
+        self._transfer_threads = trio.CapacityLimiter(limits.REPOSITORY_THREADS_MAX)
+
+    def get_library(self, name: str) -> SnapshotLibrary:
+        """Return the repository that the cluster state has under ``name``, and open it if it is new or was altered.
+
+        Call on any worker thread. Raises RepositoryUnknown or RepositoryFailed.
+        """
+        repository = get_repository(self._cluster.state, name)
+        known, library = self._opened.get(name, (None, None))
+        if library is None or known != repository:
+            library = self.open(repository)
+            self._opened[name] = repository, library
+        return library
+
+    def open(self, repository: Repository) -> SnapshotLibrary:
+        """Open a repository without caching it. Call on any worker thread.
+
+        Raises RepositoryFailed if this node may not use it or its settings are invalid.
+        """
+        settings = repository.settings
+        store: ObjectStore
+        if repository.type == "fs":
+            path = self._locations.resolve_directory(repository.name, str(settings["location"]))
+            store = DirectoryStore(path, writer=self._clock.new_id(), files=self._locations.files)
+        elif repository.type == "url":
+            directory = self._locations.resolve_url_directory(repository.name, str(settings["url"]))
+            store = (
+                self._open_remote(repository)
+                if directory is None
+                else DirectoryStore(directory, writer=self._clock.new_id(), files=self._locations.files)
+            )
+            return SnapshotLibrary(store, is_indexed=directory is None)
+        else:
+            store = self._open_remote(repository)
+        return SnapshotLibrary(store, is_compressed=settings.get("compress") is not False)
+
+    def _open_remote(self, repository: Repository) -> RemoteStore:
+        from cratepy.execution.external.store_proxy import StoreProxy  # Most nodes never need an HTTP client.
+
+        settings = repository.settings
+        # The operator has allowed the address of a ``url`` repository in the node's settings.
+        named_by = "superuser" if repository.type == "url" else repository.named_by
+        if settings.get("proxy_type") in ("http", "socks"):
+            # The node connects to the repository's own proxy only.
+            host = self._outside.resolve(str(settings.get("proxy_host")), protocol="http", named_by=named_by)[0]
+            scheme = "socks5" if settings["proxy_type"] == "socks" else "http"
+            host = f"[{host}]" if ":" in host else host
+            return RemoteStore(repository, proxy_url=f"{scheme}://{host}:{settings.get('proxy_port')}")
+        proxy = StoreProxy(self._outside, named_by)
+        try:
+            store = RemoteStore(repository, proxy_url=proxy.url, proxy_failure=proxy.last_failure)
+        except RepositoryFailed:
+            proxy.close()
+            raise
+        weakref.finalize(store, proxy.close)
+        return store
+
+    async def run_in_thread(self, function: Callable[[*_Args], _R], *args: *_Args) -> _R:
+        """Call a function that reads or writes repository metadata, on a thread of the metadata pool."""
+        return await trio.to_thread.run_sync(function, *args, limiter=self._metadata_threads)
+
+    async def run_transfer(self, function: Callable[[*_Args], _R], *args: *_Args) -> _R:
+        """Call a function that uploads or downloads a file, on a thread of the transfer pool."""
+        return await trio.to_thread.run_sync(function, *args, limiter=self._transfer_threads)
+
+    async def transfer_all(self, transfer_one: Callable[[_T], None], files: Sequence[_T]) -> None:
+        """Call ``transfer_one`` for each file, several at a time.
+
+        The first error cancels the remaining transfers and is raised.
+        """
+        waiting = iter(files)
+        failures: list[Exception] = []
+
+        async def run(siblings: trio.CancelScope) -> None:
+            try:
+                for file in waiting:
+                    await self.run_transfer(transfer_one, file)
+            except Exception as error:  # re-raised below, because the nursery would wrap it in a group
+                failures.append(error)
+                siblings.cancel()
+
+        async with trio.open_nursery() as nursery:
+            for _ in range(min(limits.REPOSITORY_THREADS_MAX, len(files))):
+                nursery.start_soon(run, nursery.cancel_scope)
+        if failures:
+            raise failures[0]
+
+    def make_rate_limiter(self, name: str, direction: Direction) -> Pace:
+        """Return a callback that enforces the repository's rate limit on this node. It is for functions run by
+        :meth:`run_transfer`.
+
+        The callback also aborts the transfer when its task is cancelled.
+        """
+        throttle = self._throttles.setdefault((name, direction), Throttle(burst_s=limits.REPOSITORY_BURST_S))
+
+        async def wait(size: int) -> None:
+            repository = self._cluster.state.repositories.get(name)
+            rate = None if repository is None else repository.settings.get(direction)
+            await throttle.pace(size, rate=limits.REPOSITORY_BYTES_PER_S if rate is None else int(rate))
+
+        return lambda size: trio.from_thread.run(wait, size)

@@ -1,0 +1,203 @@
+"""Selects what a RESTORE statement asks for from a snapshot's contents, and builds the :class:`BeginRestore` command.
+Does no I/O.
+
+The restored tables get new uuids and, if requested, new names. The master checks whether the names are free.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Callable, Iterable, Mapping
+
+import msgspec
+
+from cratepy.errors import PartitionUnknown, ResourceUnknown, RestoreFailed, SQLParseError
+from cratepy.functions.scalar.text.patterns import regexp_replace
+from cratepy.model.catalog.names import RelationName, check_relation_name
+from cratepy.model.catalog.roles import Access
+from cratepy.model.catalog.schema import Partition, TableDefinition
+from cratepy.model.cluster.commands import BeginRestore, RestoredTable
+from cratepy.model.cluster.partitions import PartitionValues, partition_columns, unknown_partition_error
+from cratepy.model.cluster.routing import key_text
+from cratepy.model.cluster.snapshots import RestoreSource, RunningRestore
+from cratepy.model.cluster.state import ClusterState
+from cratepy.model.plan.authorization import authorize_command, authorize_restored_table
+from cratepy.model.plan.plans import ChosenTable, Renaming, RestoreSnapshotPlan
+from cratepy.records import dataclass
+from cratepy.storage.repository.layout import SnapshotContents, SnapshotHead
+from cratepy.types.casts import convert
+
+replace = msgspec.structs.replace
+
+
+@dataclass(frozen=True, slots=True)
+class _Selection:
+    """A table to restore, with its selected partitions.
+
+    ``has_named_partitions`` is True if the statement listed them individually.
+    """
+
+    table: TableDefinition
+    partitions: tuple[TableDefinition, ...]
+    has_named_partitions: bool
+
+
+def build_restore_command(
+    plan: RestoreSnapshotPlan,
+    head: SnapshotHead,
+    contents: SnapshotContents,
+    *,
+    state: ClusterState,
+    user: str,
+    snapshot_key: str,
+    started_ms: int,
+    new_id: Callable[[], str],
+) -> BeginRestore:
+    """Build the command that restores the selected tables and metadata, and check that ``user`` may restore them.
+
+    Raises ResourceUnknown, PartitionUnknown, RestoreFailed, SQLParseError or MissingPrivilege.
+    """
+    access = Access(state.roles, user)
+    has_tables = plan.tables is not None or "TABLES" in plan.sections
+    chosen = _select_tables(plan, contents) if has_tables else []
+    restore_id = new_id()
+    terms = _index_primary_terms(contents)
+    tables: list[RestoredTable] = []
+    entries: list[str] = []
+    for one in chosen:
+        # This comes first because the error for an invalid new name would show the name of a hidden table.
+        authorize_restored_table(one.table, one.table.name, state, access)
+        name = _rename_relation(plan, one.table.name)
+        authorize_restored_table(one.table, name, state, access)
+        uuid = new_id()
+        source = None if one.table.partitioned_by else RestoreSource(restore_id, one.table.uuid)
+        made = replace(one.table.make_standalone(), name=name, uuid=uuid, oid=0, version=1, restored_from=source)
+        tables.append(
+            RestoredTable(
+                definition=made,
+                primary_terms=() if source is None else _get_shard_terms(plan, one.table, terms),
+                may_join=one.has_named_partitions,
+                saved_uuid=one.table.uuid,
+            )
+        )
+        if source is not None:
+            entries.append(uuid)
+        for partition in one.partitions:
+            assert partition.partition is not None
+            part = replace(
+                partition.make_standalone(),
+                name=name,
+                uuid=new_id(),
+                oid=0,
+                version=1,
+                partition=Partition(uuid, partition.partition.values),
+                restored_from=RestoreSource(restore_id, partition.uuid),
+            )
+            tables.append(RestoredTable(definition=part, primary_terms=_get_shard_terms(plan, partition, terms)))
+            entries.append(part.uuid)
+    restore = RunningRestore(
+        id=restore_id,
+        repository=plan.repository,
+        snapshot=plan.name,
+        snapshot_key=snapshot_key,
+        started_ms=started_ms,
+        entries=tuple(entries),
+        relations=(),
+        names=tuple(table.definition.name for table in tables if table.definition.partition is None),
+    )
+    command = BeginRestore(
+        restore=restore,
+        tables=tuple(tables),
+        views=contents.views if "VIEWS" in plan.sections else (),
+        roles=contents.roles if "USERMANAGEMENT" in plan.sections else (),
+        analyzers=contents.analyzers if "ANALYZERS" in plan.sections else (),
+        objects=contents.objects if "UDFS" in plan.sections else (),
+        settings=contents.settings if plan.has_settings else {},
+    )
+    authorize_command(command, state, access)
+    return command
+
+
+def _select_tables(plan: RestoreSnapshotPlan, contents: SnapshotContents) -> list[_Selection]:
+    """Return the snapshot's tables and partitions that the statement names, or all of them if it names none."""
+    relations = {table.name: table for table in contents.tables if table.partition is None}
+    partitions: dict[str, dict[PartitionValues, TableDefinition]] = {table.uuid: {} for table in relations.values()}
+    for table in contents.tables:
+        if table.partition is not None:
+            partitions[table.partition.table_uuid][table.partition.values] = table
+    if plan.tables is None:
+        return [_Selection(table, tuple(partitions[table.uuid].values()), False) for table in relations.values()]
+    by_name: dict[RelationName, _Selection] = {}
+    for wanted in plan.tables:
+        found = relations.get(wanted.name)
+        if found is None:
+            if not plan.ignores_missing:
+                raise ResourceUnknown(f"Relation [{wanted.name}] not found in snapshot")
+            continue
+        known = partitions[found.uuid]
+        if not wanted.partition:
+            by_name[found.name] = _Selection(found, tuple(known.values()), False)
+            continue
+        values = _parse_partition_values(found, wanted)
+        part = known.get(values)
+        if part is None:
+            if not plan.ignores_missing:
+                raise PartitionUnknown(f"{unknown_partition_error(found.name, values).message} in the snapshot")
+            continue
+        before = by_name.get(found.name)
+        if before is None:
+            by_name[found.name] = _Selection(found, (part,), True)
+        elif part not in before.partitions:
+            by_name[found.name] = _Selection(found, (*before.partitions, part), True)
+    return list(by_name.values())
+
+
+def _parse_partition_values(table: TableDefinition, wanted: ChosenTable) -> PartitionValues:
+    """Return the values of a PARTITION clause as strings, in the order of the partition columns.
+
+    Raises SQLParseError or ConversionError.
+    """
+    written = dict(wanted.partition)
+    if written.keys() != set(table.partitioned_by) or len(written) != len(wanted.partition):
+        raise SQLParseError(
+            f"The PARTITION clause must name each column by which table '{table.name}' is partitioned: "
+            f"{', '.join(table.partitioned_by) or 'it is not partitioned'}"
+        )
+    texts: list[str | None] = []
+    for column in partition_columns(table):
+        literal = written[column.name]
+        value = None if literal.value is None else convert(literal.value, literal.type, column.type)
+        texts.append(None if value is None else key_text(value, column.type))
+    return tuple(texts)
+
+
+def _index_primary_terms(contents: SnapshotContents) -> Mapping[tuple[str, int], int]:
+    return {(manifest.table_uuid, manifest.shard): manifest.primary_term for manifest in contents.shards}
+
+
+def _get_shard_terms(
+    plan: RestoreSnapshotPlan, table: TableDefinition, known: Mapping[tuple[str, int], int]
+) -> tuple[int, ...]:
+    """Return the primary term of each of the table's shards. Raises RestoreFailed if the snapshot lacks a shard."""
+    missing = [shard for shard in range(table.shards) if (table.uuid, shard) not in known]
+    if missing:
+        raise RestoreFailed(
+            f"[{plan.repository}:{plan.name}] index [{table.name}] wasn't fully snapshotted - cannot restore: shards "
+            f"{_format_shard_list(missing)} are missing. Other tables of the snapshot can be restored by name"
+        )
+    return tuple(known[table.uuid, shard] for shard in range(table.shards))
+
+
+def _format_shard_list(shards: Iterable[int]) -> str:
+    return ", ".join(map(str, shards))
+
+
+def _rename_relation(plan: RestoreSnapshotPlan, name: RelationName) -> RelationName:
+    """Apply the statement's rename patterns to a relation name, and validate the result."""
+    renamed = RelationName(_apply_renaming(plan.schemas, name.schema), _apply_renaming(plan.names, name.name))
+    if renamed != name:
+        check_relation_name(renamed)
+    return renamed
+
+
+def _apply_renaming(renaming: Renaming, text: str) -> str:
+    return text if renaming == Renaming() else regexp_replace(text, renaming.pattern, renaming.replacement, "g")

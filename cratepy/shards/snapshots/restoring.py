@@ -1,0 +1,182 @@
+"""Restores shards: downloads the files of a restored table's initial primaries from the repository.
+
+The resulting directory is then opened like that of any other copy. If a copy cannot be restored here, the master
+assigns it to another node as usual. If no node can restore it, :class:`RestoreWatcher` ends the restore and all of its
+tables are dropped.
+"""
+
+from __future__ import annotations
+
+import contextlib
+import logging
+from typing import TYPE_CHECKING
+
+import trio
+
+from cratepy import limits
+from cratepy.clock import Clock
+from cratepy.cluster.metadata.restores import find_unassigned_shard, restore_outcome
+from cratepy.errors import CrateError, RepositoryFailed, RequestTimeout, StaleRouting
+from cratepy.model.catalog.schema import TableDefinition
+from cratepy.model.cluster.commands import EndRestore
+from cratepy.model.cluster.snapshots import RunningRestore
+from cratepy.model.cluster.state import ClusterState
+from cratepy.shards.lifecycle.early_copies import Assignment
+from cratepy.shards.lifecycle.workers import Workers
+from cratepy.shards.snapshots.creation import other_than
+from cratepy.shards.snapshots.repositories import Repositories
+from cratepy.storage.manifest import Manifest
+from cratepy.storage.repository.layout import SnapshotContents, SnapshotLibrary
+from cratepy.storage.repository.object_store import ObjectMissing
+from cratepy.storage.repository.transfer import ShardFile, fetch_file, restored_manifest, shard_files
+
+if TYPE_CHECKING:
+    from cratepy.cluster.service import ClusterService
+    from cratepy.storage.store import ShardStore
+
+logger = logging.getLogger(__name__)
+
+
+class ShardFetcher:
+    """Downloads the files of the shards that are restored onto this node."""
+
+    def __init__(
+        self,
+        *,
+        cluster: ClusterService,
+        store: ShardStore,
+        workers: Workers,
+        repositories: Repositories,
+        clock: Clock,
+    ) -> None:
+        self._cluster = cluster
+        self._store = store
+        self._workers = workers
+        self._repositories = repositories
+        self._clock = clock
+        self._slots = trio.CapacityLimiter(limits.REPOSITORY_THREADS_MAX)
+        #: The snapshot contents that were read last, with the snapshot's key. All shards of a restore need the same
+        #: ones.
+        self._contents: tuple[str, SnapshotContents] | None = None
+        self._reading = trio.Lock()
+
+    async def fetch(self, definition: TableDefinition, assignment: Assignment) -> None:
+        """Download the copy's files from the repository into its directory.
+
+        Raises StaleRouting if the copy is no longer wanted, and CrateError or OSError if the download fails.
+        """
+        async with self._slots:
+            source = definition.restored_from
+            assert source is not None
+            restore = self._cluster.state.restores.get(source.restore_id)
+            if restore is None or not restore.is_running:
+                raise StaleRouting(f"restore {source.restore_id} has ended")
+            library = await self._repositories.run_in_thread(self._repositories.get_library, restore.repository)
+            manifest = await self._find_manifest(library, restore, source.table_uuid, assignment.shard)
+            await self._download(library, restore, manifest, assignment)
+
+    async def _find_manifest(
+        self, library: SnapshotLibrary, restore: RunningRestore, table_uuid: str, shard: int
+    ) -> Manifest:
+        async with self._reading:
+            if self._contents is None or self._contents[0] != restore.snapshot_key:
+                self._contents = (
+                    restore.snapshot_key,
+                    await self._repositories.run_in_thread(_read_contents, library, restore),
+                )
+            contents = self._contents[1]
+        for manifest in contents.shards:
+            if (manifest.table_uuid, manifest.shard) == (table_uuid, shard):
+                return manifest
+        raise RepositoryFailed(f"snapshot [{restore.snapshot}] does not have shard {shard} of the table")
+
+    async def _download(
+        self, library: SnapshotLibrary, restore: RunningRestore, manifest: Manifest, assignment: Assignment
+    ) -> None:
+        shard_key = (assignment.table_uuid, assignment.shard)
+        restored = restored_manifest(manifest, table_uuid=assignment.table_uuid)
+        incoming = self._store.receive_copy(*shard_key, assignment.allocation_id, restored)
+        pace = self._repositories.make_rate_limiter(restore.repository, "max_restore_bytes_per_sec")
+
+        def fetch(file: ShardFile) -> None:
+            if assignment.table_uuid not in self._cluster.state.tables:
+                raise StaleRouting("the table was dropped")
+            fetch_file(library.store, file, incoming, pace=pace)
+
+        try:
+            wanted = set(await self._workers.run_file_io(incoming.missing_files))
+            files = [file for file in shard_files(manifest) if file.name in wanted]
+            await self._repositories.transfer_all(fetch, files)
+            file_id = bytes.fromhex(self._clock.new_id().replace("-", ""))
+            await self._workers.run_file_io(lambda: incoming.finish(file_id=file_id))
+        except BaseException:
+            # The next attempt creates another copy, possibly on another node.
+            with trio.CancelScope(shield=True):
+                await self._workers.run_file_io(incoming.abandon)
+            raise
+
+
+def _read_contents(library: SnapshotLibrary, restore: RunningRestore) -> SnapshotContents:
+    try:
+        return library.contents(library.head(restore.snapshot_key))
+    except ObjectMissing:
+        raise RepositoryFailed(
+            f"snapshot [{restore.snapshot}] is not in repository [{restore.repository}] any more"
+        ) from None
+
+
+class RestoreWatcher:
+    """The background task on the master that ends a restore once it has succeeded or cannot succeed."""
+
+    def __init__(self, *, cluster: ClusterService) -> None:
+        self._cluster = cluster
+        #: For each restore with a shard that no node may hold, the time at which that was first noticed.
+        self._unassignable_since: dict[str, float] = {}
+
+    async def run(self) -> None:
+        """Check the running restores after each change of the cluster state, until cancelled."""
+        while True:
+            state = self._cluster.state
+            running = [one for one in state.restores.values() if one.is_running] if self._cluster.is_master else []
+            self._unassignable_since = {
+                one.id: self._unassignable_since[one.id] for one in running if one.id in self._unassignable_since
+            }
+            is_recorded = True
+            for restore in running:
+                outcome = restore_outcome(state, restore)
+                if outcome is None:
+                    outcome = self._check_unassignable(state, restore)
+                if outcome is not None:
+                    is_recorded = await self._record_outcome(restore, outcome) and is_recorded
+            if not is_recorded:
+                await trio.sleep(limits.SNAPSHOT_RETRY_S)
+                continue
+            with contextlib.suppress(RequestTimeout):  # time to check again
+                wait_s = limits.RESTORE_LOOK_S if self._unassignable_since else float("inf")
+                await self._cluster.wait_for(other_than(state), timeout_s=wait_s)
+
+    def _check_unassignable(self, state: ClusterState, restore: RunningRestore) -> str | None:
+        """Return the reason to abort the restore if one of its shards has been unassignable for too long, otherwise
+        None.
+        """
+        shard = find_unassigned_shard(state, restore)
+        if shard is None:
+            self._unassignable_since.pop(restore.id, None)
+            return None
+        since = self._unassignable_since.setdefault(restore.id, trio.current_time())
+        if trio.current_time() - since < limits.RESTORE_PLACE_WAIT_S:
+            return None
+        return f"no node may have {shard}: disks may be too full, or settings of allocation forbid it"
+
+    async def _record_outcome(self, restore: RunningRestore, reason: str) -> bool:
+        """Record the end of a restore in the cluster state.
+
+        An empty ``reason`` means success. Return False if recording failed.
+        """
+        logger.info("restore of [%s:%s]: %s", restore.repository, restore.snapshot, reason or "all shards are restored")
+        try:
+            await self._cluster.submit(EndRestore(id=restore.id, reason=reason))
+        except CrateError as error:
+            logger.warning("could not record the outcome of a restore, will retry: %s", error.message)
+            return False
+        return True

@@ -1,0 +1,168 @@
+"""Uploads the files of this node's primaries to a repository, for a snapshot.
+
+The master repeats its request for a shard until it receives the manifest or a failure. The shard is flushed first, so
+the snapshot has every row that was acknowledged before. Its files are retained during the upload, and writes continue.
+Requests are idempotent, also across a change of master: a running upload continues, and files that the repository has
+are not sent again.
+"""
+
+from __future__ import annotations
+
+import logging
+from dataclasses import field
+from typing import TYPE_CHECKING
+
+import msgspec
+import trio
+
+from cratepy import limits
+from cratepy.errors import Condition, CrateError, RequestTimeout
+from cratepy.model.cluster.state import ClusterState
+from cratepy.records import dataclass
+from cratepy.shards.lifecycle.workers import Workers
+from cratepy.shards.snapshots.repositories import Repositories
+from cratepy.storage.manifest import Manifest
+from cratepy.storage.repository.transfer import ShardFile, missing_files, send_file
+
+if TYPE_CHECKING:
+    from cratepy.cluster.service import ClusterService
+    from cratepy.storage.shard import Shard
+    from cratepy.storage.store import ShardStore
+
+logger = logging.getLogger(__name__)
+
+SEND_ACTION = "snapshot/shard"
+
+
+class SendShard(msgspec.Struct, frozen=True):
+    """The master's request to upload one shard. ``attempt`` changes each time the master restarts the snapshot."""
+
+    snapshot_id: str
+    attempt: str
+    table_uuid: str
+    shard: int
+
+
+class ShardSent(msgspec.Struct, frozen=True):
+    """The status of an upload. ``manifest`` is set if it is done and ``problem`` if it failed.
+
+    With neither, it is still running.
+    """
+
+    manifest: Manifest | None = None
+    problem: str = ""
+
+
+@dataclass(slots=True)
+class _Upload:
+    scope: trio.CancelScope = field(default_factory=trio.CancelScope)
+    has_ended: trio.Event = field(default_factory=trio.Event)
+    outcome: ShardSent = field(default_factory=ShardSent)
+
+
+class ShardSender:
+    """Handles the master's requests to upload shards."""
+
+    def __init__(
+        self, *, cluster: ClusterService, store: ShardStore, workers: Workers, repositories: Repositories
+    ) -> None:
+        self._cluster = cluster
+        self._store = store
+        self._workers = workers
+        self._repositories = repositories
+        self._nursery: trio.Nursery | None = None
+        self._uploads: dict[SendShard, _Upload] = {}
+        cluster.add_applier(self._on_state)
+
+    async def run(self) -> None:
+        """Register the request handler and host the upload tasks, until cancelled."""
+        self._cluster.transport.register(SEND_ACTION, SendShard, self._on_send)
+        async with trio.open_nursery() as self._nursery:
+            await trio.sleep_forever()
+
+    def _on_state(self, old: ClusterState, new: ClusterState) -> None:
+        """Cancel the uploads of the snapshots that have ended or were aborted in the new cluster state."""
+        if new.snapshots is not old.snapshots and self._uploads:
+            for request in [request for request in self._uploads if not _is_in_progress(new, request.snapshot_id)]:
+                self._uploads.pop(request).scope.cancel()
+
+    async def _on_send(self, _source: str, request: SendShard) -> ShardSent:
+        """Start the upload unless it is already running, wait briefly for it, and reply with its status."""
+        try:
+            await self._cluster.wait_for(
+                lambda state: request.snapshot_id in state.snapshots, timeout_s=limits.ROUTING_WAIT_S
+            )
+        except RequestTimeout:
+            return ShardSent(problem="the node does not know of the snapshot yet")
+        if self._nursery is None or not _is_in_progress(self._cluster.state, request.snapshot_id):
+            return ShardSent(problem="the snapshot is not wanted any more")
+        sending = self._uploads.get(request)
+        if sending is None:
+            self._cancel_earlier_attempts(request)
+            sending = self._uploads[request] = _Upload()
+            self._nursery.start_soon(self._run, request, sending)
+        with trio.move_on_after(limits.SNAPSHOT_WORD_S):
+            await sending.has_ended.wait()
+        if sending.outcome.problem:
+            self._uploads.pop(request, None)  # The master's next request starts over.
+        return sending.outcome
+
+    def _cancel_earlier_attempts(self, request: SendShard) -> None:
+        """Cancel the uploads that earlier attempts of the same snapshot started."""
+        for other in [other for other in self._uploads if other.snapshot_id == request.snapshot_id]:
+            if other.attempt != request.attempt:
+                self._uploads.pop(other).scope.cancel()
+
+    async def _run(self, request: SendShard, sending: _Upload) -> None:
+        with sending.scope:
+            try:
+                sending.outcome = ShardSent(await self._send(request))
+            except (CrateError, Condition, OSError) as error:  # A primary that was demoted raises StaleRouting.
+                problem = error.message if isinstance(error, CrateError) else str(error)
+                logger.warning("cannot send [%s][%d] to a repository: %s", request.table_uuid, request.shard, problem)
+                sending.outcome = ShardSent(problem=problem or type(error).__name__)
+        sending.has_ended.set()
+
+    async def _send(self, request: SendShard) -> Manifest:
+        """Flush the shard, upload the files that the repository lacks, and return its manifest.
+
+        Raises CrateError, StaleRouting or OSError.
+        """
+        shard = self._store.shard(request.table_uuid, request.shard)
+        if shard is None or not shard.is_primary:
+            raise CrateError("the primary is not on this node")
+        name = self._cluster.state.snapshots[request.snapshot_id].repository
+        library = await self._repositories.run_in_thread(self._repositories.get_library, name)
+        await self._workers.run_file_io(shard.flush)
+        manifest = await self._workers.run_file_io(shard.replication.pin_files)
+        try:
+            missing = await self._repositories.run_in_thread(missing_files, library.store, manifest)
+            size = sum(file.entry.size for file in missing)
+            logger.info("sending %d files (%d bytes) of %s to repository [%s]", len(missing), size, shard, name)
+            pace = self._repositories.make_rate_limiter(name, "max_snapshot_bytes_per_sec")
+
+            def send(file: ShardFile) -> None:
+                pieces = shard.replication.file_chunks(file.name, limits.REPOSITORY_PIECE_BYTES)
+                send_file(library.store, file, pieces, pace=pace)
+
+            await self._repositories.transfer_all(send, missing)
+        finally:
+            with trio.CancelScope(shield=True):
+                await self._workers.run_file_io(_release, shard)
+        return manifest
+
+
+def _release(shard: Shard) -> None:
+    """Release the files that were retained for the upload.
+
+    A disk error is only logged, because the shard records it itself.
+    """
+    try:
+        shard.replication.unpin_files()
+    except OSError as error:
+        logger.warning("could not release the retained files of %s; they remain until the next flush: %s", shard, error)
+
+
+def _is_in_progress(state: ClusterState, snapshot_id: str) -> bool:
+    snapshot = state.snapshots.get(snapshot_id)
+    return snapshot is not None and snapshot.state == "IN_PROGRESS"

@@ -1,0 +1,108 @@
+"""Verifies that all nodes can use a repository before it is added to the cluster state.
+
+The handler node writes a test object and the other nodes look for it. A directory that is not shared between the nodes
+is thus detected immediately, and not after a snapshot has been scattered over three machines.
+"""
+
+from __future__ import annotations
+
+from typing import TYPE_CHECKING
+
+import msgspec
+import trio
+
+from cratepy import limits
+from cratepy.clock import Clock
+from cratepy.errors import CrateError, PeerUnavailable, RepositoryUnverified, RequestTimeout
+from cratepy.model.cluster.repositories import Repository
+from cratepy.shards.snapshots.repositories import Repositories
+from cratepy.storage.repository.object_store import ObjectMissing
+
+if TYPE_CHECKING:
+    from cratepy.cluster.service import ClusterService
+
+VERIFY_ACTION = "repository/verify"
+_FOLDER = "claims"
+
+
+class VerifyRepository(msgspec.Struct, frozen=True):
+    """A request to check access to a repository.
+
+    ``proof`` names the test object to find, and is empty for a read-only repository.
+    """
+
+    repository: Repository
+    proof: str
+
+
+class RepositoryVerifier:
+    """Verifies repositories, and handles the verification requests of other nodes."""
+
+    def __init__(self, *, cluster: ClusterService, repositories: Repositories, clock: Clock) -> None:
+        self._cluster = cluster
+        self._repositories = repositories
+        self._clock = clock
+
+    def register(self) -> None:
+        self._cluster.transport.register(VERIFY_ACTION, VerifyRepository, self._on_verify)
+
+    async def verify(self, repository: Repository) -> None:
+        """Raise RepositoryFailed if this node cannot use the repository, or RepositoryUnverified if
+        other nodes cannot.
+        """
+        proof = "" if repository.is_read_only else f"{_FOLDER}/proof-{self._clock.new_id()}"
+        await self._repositories.run_in_thread(self._write_test_object, repository, proof)
+        try:
+            await self._verify_on_other_nodes(VerifyRepository(repository, proof))
+        finally:
+            if proof:
+                with trio.CancelScope(shield=True):
+                    await self._repositories.run_in_thread(self._delete_test_object, repository, proof)
+
+    def _write_test_object(self, repository: Repository, proof: str) -> None:
+        """Write the test object. For a read-only repository, list its snapshots instead."""
+        library = self._repositories.open(repository)
+        if proof:
+            library.store.put(proof, [b"proof"], len(b"proof"))
+        else:
+            library.head_keys()
+
+    def _delete_test_object(self, repository: Repository, proof: str) -> None:
+        self._repositories.open(repository).store.delete([proof])
+
+    async def _verify_on_other_nodes(self, request: VerifyRepository) -> None:
+        problems: dict[str, str] = {}
+
+        async def ask(node_id: str, name: str) -> None:
+            try:
+                await self._cluster.transport.request(
+                    node_id, VERIFY_ACTION, request, timeout_s=limits.REPOSITORY_VERIFY_S
+                )
+            except CrateError as error:
+                problems[name] = error.message
+            except (PeerUnavailable, RequestTimeout):
+                problems[name] = "it does not answer"
+
+        async with trio.open_nursery() as nursery:
+            for node_id, node in self._cluster.state.nodes.items():
+                if node_id != self._cluster.node_id and (node.is_data or node.is_master_eligible):
+                    nursery.start_soon(ask, node_id, node.name)
+        if problems:
+            details = "; ".join(f"[{name}]: {problem}" for name, problem in sorted(problems.items()))
+            raise RepositoryUnverified(f"[{request.repository.name}] is not accessible on other nodes: {details}")
+
+    async def _on_verify(self, _source: str, request: VerifyRepository) -> None:
+        await self._repositories.run_in_thread(self._check_access, request)
+
+    def _check_access(self, request: VerifyRepository) -> None:
+        """Raise a CrateError unless this node can read the test object, or can list a read-only repository."""
+        library = self._repositories.open(request.repository)
+        if not request.proof:
+            library.head_keys()
+            return
+        try:
+            library.store.get(request.proof, bytes_max=limits.KIB)
+        except ObjectMissing:
+            raise RepositoryUnverified(
+                "it does not see what another node has written there: the location has to be the same place on all nodes"
+            ) from None

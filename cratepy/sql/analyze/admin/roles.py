@@ -1,0 +1,195 @@
+"""Analyzes CREATE, ALTER and DROP of users and roles, and GRANT, DENY and REVOKE, into commands for the master.
+
+A password stays an expression until the statement runs: it may be a parameter, and deriving its verifier takes
+milliseconds.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Sequence
+from typing import Any, Final
+
+from cratepy.errors import OperationOnInaccessibleRelation, RoleUnknown, SQLParseError, UnsupportedFeature
+from cratepy.model.catalog.names import SUPERUSER
+from cratepy.model.catalog.roles import (
+    NODE_PERMISSIONS,
+    OPEN_SCHEMAS,
+    PERMISSIONS,
+    JwtIdentity,
+    Permission,
+    Privilege,
+    Role,
+    Securable,
+)
+from cratepy.model.catalog.schema import SettingValue, ViewDefinition
+from cratepy.model.cluster.commands import AlterRole, ChangePrivileges, Command, CreateRole, DropRole, GrantRoles
+from cratepy.model.plan.expressions import Expression
+from cratepy.model.plan.plans import CommandPlan, RolePlan
+from cratepy.model.settings.session_settings import DEFINITIONS
+from cratepy.sql.analyze.admin.settings import evaluate_constant
+from cratepy.sql.analyze.context import Context
+from cratepy.sql.analyze.expression.coercion import cast_to
+from cratepy.sql.analyze.expression.expressions import ExpressionAnalyzer
+from cratepy.sql.analyze.query.scope import Scope
+from cratepy.sql.analyze.statements import AnalyzedDirect, AnalyzedStatement
+from cratepy.sql.parse import statement_tree, tree
+from cratepy.types.data_types import TEXT
+
+_PERMISSIONS: Final[dict[str, Permission]] = {permission.lower(): permission for permission in PERMISSIONS}
+_JWT_FIELDS: Final = ("iss", "username", "aud")
+
+_Node = (
+    statement_tree.CreateRoleNode
+    | statement_tree.AlterRoleNode
+    | statement_tree.DropRoleNode
+    | statement_tree.PrivilegesNode
+)
+
+
+def analyze_role_statement(context: Context, node: _Node) -> tuple[AnalyzedStatement, str]:
+    """Analyze a statement on users, roles or privileges, and return it with its command tag."""
+    context.is_cacheable = False  # Caching the plan would gain nothing, and the SQL text may contain a password.
+    match node:
+        case statement_tree.CreateRoleNode():
+            return _create_role(context, node), "CREATE"
+        case statement_tree.AlterRoleNode():
+            return _alter_role(context, node), "ALTER"
+        case statement_tree.DropRoleNode():
+            return _wrap_command(DropRole(name=node.name, if_exists=node.if_exists)), "DROP"
+        case statement_tree.PrivilegesNode():
+            return _wrap_command(_analyze_grant_or_revoke(context, node)), node.verb.upper()
+
+
+def check_role(context: Context, name: str) -> None:
+    """Raise RoleUnknown if no user or role has this name."""
+    if name != SUPERUSER and name not in context.catalog.state.roles:
+        raise RoleUnknown(f"Role '{name}' does not exist")
+
+
+def _wrap_command(command: Command) -> AnalyzedStatement:
+    return AnalyzedDirect(plan=CommandPlan(command=command), columns=None, tag="")
+
+
+# --- users and roles -------------------------------------------------------------------------------------------------
+
+
+def _create_role(context: Context, node: statement_tree.CreateRoleNode) -> AnalyzedStatement:
+    password, jwt, settings = _analyze_options(context, node.options)
+    if not node.is_user and node.options:
+        what = "a password" if password is not None else "JWT properties" if jwt is not None else "session settings"
+        raise UnsupportedFeature(f"Creating a ROLE with {what} is not allowed, use CREATE USER instead")
+    role = Role(name=node.name, is_user=node.is_user, jwt=jwt, settings=settings)
+    return AnalyzedDirect(plan=RolePlan(command=CreateRole(role), password=password), columns=None, tag="CREATE")
+
+
+def _alter_role(context: Context, node: statement_tree.AlterRoleNode) -> AnalyzedStatement:
+    password, jwt, settings = _analyze_options(context, node.options)
+    role = context.catalog.state.roles.get(node.name)
+    if jwt is not None and (role is None or role.jwt is None or role.jwt.iss != jwt.iss):
+        # The node fetches keys from the issuer's address, so users may not choose their own issuer.
+        context.catalog.access.require("AL")
+    for name in node.resets:
+        _check_option(name)
+    resets = {*node.resets, *(("password", "jwt") if node.resets_all else ())}
+    removed: dict[str, SettingValue] = dict.fromkeys(resets - {"password", "jwt"})
+    command = AlterRole(
+        name=node.name,
+        password="" if "password" in resets else None,
+        jwt=jwt,
+        drops_jwt="jwt" in resets or any(name == "jwt" and jwt is None for name, _ in node.options),
+        settings={**settings, **removed},
+        resets_settings=node.resets_all,
+    )
+    return AnalyzedDirect(plan=RolePlan(command=command, password=password), columns=None, tag="ALTER")
+
+
+def _analyze_options(
+    context: Context, options: Sequence[tuple[str, tree.Node]]
+) -> tuple[Expression | None, JwtIdentity | None, dict[str, SettingValue]]:
+    """Split the options of a user into the password, the JWT identity and the session settings."""
+    password: Expression | None = None
+    jwt: JwtIdentity | None = None
+    settings: dict[str, SettingValue] = {}
+    for name, node in options:
+        _check_option(name)
+        if name == "password":
+            password = cast_to(context, ExpressionAnalyzer(context, Scope(), clause="PASSWORD").analyze(node), TEXT)
+        elif name == "jwt":
+            jwt = _parse_jwt_option(evaluate_constant(context, node))
+        else:
+            value = evaluate_constant(context, node)
+            settings[name] = value if value is None or isinstance(value, bool | int | float) else str(value)
+    return password, jwt, settings
+
+
+def _check_option(name: str) -> None:
+    definition = DEFINITIONS.get(name)
+    if name not in ("password", "jwt") and (definition is None or definition.is_read_only):
+        raise SQLParseError(f"Setting '{name}' is not supported")
+
+
+def _parse_jwt_option(value: Any) -> JwtIdentity | None:
+    if value is None:
+        return None
+    if not isinstance(value, dict):
+        raise SQLParseError("Invalid value for option 'jwt': expected an object")
+    for name in value:
+        if name not in _JWT_FIELDS:
+            raise SQLParseError(f"Only 'iss', 'username' and 'aud' JWT properties are allowed, got '{name}'")
+    for name in ("iss", "username"):
+        if not value.get(name):
+            raise SQLParseError(f"JWT property '{name}' must have a non-null value")
+    aud = value.get("aud")
+    return JwtIdentity(iss=str(value["iss"]), username=str(value["username"]), aud=None if aud is None else str(aud))
+
+
+# --- privileges ------------------------------------------------------------------------------------------------------
+
+
+def _analyze_grant_or_revoke(context: Context, node: statement_tree.PrivilegesNode) -> Command:
+    grantor, is_revoked = context.session.user, node.verb == "revoke"
+    # If a role has the same name as a node permission, the name means the role.
+    known = _PERMISSIONS | {
+        p.lower(): p for p in NODE_PERMISSIONS if not node.kind and p.lower() not in context.catalog.state.roles
+    }
+    if not node.kind and node.names and not known.keys() >= set(node.names):
+        if node.verb == "deny":
+            raise SQLParseError("Roles can be granted and revoked, not denied")
+        return GrantRoles(granted=node.names, roles=node.roles, grantor=grantor, is_revoked=is_revoked)
+    unknown = [name for name in node.names if name not in known]
+    if unknown:
+        raise SQLParseError(f"Unknown privilege type '{unknown[0]}'")
+    permissions = [known[name] for name in node.names] or [*PERMISSIONS]
+    if is_revoked and not node.names and not node.kind:
+        permissions += filter(context.catalog.access.may, NODE_PERMISSIONS)
+    objects = [_resolve_securable(context, node, name) for name in node.objects] or [Securable()]
+    for on in objects:
+        for permission in permissions:
+            # A user can grant only privileges that the user has.
+            context.catalog.access.require(permission, on.schema, on.relation)
+    return ChangePrivileges(
+        privileges=tuple(Privilege(p, on, node.verb == "deny", grantor) for on in objects for p in permissions),
+        roles=node.roles,
+        is_revoked=is_revoked,
+    )
+
+
+def _resolve_securable(context: Context, node: statement_tree.PrivilegesNode, name: tuple[str, ...]) -> Securable:
+    """Resolve the schema, table or view of a GRANT, DENY or REVOKE. REVOKE also accepts one that no longer exists."""
+    if name[0] in OPEN_SCHEMAS:
+        raise UnsupportedFeature(f"GRANT/DENY/REVOKE Privileges on {name[0]} is not supported")
+    if node.kind == "schema":
+        if len(name) > 1:
+            raise SQLParseError(f"A schema has one name, not '{'.'.join(name)}'")
+        return Securable(name[0])
+    found = context.catalog.find(name) if node.verb == "revoke" else context.catalog.relation(name, permission=None)
+    if found is None:
+        missing = context.catalog.new_name(name)
+        return Securable(missing.schema, missing.name, node.kind == "view")
+    is_view = isinstance(found, ViewDefinition)
+    if is_view != (node.kind == "view"):
+        raise OperationOnInaccessibleRelation(
+            f"Expected {found.name} to be a {node.kind.upper()} securable but got a relation of type "
+            f"{'VIEW' if is_view else 'BASE_TABLE'}"
+        )
+    return Securable(found.name.schema, found.name.name, is_view)

@@ -1,0 +1,344 @@
+"""Validates the names and values of table settings and cluster settings.
+
+Names and error messages are CrateDB's (docs: sql/statements/create-table "WITH", config/cluster). Values are stored as
+CrateDB shows them: durations in milliseconds and sizes in bytes.
+"""
+
+from __future__ import annotations
+
+import re
+from typing import Any, Final
+
+from cratepy.errors import SQLParseError, UnsupportedFeature
+from cratepy.model.catalog.schema import SettingValue, TableDefinition
+from cratepy.model.plan.expressions import Literal, Parameter
+from cratepy.model.settings.cluster_settings import CLUSTER_SETTINGS, ClusterSetting
+from cratepy.sql.analyze.context import Context
+from cratepy.sql.analyze.expression.expressions import ExpressionAnalyzer
+from cratepy.sql.analyze.query.scope import Scope
+from cratepy.sql.parse import tree
+
+#: The kind of value of each table setting (boolean, integer, time, size, text, …), or its allowed keywords.
+TABLE_SETTINGS: Final[dict[str, str | tuple[str, ...]]] = {
+    "number_of_replicas": "replicas",
+    "number_of_shards": "integer",
+    "number_of_routing_shards": "integer",
+    "refresh_interval": "time",
+    "write.wait_for_active_shards": "active shards",
+    "blocks.read_only": "boolean",
+    "blocks.read_only_allow_delete": "boolean",
+    "blocks.read": "boolean",
+    "blocks.write": "boolean",
+    "blocks.metadata": "boolean",
+    "soft_deletes.enabled": "boolean",
+    "soft_deletes.retention_lease.period": "time",
+    "codec": ("default", "best_compression"),
+    "store.type": ("fs", "niofs", "mmapfs", "hybridfs"),
+    "mapping.keep_conflicts": "boolean",
+    "mapping.total_fields.limit": "integer",
+    "mapping.depth.limit": "integer",
+    "translog.flush_threshold_size": "size",
+    "translog.sync_interval": "time",
+    "translog.durability": ("REQUEST", "ASYNC"),
+    "routing.allocation.total_shards_per_node": "integer",
+    "routing.allocation.enable": ("all", "none", "primaries", "new_primaries"),
+    "allocation.max_retries": "integer",
+    "unassigned.node_left.delayed_timeout": "time",
+    "column_policy": ("strict", "dynamic"),
+    "max_ngram_diff": "integer",
+    "max_shingle_diff": "integer",
+    "merge.scheduler.max_thread_count": "integer",
+    "merge.scheduler.max_merge_count": "integer",
+    "merge.compact_read_only": "boolean",
+    "retention.column": "text",
+    "retention.period": "text",
+    "retention.read_only_after": "text",
+}
+#: The minimum of each integer setting that has one.
+_INTEGER_MIN: Final = {
+    "number_of_shards": 1,
+    "number_of_routing_shards": 1,
+    "mapping.total_fields.limit": 0,
+    "mapping.depth.limit": 1,
+    "routing.allocation.total_shards_per_node": -1,
+    "allocation.max_retries": 0,
+    "max_ngram_diff": 0,
+    "max_shingle_diff": 0,
+    "merge.scheduler.max_thread_count": 1,
+    "merge.scheduler.max_merge_count": 1,
+}
+#: Settings that determine the data layout when a table is created, and cannot be changed later.
+_FIXED: Final = frozenset({"store.type", "soft_deletes.enabled", "number_of_routing_shards"})
+_ALLOCATION: Final = re.compile(r"routing\.allocation\.(include|require|exclude)\.[\w.-]+\Z")
+#: Cluster settings whose names end in an arbitrary suffix.
+_WILDCARD_CLUSTER_SETTINGS: Final = re.compile(
+    r"(?:logger(?:\..+)?|cluster\.routing\.allocation\.(?:include|exclude|require|awareness\.force)\..+)\Z"
+)
+_LEVELS: Final = frozenset({"trace", "debug", "info", "warn", "error", "off", "all"})
+_TIME: Final = re.compile(r"(-?\d+(?:\.\d+)?)\s*(ms|s|m|h|d|micros|nanos)?\Z")
+_TIME_MS: Final = {
+    None: 1.0,
+    "ms": 1.0,
+    "s": 1_000.0,
+    "m": 60_000.0,
+    "h": 3_600_000.0,
+    "d": 86_400_000.0,
+    "micros": 0.001,
+    "nanos": 1e-6,
+}
+_SIZE: Final = re.compile(r"(\d+(?:\.\d+)?)\s*(b|kb|mb|gb|tb)?\Z")
+_SIZE_BYTES: Final = {None: 1, "b": 1, "kb": 1 << 10, "mb": 1 << 20, "gb": 1 << 30, "tb": 1 << 40}
+_REPLICAS: Final = re.compile(r"(\d+)(?:-(\d+|all)?)?\Z")
+
+
+def evaluate_constant(context: Context, node: tree.Node) -> Any:
+    """Evaluate a literal or constant expression to a Python value. Raise SQLParseError if it is not constant."""
+    a = ExpressionAnalyzer(context, Scope(), clause="a setting")
+    expression = a.analyze(node)
+    if isinstance(expression, Parameter):
+        raise SQLParseError("Parameters are not supported in settings")
+    if not isinstance(expression, Literal):
+        (expression,) = context.fold([expression])
+    if not isinstance(expression, Literal):
+        raise SQLParseError("The value of a setting must be a constant")
+    return expression.value
+
+
+def table_settings(context: Context, written: tuple[tuple[str, tree.Node], ...]) -> dict[str, SettingValue]:
+    """Validate the settings of CREATE TABLE … WITH or ALTER TABLE … SET, and return them in canonical form."""
+    return {name: table_setting(name, evaluate_constant(context, node)) for name, node in written}
+
+
+def table_setting(name: str, value: Any) -> SettingValue:
+    """Validate one table setting, and return its value in canonical form."""
+    kind = TABLE_SETTINGS.get(name)
+    if kind is None and not _ALLOCATION.match(name):
+        raise SQLParseError(f'Invalid property "{name}" passed to [ALTER | CREATE] TABLE statement')
+    match kind:
+        case None | "text":
+            return text_value(value)
+        case "replicas":
+            return _parse_replicas(value)
+        case "active shards":
+            return parse_active_shards(value)
+        case "boolean":
+            return boolean_value(value)
+        case "integer":
+            return integer_value(name, value)
+        case "time":
+            return time_ms(name, value)
+        case "size":
+            return size_bytes(name, value)
+        case _:
+            return _parse_keyword(name, value, kind)
+
+
+def check_changeable(name: str, definition: TableDefinition) -> None:
+    """Raise SQLParseError if ALTER TABLE may not change the setting."""
+    if name in _FIXED:
+        raise SQLParseError(f"Can't update non dynamic settings [[{name}]] for open indices [{definition.uuid}]")
+
+
+def check_table_setting_name(name: str) -> None:
+    if name not in TABLE_SETTINGS and not _ALLOCATION.match(name):
+        raise SQLParseError(f'Invalid property "{name}" passed to [ALTER | CREATE] TABLE statement')
+
+
+def _parse_keyword(name: str, value: Any, words: str | tuple[str, ...]) -> str:
+    """Return the allowed keyword that equals the value, ignoring case. Raise SQLParseError if there is none."""
+    text = text_value(value)
+    for word in words:
+        if text.lower() == word.lower():
+            return word
+    if name == "column_policy":
+        if text.lower() == "ignored":
+            raise SQLParseError("Invalid value for argument 'column_policy'")
+        raise SQLParseError(f"Invalid column policy: {text} use one of [dynamic, strict, ignored]")
+    raise SQLParseError(f"unknown value for [index.{name}] must be one of [{', '.join(words)}] but was: {text}")
+
+
+def text_value(value: Any) -> str:
+    if isinstance(value, bool):
+        return str(value).lower()
+    return str(value)
+
+
+def boolean_value(value: Any) -> bool:
+    if isinstance(value, bool):
+        return value
+    text = text_value(value).lower()
+    if text in ("true", "t"):
+        return True
+    if text in ("false", "f"):
+        return False
+    raise SQLParseError(f"Failed to parse value [{value}] as only [true] or [false] are allowed.")
+
+
+def integer_value(name: str, value: Any) -> int:
+    try:
+        number = int(value)
+    except (TypeError, ValueError, OverflowError):
+        raise SQLParseError(f"Failed to parse value [{value}] for setting [{name}]") from None
+    minimum = _INTEGER_MIN.get(name, -(2**31))
+    if number < minimum:
+        raise SQLParseError(f"Failed to parse value [{value}] for setting [{name}] must be >= {minimum}")
+    if number >= 2**31:
+        raise SQLParseError(f"Failed to parse value [{value}] for setting [{name}] must be <= {2**31 - 1}")
+    return number
+
+
+def parse_active_shards(value: Any) -> str:
+    """Validate a ``wait_for_active_shards`` value, which is ``all`` or a number of shard copies, and
+    return it as text.
+    """
+    text = text_value(value)
+    if text.lower() != "all" and not (text.isascii() and text.isdigit()):
+        raise SQLParseError(f"cannot parse ActiveShardCount[{text}]")
+    return text
+
+
+def _parse_replicas(value: Any) -> str:
+    text = text_value(value)
+    found = _REPLICAS.match(text)
+    if found is None or (found[2] not in (None, "all") and int(found[2]) < int(found[1])):
+        raise SQLParseError(f'The "number_of_replicas" range "{text}" isn\'t valid')
+    return text
+
+
+def time_ms(name: str, value: Any) -> int:
+    """Parse a duration to milliseconds. It is a number of milliseconds, or a string with a unit such as ``5s``."""
+    if isinstance(value, int | float) and not isinstance(value, bool):
+        number = int(value)
+    else:
+        found = _TIME.match(text_value(value).strip().lower())
+        if found is None:
+            raise SQLParseError(f"failed to parse [{value}] as a time value")
+        number = int(float(found[1]) * _TIME_MS[found[2]])
+    if name == "translog.sync_interval" and number < 100:
+        raise SQLParseError(f"failed to parse value [{value}] for setting [index.{name}], must be >= [100ms]")
+    return number
+
+
+def size_bytes(name: str, value: Any) -> int:
+    if isinstance(value, int | float) and not isinstance(value, bool):
+        return int(value)
+    found = _SIZE.match(text_value(value).strip().lower())
+    if found is None:
+        raise SQLParseError(f"failed to parse setting [{name}] with value [{value}] as a size in bytes")
+    return int(float(found[1]) * _SIZE_BYTES[found[2]])
+
+
+def optimize_option(name: str, value: Any) -> SettingValue:
+    """Validate an option of OPTIMIZE TABLE, and return its value.
+
+    ``max_num_segments = -1`` gives None, which leaves the number to the merge policy.
+    """
+    match name:
+        case "max_num_segments":
+            number = integer_value(name, value)
+            if number == 0 or number < -1:
+                raise SQLParseError(f"Failed to parse value [{value}] for setting [{name}] must be >= 1")
+            return number if number > 0 else None
+        case "only_expunge_deletes" | "flush" | "upgrade_segments":
+            return boolean_value(value)
+        case _:
+            raise SQLParseError(f"Setting '{name}' is not supported")
+
+
+def check_cluster_setting(name: str) -> None:
+    """Raise SQLParseError or UnsupportedFeature unless the name is a cluster setting that can be changed at runtime.
+
+    A prefix of such settings is accepted too, as in ``RESET GLOBAL stats``.
+    """
+    if _WILDCARD_CLUSTER_SETTINGS.match(name):
+        return
+    known = CLUSTER_SETTINGS.get(name)
+    if known is None and not expand_setting_prefix(name):
+        raise SQLParseError(f"Setting '{name}' is not supported")
+    if known is not None and not known.is_dynamic:
+        raise UnsupportedFeature(f"Setting '{name}' cannot be set/reset at runtime")
+
+
+def expand_setting_prefix(name: str) -> tuple[str, ...]:
+    """Return the name itself if it is a cluster setting, and otherwise all dynamic settings with that prefix."""
+    if name in CLUSTER_SETTINGS or _WILDCARD_CLUSTER_SETTINGS.match(name):
+        return (name,)
+    return tuple(
+        sorted(
+            known.name for known in CLUSTER_SETTINGS.values() if known.is_dynamic and known.name.startswith(f"{name}.")
+        )
+    )
+
+
+def parse_cluster_value(name: str, value: Any) -> SettingValue:
+    """Return a cluster setting's value in canonical form. Raise SQLParseError if it is invalid."""
+    if isinstance(value, list):
+        value = ",".join(text_value(item) for item in value)
+    if name.startswith("logger"):
+        if value is not None and text_value(value).lower() not in _LEVELS:
+            raise SQLParseError(f"Unknown level constant [{text_value(value).upper()}].")
+        return value if value is None else text_value(value)
+    known = CLUSTER_SETTINGS.get(name)
+    if known is None:
+        if not _WILDCARD_CLUSTER_SETTINGS.match(name):
+            raise SQLParseError(f"Setting '{name}' is not supported")
+        return value if value is None else text_value(value)
+    if known.words:
+        return _parse_cluster_keyword(known, value)
+    match known.kind:
+        case "boolean":
+            return boolean_value(value)
+        case "integer":
+            number = integer_value(name, value)
+            if known.minimum is not None and number < known.minimum:
+                raise SQLParseError(f"Failed to parse value [{value}] for setting [{name}] must be >= {known.minimum}")
+            return number
+        case "number":
+            return _parse_non_negative_float(name, value)
+        case "time":
+            return time_ms(name, value)
+        case "size":
+            return size_bytes(name, value)
+        case "share":
+            return _parse_percent_or_size(name, value)
+        case _:
+            return value if value is None else text_value(value)
+
+
+def _parse_cluster_keyword(setting: ClusterSetting, value: Any) -> str:
+    """Return the setting's allowed keyword that equals the value, ignoring case.
+
+    Raise SQLParseError if there is none.
+    """
+    text = text_value(value)
+    for word in setting.words:
+        if text.lower() == word:
+            return word
+    raise SQLParseError(
+        f"Failed to parse value [{text}] for setting [{setting.name}] must be one of [{', '.join(setting.words)}]"
+    )
+
+
+def _parse_non_negative_float(name: str, value: Any) -> float:
+    try:
+        number = float(value)
+    except (TypeError, ValueError):
+        raise SQLParseError(f"Failed to parse value [{value}] for setting [{name}]") from None
+    if not 0 <= number < float("inf"):
+        raise SQLParseError(f"Failed to parse value [{value}] for setting [{name}] must be >= 0.0")
+    return number
+
+
+def _parse_percent_or_size(name: str, value: Any) -> SettingValue:
+    """Validate a value that is a percentage or a size in bytes, and return it as written."""
+    text = text_value(value)
+    if text.endswith("%"):
+        try:
+            percent = float(text[:-1])
+        except ValueError:
+            raise SQLParseError(f"failed to parse [{text}] as a double") from None
+        if not 0 <= percent <= 100:
+            raise SQLParseError(f"percentage should be in [0-100], got [{text[:-1]}]")
+        return text
+    size_bytes(name, value)
+    return text

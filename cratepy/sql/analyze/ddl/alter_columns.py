@@ -1,0 +1,287 @@
+"""Analyzes the forms of ALTER TABLE that change existing columns or constraints, or that open or close a table.
+
+The result is a ChangeTable command with the complete new definition. Rows and segments identify columns by oid. A
+dropped column therefore disappears immediately and its values go with the next merge, a renamed column keeps its
+values, and a column that is added under an old name starts empty. Expressions in the schema are stored as SQL text with
+column names, so a rename rewrites them.
+
+Sub-columns are stored by name inside the object values, so they cannot be dropped or renamed yet. Error messages follow
+CrateDB's ``AlterTableDropColumnAnalyzer`` and ``AlterTableRenameColumnAnalyzer``.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Callable
+
+import msgspec
+
+from cratepy.errors import SQLParseError, UnsupportedFeature
+from cratepy.model.catalog.full_text import IndexDefinition, subcolumn_path
+from cratepy.model.catalog.names import quoted_name
+from cratepy.model.catalog.schema import (
+    SYSTEM_COLUMNS,
+    ColumnDefinition,
+    TableDefinition,
+    column_paths,
+    primary_key_name,
+)
+from cratepy.model.catalog.subcolumns import split_path
+from cratepy.model.cluster.commands import ChangeTable, Command
+from cratepy.model.plan.plans import ConstraintPlan
+from cratepy.sql.analyze.context import Context
+from cratepy.sql.analyze.ddl.partition_clause import is_partitioned_by
+from cratepy.sql.analyze.ddl.stored_expressions import format_stored_sql, referenced_column_names, rename_column_in_sql
+from cratepy.sql.analyze.ddl.table_definitions import (
+    analyze_check_constraints,
+    analyze_default_sql,
+    check_new_column_name,
+)
+from cratepy.sql.analyze.expression.coercion import resolve_type_name
+from cratepy.sql.analyze.suggestions import unknown_column
+from cratepy.sql.parse import statement_tree
+from cratepy.types.data_types import DataType
+
+replace = msgspec.structs.replace
+
+
+def change_table(context: Context, node: statement_tree.AlterTableNode, table: TableDefinition) -> Command:
+    """Return the ChangeTable command for an ALTER TABLE that replaces the table's whole definition."""
+    match node.action:
+        case "drop":
+            changed = _drop_columns(node, table)
+        case "rename_column":
+            changed = _analyze_rename_column(table, *node.paths)
+        case "drop_constraint":
+            # Unenforced constraints are not stored, so a session that accepts them may drop a name that does not exist.
+            changed = _without_constraint(replace(node, if_exists=node.if_exists or context.accepts_unenforced), table)
+        case "drop_not_null":
+            column = column_at(table, node.paths[0])
+            if column.name in table.primary_key:
+                raise SQLParseError(f'column "{column.name}" is in a primary key')
+            changed = with_column(table, replace(column, is_nullable=True))
+        case "set_type":
+            assert node.type is not None
+            changed = with_column(
+                table, _widen_column(column_at(table, node.paths[0]), resolve_type_name(context, node.type))
+            )
+        case "set_default" | "drop_default":
+            changed = _with_default(context, node, table)
+        case action:
+            assert action in ("open", "close")
+            changed = replace(table, is_closed=action == "close")
+    return ChangeTable(definition=changed)
+
+
+# --- DROP COLUMN -----------------------------------------------------------------------------------------------------
+
+
+def _drop_columns(node: statement_tree.AlterTableNode, table: TableDefinition) -> TableDefinition:
+    names: list[str] = []
+    for path in node.paths:
+        shown = subcolumn_path(path[0], *path[1:])
+        if path[0] in SYSTEM_COLUMNS:
+            raise SQLParseError("Dropping a system column is not allowed")
+        if not _path_exists(table, path):
+            if path in node.optional_paths:
+                continue
+            raise unknown_column(path[0], (column.name for column in table.columns), shown=shown)
+        if len(path) > 1:
+            raise UnsupportedFeature(f"Dropping a part of an object column is not supported: {shown}")
+        if path[0] in names:
+            raise SQLParseError(f'Column "{path[0]}" specified more than once')
+        names.append(path[0])
+    for name in names:
+        _check_droppable(table, name, names)
+    gone = set(names)
+    if len(gone) == len(table.columns):
+        raise UnsupportedFeature("Dropping all columns of a table is not allowed")
+    return replace(
+        table,
+        columns=tuple(column for column in table.columns if column.name not in gone),
+        checks=tuple(check for check in table.checks if not referenced_column_names(check.sql) & gone),
+        indexes=tuple(index for index in table.indexes if not _is_subcolumn_index(index, gone)),
+        required_parts=tuple(path for path in table.required_parts if split_path(path)[0] not in gone),
+        part_defaults=tuple(part for part in table.part_defaults if split_path(part.path)[0] not in gone),
+        ordinals=tuple(path for path in table.ordinals if split_path(path)[0] not in gone),
+    )
+
+
+def _check_droppable(table: TableDefinition, name: str, dropped: list[str]) -> None:
+    """Raise UnsupportedFeature if a key, index, generated column or constraint that remains depends on the column."""
+    if any(split_path(key)[0] == name for key in table.primary_key):
+        raise UnsupportedFeature(f"Dropping column: {name} which is part of the PRIMARY KEY is not allowed")
+    if table.clustered_by is not None and split_path(table.clustered_by)[0] == name:
+        raise UnsupportedFeature(f"Dropping column: {name} which is used in 'CLUSTERED BY' is not allowed")
+    if is_partitioned_by(table, name):
+        raise UnsupportedFeature(
+            f"Dropping column: {name} which is part of the 'PARTITIONED BY' columns is not allowed"
+        )
+    for index in table.indexes:
+        if any(split_path(path)[0] == name for path in index.columns) and not _is_subcolumn_index(index, {name}):
+            raise UnsupportedFeature(f"Dropping column: {name} which is part of INDEX: {index.name} is not allowed")
+    for column in table.columns:
+        sql = column.generated_sql
+        if sql is not None and column.name not in dropped and name in referenced_column_names(sql):
+            shown = column.generated_shown or sql
+            raise UnsupportedFeature(
+                f"Cannot drop column `{name}`. It's used in generated column `{column.name}`: {shown}"
+            )
+    for check in table.checks:
+        named = referenced_column_names(check.sql)
+        # A constraint that refers only to dropped columns is dropped with them.
+        if name in named and not named <= set(dropped):
+            raise UnsupportedFeature(
+                f"Dropping column: {name} which is used in CHECK CONSTRAINT: {check.name} is not allowed"
+            )
+
+
+def _is_subcolumn_index(index: IndexDefinition, columns: set[str]) -> bool:
+    """Return True if the index is on a sub-column of one of the columns. Such an index is named by that path."""
+    base, path = split_path(index.name)
+    return bool(path) and base in columns
+
+
+def _path_exists(table: TableDefinition, path: tuple[str, ...]) -> bool:
+    column = table.column(path[0])
+    kind: DataType | None = None if column is None else column.type
+    for key in path[1:]:
+        while kind is not None and kind.element is not None:
+            kind = kind.element
+        kind = None if kind is None else kind.field(key)
+    return kind is not None
+
+
+# --- RENAME COLUMN ---------------------------------------------------------------------------------------------------
+
+
+def _analyze_rename_column(table: TableDefinition, old: tuple[str, ...], new: tuple[str, ...]) -> TableDefinition:
+    shown_old, shown_new = subcolumn_path(old[0], *old[1:]), subcolumn_path(new[0], *new[1:])
+    if old[0] in SYSTEM_COLUMNS:
+        raise SQLParseError("Renaming a system column is not allowed")
+    if not _path_exists(table, old):
+        raise unknown_column(old[0], (column.name for column in table.columns), shown=shown_old)
+    if len(old) != len(new) or old[:-1] != new[:-1]:
+        raise SQLParseError(
+            f"Cannot rename a column to a name that has different column level: {shown_old}, {shown_new}"
+        )
+    if _path_exists(table, new):
+        raise SQLParseError("Cannot rename column to a name that is in use")
+    if len(old) > 1:
+        raise UnsupportedFeature(f"Renaming a part of an object column is not supported: {shown_old}")
+    check_new_column_name(new[0])
+    if any(index.name == new[0] for index in table.indexes):
+        raise SQLParseError("Cannot rename column to a name that is in use")
+    return _rename_column(table, old[0], new[0])
+
+
+def _rename_column(table: TableDefinition, old: str, new: str) -> TableDefinition:
+    """Return the definition with a column renamed everywhere: in keys, indexes and stored expressions too."""
+
+    def moved(path: str) -> str:
+        base, keys = split_path(path)
+        return subcolumn_path(new, *keys) if base == old else path
+
+    def text(sql: str | None) -> str | None:
+        return sql if sql is None or old not in referenced_column_names(sql) else rename_column_in_sql(sql, old, new)
+
+    def column(known: ColumnDefinition) -> ColumnDefinition:
+        sql = text(known.generated_sql)
+        shown = known.generated_shown if sql is None or sql == known.generated_sql else format_stored_sql(sql)
+        name = new if known.name == old else known.name
+        return replace(known, name=name, generated_sql=sql, generated_shown=shown)
+
+    columns = tuple(map(column, table.columns))
+    ordinals = tuple(map(moved, table.ordinals))
+    return replace(
+        table,
+        columns=columns,
+        primary_key=tuple(map(moved, table.primary_key)),
+        clustered_by=None if table.clustered_by is None else moved(table.clustered_by),
+        partitioned_by=tuple(map(moved, table.partitioned_by)),
+        checks=tuple(replace(check, sql=text(check.sql)) for check in table.checks),
+        required_parts=tuple(map(moved, table.required_parts)),
+        part_defaults=tuple(replace(part, path=moved(part.path)) for part in table.part_defaults),
+        indexes=tuple(_rename_index_paths(index, moved) for index in table.indexes),
+        ordinals=() if list(ordinals) == column_paths(columns) else ordinals,
+    )
+
+
+def _rename_index_paths(index: IndexDefinition, moved: Callable[[str], str]) -> IndexDefinition:
+    return replace(index, name=moved(index.name), columns=tuple(map(moved, index.columns)))
+
+
+# --- constraints and defaults ----------------------------------------------------------------------------------------
+
+
+def _without_constraint(node: statement_tree.AlterTableNode, table: TableDefinition) -> TableDefinition:
+    (name,) = node.names
+    if node.if_exists and table.primary_key and name == primary_key_name(table):
+        raise UnsupportedFeature("A primary key cannot be dropped: it determines the shard of each row")
+    left = tuple(check for check in table.checks if check.name != name)
+    if len(left) == len(table.checks) and not node.if_exists:
+        names = ", ".join(check.name for check in table.checks)
+        raise SQLParseError(f"Cannot find a CHECK CONSTRAINT named [{name}], available constraints are: [{names}]")
+    return replace(table, checks=left)
+
+
+def _with_default(context: Context, node: statement_tree.AlterTableNode, table: TableDefinition) -> TableDefinition:
+    """Return the definition after SET DEFAULT or DROP DEFAULT."""
+    (path,) = node.paths
+    shown = subcolumn_path(path[0], *path[1:])
+    if not _path_exists(table, path):
+        raise unknown_column(path[0], (column.name for column in table.columns), shown=shown)
+    if len(path) > 1:
+        raise UnsupportedFeature(f"Changing the DEFAULT of a part of an object column is not supported: {shown}")
+    column = table.column(path[0])
+    assert column is not None
+    if column.generated_sql is not None or (column.identity is not None and column.identity.kind != "serial"):
+        raise UnsupportedFeature(f"Generated column `{shown}` cannot have a DEFAULT")
+    sql = None if node.default is None else analyze_default_sql(context, shown, node.default, column.type)
+    return with_column(table, replace(column, default_sql=sql, identity=None))
+
+
+def column_at(table: TableDefinition, path: tuple[str, ...]) -> ColumnDefinition:
+    """Return the top-level column at the path. Raise ColumnUnknown, or UnsupportedFeature for a sub-column."""
+    column = table.column(path[0])
+    if column is None:
+        raise unknown_column(path[0], (column.name for column in table.columns))
+    if len(path) > 1:
+        raise UnsupportedFeature(f"Changing a part of an object column is not supported: {subcolumn_path(*path)}")
+    return column
+
+
+def with_column(table: TableDefinition, changed: ColumnDefinition) -> TableDefinition:
+    """Return the definition with ``changed`` in place of the column that has the same oid."""
+    return replace(table, columns=tuple(changed if known.oid == changed.oid else known for known in table.columns))
+
+
+def _widen_column(column: ColumnDefinition, new: DataType) -> ColumnDefinition:
+    """Return the column with the new type. Raise UnsupportedFeature for any change but a longer varchar."""
+    old = column.type
+    is_longer = new.length is None or (old.length is not None and old.length <= new.length)
+    if old != new and not (old.kind == new.kind == "text" and is_longer):
+        raise UnsupportedFeature(
+            f"Column {column.name} cannot change from {old.name} to {new.name}: only a varchar can be made longer. "
+            "Add a column and UPDATE it"
+        )
+    return replace(column, type=new)
+
+
+def add_constraint(context: Context, node: statement_tree.AlterTableNode, table: TableDefinition) -> ConstraintPlan:
+    """Return the plan for ADD CHECK or SET NOT NULL, with the condition to verify and the SQL that
+    undoes the change.
+    """
+    if node.check is None:
+        column = column_at(table, node.paths[0])
+        changed, name = with_column(table, replace(column, is_nullable=False)), quoted_name(column.name)
+        condition, undo = f"{name} IS NOT NULL", f"ALTER COLUMN {name} DROP NOT NULL"
+    else:
+        (check,) = analyze_check_constraints(context, table, [(None, *node.check)])
+        if any(known.name == check.name for known in table.checks):
+            raise SQLParseError(f"a check constraint of the same name is already declared [{check.name}]")
+        changed = replace(table, checks=(*table.checks, check))
+        condition, undo = check.sql, f"DROP CONSTRAINT {quoted_name(check.name)}"
+    command = ChangeTable(definition=changed)
+    return ConstraintPlan(
+        command=command, table=table.name, condition=condition, undo=undo, is_not_null=node.check is None
+    )

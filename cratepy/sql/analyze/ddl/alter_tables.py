@@ -1,0 +1,310 @@
+"""Analyzes ALTER TABLE into a command for the master.
+
+This module handles settings, renaming, rerouting and new columns. Changes to existing columns are in ``alter_columns``.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Sequence
+
+import msgspec
+
+from cratepy.errors import OperationOnInaccessibleRelation, SQLParseError, UnsupportedFeature
+from cratepy.model.catalog.full_text import IndexDefinition, subcolumn_path
+from cratepy.model.catalog.kept_conflicts import KEEP_CONFLICTS, may_hold_conflicts
+from cratepy.model.catalog.names import RelationName, check_column_name, check_relation_name
+from cratepy.model.catalog.schema import (
+    NEW_COLUMN_IDS,
+    CheckConstraint,
+    ColumnDefinition,
+    TableDefinition,
+    ViewDefinition,
+)
+from cratepy.model.catalog.table_blocks import check_blocks, check_replication
+from cratepy.model.cluster.commands import (
+    AddColumns,
+    AlterTableSettings,
+    ChangeTable,
+    Command,
+    RenameTable,
+    RerouteShard,
+    SwapTables,
+)
+from cratepy.model.plan.plans import ConstraintPlan, NoOperationPlan, ResizePlan
+from cratepy.sql.analyze.admin.settings import (
+    boolean_value,
+    check_changeable,
+    check_table_setting_name,
+    evaluate_constant,
+    parse_active_shards,
+    table_settings,
+    time_ms,
+)
+from cratepy.sql.analyze.catalog import SystemTable
+from cratepy.sql.analyze.context import Context
+from cratepy.sql.analyze.ddl import alter_columns, table_definitions
+from cratepy.sql.analyze.ddl.generated_columns import analyze_generated_columns
+from cratepy.sql.analyze.ddl.indexes import custom_analyzers, nested_indexes, subcolumn_indexes
+from cratepy.sql.analyze.ddl.partition_clause import partition_uuid
+from cratepy.sql.analyze.ddl.subcolumn_constraints import refuse_subcolumn_constraints
+from cratepy.sql.analyze.ddl.view_cycles import refuse_view_cycle
+from cratepy.sql.parse import statement_tree
+from cratepy.types.data_types import DataType, Field, array_of, object_of
+
+
+def alter_table(
+    context: Context, node: statement_tree.AlterTableNode
+) -> Command | ResizePlan | ConstraintPlan | NoOperationPlan:
+    """Return the command for an ALTER TABLE, or a plan if it has to copy rows, check rows or do nothing."""
+    if node.if_table_exists and context.catalog.find(node.name) is None:
+        return NoOperationPlan(notice=f'relation "{node.name[-1]}" does not exist, skipping')
+    if node.action == "owner":
+        return NoOperationPlan(notice="OWNER TO has no effect: use GRANT to give privileges")
+    if node.action == "rename":
+        if node.partition:
+            raise UnsupportedFeature("Renaming a single partition is not supported")
+        return _rename_relation(context, node)
+    names = [name for name, _ in node.settings] if node.action == "set" else node.names
+    table = context.catalog.table(
+        node.name, _table_block_operation(node.action, names), is_local=node.action in ("set", "reset", "reroute")
+    )
+    partition = partition_uuid(context, table, node.partition) if node.partition else ""
+    if partition and node.action not in ("set", "reset", "open", "close", "reroute"):
+        raise UnsupportedFeature("PARTITION cannot be used here: columns and constraints belong to the whole table")
+    match node.action:
+        case "add":
+            new = (
+                c
+                for c in node.columns
+                if c.path or (c.name,) not in node.optional_paths or table.column(c.name) is None
+            )
+            return _add_columns(context, msgspec.structs.replace(node, columns=tuple(new)), table)
+        case "unenforced":
+            return NoOperationPlan()
+        case "add_check" | "set_not_null":
+            return alter_columns.add_constraint(context, node, table)
+        case "set" | "reset":
+            return _change_settings(context, node, table, partition)
+        case "reroute":
+            return _reroute(context, node, table, partition)
+        case "open" | "close" if partition:
+            definition = context.catalog.state.tables[partition].definition
+            return ChangeTable(definition=msgspec.structs.replace(definition, is_closed=node.action == "close"))
+        case _:
+            return alter_columns.change_table(context, node, table)
+
+
+def _change_settings(
+    context: Context, node: statement_tree.AlterTableNode, table: TableDefinition, partition: str
+) -> AlterTableSettings | ResizePlan:
+    """Return the command for SET or RESET, or a resize plan if existing shards have to change in number."""
+    timeout_ms = None
+    for name, written in node.options:
+        if name != "timeout":
+            raise SQLParseError(f"Setting '{name}' is not supported")
+        timeout_ms = max(0, time_ms(name, evaluate_constant(context, written)))
+    for name in node.names:
+        check_table_setting_name(name)
+    if "number_of_shards" in node.names:
+        raise UnsupportedFeature("Resetting number_of_shards is not supported")
+    settings = table_settings(context, node.settings) | dict.fromkeys(node.names)
+    for name in settings:
+        check_changeable(name, table)
+        if (partition or node.is_only) and name.startswith("retention."):
+            raise SQLParseError(f'"{name}" applies to a whole table; use "blocks.read_only" to keep a single partition')
+    if KEEP_CONFLICTS in settings and (partition or node.is_only):
+        raise SQLParseError(f'"{KEEP_CONFLICTS}" applies to a whole table')
+    if KEEP_CONFLICTS in node.names and may_hold_conflicts(table):
+        settings[KEEP_CONFLICTS] = False
+    command = AlterTableSettings(name=table.name, settings=settings, partition=partition, is_for_new=node.is_only)
+    if "number_of_shards" not in settings:
+        return command
+    shards = table_definitions.validate_shard_count(settings["number_of_shards"])
+    if table.partitioned_by and not partition:
+        return command
+    return ResizePlan(
+        table_uuid=partition or table.uuid,
+        shards=shards,
+        settings=command if len(settings) > 1 else None,
+        timeout_ms=timeout_ms,
+    )
+
+
+def _reroute(
+    context: Context, node: statement_tree.AlterTableNode, table: TableDefinition, partition: str
+) -> RerouteShard:
+    if table.partitioned_by and not partition:
+        raise SQLParseError("table is partitioned however no partition clause has been specified")
+    (action,) = node.names
+    allowed = {"cancel": {"allow_primary"}, "move": set[str](), "allocate_replica": set[str]()}
+    options = allowed.get(action, {"accept_data_loss"})
+    values = {}
+    for name, written in node.settings:
+        if name not in ("shard", "node", "target", *options):
+            raise SQLParseError(f"Invalid options for ALTER TABLE REROUTE: {name}")
+        values[name] = evaluate_constant(context, written)
+    if not isinstance(values["shard"], int):
+        raise SQLParseError(f"The number of a shard must be an integer, not '{values['shard']}'")
+    return RerouteShard(
+        table_uuid=partition or table.uuid,
+        shard=values["shard"],
+        action=action,
+        node=str(values["node"]),
+        target=str(values.get("target", "")),
+        accepts_data_loss=boolean_value(values.get("accept_data_loss", False)),
+        allows_primary=boolean_value(values.get("allow_primary", False)),
+    )
+
+
+def _table_block_operation(action: str, settings: Sequence[str]) -> str:
+    """Return the operation name under which this ALTER TABLE action is checked against table blocks."""
+    if action not in ("set", "reset"):
+        return "ALTER ALLOCATION" if action == "reroute" else "ALTER"
+    if all(name.startswith("blocks.") for name in settings):
+        return "ALTER BLOCKS"
+    is_of_copies = all(name == "number_of_replicas" or name.startswith("routing.") for name in settings)
+    return "ALTER ALLOCATION" if is_of_copies else "ALTER"
+
+
+def _rename_relation(context: Context, node: statement_tree.AlterTableNode) -> Command:
+    found = context.catalog.relation(node.name, permission="DDL")
+    if isinstance(found, SystemTable):
+        raise OperationOnInaccessibleRelation(
+            f'The relation "{found.name}" doesn\'t support or allow ALTER RENAME operations'
+        )
+    if len(node.names) > 1:
+        raise SQLParseError("Target table name must not include a schema")
+    target = RelationName(found.name.schema, node.names[0])
+    check_relation_name(target)
+    if isinstance(found, TableDefinition):
+        check_blocks(found, "ALTER RENAME")
+        check_replication(found, "ALTER RENAME")
+    if context.catalog.find((target.schema, target.name)) is not None:
+        raise SQLParseError(f"Cannot rename table {found.name} to {target}, table {target} already exists")
+    if isinstance(found, ViewDefinition):
+        refuse_view_cycle(context, msgspec.structs.replace(found, name=target), replaces=found.name)
+    return RenameTable(name=found.name, new_name=node.names[0])
+
+
+def swap_tables(context: Context, node: statement_tree.SwapTablesNode) -> SwapTables:
+    """Return the command for ALTER CLUSTER SWAP TABLE."""
+    drops_source, active = False, ""
+    for name, value in node.options:
+        match name:
+            case "drop_source":
+                drops_source = boolean_value(evaluate_constant(context, value))
+            case "wait_for_active_shards":
+                active = parse_active_shards(evaluate_constant(context, value))
+            case _:
+                raise SQLParseError(f"Invalid options for ALTER CLUSTER SWAP TABLE: {name}")
+    source = context.catalog.table(node.source, "ALTER")
+    target = context.catalog.table(node.target, "ALTER")
+    for table in (source, target):
+        check_replication(table, "ALTER RENAME")
+    return SwapTables(source=source.name, target=target.name, drops_source=drops_source, active_shards=active)
+
+
+def _add_columns(context: Context, node: statement_tree.AlterTableNode, table: TableDefinition) -> Command:
+    columns: list[ColumnDefinition] = []
+    changed: dict[str, ColumnDefinition] = {}
+    indexes: list[IndexDefinition] = []
+    for written in node.columns:
+        if written.is_primary_key:
+            raise UnsupportedFeature("Cannot add a primary key column to a table that isn't empty")
+        refuse_subcolumn_constraints(written.type, written.name)
+        if written.path:
+            name = written.name
+            if (
+                written.default is not None
+                or written.is_nullable is False
+                or written.checks
+                or written.generated is not None
+            ):
+                shown = subcolumn_path(name, *written.path)
+                raise UnsupportedFeature(f"Constraints on parts of object columns cannot be added: {shown}")
+            known = changed.get(name) or table.column(name)
+            if known is None:
+                # As in CrateDB, adding the first sub-column creates the object column.
+                check_column_name(name)
+                known = ColumnDefinition(oid=0, name=name, type=object_of(()))
+            changed[name] = _add_subcolumn(context, known, written)
+            indexes += subcolumn_indexes(context, written, subcolumn_path(name, *written.path))
+            continue
+        if table.column(written.name) is not None:
+            raise SQLParseError(f"The table {table.name} already has a column named {written.name}")
+        columns.append(table_definitions.column_definition(context, written, 0, table.name))
+        indexes += nested_indexes(context, written.type, written.name)
+    columns = _analyze_generated_columns(context, node, table, columns)
+    columns.extend(column for name, column in changed.items() if table.column(name) is None)
+    parts = tuple(column for name, column in changed.items() if table.column(name) is not None)
+    return AddColumns(
+        table_uuid=table.uuid,
+        columns=tuple(columns),
+        object_fields=parts,
+        indexes=tuple(indexes),
+        analyzers=custom_analyzers(context, columns, indexes),
+        checks=_new_column_checks(context, node, table, columns),
+    )
+
+
+def _analyze_generated_columns(
+    context: Context, node: statement_tree.AlterTableNode, table: TableDefinition, columns: list[ColumnDefinition]
+) -> list[ColumnDefinition]:
+    """Return the new columns with their generated expressions analyzed.
+
+    That the table is empty is not checked here, because only the nodes that hold its rows know that.
+    """
+    if all(written.generated is None for written in node.columns):
+        return columns
+    grown = analyze_generated_columns(context, _append_columns(table, columns), node.columns)
+    return [msgspec.structs.replace(column, oid=0) for column in grown.columns[len(table.columns) :]]
+
+
+def _append_columns(table: TableDefinition, columns: list[ColumnDefinition]) -> TableDefinition:
+    """Return the definition with the columns appended. They get temporary ids until the master assigns their oids."""
+    numbered = [msgspec.structs.replace(column, oid=NEW_COLUMN_IDS + i) for i, column in enumerate(columns)]
+    return msgspec.structs.replace(table, columns=(*table.columns, *numbered))
+
+
+def _new_column_checks(
+    context: Context, node: statement_tree.AlterTableNode, table: TableDefinition, columns: list[ColumnDefinition]
+) -> tuple[CheckConstraint, ...]:
+    """Return the CHECK constraints that are declared on the added columns."""
+    written = [
+        (subcolumn_path(column.name, *column.path), *check) for column in node.columns for check in column.checks
+    ]
+    if not written:
+        return ()
+    found = table_definitions.analyze_check_constraints(context, _append_columns(table, columns), written)
+    known = {check.name for check in table.checks}
+    for check in found:
+        if check.name in known:
+            raise SQLParseError(f"a check constraint of the same name is already declared [{check.name}]")
+    return found
+
+
+def _add_subcolumn(context: Context, column: ColumnDefinition, written: statement_tree.ColumnDef) -> ColumnDefinition:
+    """Return the object column with one more sub-column, at a path such as ``o['a']['b']``."""
+    new_type = table_definitions.resolve_column_type(context, written)
+    return msgspec.structs.replace(
+        column, type=_add_field(column.type, written.path, Field(written.path[-1], new_type))
+    )
+
+
+def _add_field(kind: DataType, path: tuple[str, ...], part: Field) -> DataType:
+    """Return the object (or array of objects) type with a field added at ``path``, creating objects on the way."""
+    if kind.kind == "array":
+        assert kind.element is not None
+        return array_of(_add_field(kind.element, path, part))
+    if kind.kind != "object":
+        raise SQLParseError(f"Cannot add a part to a column of type {kind.name}")
+    if len(path) == 1:
+        if kind.field(path[0]) is not None:
+            raise SQLParseError(f"The object already has a part named {path[0]}")
+        return object_of((*kind.fields, part), kind.policy)
+    known = kind.field(path[0])
+    inner = _add_field(known if known is not None else object_of(()), path[1:], part)
+    if known is None:
+        return object_of((*kind.fields, Field(path[0], inner)), kind.policy)
+    fields = tuple(Field(f.name, inner) if f.name == path[0] else f for f in kind.fields)
+    return object_of(fields, kind.policy)

@@ -1,0 +1,287 @@
+"""Dispatches DDL statements, and analyzes those for views, schemas, comments, DROP, REFRESH and OPTIMIZE.
+
+Schema changes become commands for the master; REFRESH and OPTIMIZE become plans. Conditions on the cluster state, such
+as whether a relation exists, are checked here to give a good error message. The master checks them again, because its
+state may be newer.
+"""
+
+from __future__ import annotations
+
+from typing import assert_never
+
+from msgspec.structs import replace
+
+from cratepy import limits
+from cratepy.errors import (
+    DependentObjects,
+    RelationAlreadyExists,
+    RelationUnknown,
+    SchemaAlreadyExists,
+    SchemaUnknown,
+    SQLParseError,
+    UnsupportedFeature,
+)
+from cratepy.model.catalog.names import DEFAULT_SCHEMA, SYSTEM_SCHEMAS, RelationName, check_relation_name
+from cratepy.model.catalog.schema import ViewDefinition
+from cratepy.model.catalog.temporary_schemas import PG_TEMP, is_temporary
+from cratepy.model.cluster.commands import (
+    ChangeTable,
+    Command,
+    CreateSchema,
+    CreateView,
+    DropSchema,
+    DropTable,
+    DropView,
+)
+from cratepy.model.plan.plans import (
+    CommandPlan,
+    ConstraintPlan,
+    NoOperationPlan,
+    OptimizePlan,
+    Plan,
+    RefreshPlan,
+    ResizePlan,
+)
+from cratepy.sql.analyze.admin.settings import evaluate_constant, optimize_option
+from cratepy.sql.analyze.catalog import CatalogView, SystemTable, split_name
+from cratepy.sql.analyze.context import Context
+from cratepy.sql.analyze.ddl import table_definitions, text_analyzers
+from cratepy.sql.analyze.ddl.alter_columns import column_at, with_column
+from cratepy.sql.analyze.ddl.alter_tables import alter_table, swap_tables
+from cratepy.sql.analyze.ddl.blob_tables import create_blob_table
+from cratepy.sql.analyze.ddl.foreign import analyze_foreign_ddl
+from cratepy.sql.analyze.ddl.partition_clause import partition_uuid
+from cratepy.sql.analyze.ddl.sequences import analyze_sequence_ddl, drop_sequences
+from cratepy.sql.analyze.ddl.user_functions import analyze_function_ddl
+from cratepy.sql.analyze.ddl.user_types import add_label, create_type, drop_types
+from cratepy.sql.analyze.ddl.view_cycles import refuse_view_cycle
+from cratepy.sql.analyze.query.queries import analyze_query
+from cratepy.sql.analyze.statements import AnalyzedDirect, AnalyzedStatement
+from cratepy.sql.parse import statement_tree
+
+_Node = (
+    statement_tree.CreateTableNode
+    | statement_tree.CreateViewNode
+    | statement_tree.CreateSchemaNode
+    | statement_tree.DropNode
+    | statement_tree.CreateAnalyzerNode
+    | statement_tree.DropAnalyzerNode
+    | statement_tree.AlterTableNode
+    | statement_tree.SwapTablesNode
+    | statement_tree.RefreshNode
+    | statement_tree.OptimizeNode
+    | statement_tree.SequenceNode
+    | statement_tree.FunctionNode
+    | statement_tree.ForeignNode
+    | statement_tree.CreateBlobTableNode
+    | statement_tree.CreateTypeNode
+    | statement_tree.AddLabelNode
+    | statement_tree.CommentNode
+)
+
+
+def analyze_ddl(context: Context, node: _Node) -> tuple[AnalyzedStatement, str]:
+    """Analyze a DDL statement, and return it with its command tag."""
+    # These plans depend on the current cluster state, so each execution has to analyze the statement again.
+    context.is_cacheable = False
+    context.is_ddl = True
+    match node:
+        case statement_tree.CreateTableNode():
+            if node.query is not None:
+                return table_definitions.create_table_as(context, node, node.query), "CREATE"
+            return _wrap_plan(table_definitions.create_table(context, node), "CREATE")
+        case statement_tree.CreateViewNode():
+            return _wrap_command(_create_view(context, node), "CREATE")
+        case statement_tree.CreateSchemaNode():
+            return _create_schema(context, node)
+        case statement_tree.DropNode():
+            return _drop(context, node)
+        case statement_tree.CreateAnalyzerNode():
+            return _wrap_command(text_analyzers.create_analyzer(context, node), "CREATE")
+        case statement_tree.DropAnalyzerNode():
+            return _wrap_command(text_analyzers.drop_analyzer(context, node), "DROP")
+        case statement_tree.AlterTableNode():
+            altered = alter_table(context, node)
+            return (
+                _wrap_plan(altered, "ALTER")
+                if isinstance(altered, ResizePlan | ConstraintPlan | NoOperationPlan)
+                else _wrap_command(altered, "ALTER")
+            )
+        case statement_tree.FunctionNode():
+            return _wrap_command(analyze_function_ddl(context, node), "CREATE" if node.result else "DROP")
+        case statement_tree.ForeignNode():
+            return _wrap_plan(analyze_foreign_ddl(context, node), node.action.upper())
+        case statement_tree.CreateBlobTableNode():
+            return _wrap_plan(create_blob_table(context, node.table), "CREATE")
+        case statement_tree.CreateTypeNode():
+            return _wrap_command(create_type(context, node), "CREATE")
+        case statement_tree.AddLabelNode():
+            return _wrap_command(add_label(context, node), "ALTER")
+        case statement_tree.CommentNode():
+            return _wrap_plan(_analyze_comment(context, node), "COMMENT")
+        case statement_tree.SequenceNode():
+            return _wrap_plan(analyze_sequence_ddl(context, node), "CREATE" if node.action == "create" else "ALTER")
+        case statement_tree.SwapTablesNode():
+            return _wrap_command(swap_tables(context, node), "ALTER")
+        case statement_tree.RefreshNode():
+            return _wrap_plan(RefreshPlan(tables=_resolve_table_uuids(context, node.tables, "REFRESH")), "REFRESH")
+        case statement_tree.OptimizeNode():
+            options = {name: optimize_option(name, evaluate_constant(context, value)) for name, value in node.options}
+            if options.get("upgrade_segments") is True and len(options) > 1:
+                raise SQLParseError("cannot use other parameters if upgrade_segments is set to true")
+            return _wrap_plan(
+                OptimizePlan(tables=_resolve_table_uuids(context, node.tables, "OPTIMIZE"), options=options), "OPTIMIZE"
+            )
+        case _:
+            assert_never(node)
+
+
+def _wrap_plan(plan: Plan, tag: str) -> tuple[AnalyzedStatement, str]:
+    """Wrap a finished plan as an analyzed statement, and return it with the command tag."""
+    return AnalyzedDirect(plan=plan, columns=None, tag=tag), tag
+
+
+def _wrap_command(command: Command, tag: str) -> tuple[AnalyzedStatement, str]:
+    """Wrap a command for the master as an analyzed statement, and return it with the command tag."""
+    return _wrap_plan(CommandPlan(command=command), tag)
+
+
+def _analyze_comment(context: Context, node: statement_tree.CommentNode) -> Plan:
+    if len(node.text) > limits.COMMENT_CHARS_MAX:
+        raise SQLParseError(f"A comment has at most {limits.COMMENT_CHARS_MAX} characters, not {len(node.text)}")
+    found = context.catalog.relation(node.name, permission="DDL")
+    if isinstance(found, ViewDefinition):
+        if node.column is not None:
+            return NoOperationPlan(notice="COMMENT has no effect: comments on the columns of views are not stored")
+        return CommandPlan(command=CreateView(view=replace(found, comment=node.text), or_replace=True))
+    table = context.catalog.table(node.name, "ALTER")
+    if node.column is None:
+        return CommandPlan(command=ChangeTable(definition=replace(table, comment=node.text)))
+    column = replace(column_at(table, (node.column,)), comment=node.text)
+    return CommandPlan(command=ChangeTable(definition=with_column(table, column)))
+
+
+def _resolve_table_uuids(
+    context: Context, tables: tuple[statement_tree.TableReference, ...], operation: str
+) -> tuple[str, ...]:
+    """Resolve table references to uuids: the partition's if there is a PARTITION clause, otherwise the table's."""
+    found: dict[str, None] = {}
+    for reference in tables:
+        name = reference.name
+        relation = context.catalog.relation(name, permission="DQL" if operation == "REFRESH" else "DDL")
+        if isinstance(relation, SystemTable) and operation == "REFRESH":
+            continue
+        table = context.catalog.table(name, operation)
+        found[partition_uuid(context, table, reference.partition) if reference.partition else table.uuid] = None
+    return tuple(found)
+
+
+# --- views and schemas -----------------------------------------------------------------------------------------------
+
+
+def _create_view(context: Context, node: statement_tree.CreateViewNode) -> CreateView:
+    name = context.catalog.new_relation(node.name)
+    check_relation_name(name)
+    existing = context.catalog.find((name.schema, name.name))
+    if existing is not None and not (node.or_replace and isinstance(existing, ViewDefinition)):
+        raise RelationAlreadyExists(f"Relation '{name}' already exists.")
+    view = ViewDefinition(
+        name=name,
+        oid=0,
+        sql=node.text,
+        owner=context.session.user,
+        search_path=tuple(
+            schema for schema in context.catalog.search_path if is_temporary(name.schema) or not is_temporary(schema)
+        ),
+    )
+    refuse_view_cycle(context, view, replaces=name)
+    # Analyze the query only to validate it. The view stores its SQL text.
+    result = analyze_query(context, node.query, parent=None, with_names={})
+    names = [column.name for column in result.columns]
+    for column in names:
+        if names.count(column) > 1:
+            raise SQLParseError(f'Query in CREATE VIEW must not have duplicate column names: "{column}"')
+    if context.parameter_types:
+        raise SQLParseError("Cannot use parameters in CREATE VIEW")
+    tables = context.catalog.state.tables
+    if not is_temporary(name.schema) and any(
+        is_temporary(tables[uuid].definition.name.schema) for uuid in context.tables
+    ):
+        raise UnsupportedFeature("A view of a temporary table has to be temporary")
+    return CreateView(view=view, or_replace=node.or_replace)
+
+
+def _create_schema(context: Context, node: statement_tree.CreateSchemaNode) -> tuple[AnalyzedStatement, str]:
+    _, name = split_name(node.name)
+    if name in SYSTEM_SCHEMAS or name == DEFAULT_SCHEMA:
+        raise SQLParseError(f"Schema '{name}' is reserved")
+    if name in context.catalog.state.schemas and context.catalog.access.sees(name) and not node.if_not_exists:
+        raise SchemaAlreadyExists(f"Schema '{name}' already exists")
+    return _wrap_command(CreateSchema(name=name, if_not_exists=node.if_not_exists), "CREATE")
+
+
+def _drop(context: Context, node: statement_tree.DropNode) -> tuple[AnalyzedStatement, str]:
+    match node.kind:
+        case "table":
+            return _drop_table(context, node)
+        case "sequence":
+            return _wrap_command(drop_sequences(context, node), "DROP")
+        case "type":
+            return _wrap_command(drop_types(context, node), "DROP")
+        case "view":
+            return _drop_view(context, node)
+        case _:
+            return _drop_schema(context, node)
+
+
+def _drop_table(context: Context, node: statement_tree.DropNode) -> tuple[AnalyzedStatement, str]:
+    catalog = context.catalog
+    found = catalog.find(node.names[0])
+    if found is None:
+        if node.if_exists:
+            name = catalog.new_name(node.names[0])
+            if not catalog.access.may("DDL", name.schema, name.name):
+                # A hidden table may have this name. The reply is the one for a table that does not exist.
+                return _wrap_plan(NoOperationPlan(), "DROP 0")
+            return _wrap_command(DropTable(name=name, if_exists=True), "DROP")
+        catalog.relation(node.names[0])
+        raise AssertionError("looking up an unknown relation must raise")
+    table = catalog.table(node.names[0], "DROP")
+    return _wrap_command(DropTable(name=table.name, if_exists=node.if_exists), "DROP")
+
+
+def _drop_view(context: Context, node: statement_tree.DropNode) -> tuple[AnalyzedStatement, str]:
+    names: list[RelationName] = []
+    missing: list[RelationName] = []
+    for parts in node.names:
+        found = context.catalog.find(parts)
+        if isinstance(found, ViewDefinition):
+            context.catalog.access.require("DDL", found.name.schema, found.name.name)
+            names.append(found.name)
+        else:
+            missing.append(found.name if found is not None else context.catalog.new_name(parts))
+    if missing and not node.if_exists:
+        raise RelationUnknown(f"Relations not found: {', '.join(map(str, missing))}")
+    return _wrap_command(DropView(names=tuple(names), if_exists=node.if_exists), "DROP")
+
+
+def _drop_schema(context: Context, node: statement_tree.DropNode) -> tuple[AnalyzedStatement, str]:
+    names = tuple(split_name(parts)[1] for parts in node.names)
+    catalog: CatalogView = context.catalog
+    if names == (PG_TEMP,):
+        if catalog.temporary_schema is None:
+            return _wrap_plan(NoOperationPlan(), "DROP")
+        names = (catalog.temporary_schema,)
+    if node.if_exists:
+        names = tuple(filter(catalog.access.sees, names))
+    for name in names:
+        catalog.access.require("DDL", name)
+        if name in SYSTEM_SCHEMAS or name == DEFAULT_SCHEMA:
+            raise SQLParseError(f"Cannot drop reserved schema '{name}'")
+        if name not in catalog.schemas and not node.if_exists:
+            raise SchemaUnknown(f"Schema '{name}' unknown")
+        state = catalog.state
+        relations = [table.definition.name for table in state.tables.values()] + [v.name for v in state.views.values()]
+        if not node.cascade and any(relation.schema == name for relation in relations):
+            raise DependentObjects(f'Cannot drop schema "{name}" because other objects depend on it')
+    return _wrap_command(DropSchema(names=names, if_exists=node.if_exists, cascade=node.cascade), "DROP")

@@ -1,0 +1,59 @@
+"""Analyzes the expressions of generated columns, for both CREATE TABLE and ALTER TABLE ADD COLUMN."""
+
+from __future__ import annotations
+
+from collections.abc import Sequence
+
+import msgspec
+
+from cratepy.errors import ColumnValidation
+from cratepy.model.catalog.schema import TableDefinition
+from cratepy.model.plan.expressions import Column
+from cratepy.sql.analyze.context import Context
+from cratepy.sql.analyze.ddl.storable import check_storable
+from cratepy.sql.analyze.ddl.stored_expressions import table_scope, to_stored_sql
+from cratepy.sql.analyze.expression.coercion import cast_to
+from cratepy.sql.analyze.expression.expressions import ExpressionAnalyzer
+from cratepy.sql.analyze.expression.naming import format_syntax_node
+from cratepy.sql.analyze.walk import nodes
+from cratepy.sql.parse import statement_tree
+
+
+def analyze_generated_columns(
+    context: Context, definition: TableDefinition, new: Sequence[statement_tree.ColumnDef]
+) -> TableDefinition:
+    """Return the definition with the types and stored SQL of the generated columns among ``new`` filled in.
+
+    The definition must already contain the new columns. Raise ColumnValidation or SQLParseError for an invalid
+    expression.
+    """
+    columns = list(definition.columns)
+    indexes = {column.name: index for index, column in enumerate(columns)}
+    generated = {column.name for column in columns if column.generated_sql is not None}
+    generated |= {written.name for written in new if written.generated is not None}
+    scope, _ = table_scope(context, definition)
+    names = {column.oid: column.name for column in columns}
+    for written in new:
+        if written.generated is None:
+            continue
+        tree_node, text = written.generated
+        a = ExpressionAnalyzer(context, scope, clause="a generated column")
+        expression = a.analyze(tree_node)
+        for part in nodes(expression):
+            if isinstance(part, Column) and names.get(part.id) in generated:
+                raise ColumnValidation(
+                    f"Validation failed for {written.name}: Generated column cannot be based on generated column "
+                    f"`{part.name}`"
+                )
+        index = indexes[written.name]
+        kind = columns[index].type
+        if kind.kind == "undefined":
+            kind = expression.type
+            check_storable(kind)
+        else:
+            cast_to(context, expression, kind)
+        sql = to_stored_sql(context, text)
+        columns[index] = msgspec.structs.replace(
+            columns[index], type=kind, generated_sql=sql, generated_shown=format_syntax_node(tree_node)
+        )
+    return msgspec.structs.replace(definition, columns=tuple(columns))

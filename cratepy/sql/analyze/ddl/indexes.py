@@ -1,0 +1,125 @@
+"""Analyzes INDEX clauses: on a column, on a sub-column, and named indexes over several columns.
+
+Column definitions exist only for top-level columns, so an index on a sub-column (``o OBJECT AS (a TEXT INDEX USING
+fulltext)``) is stored as a named index whose name is the sub-column's path. The custom analyzers that indexes use are
+copied into the table, so that redefining an analyzer changes no table.
+
+Error messages follow CrateDB's ``TableElementsAnalyzer``. As in CrateDB, an unknown index method on a column means
+``plain``, and options other than the analyzer are ignored.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Iterable, Sequence
+
+from cratepy.errors import SQLParseError, UnsupportedFeature
+from cratepy.functions.analysis.analyzers import DEFAULT_ANALYZER
+from cratepy.model.catalog.full_text import AnalyzerDefinition, IndexDefinition, subcolumn_path
+from cratepy.model.catalog.schema import ColumnDefinition
+from cratepy.sql.analyze.admin.settings import evaluate_constant
+from cratepy.sql.analyze.context import Context
+from cratepy.sql.analyze.expression.naming import format_syntax_node
+from cratepy.sql.analyze.suggestions import unknown_column
+from cratepy.sql.parse import statement_tree, tree
+from cratepy.types.data_types import DataType, innermost
+
+
+def column_index(context: Context, written: statement_tree.ColumnDef, kind: DataType) -> tuple[str, str | None]:
+    """Return a column's index method and analyzer name. Raise SQLParseError if they do not suit its type."""
+    if written.index is None:
+        return "plain", None
+    if written.index == "off":
+        if kind.kind == "object":
+            raise SQLParseError(f'INDEX constraint cannot be used on columns of type "object": `{written.name}`')
+        return "off", None
+    if written.index != "fulltext":
+        return "plain", None
+    inner = innermost(kind)
+    if inner.kind != "text" or inner.length is not None:
+        raise SQLParseError(
+            f"Can't use an Analyzer on column {written.name} because analyzers are only allowed on columns of type "
+            '"text" of the unbound length limit.'
+        )
+    return "fulltext", _resolve_analyzer_name(context, written.name, written.index_options)
+
+
+def _resolve_analyzer_name(context: Context, name: str, options: Iterable[tuple[str, tree.Node]]) -> str:
+    analyzer = str(
+        {option: evaluate_constant(context, value) for option, value in options}.get("analyzer", DEFAULT_ANALYZER)
+    )
+    if not context.catalog.has_analyzer(analyzer):
+        raise SQLParseError(f'Analyzer "{analyzer}" not found for column "{name}"')
+    return analyzer
+
+
+def nested_indexes(context: Context, written: tree.TypeName | None, path: str) -> list[IndexDefinition]:
+    """Return the full-text indexes on the sub-columns of an object type. ``path`` is the path of the object."""
+    found: list[IndexDefinition] = []
+    for part in () if written is None else written.columns or ():
+        found += subcolumn_indexes(context, part, subcolumn_path(path, part.name))
+    return found
+
+
+def subcolumn_indexes(context: Context, part: statement_tree.ColumnDef, path: str) -> list[IndexDefinition]:
+    """Return the full-text indexes on one sub-column and on those nested in it."""
+    from cratepy.sql.analyze.ddl.table_definitions import resolve_column_type  # avoids an import cycle
+
+    if part.index in ("fulltext", "off") and part.type is not None:
+        kind = resolve_column_type(context, part)
+        index, analyzer = column_index(context, part, kind)
+        if index == "fulltext":
+            return [IndexDefinition(oid=0, name=path, columns=(path,), analyzer=analyzer)]
+    return nested_indexes(context, part.type, path)
+
+
+def named_indexes(
+    context: Context, written: Sequence[statement_tree.IndexDef], columns: Sequence[ColumnDefinition]
+) -> list[IndexDefinition]:
+    """Analyze the ``INDEX name USING method (column, …)`` clauses. Raise ColumnUnknown or SQLParseError."""
+    taken = {column.name for column in columns}
+    found: list[IndexDefinition] = []
+    for index in written:
+        if index.name in taken:
+            raise SQLParseError(f'column "{index.name}" specified more than once')
+        taken.add(index.name)
+        method = index.method.lower()
+        if method not in ("fulltext", "plain"):
+            raise UnsupportedFeature(f"INDEX {index.name} USING {index.method} is not supported")
+        analyzer = _resolve_analyzer_name(context, index.name, index.options) if method == "fulltext" else None
+        sources = tuple(_resolve_index_source(index.name, node, columns) for node in index.columns)
+        found.append(IndexDefinition(oid=0, name=index.name, columns=sources, method=method, analyzer=analyzer))
+    return found
+
+
+def _resolve_index_source(index: str, node: tree.Node, columns: Sequence[ColumnDefinition]) -> str:
+    """Return the path of a column or sub-column that a named index covers, after checking that it is text."""
+    name, kind = _path_and_type(node, columns)
+    if kind is None:
+        raise unknown_column(name, (column.name for column in columns))
+    if innermost(kind).kind != "text":
+        raise SQLParseError(
+            f"INDEX source columns require `string` types. Cannot use `{name}` ({kind.name}) as source for `{index}`"
+        )
+    return name
+
+
+def _path_and_type(node: tree.Node, columns: Sequence[ColumnDefinition]) -> tuple[str, DataType | None]:
+    match node:
+        case tree.Name(parts=(name,)):
+            return name, next((column.type for column in columns if column.name == name), None)
+        case tree.Subscript(index=tree.StringLiteral(value=part)):
+            path, base = _path_and_type(node.base, columns)
+            while base is not None and base.kind == "array":
+                base = base.element
+            return subcolumn_path(path, part), base.field(part) if base is not None and base.kind == "object" else None
+        case _:
+            return format_syntax_node(node), None
+
+
+def custom_analyzers(
+    context: Context, columns: Iterable[ColumnDefinition], indexes: Iterable[IndexDefinition]
+) -> tuple[AnalyzerDefinition, ...]:
+    """Return the current definitions of the custom analyzers that the columns and indexes use."""
+    names = dict.fromkeys([*(column.analyzer for column in columns), *(index.analyzer for index in indexes)])
+    known = context.catalog.state.analyzers
+    return tuple(known[name] for name in names if name in known)

@@ -1,0 +1,65 @@
+"""Builds the table definition for CREATE TABLE … (LIKE other).
+
+The columns with their types and NOT NULL, the routing and the number of shards are always copied. The rest follows
+PostgreSQL's INCLUDING options with CrateDB's meanings: CONSTRAINTS covers the primary key and CHECKs, STORAGE covers
+the column store and table settings, and INDEXES covers indexes and their analyzers.
+"""
+
+from __future__ import annotations
+
+import msgspec
+
+from cratepy.errors import OperationOnInaccessibleRelation
+from cratepy.model.catalog.names import RelationName
+from cratepy.model.catalog.schema import ColumnDefinition, TableDefinition
+from cratepy.sql.analyze.context import Context
+
+replace = msgspec.structs.replace
+
+
+def like_definition(
+    context: Context, source: tuple[str, ...], name: RelationName, including: frozenset[str]
+) -> TableDefinition:
+    """Return a copy of the source table's definition under a new name, with the properties named in ``including``."""
+    found = context.catalog.relation(source)
+    if not isinstance(found, TableDefinition):
+        raise OperationOnInaccessibleRelation(
+            f'The relation "{found.name}" doesn\'t support or allow SHOW CREATE operations'
+        )
+    has_indexes = "indexes" in including
+    made = replace(
+        found.make_standalone(),
+        name=name,
+        uuid=context.new_uuid(),
+        oid=0,
+        version=1,
+        is_closed=False,
+        comment="",
+        next_column_oid=0,
+        columns=tuple(_copy_column(column, including) for column in found.columns),
+        part_defaults=found.part_defaults if "defaults" in including else (),
+        indexes=found.indexes if has_indexes else (),
+        analyzers=found.analyzers if has_indexes else (),
+    )
+    if "constraints" not in including:
+        made = replace(made, primary_key=(), primary_key_name=None, checks=())
+    if "storage" not in including:
+        plain = TableDefinition(name=name, uuid="", oid=0, columns=())
+        made = replace(made, settings={}, replicas=plain.replicas, column_policy=plain.column_policy)
+    return made
+
+
+def _copy_column(column: ColumnDefinition, including: frozenset[str]) -> ColumnDefinition:
+    has_indexes = "indexes" in including
+    return replace(
+        column,
+        identity=column.identity if including & {"identity", "defaults"} else None,
+        comment=column.comment if "comments" in including else "",
+        default_sql=column.default_sql if "defaults" in including else None,
+        generated_sql=column.generated_sql if "generated" in including else None,
+        generated_shown=column.generated_shown if "generated" in including else None,
+        index=column.index if has_indexes else "plain",
+        analyzer=column.analyzer if has_indexes else None,
+        index_options=column.index_options if has_indexes else (),
+        has_columnstore=column.has_columnstore or "storage" not in including,
+    )

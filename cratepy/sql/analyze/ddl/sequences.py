@@ -1,0 +1,180 @@
+"""Analyzes DDL for sequences, and finds the columns of an INSERT that take their values from a sequence."""
+
+from __future__ import annotations
+
+from collections.abc import Container
+
+from msgspec.structs import replace
+
+from cratepy.errors import (
+    BadRequest,
+    DependentObjects,
+    GeneratedAlways,
+    RelationUnknown,
+    SQLParseError,
+    UnsupportedFeature,
+)
+from cratepy.functions.catalog.pg_functions import split_qualified_name
+from cratepy.model.catalog.names import check_relation_name, quoted_name
+from cratepy.model.catalog.roles import Permission
+from cratepy.model.catalog.schema import ColumnDefinition, Identity, SequenceOptions, TableDefinition
+from cratepy.model.catalog.sequences import SequenceDefinition, own_sequence, own_sequences
+from cratepy.model.catalog.temporary_schemas import is_temporary
+from cratepy.model.cluster.commands import CreateSequence, DropSequences, SetCounter
+from cratepy.model.plan.plans import CommandPlan, NoOperationPlan, Plan, ScriptPlan
+from cratepy.sql.analyze.context import Context
+from cratepy.sql.analyze.expression.coercion import resolve_type_name
+from cratepy.sql.parse import statement_tree, tree
+from cratepy.types.data_types import BIGINT, DataType
+from cratepy.types.values import INTEGER_RANGES
+
+SequencesByColumn = dict[str, SequenceDefinition]
+
+
+def _build_options(written: statement_tree.SequenceClauses, kind: DataType) -> SequenceOptions:
+    """Validate the clauses of a sequence, and return its options with the defaults filled in."""
+    if not kind.is_integer:
+        raise BadRequest(f"The type of a sequence must be an integer type, not {kind.name}")
+    (low, high), step = INTEGER_RANGES[kind.kind], written.increment
+    minimum = (1 if step > 0 else low) if written.minvalue is None else written.minvalue
+    maximum = (high if step > 0 else -1) if written.maxvalue is None else written.maxvalue
+    start = (minimum if step > 0 else maximum) if written.start is None else written.start
+    if not 0 < abs(step) <= high:
+        raise BadRequest(f"INCREMENT must not be zero, and must fit {kind.name}")
+    if not low <= minimum <= start <= maximum <= high:
+        raise BadRequest(
+            f"MINVALUE ({minimum}), START ({start}) and MAXVALUE ({maximum}) must be in this order, and fit {kind.name}"
+        )
+    return SequenceOptions(type=kind, start=start, increment=step, minimum=minimum, maximum=maximum)
+
+
+def identity_of(written: statement_tree.ColumnDef, kind: DataType) -> Identity | None:
+    """Return the identity of a serial or identity column, or None for any other column."""
+    if written.identity is None:
+        return None
+    if written.default is not None or written.generated is not None:
+        raise SQLParseError(f'Column "{written.name}" has a sequence, so it cannot have a default or be generated')
+    return Identity(written.identity, _build_options(written.sequence, kind))
+
+
+def _resolve_sequence(context: Context, name: tuple[str, ...], permission: Permission) -> SequenceDefinition:
+    """Return the sequence with this name, after checking that the user has the permission on it."""
+    found = context.catalog.sequence(name)
+    if found is None:
+        raise RelationUnknown(f"Sequence '{'.'.join(name)}' unknown")
+    context.catalog.access.require(permission, *found.privilege_target)
+    return found
+
+
+def analyze_sequence_ddl(context: Context, node: statement_tree.SequenceNode) -> Plan:
+    """Return the plan for CREATE SEQUENCE or ALTER SEQUENCE … RESTART."""
+    clauses = node.clauses
+    if node.action == "create":
+        name = context.catalog.new_relation(node.name)
+        check_relation_name(name)
+        if is_temporary(name.schema):
+            raise UnsupportedFeature("A sequence cannot be temporary")
+        options = _build_options(clauses, BIGINT if clauses.type is None else resolve_type_name(context, clauses.type))
+        return CommandPlan(command=CreateSequence(name=name, options=options, if_not_exists=node.is_optional))
+    if node.is_optional and context.catalog.sequence(node.name) is None:
+        return NoOperationPlan()
+    sequence = _resolve_sequence(context, node.name, "DDL")
+    options = sequence.options
+    start = options.start if clauses.start is None else clauses.start
+    if not options.minimum <= start <= options.maximum:
+        raise BadRequest(f"RESTART value ({start}) must be between {options.minimum} and {options.maximum}")
+    return CommandPlan(command=SetCounter(key=sequence.key, last=start, is_taken=False))
+
+
+def drop_sequences(context: Context, node: statement_tree.DropNode) -> DropSequences:
+    found = [
+        _resolve_sequence(context, name, "DDL")
+        for name in node.names
+        if not node.if_exists or context.catalog.sequence(name)
+    ]
+    for sequence in found:
+        if sequence.owner is not None:
+            raise DependentObjects(
+                f"Sequence {sequence.name} belongs to column {sequence.column} of {sequence.table} and cannot be dropped alone"
+            )
+    return DropSequences(keys=tuple(sequence.key for sequence in found), cascade=node.cascade)
+
+
+def plan_truncate_restart(context: Context, node: statement_tree.DeleteNode) -> ScriptPlan | None:
+    """Return a script for TRUNCATE … RESTART IDENTITY on a table with sequences, or None for any other DELETE."""
+    owned = own_sequences([context.catalog.table(node.name, "DELETE")] if node.restarts_identity else [])
+    restarts = [f"ALTER SEQUENCE {quoted_name(one.name.schema, one.name.name)} RESTART" for one in owned]
+    return ScriptPlan(texts=(f"TRUNCATE {quoted_name(*node.name)}", *restarts)) if restarts else None
+
+
+# --- INSERT ----------------------------------------------------------------------------------------------------------
+
+
+def nextval_sequence(context: Context, node: tree.Node) -> SequenceDefinition | None:
+    """Return the sequence if the node is a call ``nextval('name')``, and otherwise None."""
+    match node:
+        case tree.Function((*_, "nextval"), (tree.StringLiteral(name) | tree.CastNode(tree.StringLiteral(name)),)):
+            return _resolve_sequence(context, split_qualified_name(name), "DML")
+    return None
+
+
+def has_sequence_default(column: ColumnDefinition) -> bool:
+    """Return True if the column is an identity column or has ``nextval`` as its default."""
+    return column.identity is not None or (column.default_sql or "").startswith("nextval(")
+
+
+def _default_sequence(context: Context, table: TableDefinition, column: ColumnDefinition) -> SequenceDefinition:
+    if column.identity is not None:
+        return own_sequence(table, column)
+    for sequence in context.catalog.state.all_sequences():
+        if sequence.default_sql == column.default_sql:
+            return sequence
+    raise RelationUnknown(f"The sequence in the default of {column.name} is unknown: {column.default_sql}")
+
+
+def omitted_sequence_columns(context: Context, table: TableDefinition, targets: Container[str]) -> SequencesByColumn:
+    """Return the sequence of each column that has one as its default and is not in ``targets``."""
+    return {
+        c.name: _default_sequence(context, table, c)
+        for c in table.columns
+        if has_sequence_default(c) and c.name not in targets
+    }
+
+
+def extract_sequence_columns(
+    context: Context, table: TableDefinition, targets: tuple[str, ...], node: statement_tree.InsertNode
+) -> tuple[statement_tree.InsertNode, SequencesByColumn]:
+    """Return the INSERT with NULL in place of each value that a sequence provides, and the sequences by column."""
+    numbered = omitted_sequence_columns(context, table, targets)
+    columns = {column.name: column for column in table.columns if has_sequence_default(column)}
+    given: set[str] = set()
+
+    def value(index: int, written: tree.Node) -> tree.Node:
+        name = targets[index] if index < len(targets) else ""
+        if isinstance(written, tree.DefaultKeyword) and name in columns:
+            sequence: SequenceDefinition | None = _default_sequence(context, table, columns[name])
+        else:
+            given.add(name)
+            sequence = nextval_sequence(context, written)
+        if sequence is None or table.column(name) is None:
+            return written
+        if numbered.setdefault(name, sequence) != sequence:
+            raise UnsupportedFeature(f"Column {name} cannot take values from two sequences in one statement")
+        return tree.NullLiteral()
+
+    match node.query:
+        case tree.Query(tree.ValuesNode(rows)) as query:
+            rows = tuple(tuple(value(*pair) for pair in enumerate(row)) for row in rows)
+            node = replace(node, query=replace(query, body=tree.ValuesNode(rows)))
+        case tree.Query(tree.Select(items, is_distinct=False) as select) as query:
+            # After a ``*``, an item's index no longer identifies its target column.
+            end = next((i for i, item in enumerate(items) if isinstance(item.expression, tree.Star)), len(items))
+            given.update(targets[end:])
+            known = (replace(item, expression=value(i, item.expression)) for i, item in enumerate(items[:end]))
+            node = replace(node, query=replace(query, body=replace(select, items=(*known, *items[end:]))))
+        case _:
+            given.update(targets)
+    for name, column in columns.items():
+        if name in given and column.identity and column.identity.kind == "always" and not node.overrides_identity:
+            raise GeneratedAlways(f'Column "{name}" is GENERATED ALWAYS; a value for it needs OVERRIDING SYSTEM VALUE')
+    return node, numbered

@@ -1,0 +1,253 @@
+"""Converts the expressions in a table definition to stored SQL text, and analyzes that text where it is used.
+
+DEFAULT, GENERATED and CHECK expressions are stored with every column name quoted, which is how CrateDB prints them in
+SHOW CREATE TABLE.
+"""
+
+from __future__ import annotations
+
+import functools
+import re
+from typing import Any, Final
+
+import msgspec
+
+from cratepy.functions import registry
+from cratepy.model.catalog.catalog_objects import CatalogObject, user_type
+from cratepy.model.catalog.full_text import subcolumn_path
+from cratepy.model.catalog.names import quoted_name
+from cratepy.model.catalog.schema import ColumnDefinition, SubcolumnDefault, TableDefinition
+from cratepy.model.catalog.sql_text import strip_line_comments
+from cratepy.model.catalog.subcolumns import split_path
+from cratepy.model.cluster import partitions
+from cratepy.model.plan.expressions import Expression, Literal
+from cratepy.model.plan.relations import Item, PartitionColumn
+from cratepy.sql.analyze.context import Context
+from cratepy.sql.analyze.ddl.sequences import has_sequence_default
+from cratepy.sql.analyze.expression.coercion import cast_to
+from cratepy.sql.analyze.expression.expressions import ExpressionAnalyzer
+from cratepy.sql.analyze.expression.naming import format_syntax_node
+from cratepy.sql.analyze.query.scope import Scope, TableSource
+from cratepy.sql.parse import tree
+from cratepy.sql.parse.grammar.queries import parse_qualified_name
+from cratepy.sql.parse.parser import parse
+from cratepy.sql.parse.tokens import tokenize_statements
+from cratepy.types.data_types import BOOLEAN, TYPE_NAMES, DataType
+
+#: The prefix that turns a stored expression into a statement that can be parsed.
+_SELECT: Final = "SELECT "
+_IDENTIFIER: Final = re.compile(r'[^\W\d][\w@$]*|"(?:[^"]|"")*"')
+
+
+def to_stored_sql(context: Context, text: str) -> str:
+    """Return the expression's text as it is stored: with column names quoted, and without line comments."""
+    text = strip_line_comments(text)
+    pieces: list[str] = []
+    copied_to = 0
+    for position in sorted(
+        {name.start - len(_SELECT) for name in column_references(_parse_expression(text)) if name.start >= 0}
+    ):
+        found = _IDENTIFIER.match(text, position)
+        if found is None or position < copied_to:
+            continue
+        pieces.append(text[copied_to:position])
+        word = found[0]
+        pieces.append(word if word[0] == '"' else f'"{word.lower()}"')
+        copied_to = found.end()
+    pieces.append(text[copied_to:])
+    return _qualify_user_objects(context, _without_outer_parentheses("".join(pieces)))
+
+
+def _qualify_user_objects(context: Context, text: str) -> str:
+    """Qualify user-defined functions and types with their schemas, so that the SQL is independent of
+    the search path.
+    """
+    (cursor,) = tokenize_statements(text)
+    pieces, copied_to, previous = [], 0, ""
+    while cursor.key:
+        if not cursor.is_name():
+            previous = cursor.key
+            cursor.advance()
+            continue
+        start, parts = cursor.start, parse_qualified_name(cursor)
+        is_type = previous in ("::", "as") and parts[-1] not in TYPE_NAMES
+        kind = context.catalog.user_type(parts) if is_type else None
+        found: CatalogObject | None = None if kind is None else user_type(kind)
+        if cursor.key == "(" and not registry.is_built_in(".".join(parts)):
+            found = next(iter(context.catalog.functions(parts)), None)
+        if found is not None:
+            pieces += [text[copied_to:start], found.sql_name]
+            copied_to = start + len(cursor.snippet(start, cursor.index))
+        previous = ""
+    return "".join(pieces) + text[copied_to:]
+
+
+def referenced_column_names(text: str) -> frozenset[str]:
+    """Return the names of the columns that a stored expression refers to."""
+    return frozenset(name.parts[-1] for name in column_references(_parse_expression(text)))
+
+
+def format_stored_sql(text: str) -> str:
+    """Format a stored expression in the style of output column names."""
+    return format_syntax_node(_parse_expression(text))
+
+
+def rename_column_in_sql(text: str, old: str, new: str) -> str:
+    """Return a stored expression's SQL with every reference to column ``old`` renamed to ``new``."""
+    pieces: list[str] = []
+    copied_to = 0
+    offset = len(_SELECT)
+    named = (name for name in column_references(_parse_expression(text)) if name.parts[-1] == old)
+    for position in sorted({name.start - offset for name in named}):
+        found = _IDENTIFIER.match(text, position)
+        assert found is not None, f"no name at {position} of {text}"
+        pieces += (text[copied_to:position], quoted_name(new))
+        copied_to = found.end()
+    return "".join((*pieces, text[copied_to:]))
+
+
+def column_references(node: Any) -> list[tree.Name]:
+    """Return all column name nodes in a syntax tree."""
+    found: list[tree.Name] = []
+    stack: list[Any] = [node]
+    while stack:
+        current = stack.pop()
+        if isinstance(current, tree.Name):
+            found.append(current)
+        elif isinstance(current, msgspec.Struct):
+            stack.extend(getattr(current, name) for name in current.__struct_fields__)
+        elif isinstance(current, tuple):
+            stack.extend(current)
+    return found
+
+
+def _without_outer_parentheses(text: str) -> str:
+    text = text.strip()
+    while text.startswith("(") and text.endswith(")") and "'" not in text and _closes_last(text):
+        text = text[1:-1].strip()
+    return text
+
+
+def _closes_last(text: str) -> bool:
+    """Return True if the first parenthesis is closed by the last character, ignoring those in names and comments."""
+    (cursor,) = tokenize_statements(text)
+    depth = 0
+    while depth := depth + (cursor.key == "(") - (cursor.key == ")"):
+        cursor.advance()
+    return cursor.start == len(text) - 1
+
+
+@functools.lru_cache(maxsize=4096)
+def _parse_expression(text: str) -> tree.Node:
+    (statement,) = parse(_SELECT + text)
+    query = statement.tree
+    assert isinstance(query, tree.Query)
+    assert isinstance(query.body, tree.Select)
+    return query.body.items[0].expression
+
+
+def _analyze_stored(a: ExpressionAnalyzer, text: str) -> Expression:
+    """Analyze a stored expression. A user of the table needs no privilege on the functions and types in it."""
+    catalog = a.context.catalog
+    catalog.is_in_stored_expression = True
+    try:
+        return a.analyze(_parse_expression(text))
+    finally:
+        catalog.is_in_stored_expression = False
+
+
+def table_scope(context: Context, definition: TableDefinition, alias: str | None = None) -> tuple[Scope, TableSource]:
+    """Return a scope that contains only this table, and its source. The ids of its columns are their oids."""
+    source = TableSource(
+        context,
+        definition,
+        alias if alias is not None else definition.name.name,
+        None if alias is not None else definition.name.schema,
+        by_oid=True,
+    )
+    return Scope(sources=[source], with_names=context.with_names), source
+
+
+def default_expression(context: Context, text: str, target: DataType) -> Expression:
+    a = ExpressionAnalyzer(context, Scope(), clause="DEFAULT")
+    return cast_to(context, _analyze_stored(a, text), target)
+
+
+def analyze_defaults(context: Context, definition: TableDefinition, targets: tuple[str, ...]) -> tuple[Item, ...]:
+    """Return the default expressions of the columns that are not in ``targets``, and of all sub-columns (by path)."""
+    of_columns = tuple(
+        Item(column.oid, column.name, value)
+        for column in definition.columns
+        if column.name not in targets and (value := column_default(context, definition, column)) is not None
+    )
+    return (*of_columns, *(_analyze_subcolumn_default(context, definition, part) for part in definition.part_defaults))
+
+
+def column_default(context: Context, definition: TableDefinition, column: ColumnDefinition) -> Expression | None:
+    """Return the default expression for a column that an INSERT omits, or None if it has none or uses a sequence.
+
+    An object whose sub-columns have defaults gets ``{}``, so that those defaults apply.
+    """
+    if has_sequence_default(column):
+        return None
+    if column.default_sql is not None:
+        return default_expression(context, column.default_sql, column.type)
+    if any(split_path(part.path)[0] == column.name for part in definition.part_defaults):
+        return Literal({}, column.type)
+    return None
+
+
+def _analyze_subcolumn_default(context: Context, definition: TableDefinition, part: SubcolumnDefault) -> Item:
+    base, keys = split_path(part.path)
+    column = definition.column(base)
+    kind = None if column is None else column.type
+    for key in keys:
+        kind = None if kind is None else kind.field(key)
+    assert kind is not None, f"no sub-column {part.path}"
+    return Item(context.next_id(), part.path, default_expression(context, part.sql, kind))
+
+
+def analyze_generated(context: Context, definition: TableDefinition) -> tuple[Item, ...]:
+    """Return the expressions of the table's generated columns. They refer to other columns by oid."""
+    items: list[Item] = []
+    scope, _ = table_scope(context, definition)
+    for column in definition.columns:
+        if column.generated_sql is not None:
+            a = ExpressionAnalyzer(context, scope, clause="a generated column")
+            expression = cast_to(context, _analyze_stored(a, column.generated_sql), column.type)
+            items.append(Item(column.oid, column.name, expression))
+    return tuple(items)
+
+
+def partition_columns(context: Context, definition: TableDefinition) -> tuple[PartitionColumn, ...]:
+    """Return the PARTITIONED BY columns, with the expressions of those that are generated."""
+    if not definition.partitioned_by:
+        return ()
+    expressions = {item.name: item.expression for item in analyze_generated(context, definition)}
+    return tuple(
+        PartitionColumn(part.source, part.type, expressions.get(part.name))
+        for part in partitions.partition_columns(definition)
+    )
+
+
+def analyze_checks(context: Context, definition: TableDefinition) -> tuple[Item, ...]:
+    """Return the conditions of the table's CHECK constraints and NOT NULL sub-columns. They refer to columns by oid.
+
+    Each item is named after its constraint, or after the sub-column's path.
+    """
+    items: list[Item] = []
+    scope, _ = table_scope(context, definition)
+    for check in definition.checks:
+        a = ExpressionAnalyzer(context, scope, clause="CHECK")
+        items.append(Item(context.next_id(), check.name, cast_to(context, _analyze_stored(a, check.sql), BOOLEAN)))
+    for path in definition.required_parts:
+        base, keys = split_path(path)
+        a = ExpressionAnalyzer(context, scope, clause="CHECK")
+        items.append(
+            Item(
+                context.next_id(),
+                path,
+                a.analyze(_parse_expression(f"{subcolumn_path(quoted_name(base), *keys)} IS NOT NULL")),
+            )
+        )
+    return tuple(items)

@@ -1,0 +1,473 @@
+"""Analyzes CREATE TABLE into a TableDefinition. CREATE TABLE AS takes its columns from a query."""
+
+from __future__ import annotations
+
+import hashlib
+from collections.abc import Iterable, Iterator
+from typing import Final
+
+import msgspec
+
+from cratepy.errors import (
+    ColumnUnknown,
+    InvalidColumnName,
+    RelationAlreadyExists,
+    SQLParseError,
+    UnsupportedFeature,
+)
+from cratepy.limits import TABLE_SHARDS_MAX
+from cratepy.model.catalog.full_text import subcolumn_path
+from cratepy.model.catalog.guessed_types import mark_as_guessed
+from cratepy.model.catalog.names import DEFAULT_SCHEMA, RelationName, check_column_name, check_relation_name
+from cratepy.model.catalog.schema import (
+    SYSTEM_COLUMNS,
+    CheckConstraint,
+    ColumnDefinition,
+    SettingValue,
+    TableDefinition,
+    check_total_columns,
+)
+from cratepy.model.catalog.subcolumns import find_key_column, split_path
+from cratepy.model.catalog.temporary_schemas import is_temporary
+from cratepy.model.cluster.commands import CreateTable
+from cratepy.model.cluster.routing import routing_shards_of
+from cratepy.model.plan.expressions import Column
+from cratepy.model.plan.plans import CommandPlan, InsertPlan
+from cratepy.model.plan.relations import ExternalScan, Project, Relation, Scan, children, output_columns
+from cratepy.sql.analyze.admin.settings import evaluate_constant, table_settings
+from cratepy.sql.analyze.context import Context
+from cratepy.sql.analyze.ddl.generated_columns import analyze_generated_columns
+from cratepy.sql.analyze.ddl.indexes import column_index, custom_analyzers, named_indexes, nested_indexes
+from cratepy.sql.analyze.ddl.like_tables import like_definition
+from cratepy.sql.analyze.ddl.partition_clause import check_partition_column
+from cratepy.sql.analyze.ddl.sequences import identity_of, nextval_sequence
+from cratepy.sql.analyze.ddl.storable import check_storable
+from cratepy.sql.analyze.ddl.stored_expressions import table_scope, to_stored_sql
+from cratepy.sql.analyze.ddl.subcolumn_constraints import (
+    analyze_subcolumn_defaults,
+    not_null_subcolumns,
+    subcolumn_checks,
+)
+from cratepy.sql.analyze.expression.coercion import cast_to, resolve_type_name
+from cratepy.sql.analyze.expression.expressions import ExpressionAnalyzer
+from cratepy.sql.analyze.query.queries import analyze_query, cast_columns
+from cratepy.sql.analyze.query.scope import Scope
+from cratepy.sql.analyze.statements import AnalyzedCreateTableAs, AnalyzedInsert, AnalyzedQuery
+from cratepy.sql.analyze.suggestions import unknown_column
+from cratepy.sql.analyze.walk import nodes
+from cratepy.sql.parse import statement_tree, tree
+from cratepy.types.data_types import BOOLEAN, UNDEFINED, DataType, numeric
+
+#: CrateDB's index methods for geo_shape. No such index is built here; the clause is kept for SHOW CREATE TABLE.
+_SHAPE_TREES: Final = frozenset({"bkdtree", "geohash", "quadtree"})
+_INVALID_KEY_KINDS: Final = frozenset({"object", "geo_point", "geo_shape", "json", "jsonb", "composite"})
+
+
+def create_table(context: Context, node: statement_tree.CreateTableNode, *, is_blob: bool = False) -> CommandPlan:
+    """Analyze CREATE TABLE, and return the plan that sends its command to the master."""
+    name = context.catalog.new_relation(node.name)
+    check_relation_name(RelationName(DEFAULT_SCHEMA, name.name) if is_blob else name)
+    if node.like is not None:
+        made = like_definition(context, node.like, name, frozenset(node.like_parts))
+        return _plan_create(context, made, node)
+    settings = table_settings(context, node.settings)
+    seen: set[str] = set()
+    for written in node.columns:
+        if written.name in seen:
+            raise SQLParseError(f'column "{written.name}" specified more than once')
+        seen.add(written.name)
+    columns = tuple(column_definition(context, c, oid, name) for oid, c in enumerate(node.columns, 1))
+    plain = TableDefinition(name=name, uuid="", oid=0, columns=columns)
+    key, key_name = _primary_key(node, plain)
+    columns = tuple(
+        msgspec.structs.replace(column, is_nullable=False) if column.name in key else column for column in columns
+    )
+    definition = TableDefinition(
+        name=name,
+        uuid=context.new_uuid(),
+        oid=0,
+        columns=columns,
+        primary_key=key,
+        primary_key_name=key_name,
+        clustered_by=_clustered_by(node, plain, key),
+        required_parts=not_null_subcolumns(node.columns),
+        part_defaults=analyze_subcolumn_defaults(context, node.columns),
+    )
+    definition = analyze_generated_columns(context, definition, node.columns)
+    definition = _with_indexes(context, definition, node)
+    definition = _with_partitioning(definition, node)
+    definition = msgspec.structs.replace(definition, checks=_collect_checks(context, definition, node))
+    definition = _with_layout(context, definition, node, settings)
+    check_total_columns(definition)
+    return _plan_create(context, definition, node)
+
+
+def _plan_create(context: Context, definition: TableDefinition, node: statement_tree.CreateTableNode) -> CommandPlan:
+    """Return the plan that creates the table. Raise RelationAlreadyExists on a conflict without IF NOT EXISTS."""
+    name = definition.name
+    if context.catalog.find((name.schema, name.name)) is not None and not node.if_not_exists:
+        raise RelationAlreadyExists(f"Relation '{name}' already exists.")
+    return CommandPlan(command=CreateTable(definition=definition, if_not_exists=node.if_not_exists))
+
+
+def _with_indexes(
+    context: Context, definition: TableDefinition, node: statement_tree.CreateTableNode
+) -> TableDefinition:
+    parts = [index for written in node.columns for index in nested_indexes(context, written.type, written.name)]
+    indexes = (*parts, *named_indexes(context, node.indexes, definition.columns))
+    analyzers = custom_analyzers(context, definition.columns, indexes)
+    return msgspec.structs.replace(definition, indexes=indexes, analyzers=analyzers)
+
+
+# --- columns ---------------------------------------------------------------------------------------------------------
+
+
+def resolve_column_type(context: Context, written: statement_tree.ColumnDef) -> DataType:
+    """Resolve the declared type of a column.
+
+    Raise SQLParseError or UnsupportedFeature if it is missing or not storable.
+    """
+    if written.type is None:
+        raise SQLParseError(
+            f"Column [{written.name}]: data type needs to be provided or column should be defined as a generated "
+            "expression"
+        )
+    result = resolve_type_name(context, written.type)
+    check_storable(result)
+    return result
+
+
+def column_definition(
+    context: Context, written: statement_tree.ColumnDef, oid: int, table: RelationName
+) -> ColumnDefinition:
+    """Build a column's definition, except for its generated expression, which needs the other columns."""
+    check_new_column_name(written.name)
+    if written.declares_both:
+        raise SQLParseError(f'Column "{written.name}" is declared as NOT NULL, therefore, cannot be declared NULL')
+    if written.is_nullable is True and written.is_primary_key:
+        raise SQLParseError(f'Column "{written.name}" is declared as PRIMARY KEY, therefore, cannot be declared NULL')
+    if written.generated is not None and written.type is None:
+        kind = UNDEFINED
+    else:
+        kind = resolve_column_type(context, written)
+    index, analyzer = column_index(context, written, kind)
+    index_options: tuple[tuple[str, str], ...] = ()
+    if kind.kind == "geo_shape" and written.index in _SHAPE_TREES:
+        index = written.index
+        index_options = tuple((name, str(evaluate_constant(context, value))) for name, value in written.index_options)
+    default_sql = None
+    if written.default is not None:
+        default_sql = analyze_default_sql(context, written.name, written.default, kind)
+    has_columnstore = True
+    for option, value in written.storage:
+        if option != "columnstore":
+            raise SQLParseError(f"Invalid STORAGE WITH option `{option}` for column `{written.name}`")
+        has_columnstore = bool(evaluate_constant(context, value))
+    return ColumnDefinition(
+        oid=oid,
+        name=written.name,
+        type=kind,
+        is_nullable=written.is_nullable is not False and written.identity is None,
+        identity=identity_of(written, kind),
+        default_sql=default_sql,
+        index=index,
+        analyzer=analyzer,
+        index_options=index_options,
+        has_columnstore=has_columnstore,
+    )
+
+
+def check_new_column_name(name: str) -> None:
+    """Raise InvalidColumnName if the name is invalid or is that of a system column."""
+    check_column_name(name)
+    if name in SYSTEM_COLUMNS:
+        raise InvalidColumnName(f'"{name}" conflicts with system column')
+
+
+def analyze_default_sql(context: Context, name: str, default: tuple[tree.Node, str], kind: DataType) -> str:
+    """Validate a column's DEFAULT, and return the SQL to store.
+
+    Raise SQLParseError or UnsupportedFeature if invalid.
+    """
+    node, text = default
+    if kind.kind == "object":
+        raise SQLParseError(f"Default values are not allowed for object columns: {name}")
+    if (kind.is_numeric or kind.kind == "text") and "[" not in name and (sequence := nextval_sequence(context, node)):
+        return sequence.default_sql
+    a = ExpressionAnalyzer(context, Scope(), clause="DEFAULT")
+    try:
+        expression = a.analyze(node)
+    except ColumnUnknown as error:
+        column = error.message.removeprefix("Column ").removesuffix(" unknown")
+        raise UnsupportedFeature(
+            f"Cannot reference columns in DEFAULT expression of `{name}`. "
+            f"Maybe you wanted to use a string literal with single quotes instead: '{column}'"
+        ) from error
+    cast_to(context, expression, kind)
+    return to_stored_sql(context, text)
+
+
+def _collect_checks(
+    context: Context, definition: TableDefinition, node: statement_tree.CreateTableNode
+) -> tuple[CheckConstraint, ...]:
+    written: list[tuple[str | None, str | None, tree.Node, str]]
+    written = [(column.name, *check) for column in node.columns for check in column.checks]
+    written += subcolumn_checks(node.columns)
+    written += [(None, *check) for check in node.checks]
+    return analyze_check_constraints(context, definition, written)
+
+
+def analyze_check_constraints(
+    context: Context,
+    definition: TableDefinition,
+    written: Iterable[tuple[str | None, str | None, tree.Node, str]],
+) -> tuple[CheckConstraint, ...]:
+    """Validate CHECK constraints, and return them in stored form. Raise SQLParseError for an invalid one.
+
+    Each element of ``written`` is (column or None, constraint name or None, syntax tree, SQL text).
+    """
+    found: list[CheckConstraint] = []
+    scope, _ = table_scope(context, definition)
+    for column, name, tree_node, text in written:
+        a = ExpressionAnalyzer(context, scope, clause="CHECK")
+        expression = a.analyze(tree_node)
+        if expression.type != BOOLEAN:
+            expression = cast_to(context, expression, BOOLEAN)
+        for part in nodes(expression):
+            if column is not None and isinstance(part, Column) and part.name != split_path(column)[0]:
+                raise UnsupportedFeature(
+                    f"CHECK constraint on column `{column}` cannot refer to column `{part.name}`. "
+                    "Use full path to refer to a sub-column or a table check constraint instead"
+                )
+        sql = to_stored_sql(context, text)
+        found.append(CheckConstraint(name or _generate_check_name(definition.name, column, sql), sql))
+    names = [check.name for check in found]
+    for name in names:
+        if names.count(name) > 1:
+            raise SQLParseError(f"a check constraint of the same name is already declared [{name}]")
+    return tuple(found)
+
+
+def _generate_check_name(table: RelationName, column: str | None, sql: str) -> str:
+    """Generate a name for an unnamed CHECK constraint."""
+    digest = hashlib.sha256(f"{table}/{column}/{sql}".encode()).hexdigest()[:12]
+    middle = ""
+    if column is not None:
+        base, keys = split_path(column)
+        middle = "".join(f"_{part}" for part in (base, *keys))
+    return f"{table.schema}_{table.name}{middle}_check_{digest}"
+
+
+# --- key, routing, shards --------------------------------------------------------------------------------------------
+
+
+def _column_path(node: tree.Node) -> str:
+    """Return the path of the column or sub-column (``o['id']``) that a syntax node refers to."""
+    path: list[str] = []
+    while isinstance(node, tree.Subscript) and isinstance(node.index, tree.StringLiteral):
+        path.insert(0, node.index.value)
+        node = node.base
+    if isinstance(node, tree.Name) and len(node.parts) == 1:
+        return subcolumn_path(node.parts[0], *path)
+    raise UnsupportedFeature(
+        "PRIMARY KEY, CLUSTERED BY and PARTITIONED BY take columns and parts of object columns only"
+    )
+
+
+def _key_type(definition: TableDefinition, name: str) -> DataType:
+    """Return the type of a column or sub-column that is used in a key. Raise ColumnUnknown or UnsupportedFeature."""
+    found = find_key_column(definition, name)
+    if found is not None:
+        return found.type
+    base, path = split_path(name)
+    column = definition.column(base)
+    kind = None if column is None else column.type
+    for key in path:
+        if kind is not None and kind.kind == "array":
+            raise UnsupportedFeature(f'Cannot use column "{name}" with type "{kind.name}" as primary key')
+        kind = None if kind is None else kind.field(key)
+    if kind is None:
+        raise unknown_column(base, (column.name for column in definition.columns), shown=name)
+    if kind.kind not in (*_INVALID_KEY_KINDS, "array"):
+        raise UnsupportedFeature(f"Column {name} of an IGNORED object cannot be in a key")
+    return kind
+
+
+def _inline_primary_keys(
+    columns: tuple[statement_tree.ColumnDef, ...], path: tuple[str, ...] = ()
+) -> Iterator[tuple[str, statement_tree.ColumnDef]]:
+    """Yield the path and declaration of each column and sub-column with an inline PRIMARY KEY."""
+    for written in columns:
+        name = subcolumn_path(path[0], *path[1:], written.name) if path else written.name
+        if written.is_primary_key:
+            yield name, written
+        if written.type is not None and written.type.columns:
+            yield from _inline_primary_keys(written.type.columns, (*path, written.name))
+
+
+def _primary_key(
+    node: statement_tree.CreateTableNode, definition: TableDefinition
+) -> tuple[tuple[str, ...], str | None]:
+    """Return the columns of the primary key and the name of its constraint, if it has one."""
+    written_keys = list(_inline_primary_keys(node.columns))
+    key = [name for name, _ in written_keys]
+    names = [column.primary_key_name for _, column in written_keys if column.primary_key_name]
+    if node.primary_key is not None:
+        for written in node.primary_key:
+            name = _column_path(written)
+            if name in key:
+                raise SQLParseError(f"Columns `{name}` appears twice in primary key constraint")
+            key.append(name)
+        if node.primary_key_name:
+            names.append(node.primary_key_name)
+    for name in key:
+        kind = _key_type(definition, name)
+        if kind.kind == "array":
+            raise UnsupportedFeature(f'Cannot use column "{name}" with type "{kind.name}" as primary key')
+        if kind.kind in _INVALID_KEY_KINDS:
+            raise UnsupportedFeature(f'Cannot use columns of type "{kind.kind}" as primary key')
+    return tuple(key), names[0] if names else None
+
+
+def _clustered_by(
+    node: statement_tree.CreateTableNode, definition: TableDefinition, key: tuple[str, ...]
+) -> str | None:
+    """Return the routing column, or None if rows are routed by ``_id``."""
+    if node.clustered_by is None:
+        return key[0] if len(key) == 1 else None
+    name = _column_path(node.clustered_by)
+    if name == "_id":
+        return None
+    _key_type(definition, name)
+    if key and name not in key:
+        raise SQLParseError(f"Clustered by column `{name}` must be part of primary keys: [{', '.join(key)}]")
+    return name
+
+
+def _with_layout(
+    context: Context,
+    definition: TableDefinition,
+    node: statement_tree.CreateTableNode,
+    settings: dict[str, SettingValue],
+) -> TableDefinition:
+    """Return the definition with its numbers of shards and replicas, its column policy and its settings."""
+    data_nodes = sum(1 for info in context.catalog.state.nodes.values() if info.is_data)
+    shards = 1 if is_temporary(definition.name.schema) else max(4, 2 * data_nodes)
+    if node.shards is not None:
+        shards = validate_shard_count(evaluate_constant(context, node.shards))
+    kept = dict(settings)
+    if "number_of_shards" in kept:
+        raise SQLParseError('Invalid property "number_of_shards" passed to [ALTER | CREATE] TABLE statement')
+    routing = kept.pop("number_of_routing_shards", None)
+    routing_shards = routing_shards_of(shards) if routing is None else int(routing)
+    if routing_shards < shards or routing_shards % shards:
+        raise SQLParseError(
+            f"the number of source shards [{shards}] must be a factor of [{routing_shards}] (number_of_routing_shards)"
+        )
+    replicas = str(kept.pop("number_of_replicas", "0-1"))
+    policy = str(kept.pop("column_policy", "strict"))
+    return msgspec.structs.replace(
+        definition,
+        shards=shards,
+        routing_shards=routing_shards,
+        replicas=replicas,
+        column_policy=policy,
+        settings=kept,
+    )
+
+
+def _with_partitioning(definition: TableDefinition, node: statement_tree.CreateTableNode) -> TableDefinition:
+    """Return the definition with its PARTITIONED BY columns.
+
+    Raise ColumnUnknown or SQLParseError if they are invalid.
+    """
+    names = [_column_path(written) for written in node.partitioned_by]
+    if node.clustered_by is None and definition.clustered_by in names:
+        # The only primary key column is constant within a partition, so it is useless for routing.
+        definition = msgspec.structs.replace(definition, clustered_by=None)
+    for name in names:
+        if names.count(name) > 1:
+            raise SQLParseError(f'Column "{name}" is specified more than once in PARTITIONED BY clause')
+        check_partition_column(definition, name, _column_type(definition, name))
+    return msgspec.structs.replace(definition, partitioned_by=tuple(names))
+
+
+def _column_type(definition: TableDefinition, name: str) -> DataType:
+    """Return the type of a column or sub-column. Raise ColumnUnknown if it does not exist."""
+    base, path = split_path(name)
+    column = definition.column(base)
+    kind = None if column is None else column.type
+    for key in path:
+        kind = None if kind is None or kind.element is not None else kind.field(key)
+    if kind is None:
+        raise unknown_column(base, (column.name for column in definition.columns), shown=name)
+    return kind
+
+
+def validate_shard_count(value: object) -> int:
+    """Return the number of shards. Raise SQLParseError unless it is an integer in the allowed range."""
+    if not isinstance(value, int) or isinstance(value, bool):
+        raise SQLParseError(f"Failed to parse value [{value}] for setting [number_of_shards]")
+    if value < 1:
+        raise SQLParseError("num_shards in CLUSTERED clause must be greater than 0")
+    if value > TABLE_SHARDS_MAX:
+        raise SQLParseError(
+            f"Failed to parse value [{value}] for setting [number_of_shards] must be <= {TABLE_SHARDS_MAX}"
+        )
+    return value
+
+
+# --- CREATE TABLE AS -------------------------------------------------------------------------------------------------
+
+
+def _find_guessed(context: Context, relation: Relation) -> dict[int, ColumnDefinition]:
+    """Return the columns of files and tables with guessed types that the relation passes on, by their ids there."""
+    found: dict[int, ColumnDefinition] = {}
+    for child in children(relation):
+        found |= _find_guessed(context, child)
+    match relation:
+        case Project(items=items):
+            passed = ((item.id, item.expression.id) for item in items if isinstance(item.expression, Column))
+            found |= {new_id: found[old_id] for new_id, old_id in passed if old_id in found}
+        case Scan(table_uuid=uuid, columns=columns) if uuid in context.catalog.state.tables:
+            known = {f"c{column.oid}": column for column in context.catalog.state.tables[uuid].definition.columns}
+            found |= {column.id: known[column.source] for column in columns if column.source in known}
+        case ExternalScan(columns=columns):
+            inferred = (column for column in columns if column.id in context.guessed_ids)
+            found |= {
+                one.id: mark_as_guessed(ColumnDefinition(oid=0, name=one.name, type=one.type)) for one in inferred
+            }
+    return found
+
+
+def create_table_as(context: Context, node: statement_tree.CreateTableNode, query: tree.Query) -> AnalyzedCreateTableAs:
+    """Analyze CREATE TABLE AS into the command that creates the table and the INSERT that fills it."""
+    name = context.catalog.new_relation(node.name)
+    check_relation_name(name)
+    if context.catalog.find((name.schema, name.name)) is not None and not node.if_not_exists:
+        raise RelationAlreadyExists(f"Relation '{name}' already exists.")
+    result = analyze_query(context, query, parent=None, with_names={})
+    guessed = _find_guessed(context, result.relation)
+    columns: list[ColumnDefinition] = []
+    for oid, column in enumerate(result.columns, 1):
+        if any(known.name == column.name for known in columns):
+            raise SQLParseError(f'column "{column.name}" specified more than once')
+        check_new_column_name(column.name)
+        is_open_numeric = column.type.kind == "numeric" and column.type.precision is None
+        kind = numeric(38, 18) if is_open_numeric else column.type
+        check_storable(kind)
+        defined = ColumnDefinition(oid=oid, name=column.name, type=kind)
+        if (origin := guessed.get(column.id)) is not None:
+            defined = msgspec.structs.replace(defined, is_guessed=origin.is_guessed, guessed_keys=origin.guessed_keys)
+        columns.append(defined)
+    definition = TableDefinition(name=name, uuid=context.new_uuid(), oid=0, columns=tuple(columns))
+    definition = _with_layout(context, definition, node, {})
+    plan = InsertPlan(
+        table_uuid=definition.uuid, table=name, targets=tuple(column.name for column in definition.columns)
+    )
+    relation = cast_columns(context, result, [column.type for column in columns])
+    source = AnalyzedQuery(relation=relation, columns=output_columns(relation), tables=tuple(context.tables))
+    return AnalyzedCreateTableAs(
+        command=CreateTable(definition=definition, if_not_exists=node.if_not_exists),
+        insert=AnalyzedInsert(plan=plan, query=source, columns=None),
+    )

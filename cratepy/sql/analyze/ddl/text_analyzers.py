@@ -1,0 +1,119 @@
+"""Analyzes CREATE ANALYZER and DROP ANALYZER.
+
+The components of an analyzer (tokenizer, token filters, char filters) are resolved to built-in kinds in an
+AnalyzerDefinition. A component is either a built-in name (``lowercase``) or a custom name with a ``type`` and settings.
+An analyzer that extends a custom one inherits the components that it omits. One that extends a built-in analyzer may
+only give settings. Error messages follow CrateDB's ``CreateAnalyzerAnalyzer`` and ``FulltextAnalyzerResolver``.
+"""
+
+from __future__ import annotations
+
+import json
+from collections.abc import Collection
+from typing import Any, Final
+
+from cratepy.errors import AnalyzerUnknown, BadRequest, SQLParseError, UnsupportedFeature
+from cratepy.functions.analysis.analyzers import (
+    BUILTIN_ANALYZERS,
+    CHAR_FILTER_NAMES,
+    TOKEN_FILTER_NAMES,
+    TOKENIZER_NAMES,
+    check_analyzer,
+    extend_builtin,
+)
+from cratepy.functions.analysis.tokenizers import TOKENIZER_ALIASES
+from cratepy.model.catalog.full_text import AnalyzerDefinition
+from cratepy.model.cluster.commands import CreateAnalyzer, DropAnalyzer
+from cratepy.sql.analyze.admin.settings import evaluate_constant
+from cratepy.sql.analyze.context import Context
+from cratepy.sql.parse import statement_tree, tree
+
+Settings = tuple[tuple[str, str], ...]
+Component = tuple[str, Settings]
+
+#: The built-in kinds of each component category, keyed by the category's name in error messages.
+_KINDS: Final[dict[str, Collection[str]]] = {
+    "tokenizer": (*TOKENIZER_NAMES, *TOKENIZER_ALIASES),
+    "token-filter": TOKEN_FILTER_NAMES,
+    "char-filter": CHAR_FILTER_NAMES,
+}
+
+
+def create_analyzer(context: Context, node: statement_tree.CreateAnalyzerNode) -> CreateAnalyzer:
+    """Return the command for CREATE ANALYZER. Raise SQLParseError, AnalyzerUnknown or UnsupportedFeature."""
+    if node.name == "default":
+        raise SQLParseError("Overriding the default analyzer is forbidden")
+    if node.name in BUILTIN_ANALYZERS:
+        raise SQLParseError(f"Cannot override builtin analyzer '{node.name}'")
+    try:
+        analyzer = _build_definition(context, node)
+        check_analyzer(analyzer)
+    except BadRequest as error:
+        raise SQLParseError(error.message) from error
+    return CreateAnalyzer(analyzer)
+
+
+def _build_definition(context: Context, node: statement_tree.CreateAnalyzerNode) -> AnalyzerDefinition:
+    settings = _evaluate_settings(context, node.settings)
+    extended = None if node.extends is None else context.catalog.analyzer(node.extends)
+    if node.extends is not None and extended is None:
+        if node.extends not in BUILTIN_ANALYZERS:
+            raise AnalyzerUnknown(f"Analyzer '{node.extends}' unknown")
+        if node.tokenizer is not None or node.token_filters is not None or node.char_filters is not None:
+            raise UnsupportedFeature(f"Cannot extend built-in analyzer '{node.extends}' with anything but settings")
+        return extend_builtin(node.name, node.extends, dict(settings))
+    if extended is None:
+        if node.tokenizer is None:
+            raise UnsupportedFeature("Tokenizer missing from non-extended analyzer")
+        extended = AnalyzerDefinition(name=node.name)
+    tokenizer = None if node.tokenizer is None else _resolve_component(context, "tokenizer", node.tokenizer)
+    token_filters = _resolve_components(context, "token-filter", node.token_filters)
+    char_filters = _resolve_components(context, "char-filter", node.char_filters)
+    kind, kind_settings = tokenizer or (extended.tokenizer, extended.tokenizer_settings)
+    return AnalyzerDefinition(
+        name=node.name,
+        tokenizer=kind,
+        tokenizer_settings=kind_settings,
+        token_filters=extended.token_filters if token_filters is None else token_filters,
+        char_filters=extended.char_filters if char_filters is None else char_filters,
+        settings=tuple({**dict(extended.settings), **dict(settings)}.items()),
+    )
+
+
+def drop_analyzer(context: Context, node: statement_tree.DropAnalyzerNode) -> DropAnalyzer:
+    """Return the command for DROP ANALYZER. Raise AnalyzerUnknown if there is no such custom analyzer."""
+    if context.catalog.analyzer(node.name) is None:
+        raise AnalyzerUnknown(f"Analyzer '{node.name}' unknown")
+    return DropAnalyzer(node.name)
+
+
+def _resolve_components(
+    context: Context, category: str, written: tuple[statement_tree.AnalyzerComponent, ...] | None
+) -> tuple[Component, ...] | None:
+    return None if written is None else tuple(_resolve_component(context, category, part) for part in written)
+
+
+def _resolve_component(context: Context, category: str, written: statement_tree.AnalyzerComponent) -> Component:
+    """Resolve a tokenizer or filter to its built-in kind and its settings."""
+    settings = dict(_evaluate_settings(context, written.settings))
+    kind = settings.pop("type", None)
+    if kind is not None:
+        if kind not in _KINDS[category]:
+            raise SQLParseError(f"Non-existing built-in {category} type '{kind}'")
+        return kind, tuple(settings.items())
+    if written.name not in _KINDS[category]:
+        raise SQLParseError(f"Non-existing {category} '{written.name}'")
+    return written.name, tuple(settings.items())
+
+
+def _evaluate_settings(context: Context, written: tuple[tuple[str, tree.Node], ...]) -> Settings:
+    return tuple({name.lower(): _format_setting(evaluate_constant(context, value)) for name, value in written}.items())
+
+
+def _format_setting(value: Any) -> str:
+    """Convert a setting's value to the string that an AnalyzerDefinition stores. Lists become JSON."""
+    if isinstance(value, list):
+        return json.dumps([_format_setting(item) for item in value], ensure_ascii=False)
+    if isinstance(value, bool):
+        return str(value).lower()
+    return str(value)

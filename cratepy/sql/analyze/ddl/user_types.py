@@ -1,0 +1,97 @@
+"""Analyzes CREATE, ALTER and DROP TYPE, which require DDL on the type's schema.
+
+``CatalogView.sees_type`` decides which users may use a type.
+"""
+
+from __future__ import annotations
+
+import zlib
+from collections import Counter
+from collections.abc import Iterable
+
+from msgspec.structs import replace
+
+from cratepy import limits
+from cratepy.errors import DuplicateObject, SQLParseError, TypeUnknown
+from cratepy.model.catalog.catalog_objects import user_type
+from cratepy.model.catalog.names import check_relation_name
+from cratepy.model.cluster.commands import DropObjects, PutObjects
+from cratepy.sql.analyze.context import Context
+from cratepy.sql.analyze.ddl.storable import check_composite
+from cratepy.sql.analyze.expression.coercion import resolve_type_name
+from cratepy.sql.parse.statement_tree import AddLabelNode, CreateTypeNode, DropNode
+from cratepy.types.data_types import TYPE_NAMES, DataType, Field, NamedType, type_oid
+
+
+def create_type(context: Context, node: CreateTypeNode) -> PutObjects:
+    name = context.catalog.new_relation(node.name)
+    check_relation_name(name)
+    if name.name in TYPE_NAMES or context.catalog.user_type((name.schema, name.name)) is not None:
+        raise DuplicateObject(f'type "{name.name}" already exists')
+    named = NamedType(name.schema, name.name, _new_oid(context))
+    if node.labels is not None:
+        return PutObjects(objects=(user_type(_build_enum(named, node.labels)),))
+    _check_distinct("attribute", (attribute for attribute, _ in node.attributes))
+    attributes = tuple(Field(attribute, resolve_type_name(context, written)) for attribute, written in node.attributes)
+    made = DataType("composite", named=replace(named, attributes=attributes))
+    check_composite(made)
+    return PutObjects(objects=(user_type(made),))
+
+
+def _new_oid(context: Context) -> int:
+    """Return an unused random oid for a new type. The oids after it are for its array type and its relation.
+
+    The oid is random because a type is copied to other clusters along with its tables.
+    """
+    taken = set(map(type_oid, context.catalog.state.user_types()))
+    oid = 0x1000_0000 | (zlib.crc32(context.new_uuid().encode()) & 0x0FFF_FFFC)
+    while oid in taken:
+        oid += 4
+    return oid
+
+
+def add_label(context: Context, node: AddLabelNode) -> PutObjects:
+    known = _resolve_type_for_ddl(context, node.name)
+    if known.named is None or known.kind != "enum":
+        raise SQLParseError(f"{known.name} is not an enum")
+    labels = list(known.named.labels)
+    if node.label in labels and node.if_not_exists:
+        return PutObjects(objects=())
+    if node.neighbour is None:
+        labels.append(node.label)
+    elif node.neighbour in labels:
+        labels.insert(labels.index(node.neighbour) + (not node.is_before), node.label)
+    else:
+        raise SQLParseError(f'"{node.neighbour}" is not an existing enum label')
+    return PutObjects(objects=(user_type(_build_enum(known.named, tuple(labels))),), if_exists="replace")
+
+
+def drop_types(context: Context, node: DropNode) -> DropObjects:
+    names = [name for name in node.names if not node.if_exists or context.catalog.user_type(name) is not None]
+    return DropObjects(objects=tuple(user_type(_resolve_type_for_ddl(context, name)) for name in names))
+
+
+def _resolve_type_for_ddl(context: Context, name: tuple[str, ...]) -> DataType:
+    """Return the user-defined type with this name, after checking that the user has DDL on its schema."""
+    known = context.catalog.user_type(name)
+    if known is None:
+        raise TypeUnknown(f'type "{".".join(name)}" does not exist')
+    context.catalog.access.require("DDL", user_type(known).name.schema)
+    return known
+
+
+def _build_enum(named: NamedType, labels: tuple[str, ...]) -> DataType:
+    if len(labels) > limits.ENUM_LABELS_MAX or any(
+        len(label.encode()) > limits.ENUM_LABEL_BYTES_MAX for label in labels
+    ):
+        raise SQLParseError(
+            f"Enum {named.name} may have at most {limits.ENUM_LABELS_MAX} labels of {limits.ENUM_LABEL_BYTES_MAX} bytes"
+        )
+    _check_distinct("enum label", labels)
+    return DataType("enum", named=replace(named, labels=labels))
+
+
+def _check_distinct(what: str, names: Iterable[str]) -> None:
+    for name, count in Counter(names).items():
+        if count > 1:
+            raise DuplicateObject(f'{what} "{name}" already exists')

@@ -1,0 +1,32 @@
+"""Refuses a statement after which a view would read itself, directly or through other views."""
+
+from __future__ import annotations
+
+from msgspec.structs import replace
+
+from cratepy.errors import CrateError, ViewCycle
+from cratepy.model.catalog.names import RelationName
+from cratepy.model.catalog.schema import ViewDefinition
+from cratepy.sql.analyze.catalog import CatalogView
+from cratepy.sql.analyze.context import Context
+from cratepy.sql.analyze.query.queries import analyze_query
+from cratepy.sql.parse import tree
+
+
+def refuse_view_cycle(context: Context, view: ViewDefinition, *, replaces: RelationName) -> None:
+    """Raise ViewCycle if the view would read itself once the statement has run.
+
+    The view is expanded in the state that the statement would leave. The current state is not enough, because the
+    view's new name can also hide a relation that comes later in a search path.
+    """
+    state = context.catalog.state
+    others = {key: known for key, known in state.views.items() if known.name != replaces}
+    catalog = CatalogView(replace(state, views={**others, str(view.name): view}), context.catalog.search_path)
+    select = tree.Select((), tables=(tree.TableName((view.name.schema, view.name.name)),))
+    trial = Context(catalog, context.session, context.fold, context.new_uuid, ())
+    try:
+        analyze_query(trial, tree.Query(select), parent=None, with_names={})
+    except ViewCycle:
+        raise
+    except CrateError:
+        return  # CREATE VIEW reports other faults of the query itself, and a broken view may be renamed.

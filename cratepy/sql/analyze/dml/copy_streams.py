@@ -1,0 +1,145 @@
+"""Analyzes COPY … FROM STDIN and COPY … TO STDOUT.
+
+The plan holds the row format and the SQL text of a parameterized INSERT or of a query. That text is compiled when the
+plan runs, so privileges, defaults and types work as for any other statement.
+"""
+
+from __future__ import annotations
+
+import codecs
+from typing import Final
+
+import msgspec
+
+from cratepy.errors import SQLParseError, UnsupportedFeature
+from cratepy.model.catalog.names import quoted_name
+from cratepy.model.plan.copy_format import CopyFormat
+from cratepy.model.plan.plans import CopyStreamPlan
+from cratepy.sql.analyze.context import Context
+from cratepy.sql.analyze.dml.targets import target_names
+from cratepy.sql.parse import statement_tree, tree
+
+_ALL: Final = ("*",)
+#: PostgreSQL's encoding names that differ from Python's. In every allowed encoding, a line end is a single byte.
+_ENCODINGS: Final = {
+    "sql_ascii": "utf-8",
+    "unicode": "utf-8",
+    "win1252": "cp1252",
+    "win1250": "cp1250",
+    "win1251": "cp1251",
+}
+_WIDE_ENCODINGS: Final = ("utf-16", "utf-32", "utf-7")
+
+
+def analyze_copy_stream(context: Context, node: statement_tree.CopyStreamNode) -> CopyStreamPlan:
+    """Return the plan for COPY FROM STDIN or TO STDOUT.
+
+    Raise SQLParseError for invalid options, and RelationUnknown or ColumnUnknown for unknown names.
+    """
+    copy_format = _parse_format_options(node)
+    if node.query is not None:
+        return CopyStreamPlan(statement=node.query, is_from_client=False, format=copy_format)
+    if not node.is_from_client:
+        columns = "*" if node.columns is None else ", ".join(map(quoted_name, node.columns))
+        text = f"SELECT {columns} FROM {quoted_name(*node.name)}"
+        return CopyStreamPlan(statement=text, is_from_client=False, format=copy_format)
+    table = context.catalog.table(node.name, "INSERT")
+    if node.columns is None:
+        names = tuple(column.name for column in table.columns if column.generated_sql is None)
+    else:
+        names = target_names(table, tuple(tree.Name((name,)) for name in node.columns))
+    for listed in (copy_format.force_not_null, copy_format.force_null):
+        unknown = [name for name in listed if name not in names and listed != _ALL]
+        if unknown:
+            raise SQLParseError(f'FORCE column "{unknown[0]}" is not referenced by COPY')
+    overriding = " OVERRIDING SYSTEM VALUE" if any(column.identity for column in table.columns) else ""
+    written = ", ".join(map(quoted_name, names))
+    parameters = ", ".join(f"${number}" for number in range(1, len(names) + 1))
+    return CopyStreamPlan(
+        statement=f"INSERT INTO {quoted_name(table.name.schema, table.name.name)} ({written}){overriding} VALUES ({parameters})",
+        is_from_client=True,
+        format=copy_format,
+        columns=names,
+        table=table.name.name,
+    )
+
+
+def _parse_format_options(node: statement_tree.CopyStreamNode) -> CopyFormat:
+    given = dict(node.options)
+    if len(given) < len(node.options):
+        raise SQLParseError("conflicting or redundant options")
+    name = _require_string(given.pop("format", "text"), "format").lower()
+    if name not in ("text", "csv", "binary"):
+        raise SQLParseError(f'COPY format "{name}" not recognized')
+    found: dict[str, object] = {"name": name}
+    if name == "csv":
+        found |= {"delimiter": ",", "null": ""}
+    quote = '"'
+    for option, value in given.items():
+        if name == "binary" and option not in ("on_error", "freeze", "encoding", "log_verbosity"):
+            raise SQLParseError(f"cannot specify {option.upper()} in BINARY mode")
+        match option:
+            case "header":
+                found["has_header"] = value is not False and str(value).lower() not in ("0", "false", "off")
+                found["checks_header"] = str(value).lower() == "match"
+            case "delimiter" | "quote" | "escape":
+                if option != "delimiter" and name != "csv":
+                    raise SQLParseError(f"COPY {option.upper()} requires CSV mode")
+                found[option] = _require_single_byte(value, option)
+                quote = str(found.get("quote", quote))
+            case "null":
+                found[option] = _require_string(value, option)
+            case "encoding":
+                found[option] = _resolve_encoding(_require_string(value, option))
+            case "force_quote" | "force_not_null" | "force_null":
+                if name != "csv" or not isinstance(value, tuple) or node.is_from_client is (option == "force_quote"):
+                    raise SQLParseError(f"COPY {option.upper()} cannot be used here")
+                found[option] = value
+            case "on_error":
+                if value not in ("stop", "ignore") or not node.is_from_client:
+                    raise SQLParseError(f'COPY ON_ERROR "{value}" not recognized')
+                found["skips_errors"] = value == "ignore"
+            case "freeze" | "log_verbosity":
+                pass  # Rows are never frozen, and rejected rows are counted in a notice.
+            case _:
+                raise SQLParseError(f'option "{option}" not recognized')
+    found.setdefault("escape", quote)
+    copy_format = msgspec.convert(found, CopyFormat)
+    if name != "binary":
+        _check_characters(copy_format)
+    return copy_format
+
+
+def _check_characters(copy_format: CopyFormat) -> None:
+    delimiter = copy_format.delimiter
+    if delimiter in "\r\n" or (copy_format.name == "text" and delimiter in "\\.abcdefghijklmnopqrstuvwxyz0123456789"):
+        raise SQLParseError(f'COPY delimiter cannot be "{delimiter}"')
+    if "\r" in copy_format.null or "\n" in copy_format.null:
+        raise SQLParseError("COPY null representation cannot use newline or carriage return")
+    if delimiter in copy_format.null:
+        raise SQLParseError("COPY delimiter character must not appear in the NULL specification")
+    if copy_format.name == "csv" and copy_format.quote in (delimiter, *copy_format.null):
+        raise SQLParseError("COPY quote must differ from delimiter and NULL specification")
+
+
+def _require_string(value: statement_tree.CopyOption, option: str) -> str:
+    if not isinstance(value, str):
+        raise SQLParseError(f"{option} requires a parameter")
+    return value
+
+
+def _require_single_byte(value: statement_tree.CopyOption, option: str) -> str:
+    text = _require_string(value, option)
+    if len(text.encode()) != 1:
+        raise SQLParseError(f"COPY {option} must be a single one-byte character")
+    return text
+
+
+def _resolve_encoding(name: str) -> str:
+    try:
+        found = codecs.lookup(_ENCODINGS.get(name.lower(), name)).name
+    except LookupError:
+        raise SQLParseError(f'argument to option "encoding" must be a valid encoding name, got "{name}"') from None
+    if found.startswith(_WIDE_ENCODINGS):
+        raise UnsupportedFeature(f"COPY cannot read or write {name}: use UTF8")
+    return found

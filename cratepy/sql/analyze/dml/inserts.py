@@ -1,0 +1,388 @@
+"""Analyzes INSERT: casts its values or query to the column types, and adds defaults, generated columns and checks."""
+
+from __future__ import annotations
+
+import functools
+
+import msgspec
+
+from cratepy.errors import (
+    ColumnUnknown,
+    NotNullViolation,
+    SQLParseError,
+    UnsupportedFeature,
+)
+from cratepy.model.catalog.guessed_types import declared_type, takes_raw_values, widen
+from cratepy.model.catalog.schema import NEW_COLUMN_IDS, ColumnDefinition, TableDefinition, primary_key_name
+from cratepy.model.catalog.subcolumns import split_path
+from cratepy.model.plan.expressions import Column, Expression, Literal, Parameter
+from cratepy.model.plan.plans import ConflictAction, InsertPlan
+from cratepy.model.plan.relations import Item, OutputColumn, Project, Relation
+from cratepy.sql.analyze.context import Context
+from cratepy.sql.analyze.ddl import stored_expressions
+from cratepy.sql.analyze.ddl.sequences import SequencesByColumn, extract_sequence_columns
+from cratepy.sql.analyze.dml.literal_columns import convert_literal_columns
+from cratepy.sql.analyze.dml.targets import (
+    analyze_assignment,
+    cast_declared,
+    dynamic_type,
+    has_fraction,
+    highest_oid,
+    keep_raw_value,
+    returned_columns,
+    returning_items,
+    target_names,
+)
+from cratepy.sql.analyze.expression.expressions import ExpressionAnalyzer
+from cratepy.sql.analyze.expression.naming import format_syntax_node
+from cratepy.sql.analyze.query.queries import analyze_query, cast_output
+from cratepy.sql.analyze.query.scope import Scope
+from cratepy.sql.analyze.statements import (
+    AnalyzedInsert,
+    AnalyzedQuery,
+)
+from cratepy.sql.parse import statement_tree, tree
+from cratepy.types.data_types import UNDEFINED, DataType, Field, innermost, is_undetermined, stored_common_type
+
+
+def analyze_insert(context: Context, node: statement_tree.InsertNode) -> AnalyzedInsert:
+    table = context.catalog.table(node.name, "INSERT")
+    context.start_ids_above(highest_oid(table))
+    if node.query is None and node.rows is None:
+        given = tuple(tree.Name((column.name,)) for column in table.columns if column.generated_sql is None)
+        row = (tree.DefaultKeyword(),) * len(given)
+        node = msgspec.structs.replace(node, columns=given, query=tree.Query(tree.ValuesNode((row,))))
+    targets = target_names(table, node.columns)
+    node, numbered = extract_sequence_columns(context, table, targets, node)
+    types = [_target_type(table, name) for name in targets]
+    _check_key_given(table, (*targets, *numbered))
+    rows = columns_data = None
+    query: AnalyzedQuery | None = None
+    if node.rows is not None:
+        _check_width(table, targets, len(node.rows.columns), None)
+        targets, types = targets[: len(node.rows.columns)], types[: len(node.rows.columns)]
+        columns_data = convert_literal_columns(context, table, targets, types, node.rows)
+        # Kind "n" stands for numbers with a decimal point.
+        types = [
+            widen(kind) if "n" in kinds and _may_widen(table, name) else kind
+            for name, kind, kinds in zip(targets, types, node.rows.kinds, strict=True)
+        ]
+    else:
+        assert node.query is not None
+        values = _plain_values(node.query)
+        if values is not None:
+            width = len(values.rows[0])
+            _check_width(table, targets, width, None)
+            targets, types = targets[:width], types[:width]
+            rows = _analyze_rows(context, table, targets, types, values)
+        if rows is None:
+            query = _analyze_source_query(context, table, targets, types, node.query)
+            targets = targets[: len(query.columns)]
+    if rows is not None:
+        _check_key_values(table, targets, rows, numbered)
+        rows, types = _infer_new_column_types(context, rows, types)
+        types = [
+            widen(kind) if _may_widen(table, name) and any(has_fraction(row[index]) for row in rows) else kind
+            for index, (name, kind) in enumerate(zip(targets, types, strict=True))
+        ]
+    elif query is not None:
+        types = [column.type for column in query.columns]
+    added = tuple(
+        Field(name, kind) for name, kind in zip(targets, types, strict=True) if _values_decide_type(table, name, kind)
+    )
+    plan = InsertPlan(
+        table_uuid=table.uuid,
+        table=table.name,
+        table_columns=table.columns,
+        targets=targets,
+        rows=rows,
+        columns_data=columns_data,
+        conflict=None
+        if node.conflict is None
+        else _analyze_on_conflict(context, table, added, node.conflict, node.alias),
+        returning=returning_items(
+            context, table, node.returning, stored_expressions.table_scope(context, table, node.alias)[1]
+        ),
+        defaults=stored_expressions.analyze_defaults(context, table, targets),
+        generated=stored_expressions.analyze_generated(context, table),
+        checks=stored_expressions.analyze_checks(context, table),
+        new_columns=added,
+        numbered=tuple(numbered.items()),
+    )
+    return AnalyzedInsert(plan=plan, query=query, columns=returned_columns(plan.returning))
+
+
+def _infer_new_column_types(
+    context: Context, rows: tuple[tuple[Expression, ...], ...], types: list[DataType]
+) -> tuple[tuple[tuple[Expression, ...], ...], list[DataType]]:
+    """Infer one type for each new column, and return the rows and the column types.
+
+    A type stays undefined if only the runtime values can decide it. The values are not cast to the inferred type.
+    """
+    indexes = [index for index, kind in enumerate(types) if kind.kind == "undefined"]
+    if not indexes:
+        return rows, types
+    types = list(types)
+    for index in indexes:
+        given = [row[index].type for row in rows]
+        if not any(map(_is_unconstrained_numeric, given)):
+            types[index] = functools.reduce(stored_common_type, map(dynamic_type, given))
+    return tuple(
+        tuple(
+            keep_raw_value(context, value, types[index]) if index in indexes else value
+            for index, value in enumerate(row)
+        )
+        for row in rows
+    ), types
+
+
+def _plain_values(query: tree.Query) -> tree.ValuesNode | None:
+    """Return the query's VALUES list if it has no WITH, ORDER BY, LIMIT or OFFSET, and otherwise None."""
+    if isinstance(query.body, tree.ValuesNode) and not (
+        query.with_items or query.order_by or query.limit or query.offset
+    ):
+        return query.body
+    return None
+
+
+def _target_type(table: TableDefinition, name: str) -> DataType:
+    """Return a target column's type. It is undefined if the column is new, or has only held ``[]`` so far."""
+    column = table.column(name)
+    return UNDEFINED if column is None or is_undetermined(column.type) else column.type
+
+
+def _is_guessed(table: TableDefinition, name: str) -> bool:
+    """Return True if the column exists, has a guessed type, and stores its values without a cast."""
+    column = table.column(name)
+    return column is not None and column.is_guessed and takes_raw_values(column)
+
+
+def _may_widen(table: TableDefinition, name: str) -> bool:
+    """Return True if the column has a guessed integer type, which a fractional value would widen."""
+    return _is_guessed(table, name) and innermost(_target_type(table, name)).is_integer
+
+
+def _is_unconstrained_numeric(kind: DataType) -> bool:
+    """Return True for a numeric without precision. Only the values show which storable type can hold them."""
+    return innermost(kind).kind == "numeric" and innermost(kind).precision is None
+
+
+def _values_decide_type(table: TableDefinition, name: str, kind: DataType) -> bool:
+    """Return True if the inserted values decide the column's type: it has none yet, or its guessed type differs."""
+    known = _target_type(table, name)
+    return known.kind == "undefined" or (_is_guessed(table, name) and kind != known)
+
+
+def _check_width(table: TableDefinition, targets: tuple[str, ...], width: int, sources: tuple[str, ...] | None) -> None:
+    """Raise SQLParseError unless there are as many values as target columns.
+
+    If the targets are all columns of the table, VALUES may omit trailing generated columns.
+    """
+    is_all = targets == tuple(column.name for column in table.columns)
+    if width == len(targets) or (
+        is_all and width < len(targets) and sources is None and width > 0 and _rest_is_generated(table, width)
+    ):
+        return
+    shown = ", ".join(sources if sources is not None else tuple(f"col{i + 1}" for i in range(width)))
+    raise SQLParseError(
+        f"Number of target columns ({', '.join(targets)}) of insert statement doesn't match number of source columns "
+        f"({shown})"
+    )
+
+
+def _rest_is_generated(table: TableDefinition, width: int) -> bool:
+    """Return True if all columns after the first ``width`` are generated, so that VALUES may omit them."""
+    return all(column.generated_sql is not None for column in table.columns[width:])
+
+
+def _check_key_given(table: TableDefinition, targets: tuple[str, ...]) -> None:
+    """Raise SQLParseError if a primary key column is omitted, has no default and is not generated."""
+    for name in (*table.primary_key, *((table.clustered_by,) if table.clustered_by else ())):
+        column = table.column(name)
+        base = name if column is not None else split_path(name)[0]
+        if column is None and base not in targets and name in table.primary_key:
+            raise SQLParseError(f"Column `{name}` is required but is missing from the insert statement")
+        if name in targets or column is None or column.default_sql is not None or column.generated_sql is not None:
+            continue
+        if name in table.primary_key:
+            raise SQLParseError(f"Column `{name}` is required but is missing from the insert statement")
+
+
+def _check_key_values(
+    table: TableDefinition,
+    targets: tuple[str, ...],
+    rows: tuple[tuple[Expression, ...], ...],
+    numbered: SequencesByColumn,
+) -> None:
+    """Raise NotNullViolation if a row has a NULL literal for a primary key column without a sequence."""
+    for name in table.primary_key:
+        if name in targets and name not in numbered:
+            index = targets.index(name)
+            for row in rows:
+                if isinstance(row[index], Literal) and row[index].value is None:  # type: ignore[union-attr]
+                    raise NotNullViolation("A primary key value must not be NULL")
+
+
+def _analyze_rows(
+    context: Context,
+    table: TableDefinition,
+    targets: tuple[str, ...],
+    types: list[DataType],
+    values: tree.ValuesNode,
+) -> tuple[tuple[Expression, ...], ...] | None:
+    """Analyze the rows of a VALUES list. Return None if they contain subqueries, which require the query path."""
+    width = len(values.rows[0])
+    if any(len(row) != width for row in values.rows):
+        raise SQLParseError("VALUES lists must all be the same length")
+    a = ExpressionAnalyzer(context, Scope(with_names=context.with_names), clause="VALUES")
+    rows: list[tuple[Expression, ...]] = []
+    for number, row in enumerate(values.rows, 1):
+        rows.append(
+            tuple(
+                _analyze_value(context, a, table, name, kind, node, number)
+                for name, kind, node in zip(targets, types, row, strict=True)
+            )
+        )
+    return None if a.applies else tuple(rows)
+
+
+def _analyze_value(
+    context: Context,
+    a: ExpressionAnalyzer,
+    table: TableDefinition,
+    name: str,
+    kind: DataType,
+    node: tree.Node,
+    number: int,
+) -> Expression:
+    """Analyze one element of a VALUES row for the column ``name``. ``number`` is the row number for errors."""
+    if isinstance(node, tree.DefaultKeyword):
+        column = table.column(name)
+        default = None if column is None else stored_expressions.column_default(context, table, column)
+        return Literal(None, kind) if default is None else default
+    try:
+        expression = a.analyze(node)
+    except ColumnUnknown as error:
+        if isinstance(node, tree.Name):
+            raise UnsupportedFeature(
+                "Columns cannot be used in this context. Maybe you wanted to use a string literal which requires single "
+                f"quotes: '{node.parts[-1]}'"
+            ) from error
+        raise
+    column = table.column(name)
+    if column is None or kind.kind == "undefined":
+        return expression
+    if takes_raw_values(column):
+        return keep_raw_value(context, expression, kind)
+    if isinstance(expression, Parameter) and expression.type.kind == "undefined" and innermost(kind).kind == "object":
+        # The writer checks each value, so a row of a bulk request that has a non-object here fails on its own.
+        context.guessed_parameters.add(expression.index)
+    try:
+        return cast_declared(context, expression, column, kind, table=table)
+    except SQLParseError as error:
+        if kind.kind == "float_vector" and isinstance(expression, Literal) and isinstance(expression.value, list):
+            if kind.length is not None and len(expression.value) != kind.length:
+                raise SQLParseError("The number of vector dimensions does not match the field type") from error
+        if "too long" in error.message:
+            raise
+        if (isinstance(expression, Literal) and expression.type.kind == "array") or "expressions" in error.message:
+            raise SQLParseError(
+                f"Cannot convert VALUES element in row {number} of type `{expression.type.name}` to `{kind.name}` for "
+                f"`{name}`"
+            ) from error
+        raise
+
+
+def _analyze_source_query(
+    context: Context,
+    table: TableDefinition,
+    targets: tuple[str, ...],
+    types: list[DataType],
+    written: tree.Query,
+) -> AnalyzedQuery:
+    """Analyze the query of INSERT … SELECT, and cast its columns to the types of the target columns."""
+    result = analyze_query(context, written, parent=None, with_names=context.with_names)
+    names = tuple(column.name for column in result.columns)
+    if len(names) != len(targets):
+        _check_width(table, targets, len(names), names)
+    items: list[Item] = []
+    needs_cast = False
+    for column, kind, name in zip(result.columns, types, targets, strict=False):
+        plain = Column(column.id, column.name, column.type)
+        wanted = _source_cast_type(table.column(name), kind, column.type)
+        if column.type == wanted:
+            items.append(Item(column.id, name, plain))
+            continue
+        needs_cast = True
+        try:
+            cast = cast_output(context, result.relation, plain, wanted)
+        except SQLParseError as error:
+            raise SQLParseError(
+                f"The type '{column.type.name}' of the insert source '{column.name}' is not convertible to the type "
+                f"'{wanted.name}' of target column '{name}'"
+            ) from error
+        items.append(Item(context.next_id(), name, cast))
+    relation: Relation = Project(result.relation, tuple(items)) if needs_cast else result.relation
+    columns = tuple(OutputColumn(item.id, item.name, item.expression.type) for item in items)
+    return AnalyzedQuery(
+        relation=relation, columns=columns if needs_cast else result.columns, tables=tuple(context.tables)
+    )
+
+
+def _source_cast_type(target: ColumnDefinition | None, kind: DataType, source: DataType) -> DataType:
+    """Return the type to which a query's column is cast. For a guessed target no cast may change a value."""
+    if source == kind:
+        return source
+    if target is not None and not takes_raw_values(target):
+        return declared_type(target, kind)
+    if _is_unconstrained_numeric(source):
+        return source
+    if kind.kind == "undefined":
+        wanted = dynamic_type(source)
+        return source if wanted.kind == "undefined" else wanted
+    is_plain = source.is_integer or source.kind in ("text", "character")
+    return kind if source.kind == "undefined" or (is_plain and dynamic_type(source) == kind) else source
+
+
+def _analyze_on_conflict(
+    context: Context,
+    table: TableDefinition,
+    added: tuple[Field, ...],
+    written: statement_tree.OnConflict,
+    alias: str | None,
+) -> ConflictAction:
+    names = [node.parts[-1] if isinstance(node, tree.Name) else format_syntax_node(node) for node in written.columns]
+    for name in names:
+        if table.column(split_path(name)[0]) is None:
+            raise ColumnUnknown(f"Column {name} unknown")
+    if written.columns and sorted(names) != sorted(table.primary_key):
+        raise SQLParseError(
+            f"Conflict target ({', '.join(names)}) did not match the primary key columns "
+            f"([{', '.join(table.primary_key)}])"
+        )
+    if written.constraint is not None and not (table.primary_key and written.constraint == primary_key_name(table)):
+        raise SQLParseError(f"Conflict target {written.constraint} is not the primary key of {table.name}")
+    if written.assignments is None:
+        return ConflictAction()
+    if not written.columns and written.constraint is None:
+        raise SQLParseError("ON CONFLICT <conflict_target> is not allowed to be empty for DO UPDATE")
+    scope, _ = stored_expressions.table_scope(context, table, alias)
+    excluded: tuple[tuple[str, Expression], ...] = tuple(
+        (column.name, Column(-column.oid, column.name, column.type)) for column in table.columns
+    )
+    scope.excluded = dict(excluded)
+    for index, new in enumerate(added):
+        proposed = Column(-(NEW_COLUMN_IDS + index), new.name, new.type)
+        if not _is_guessed(table, new.name) or _target_type(table, new.name).kind == "undefined":
+            kind = UNDEFINED if _is_unconstrained_numeric(new.type) else new.type
+            scope.excluded[new.name] = msgspec.structs.replace(proposed, type=kind)
+        elif _may_widen(table, new.name) and has_fraction(proposed):
+            scope.excluded[new.name] = msgspec.structs.replace(proposed, type=widen(_target_type(table, new.name)))
+    a = ExpressionAnalyzer(context, scope, clause="SET")
+    items = tuple(analyze_assignment(context, table, a, target, node) for target, node in written.assignments)
+    condition = (
+        None if written.where is None else Item(context.next_id(), "condition", a.analyze_condition(written.where))
+    )
+    if a.applies:
+        raise UnsupportedFeature("Subqueries are not supported in ON CONFLICT DO UPDATE SET")
+    return ConflictAction(assignments=items, condition=condition)

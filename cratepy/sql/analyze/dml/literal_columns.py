@@ -1,0 +1,118 @@
+"""Converts columns of literals to the types of the target columns, on the fast path of INSERT … VALUES.
+
+The common cases (integers into integer columns, strings into text columns) need no work per value. Other values are
+converted one by one, with the same casts as a literal in an expression.
+"""
+
+from __future__ import annotations
+
+from decimal import Decimal
+from typing import Any, Final
+
+from cratepy.errors import ConversionError, CrateError, NotNullViolation, SQLParseError
+from cratepy.model.catalog.guessed_types import declared_type, takes_raw_values
+from cratepy.model.catalog.kept_conflicts import keeps_conflicts, without_keys
+from cratepy.model.catalog.schema import TableDefinition
+from cratepy.sql.analyze.context import Context
+from cratepy.sql.parse.statement_tree import LiteralRows
+from cratepy.types.casts import convert
+from cratepy.types.data_types import BIGINT, BOOLEAN, DOUBLE, INTEGER, NUMERIC, TEXT, DataType
+from cratepy.types.parsing import parse_iso_timestamp
+from cratepy.types.values import INTEGER_RANGES
+
+_LONG_MAX: Final = 2**63 - 1
+
+
+def convert_literal_columns(
+    context: Context,
+    table: TableDefinition,
+    targets: tuple[str, ...],
+    types: list[DataType],
+    rows: LiteralRows,
+) -> tuple[list[Any], ...]:
+    """Return one list of converted values for each target column.
+
+    Raise ConversionError or NotNullViolation in the same cases as the general path.
+    """
+    del context
+    columns: list[list[Any]] = []
+    for name, kind, values, kinds in zip(targets, types, rows.columns, rows.kinds, strict=True):
+        if name in table.primary_key and None in values:
+            raise NotNullViolation("A primary key value must not be NULL")
+        column = table.column(name)
+        if column is None or takes_raw_values(column):
+            columns.append(_raw_column(values, kinds, kind))
+        else:
+            declared = without_keys(kind) if keeps_conflicts(table) else declared_type(column, kind)
+            columns.append(_convert_column(values, kinds, declared))
+    return tuple(columns)
+
+
+def _raw_column(values: list[Any], kinds: frozenset[str], guessed: DataType) -> list[Any]:
+    """Return the literals without a cast, for a column whose type is guessed.
+
+    Decimals arrive as strings and are parsed.
+    """
+    if "n" not in kinds:
+        return values
+    read = Decimal if guessed.kind == "numeric" else float
+    return [read(value) if type(value) is str else value for value in values]
+
+
+def _convert_column(values: list[Any], kinds: frozenset[str], target: DataType) -> list[Any]:
+    """Convert one column of literals to the target type. ``kinds`` holds the scanner's codes for its literals."""
+    kind = target.kind
+    if kinds <= {"s"} and kind == "text" and target.length is None:
+        return values
+    if kinds <= {"b"} and kind == "boolean":
+        return values
+    if kinds <= {"i"} and kind in INTEGER_RANGES:
+        low, high = INTEGER_RANGES[kind]
+        present = [value for value in values if value is not None] if None in values else values
+        if not present or (low <= min(present) and max(present) <= high):
+            return values
+    if kinds <= {"i", "n"} and kind == "double precision":
+        return [None if value is None else float(value) for value in values]
+    if not kinds:
+        return values
+    if kinds <= {"s"} and target.is_timestamp:
+        return [None if value is None else _parse_timestamp(value, target) for value in values]
+    return [None if value is None else _convert_value(value, kinds, target) for value in values]
+
+
+def _convert_value(value: Any, kinds: frozenset[str], target: DataType) -> Any:
+    source = _literal_type(value, kinds)
+    if source == DOUBLE and target.kind == "numeric":
+        source = NUMERIC
+    elif source == DOUBLE:
+        value = float(value)
+    elif source == NUMERIC:
+        value = str(value)
+    try:
+        return convert(value, source, target, is_implicit=True)
+    except CrateError as error:
+        if "too long" in error.message or "length" in error.message:
+            raise SQLParseError(error.message) from error
+        shown = f"'{value}'" if isinstance(value, str) and source == TEXT else str(value)
+        raise ConversionError(f"Cannot cast `{shown}` of type `{source.name}` to type `{target.name}`") from error
+
+
+def _parse_timestamp(text: str, target: DataType) -> int:
+    """Parse a timestamp to milliseconds since the epoch. The common format is parsed in C, others by the cast."""
+    plain = parse_iso_timestamp(text, keeps_zone=target.kind == "timestamp with time zone")
+    if plain is not None:
+        return plain
+    result: int = _convert_value(text, frozenset("s"), target)
+    return result
+
+
+def _literal_type(value: Any, kinds: frozenset[str]) -> DataType:
+    """Return the SQL type of a scanned literal. A number with a decimal point is still a string at this stage."""
+    if isinstance(value, bool):
+        return BOOLEAN
+    if isinstance(value, int):
+        if -(2**31) <= value < 2**31:
+            return INTEGER
+        return BIGINT if -_LONG_MAX - 1 <= value <= _LONG_MAX else NUMERIC
+    # The scanner does not take columns that mix decimals with strings.
+    return DOUBLE if "n" in kinds else TEXT

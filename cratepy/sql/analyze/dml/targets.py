@@ -1,0 +1,353 @@
+"""Analyzes the targets of writes: column lists, assignments and RETURNING.
+
+In the expressions of a write, the id of a table column is its oid. The ids of system columns are in
+``SYSTEM_COLUMN_IDS``.
+"""
+
+from __future__ import annotations
+
+from typing import Any, Final
+
+import msgspec
+
+from cratepy.errors import (
+    ColumnUnknown,
+    ColumnValidation,
+    ConversionError,
+    GeneratedAlways,
+    InvalidColumnName,
+    SQLParseError,
+    UnsupportedFeature,
+)
+from cratepy.functions.exact_values import ValueChanged, keep_value, raw_value
+from cratepy.model.catalog.guessed_types import declared_type, is_guessed_at
+from cratepy.model.catalog.kept_conflicts import keeps_conflicts, without_keys
+from cratepy.model.catalog.names import check_column_name
+from cratepy.model.catalog.schema import SYSTEM_COLUMNS, ColumnDefinition, Keys, TableDefinition
+from cratepy.model.plan.expressions import Expression, Literal, Parameter
+from cratepy.model.plan.relations import Item, OutputColumn
+from cratepy.sql.analyze.context import Context
+from cratepy.sql.analyze.ddl import stored_expressions
+from cratepy.sql.analyze.ddl.storable import check_storable
+from cratepy.sql.analyze.expression.coercion import cast_to, default_to_any_json, to_exact_numeric
+from cratepy.sql.analyze.expression.expressions import ExpressionAnalyzer
+from cratepy.sql.analyze.expression.naming import format_syntax_node, output_name
+from cratepy.sql.analyze.query.scope import Scope, TableSource
+from cratepy.sql.analyze.suggestions import unknown_column
+from cratepy.sql.parse import tree
+from cratepy.types.data_types import (
+    BIGINT,
+    DOUBLE,
+    LONG_INTEGER,
+    OBJECT,
+    TEXT,
+    UNDEFINED,
+    DataType,
+    Field,
+    array_of,
+    common_type,
+    decimal_digits,
+    innermost,
+    is_undetermined,
+)
+
+#: A decimal with at most this many digits survives a round trip through double precision.
+_DOUBLE_DIGITS: Final = 15
+
+
+def highest_oid(table: TableDefinition) -> int:
+    return max([table.next_column_oid, *(column.oid for column in table.columns)])
+
+
+def target_names(table: TableDefinition, columns: tuple[tree.Node, ...]) -> tuple[str, ...]:
+    """Validate the column list of a write, and return its names. An empty list means all columns, in table order."""
+    if not columns:
+        return tuple(column.name for column in table.columns)
+    targets: list[str] = []
+    for node in columns:
+        if not isinstance(node, tree.Name) or len(node.parts) != 1:
+            raise UnsupportedFeature(f"Cannot insert into part of a column: {format_syntax_node(node)}")
+        name = node.parts[0]
+        if name in SYSTEM_COLUMNS:
+            raise InvalidColumnName(f'"{name}" Cannot write to system column')
+        if name in targets:
+            raise SQLParseError(f'column "{name}" specified more than once')
+        if table.column(name) is None:
+            check_new_column(table, name)
+        targets.append(name)
+    return tuple(targets)
+
+
+def check_new_column(table: TableDefinition, name: str) -> None:
+    """Raise ColumnUnknown or InvalidColumnName if a write may not add this column to the table dynamically."""
+    if table.column_policy == "strict":
+        raise unknown_column(name, (column.name for column in table.columns))
+    check_column_name(name)
+
+
+def dynamic_type(kind: DataType) -> DataType:
+    """Return the type of a column that is added dynamically for an expression of type ``kind``.
+
+    Integers become bigint if they fit, and other numbers without a declared precision become double precision. The
+    result is undefined if only the values can decide. Raise UnsupportedFeature for a type that cannot be stored.
+    """
+    if kind.kind == "array":
+        assert kind.element is not None
+        element = dynamic_type(kind.element)
+        return UNDEFINED if element.kind == "undefined" else array_of(element)
+    if kind.is_integer:
+        return BIGINT
+    if kind.kind == "numeric" and kind.precision is None:
+        is_whole = kind.bounds is not None and kind.bounds[1] == 0
+        return LONG_INTEGER if is_whole and common_type(kind, LONG_INTEGER) == LONG_INTEGER else DOUBLE
+    if kind.kind == "real":
+        return DOUBLE
+    if kind.kind in ("text", "character"):
+        return TEXT
+    if kind.kind in ("undefined", "object"):
+        # The fields of an object are inferred from its values.
+        return UNDEFINED
+    if kind.kind in ("bytea", "json", "jsonb") or kind.named is not None:
+        raise UnsupportedFeature(f"A column of type `{kind.name}` has to be declared")
+    check_storable(kind)
+    return kind
+
+
+def has_fraction(expression: Expression) -> bool:
+    """Return True if the expression is numeric and its value may have a fractional part."""
+    if isinstance(expression, Literal) and isinstance(expression.value, float):
+        return not expression.value.is_integer()
+    element = innermost(expression.type)
+    return element.is_numeric and not element.is_integer
+
+
+def keep_raw_value(context: Context, expression: Expression, guessed: DataType) -> Expression:
+    """Prepare a value for a column or key with a guessed type, without casting it. The writer checks each value.
+
+    An untyped parameter is described to the client as having the guessed type.
+    """
+    if isinstance(expression, Parameter):
+        context.guessed_parameters.add(expression.index)
+        return cast_to(context, expression, guessed) if expression.type.kind == "undefined" else expression
+    if isinstance(expression, Literal) and expression.written is not None and guessed.kind == "numeric":
+        return to_exact_numeric(expression)
+    return _convert_undeclared_numerics(default_to_any_json(expression), UNDEFINED)
+
+
+def cast_declared(
+    context: Context,
+    expression: Expression,
+    column: ColumnDefinition,
+    kind: DataType,
+    keys: Keys = (),
+    *,
+    table: TableDefinition,
+) -> Expression:
+    """Cast the expression to ``kind``, the type at ``keys`` of the column, but leave guessed keys as they are.
+
+    If the table keeps conflicts, the writer decides about the declared keys of a parameter, and of a constant that
+    cannot be cast.
+    """
+    if expression.type == kind and not isinstance(expression, Parameter | Literal):
+        return expression
+    declared = declared_type(column, kind, keys)
+    if isinstance(expression, Literal):
+        constant = _convert_undeclared_numerics(expression, declared)
+        try:
+            return cast_to(context, constant, declared)
+        except ConversionError:
+            if not keeps_conflicts(table):
+                raise
+            return cast_to(context, constant, without_keys(declared))
+    if isinstance(expression, Parameter) and keeps_conflicts(table):
+        return cast_to(context, expression, without_keys(declared))
+    return cast_to(context, expression, _with_short_numerics(declared, kind, expression.type))
+
+
+def _with_short_numerics(declared: DataType, kind: DataType, source: DataType) -> DataType:
+    """Return the declared type, extended by a double for each guessed number field whose source is a short numeric.
+
+    Inside an object a numeric is a string, which a guessed number field rejects. A double holds up to 15 digits
+    exactly.
+    """
+    if declared.element is not None and kind.element is not None and source.element is not None:
+        return array_of(_with_short_numerics(declared.element, kind.element, source.element))
+    types = {field.name: field.type for field in declared.fields}
+    for field in source.fields:
+        known, digits = kind.field(field.name), decimal_digits(field.type)
+        if known is not None and known.kind == field.type.kind == "object":
+            inner = _with_short_numerics(types.get(field.name, OBJECT), known, field.type)
+            types |= {field.name: inner} if inner.fields else {}
+        elif known in (BIGINT, DOUBLE) and field.type.kind == "numeric" and digits and digits[0] <= _DOUBLE_DIGITS:
+            types.setdefault(field.name, DOUBLE)
+    return msgspec.structs.replace(declared, fields=tuple(Field(name, one) for name, one in types.items()))
+
+
+def _convert_undeclared_numerics(expression: Expression, declared: DataType) -> Expression:
+    """Convert the numerics under the undeclared keys of an object literal from strings to numbers."""
+    if not isinstance(expression, Literal) or not innermost(expression.type).fields:
+        return expression
+    return msgspec.structs.replace(expression, value=_numerics_to_numbers(expression.value, expression.type, declared))
+
+
+def _numerics_to_numbers(value: Any, kind: DataType, declared: DataType) -> Any:
+    """Recursively convert the numerics under undeclared keys from strings to numbers, unless digits would be lost."""
+    if isinstance(value, list) and kind.element is not None:
+        return [_numerics_to_numbers(item, kind.element, declared.element or UNDEFINED) for item in value]
+    if isinstance(value, dict) and declared.policy != "ignored":
+        return {
+            key: _numerics_to_numbers(part, kind.field(key) or UNDEFINED, declared.field(key) or UNDEFINED)
+            for key, part in value.items()
+        }
+    if kind.kind != "numeric" or declared.kind != "undefined":
+        return value
+    number = raw_value(value, kind)
+    try:
+        return number if type(number) is int else keep_value(number, DOUBLE)
+    except ValueChanged:
+        return value  # The string keeps all digits.
+
+
+def _keys_of(target: tree.Node) -> Keys:
+    """Return the keys of objects in the left side of an assignment, without the indexes of arrays."""
+    if not isinstance(target, tree.Subscript):
+        return ()
+    return (*_keys_of(target.base), *((target.index.value,) if isinstance(target.index, tree.StringLiteral) else ()))
+
+
+def analyze_assignment(
+    context: Context, table: TableDefinition, a: ExpressionAnalyzer, target: tree.Node, node: tree.Node
+) -> Item:
+    """Analyze ``column = value`` or ``o['a'] = value``, casting the value to the target's type."""
+    name, kind, column = _resolve_assignment_target(context, table, target)
+    if column is not None:
+        _check_updatable(table, column.name, name)
+        if column.identity is not None and column.identity.kind == "always":
+            raise GeneratedAlways(f'Column "{name}" is GENERATED ALWAYS, and cannot be updated')
+        if column.identity is not None and isinstance(node, tree.DefaultKeyword):
+            raise UnsupportedFeature(f'Column "{name}" takes a value from its sequence only when a row is inserted')
+    if isinstance(node, tree.DefaultKeyword):
+        value: Expression = Literal(None, kind)
+        if column is not None and column.default_sql is not None and name == column.name:
+            value = stored_expressions.default_expression(context, column.default_sql, kind)
+        return Item(context.next_id(), name, value)
+    expression = a.analyze(node)
+    keys = _keys_of(target)
+    is_guessed = column is not None and is_guessed_at(column, keys)
+    if (is_guessed and not is_undetermined(kind) and innermost(kind).kind != "object") or (
+        is_undetermined(kind) and not keys and innermost(expression.type).kind == "numeric"
+    ):
+        return Item(context.next_id(), name, keep_raw_value(context, expression, kind))
+    if is_undetermined(kind):
+        # A new column or sub-column takes its type from the expression, or else from the runtime values.
+        wanted, expression = dynamic_type(expression.type), _convert_undeclared_numerics(expression, UNDEFINED)
+        return Item(context.next_id(), name, cast_to(context, expression, wanted))
+    try:
+        cast = (
+            cast_to(context, expression, kind)
+            if column is None
+            else cast_declared(context, expression, column, kind, keys, table=table)
+        )
+    except SQLParseError as error:
+        if "too long" in error.message or "length" in error.message:
+            raise
+        raise ColumnValidation(
+            f"Validation failed for {name}: Cannot cast expression `{format_syntax_node(node)}` of type "
+            f"`{expression.type.name}` to `{kind.name}`"
+        ) from error
+    return Item(context.next_id(), name, cast)
+
+
+def _check_updatable(table: TableDefinition, name: str, shown: str) -> None:
+    """Raise ColumnValidation if the assignment would change a primary key, routing or partition column.
+
+    ``name`` is the top-level column, and ``shown`` is the assigned path: that column or one of its sub-columns.
+    """
+    if any(_assignment_changes_key(name, shown, key) for key in table.primary_key):
+        raise ColumnValidation(f"Validation failed for {name}: Updating a primary key is not supported")
+    if table.clustered_by is not None and _assignment_changes_key(name, shown, table.clustered_by):
+        raise ColumnValidation(f"Validation failed for {name}: Updating a clustered-by column is not supported")
+    if any(_assignment_changes_key(name, shown, key) for key in table.partitioned_by):
+        raise ColumnValidation(f"Validation failed for {name}: Updating a partitioned-by column is not supported")
+    for key in table.partitioned_by:
+        column = table.column(key)
+        if (
+            column is not None
+            and column.generated_sql is not None
+            and name in stored_expressions.referenced_column_names(column.generated_sql)
+        ):
+            raise ColumnValidation(
+                f"Validation failed for {name}: Updating a column which is referenced in a partitioned by generated column "
+                "expression is not supported"
+            )
+
+
+def _assignment_changes_key(name: str, shown: str, key: str) -> bool:
+    """Return True if assigning to the path ``shown`` changes ``key``: they are equal, or one contains the other."""
+    return name == key or shown == key or key.startswith(f"{shown}[") or shown.startswith(f"{key}[")
+
+
+def _resolve_assignment_target(
+    context: Context, table: TableDefinition, target: tree.Node
+) -> tuple[str, DataType, ColumnDefinition | None]:
+    """Resolve the left side of an assignment to its path, its type and its top-level column.
+
+    The column is None if a dynamic table does not have it yet.
+    """
+    path: list[tree.Node] = []
+    node = target
+    while isinstance(node, tree.Subscript):
+        path.insert(0, node.index)
+        node = node.base
+    if not isinstance(node, tree.Name):
+        raise SQLParseError(f"Cannot assign to {format_syntax_node(target)}")
+    name = node.parts[-1]
+    if name in SYSTEM_COLUMNS:
+        raise ColumnValidation(f"Validation failed for {name}: Updating a system column is not supported")
+    column = table.column(name)
+    if column is None:
+        check_new_column(table, name)
+    kind, shown = UNDEFINED if column is None else column.type, name
+    for index in path:
+        if isinstance(index, tree.StringLiteral):
+            if kind.kind == "array":
+                raise SQLParseError("Updating fields of object arrays is not supported")
+            if kind.kind not in ("object", "undefined"):
+                raise ColumnUnknown(f"Column {format_syntax_node(target)} unknown")
+            part = kind.field(index.value)
+            if part is None and kind.policy == "strict":
+                raise ColumnUnknown(f"Column {format_syntax_node(target)} unknown")
+            kind = part if part is not None else UNDEFINED
+            escaped = index.value.replace("'", "''")
+            shown += f"['{escaped}']"
+        elif isinstance(index, tree.NumberLiteral) and kind.kind in ("array", "undefined"):
+            if int(index.text) < 1:
+                raise UnsupportedFeature("Updating arrays with indexes <= 0 is not supported")
+            kind = UNDEFINED if kind.element is None else kind.element
+            shown += f"[{index.text}]"
+        else:
+            raise SQLParseError(f"Cannot assign to {format_syntax_node(target)}")
+    return shown, kind, column
+
+
+def returning_items(
+    context: Context, table: TableDefinition, items: tuple[tree.SelectItem, ...], source: TableSource
+) -> tuple[Item, ...]:
+    """Analyze the items of RETURNING. They refer to the table's columns by oid."""
+    if not items:
+        return ()
+    scope = Scope(sources=[source])
+    a = ExpressionAnalyzer(context, scope, clause="RETURNING")
+    found: list[Item] = []
+    for item in items:
+        if isinstance(item.expression, tree.Star):
+            for name, column in scope.expand_star(item.expression.qualifier):
+                found.append(Item(context.next_id(), name, column))
+            continue
+        name = item.alias if item.alias is not None else output_name(item.expression)
+        found.append(Item(context.next_id(), name, a.analyze(item.expression)))
+    return tuple(found)
+
+
+def returned_columns(items: tuple[Item, ...]) -> tuple[OutputColumn, ...] | None:
+    return tuple(OutputColumn(item.id, item.name, item.expression.type) for item in items) if items else None

@@ -1,0 +1,186 @@
+"""Analyzes UPDATE and DELETE into a query that finds the rows with their versions, and the change to apply."""
+
+from __future__ import annotations
+
+from typing import Any
+
+from cratepy.errors import (
+    SQLParseError,
+    VersioningValidation,
+)
+from cratepy.model.catalog.schema import TableDefinition
+from cratepy.model.catalog.subcolumns import split_path
+from cratepy.model.plan.expressions import Call, Cast, Column, Expression, conjuncts
+from cratepy.model.plan.relations import Filter, Item, OutputColumn, Project, WindowCalculation, output_columns
+from cratepy.sql.analyze.context import Context
+from cratepy.sql.analyze.ddl import stored_expressions
+from cratepy.sql.analyze.dml.targets import analyze_assignment, highest_oid, returned_columns, returning_items
+from cratepy.sql.analyze.expression.expressions import ExpressionAnalyzer
+from cratepy.sql.analyze.query.from_clause import RelationBuilder, cross_join_tables, with_applies
+from cratepy.sql.analyze.query.scope import Scope, TableSource
+from cratepy.sql.analyze.query.selects import equals_one, row_number
+from cratepy.sql.analyze.statements import (
+    SEQ_NO_USAGE,
+    VERSION_USAGE,
+    AnalyzedDelete,
+    AnalyzedQuery,
+    AnalyzedUpdate,
+)
+from cratepy.sql.analyze.walk import column_ids, nodes
+from cratepy.sql.parse import statement_tree, tree
+
+#: The first output columns of the query that finds the rows to change.
+_VERSION_COLUMNS = ("_id", "_seq_no", "_primary_term")
+#: The system columns for optimistic concurrency control.
+_VERSIONING = frozenset({"_version", "_seq_no", "_primary_term"})
+
+
+def analyze_update(context: Context, node: statement_tree.UpdateNode) -> AnalyzedUpdate:
+    table = context.catalog.table(node.name, "UPDATE")
+    context.start_ids_above(highest_oid(table))
+    scope, source = stored_expressions.table_scope(context, table, node.alias)
+    join = cross_join_tables(context, source.relation, node.tables, scope) if node.tables else None
+    assignments: list[Item] = []
+    a = ExpressionAnalyzer(context, scope, clause="SET")
+    for target, value in node.assignments:
+        item = analyze_assignment(context, table, a, target, value)
+        if any(known.name == item.name for known in assignments):
+            raise SQLParseError(f"Target expression repeated: {item.name}")
+        assignments.append(item)
+    where = _analyze_where(context, scope, node.where)
+    returning = returning_items(context, table, node.returning, source)
+    generated, checks = (
+        stored_expressions.analyze_generated(context, table),
+        stored_expressions.analyze_checks(context, table),
+    )
+    needed = [item.expression for item in (*assignments, *generated, *checks, *returning)]
+    for item in assignments:
+        if "[" in item.name and table.column(item.name) is None:
+            source.find(item.name[: item.name.index("[")])
+    find = _build_find_query(context, table, source, join, where, a, needed)
+    return AnalyzedUpdate(
+        table_uuid=table.uuid,
+        table=table.name,
+        find=find,
+        assignments=tuple(assignments),
+        generated=generated,
+        checks=checks,
+        returning=returning,
+        expects_version=_expects_version(where[0] if where else None),
+        columns=returned_columns(returning),
+    )
+
+
+def analyze_delete(context: Context, node: statement_tree.DeleteNode) -> AnalyzedDelete:
+    table = context.catalog.table(node.name, "DELETE")
+    context.start_ids_above(highest_oid(table))
+    scope, source = stored_expressions.table_scope(context, table, node.alias)
+    join = cross_join_tables(context, source.relation, node.tables, scope) if node.tables else None
+    where = _analyze_where(context, scope, node.where)
+    returning = returning_items(context, table, node.returning, source)
+    find = _build_find_query(context, table, source, join, where, None, [item.expression for item in returning])
+    return AnalyzedDelete(
+        table_uuid=table.uuid,
+        table=table.name,
+        find=find,
+        returning=returning,
+        expects_version=_expects_version(where[0] if where else None),
+        refreshes=node.is_truncate,
+        columns=returned_columns(returning),
+    )
+
+
+def _analyze_where(context: Context, scope: Scope, node: tree.Node | None) -> tuple[Expression, list[Any]] | None:
+    """Return the analyzed WHERE condition with its pending subqueries, or None if there is no WHERE."""
+    if node is None:
+        return None
+    a = ExpressionAnalyzer(context, scope, clause="WHERE")
+    return a.analyze_condition(node), a.applies
+
+
+def _build_find_query(
+    context: Context,
+    table: TableDefinition,
+    source: TableSource,
+    join: RelationBuilder | None,
+    where: tuple[Expression, list[Any]] | None,
+    values: ExpressionAnalyzer | None,
+    needed: list[Expression],
+) -> AnalyzedQuery:
+    """Build the query that finds the rows to change.
+
+    It returns their version columns, then every column that the statement's expressions read.
+    """
+    context.tables.setdefault(table.uuid)
+    source.partition_columns = stored_expressions.partition_columns(context, table)
+    for name in _VERSION_COLUMNS:
+        source.find_system(name)
+    ids = {i for expression in needed for i in column_ids(expression)}
+    if table.partitioned_by and not table.primary_key:
+        # Without a primary key, the id of a row does not identify its partition or shard.
+        placing = {split_path(name)[0] for name in (*table.partitioned_by, table.clustered_by or "")}
+        ids |= {column.oid for column in table.columns if column.name in placing}
+    for column in table.columns:
+        if column.oid in ids:
+            source.find(column.name)
+    read = {scanned.id for scanned in source.used.values()}
+    where_only = column_ids(where[0]) - ids if where is not None else set()
+    relation = source.relation() if join is None else join()
+    others = [] if join is None else [column for column in output_columns(relation) if column.id in ids - read]
+    if where is not None:
+        relation = Filter(with_applies(relation, where[1]), where[0])
+    if join is not None:
+        # A row that joins several rows is changed once, using an arbitrary one of them, as in PostgreSQL.
+        row_id = source.find_system("_id")[0]
+        number = Item(context.next_id(), "row_number", row_number((row_id,)))
+        numbered = WindowCalculation(relation, (number,))
+        relation = Filter(numbered, equals_one(Column(number.id, number.name, number.expression.type)))
+    computed = [] if values is None else values.applies
+    relation = with_applies(relation, computed)
+    columns: list[OutputColumn] = []
+    for name in _VERSION_COLUMNS:
+        found = source.used[name]
+        columns.append(OutputColumn(found.id, name, found.type))
+    columns += [
+        OutputColumn(scanned.id, scanned.name, scanned.type)
+        for scanned in source.used.values()
+        if scanned.name not in _VERSION_COLUMNS and scanned.id in read and scanned.id not in where_only
+    ]
+    columns += [OutputColumn(apply.id, apply.name, apply.type) for apply in computed]
+    columns += others
+    items = tuple(Item(c.id, c.name, Column(c.id, c.name, c.type)) for c in columns)
+    return AnalyzedQuery(relation=Project(relation, items), columns=tuple(columns), tables=tuple(context.tables))
+
+
+def _expects_version(where: Expression | None) -> bool:
+    """Return True if the WHERE condition requires a specific row version (optimistic concurrency control).
+
+    Raise VersioningValidation if the version columns are misused. The planner checks that the primary key is given too.
+    """
+    if where is None:
+        return False
+    named = {node.name for node in nodes(where) if isinstance(node, Column)} & _VERSIONING
+    if not named:
+        return False
+    if "_version" in named and len(named) > 1:
+        raise VersioningValidation(
+            '"_version" column cannot be used together with "_seq_no" and "_primary_term" columns for optimistic '
+            "concurrency control"
+        )
+    pinned: set[str] = set()
+    for part in conjuncts(where):
+        if isinstance(part, Call) and part.function == "op_=":
+            for side, other in (part.arguments, part.arguments[::-1]):
+                if not column_ids(other):
+                    pinned |= {_column_name_under_casts(side)} & _VERSIONING
+    wanted = {"_version"} if "_version" in named else _VERSIONING - {"_version"}
+    if pinned != wanted:
+        raise VersioningValidation(VERSION_USAGE if "_version" in named else SEQ_NO_USAGE)
+    return True
+
+
+def _column_name_under_casts(expression: Expression) -> str:
+    """Return the name of the column under any casts, or "" if the expression is not a column."""
+    while isinstance(expression, Cast):
+        expression = expression.argument
+    return expression.name if isinstance(expression, Column) else ""

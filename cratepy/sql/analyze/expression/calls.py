@@ -1,0 +1,350 @@
+"""Analyzes calls of scalar, aggregate, window and set-returning functions."""
+
+from __future__ import annotations
+
+from collections.abc import Sequence
+from functools import partial
+from typing import Final
+
+import msgspec
+
+from cratepy.errors import FunctionUnknown, GroupingError, SQLParseError, UnsupportedFeature
+from cratepy.functions import registry
+from cratepy.model.plan.expressions import (
+    Aggregate,
+    Branch,
+    Call,
+    Case,
+    Column,
+    Expression,
+    FrameBound,
+    Literal,
+    SortKey,
+    Window,
+    WindowFrame,
+)
+from cratepy.model.plan.relations import Item
+from cratepy.sql.analyze.ddl.user_functions import analyze_user_call
+from cratepy.sql.analyze.expression.coercion import cast_to, default_to_any_json, resolve_overload
+from cratepy.sql.analyze.expression.expressions import ExpressionAnalyzer, negate_if
+from cratepy.sql.analyze.expression.json_calls import JSON_CALLS, rewrite_json_call
+from cratepy.sql.analyze.expression.naming import format_syntax_node, output_name
+from cratepy.sql.analyze.expression.session_calls import SESSION_CALLS
+from cratepy.sql.analyze.expression.shared_operands import share_operands
+from cratepy.sql.analyze.query.table_sizes import SIZE_FUNCTIONS, rewrite_size_call
+from cratepy.sql.analyze.walk import is_same_syntax
+from cratepy.sql.parse import tree
+from cratepy.types.data_types import (
+    ANY_JSON,
+    BIGINT,
+    BOOLEAN,
+    INTEGER,
+    NUMERIC_KINDS,
+    TIMESTAMPTZ,
+    UNDEFINED,
+    DataType,
+    Field,
+    array_of,
+)
+
+_UNKNOWN_ARRAYS: Final = (UNDEFINED, array_of(UNDEFINED))
+_NEED_ELEMENT_TYPE: Final = frozenset({"array_length", "array_lower", "array_slice", "array_to_string", "array_upper"})
+_ADVISORY_LOCKS: Final = frozenset(
+    f"pg_{name}{suffix}"
+    for name in (
+        "advisory_lock",
+        "advisory_unlock",
+        "advisory_xact_lock",
+        "try_advisory_lock",
+        "try_advisory_xact_lock",
+    )
+    for suffix in ("", "_shared")
+)
+_ACCEPT_IGNORE_NULLS: Final = frozenset({"lag", "lead", "first_value", "last_value", "nth_value"})
+
+
+def analyze_call(a: ExpressionAnalyzer, node: tree.Function) -> Expression:
+    """Resolve a function call of any kind and return it as a typed expression."""
+    if node.name[-1] in JSON_CALLS:
+        node = rewrite_json_call(node, a.scope)
+    name = ".".join(node.name)
+    if not registry.is_built_in(name) and (overloads := a.context.catalog.functions(node.name)):
+        return analyze_user_call(a, node, overloads)
+    match name.removeprefix("pg_catalog."), node.arguments:
+        case "date_part", (tree.StringLiteral() as unit, moment) if registry.is_built_in(
+            f"extract_{unit.value.lower()}"
+        ):
+            return a.call(f"extract_{unit.value.lower()}", [a.analyze(moment)], node)
+        case "_rounded", (argument,):  # Emitted for other SQL dialects, whose casts to integers round.
+            value = a.analyze(argument)
+            if value.type == BOOLEAN:
+                return share_operands([value], lambda shared: _boolean_to_integer(shared[0]), uses=2)
+            has_fraction = value.type.kind in NUMERIC_KINDS and not value.type.is_integer
+            return a.call("round", [value, Literal(0, INTEGER)], node) if has_fraction else value
+    if node.over is not None:
+        return _analyze_window(a, name, node, node.over)
+    if registry.is_aggregate(name):
+        return _analyze_aggregate(a, name, node)
+    if node.filter is not None:
+        raise UnsupportedFeature("Only aggregate functions allow a FILTER clause")
+    if node.is_star:
+        raise FunctionUnknown(f"Unknown function: {format_syntax_node(node)}")
+    if registry.is_window(name):
+        raise UnsupportedFeature(f"{name} is a window function: it needs an OVER clause")
+    if registry.is_table_function(name):
+        return _analyze_set_returning(a, name, node)
+    return _analyze_scalar(a, name, node)
+
+
+def _boolean_to_integer(truth: Expression) -> Expression:
+    """Return a CASE expression that converts a boolean to 1, 0 or NULL."""
+    branches = (Branch(truth, Literal(1, INTEGER)), Branch(negate_if(truth, True), Literal(0, INTEGER)))
+    return Case(branches, Literal(None, INTEGER), INTEGER)
+
+
+def _analyze_scalar(a: ExpressionAnalyzer, name: str, node: tree.Function) -> Expression:
+    plain = node.name[-1]
+    if plain in SIZE_FUNCTIONS:
+        return a.analyze(rewrite_size_call(node))
+    if plain in SESSION_CALLS:
+        others = ", as a value of an INSERT and as a DEFAULT" if plain == "nextval" else ""
+        raise UnsupportedFeature(f"{plain} is supported only as a whole item of the outermost select list{others}")
+    if plain in _ADVISORY_LOCKS:
+        a.context.report_unenforced(
+            f"{plain} is not enforced: there are no locks; a row with a primary key can serve as one"
+        )
+        for argument in node.arguments:
+            cast_to(a.context, a.analyze(argument), BIGINT)
+        return Literal(True, BOOLEAN)
+    if plain == "extract" and len(node.arguments) == 2:
+        field, operand = node.arguments
+        if isinstance(field, tree.StringLiteral):
+            return _analyze_extract(a, field.value, operand, node)
+    arguments = [a.analyze(argument) for argument in node.arguments]
+    if plain in ("trim", "ltrim", "rtrim") and len(arguments) == 2:
+        name = "btrim" if plain == "trim" else plain
+    _refuse_unknown_elements(plain, arguments)
+    return a.call(name, arguments, node)
+
+
+def _refuse_unknown_elements(name: str, arguments: list[Expression]) -> None:
+    """Raise SQLParseError if an array function that needs the element type gets a bare ``NULL`` or ``[]``.
+
+    A parameter, a column or a cast does have an element type.
+    """
+    if not arguments or not isinstance(arguments[0], Literal) or arguments[0].type not in _UNKNOWN_ARRAYS:
+        return
+    if name in _NEED_ELEMENT_TYPE:
+        raise SQLParseError(f"The inner type of the array argument `{name}` function cannot be undefined")
+    if name == "array_unique" and len(arguments) == 1:
+        raise SQLParseError(
+            "When used with only one argument, the inner type of the array argument cannot be undefined"
+        )
+
+
+def _analyze_extract(a: ExpressionAnalyzer, field: str, operand: tree.Node, node: tree.Function) -> Expression:
+    name = f"extract_{field}"
+    if not registry.is_scalar(name):
+        raise SQLParseError(f"'{field}' is not a valid EXTRACT field")
+    value = a.analyze(operand)
+    if value.type.kind in ("text", "undefined"):
+        value = cast_to(a.context, value, TIMESTAMPTZ)
+    return a.call(name, [value], node)
+
+
+# --- aggregates ------------------------------------------------------------------------------------------------------
+
+
+def _analyze_aggregate(a: ExpressionAnalyzer, name: str, node: tree.Function) -> Expression:
+    if "aggregate" not in a.allows:
+        raise _misplaced_aggregate_error(a, name, node)
+    inner = ExpressionAnalyzer(a.context, a.scope, clause="an aggregate function", allows=frozenset())
+    arguments = [inner.analyze(argument) for argument in node.arguments]
+    if node.is_distinct and len(arguments) > 1 and not node.name[-1].startswith("string_agg"):
+        raise UnsupportedFeature(f"{name}(DISTINCT x) does not accept more than one argument")
+    if node.is_star and node.name[-1] != "count":
+        arguments = []
+    chosen, arguments = _resolve_aggregate(a, name, arguments, node)
+    condition = None if node.filter is None else inner.analyze_as_boolean(node.filter)
+    # An ORDER BY key that repeats an argument reuses its expression, so that a subquery in it is analyzed once.
+    known = list(zip(node.arguments, arguments, strict=False))
+    order_by = tuple(_analyze_sort_key(inner, item, known) for item in node.order_by)
+    a.applies.extend(inner.applies)
+    a.has_aggregate = True
+    given = tuple(cast_to(a.context, e, t) for e, t in zip(arguments, chosen.argument_types, strict=True))
+    if node.is_distinct and any(key.expression not in (*arguments, *given) for key in order_by):
+        raise SQLParseError(f"ORDER BY in {name}(DISTINCT x) can only use the DISTINCT arguments")
+    return Aggregate(
+        chosen.function,
+        given,
+        chosen.result_type,
+        is_distinct=node.is_distinct,
+        filter=condition,
+        order_by=order_by,
+    )
+
+
+def _misplaced_aggregate_error(a: ExpressionAnalyzer, name: str, node: tree.Function) -> Exception:
+    """Return the error for an aggregate in a clause that does not allow one."""
+    if a.clause == "an aggregate function":
+        return UnsupportedFeature(f"Aggregate functions cannot be nested: {format_syntax_node(node)}")
+    if a.clause in ("RETURNING", "VALUES", "SET", "DEFAULT", "CHECK", "a generated column"):
+        return UnsupportedFeature(f"Function {name} is not a scalar function: it cannot be used in {a.clause}")
+    return GroupingError(f"Aggregate functions are not allowed in {a.clause}")
+
+
+def _resolve_aggregate(
+    a: ExpressionAnalyzer, name: str, arguments: list[Expression], node: tree.Function
+) -> tuple[registry.Resolution, list[Expression]]:
+    """Return the aggregate's overload for the arguments, and the arguments adapted to it."""
+    types = [argument.type for argument in arguments]
+    try:
+        return resolve_overload(partial(registry.resolve_aggregate, name, is_distinct=node.is_distinct), arguments)
+    except FunctionUnknown as error:
+        shown = msgspec.structs.replace(node, is_distinct=False, is_star=False, order_by=(), filter=None)
+        raise a.unknown_function(error, types, shown) from None
+
+
+def _analyze_sort_key(
+    a: ExpressionAnalyzer, item: tree.SortItem, known: Sequence[tuple[tree.Node, Expression]] = ()
+) -> SortKey:
+    """Analyze an ORDER BY item of an aggregate or a window.
+
+    ``known`` pairs syntax nodes with expressions that are already analyzed; a matching one is reused.
+    """
+    nulls_first = item.is_descending if item.nulls_first is None else item.nulls_first
+    found = next((expression for node, expression in known if is_same_syntax(node, item.expression)), None)
+    key = a.analyze(item.expression) if found is None else found
+    if key.type.kind == "jsonb":
+        raise UnsupportedFeature(f"Cannot ORDER BY '{format_syntax_node(item.expression)}': invalid data type 'jsonb'.")
+    return SortKey(key, item.is_descending, nulls_first)
+
+
+# --- window functions ------------------------------------------------------------------------------------------------
+
+
+def _analyze_window(a: ExpressionAnalyzer, name: str, node: tree.Function, over: tree.WindowDef) -> Expression:
+    if "window" not in a.allows:
+        raise SQLParseError(f"Window functions are not allowed in {a.clause}")
+    is_window, is_aggregate = registry.is_window(name), registry.is_aggregate(name)
+    if not is_window and not is_aggregate:
+        if not registry.is_scalar(name) and not registry.is_table_function(name):
+            raise FunctionUnknown(f"Unknown function: {format_syntax_node(node)}")
+        raise SQLParseError(f"OVER clause was specified, but {name} is neither a window nor an aggregate function.")
+    if node.is_distinct:
+        raise UnsupportedFeature(f"DISTINCT is not supported in window functions: {format_syntax_node(node)}")
+    if node.ignores_nulls and node.name[-1] not in _ACCEPT_IGNORE_NULLS:
+        raise SQLParseError(f"{name} cannot accept RESPECT or IGNORE NULLS flag.")
+    if node.filter is not None and not is_aggregate:
+        raise UnsupportedFeature("Only aggregate functions allow a FILTER clause")
+    # The arguments may contain aggregates, because window functions are computed after grouping.
+    inner = ExpressionAnalyzer(a.context, a.scope, clause="a window function", allows=a.allows - {"window", "set"})
+    arguments = [inner.analyze(argument) for argument in node.arguments]
+    chosen, arguments = _resolve_window(a, name, arguments, node)
+    full = _merge_base_window(a.windows, over)
+    order_by = tuple(_analyze_sort_key(inner, item) for item in full.order_by)
+    for key, item in zip(order_by, full.order_by, strict=True):
+        _check_window_key(key.expression, item.expression, "ORDER BY")
+    partition_by = tuple(default_to_any_json(inner.analyze(expression)) for expression in full.partition_by)
+    for expression, written in zip(partition_by, full.partition_by, strict=True):
+        _check_window_key(expression, written, "PARTITION BY")
+    condition = None if node.filter is None else inner.analyze_as_boolean(node.filter)
+    frame = None if full.frame is None else _analyze_frame(inner, full.frame)
+    a.applies.extend(inner.applies)
+    a.has_aggregate = a.has_aggregate or inner.has_aggregate
+    a.has_window = True
+    return Window(
+        chosen.function,
+        tuple(cast_to(a.context, e, t) for e, t in zip(arguments, chosen.argument_types, strict=True)),
+        chosen.result_type,
+        partition_by=partition_by,
+        order_by=order_by,
+        frame=frame,
+        filter=condition,
+        ignores_nulls=node.ignores_nulls,
+    )
+
+
+def _resolve_window(
+    a: ExpressionAnalyzer, name: str, arguments: list[Expression], node: tree.Function
+) -> tuple[registry.Resolution, list[Expression]]:
+    """Return the window function's overload for the arguments, and the arguments adapted to it."""
+    types = [argument.type for argument in arguments]
+    try:
+        return resolve_overload(partial(registry.resolve_window, name), arguments)
+    except FunctionUnknown as error:
+        raise a.unknown_function(error, types, node) from None
+
+
+def _check_window_key(expression: Expression, written: tree.Node, clause: str) -> None:
+    """Raise UnsupportedFeature if a window cannot be ordered or partitioned by the expression's type."""
+    if expression.type.kind in ("array", "object", "geo_shape", "geo_point") and expression.type != ANY_JSON:
+        raise UnsupportedFeature(
+            f"Cannot {clause} '{format_syntax_node(written)}': invalid return type '{expression.type.name}'."
+        )
+
+
+def _merge_base_window(windows: dict[str, tree.WindowDef], over: tree.WindowDef) -> tree.WindowDef:
+    """Return the window definition merged with the named window that it is based on."""
+    if over.base is None:
+        return over
+    base = windows.get(over.base)
+    if base is None:
+        raise SQLParseError(f"Window {over.base} does not exist")
+    full = _merge_base_window({name: w for name, w in windows.items() if name != over.base}, base)
+    if over.partition_by:
+        raise SQLParseError(f"Cannot override PARTITION BY clause of window {over.base}")
+    if over.order_by and full.order_by:
+        raise SQLParseError(f"Cannot override ORDER BY clause of window {over.base}")
+    return tree.WindowDef(
+        partition_by=full.partition_by,
+        order_by=over.order_by or full.order_by,
+        frame=over.frame if over.frame is not None else full.frame,
+    )
+
+
+def _analyze_frame(a: ExpressionAnalyzer, written: tuple[str, tree.FrameBoundNode, tree.FrameBoundNode]) -> WindowFrame:
+    unit, start, end = written
+    if start.kind == "unbounded_following":
+        raise SQLParseError("Frame start cannot be UNBOUNDED FOLLOWING")
+    if end.kind == "unbounded_preceding":
+        raise SQLParseError("Frame end cannot be UNBOUNDED PRECEDING")
+    order = ("unbounded_preceding", "preceding", "current_row", "following", "unbounded_following")
+    if order.index(start.kind) > order.index(end.kind):
+        raise SQLParseError("Frame start cannot be after frame end")
+    return WindowFrame(unit, _analyze_frame_bound(a, start), _analyze_frame_bound(a, end))
+
+
+def _analyze_frame_bound(a: ExpressionAnalyzer, edge: tree.FrameBoundNode) -> FrameBound:
+    if edge.offset is None:
+        return FrameBound(edge.kind)
+    offset = a.analyze(edge.offset)
+    if isinstance(offset, Literal) and isinstance(offset.value, int | float) and offset.value < 0:
+        raise SQLParseError("Frame offset must not be negative")
+    if isinstance(offset, Literal) and offset.value is None:
+        raise SQLParseError("Frame offset must not be null")
+    return FrameBound(edge.kind, offset)
+
+
+# --- set-returning functions -----------------------------------------------------------------------------------------
+
+
+def _analyze_set_returning(a: ExpressionAnalyzer, name: str, node: tree.Function) -> Expression:
+    """Analyze a set-returning function in the select list, and return the ProjectSet column that holds its result."""
+    if "set" not in a.allows:
+        raise SQLParseError(f"Table functions are not allowed in {a.clause}")
+    arguments = [a.analyze(argument) for argument in node.arguments]
+    types = [argument.type for argument in arguments]
+    try:
+        chosen = registry.resolve(name, types)
+    except FunctionUnknown as error:
+        raise a.unknown_function(error, types, node) from None
+    result = chosen.result_type
+    if result.kind == "record":
+        columns = registry.resolve_table_function(name, types).columns
+        result = DataType("record", fields=tuple(Field(column, kind) for column, kind in columns))
+    cast = tuple(cast_to(a.context, e, t) for e, t in zip(arguments, chosen.argument_types, strict=True))
+    column_id = a.context.next_id()
+    label = output_name(node)
+    a.sets.append(Item(column_id, label, Call(chosen.function, cast, result)))
+    return Column(column_id, label, result)

@@ -1,0 +1,125 @@
+"""Analyzes explicit casts: ``CAST(x AS t)``, ``x::t`` and TRY_CAST, including casts of relation names to oids."""
+
+from __future__ import annotations
+
+from typing import TYPE_CHECKING, Final
+
+from cratepy.errors import (
+    RelationUnknown,
+    SQLParseError,
+)
+from cratepy.functions import registry
+from cratepy.functions.catalog.pg_functions import split_qualified_name
+from cratepy.functions.scalar.operators import array_depth
+from cratepy.limits import ARRAY_DEPTH_MAX
+from cratepy.model.catalog.oids import relation_oid
+from cratepy.model.plan.expressions import (
+    Cast,
+    Expression,
+    Literal,
+    Parameter,
+)
+from cratepy.sql.analyze.expression.coercion import cast_to, resolve_type_name, to_exact_numeric
+from cratepy.sql.parse import tree
+from cratepy.types.data_types import (
+    ANY_JSON,
+    JSON_TEXT_KINDS,
+    NUMERIC,
+    OBJECT,
+    REGCLASS,
+    TEXT,
+    DataType,
+    array_of,
+    innermost,
+    object_of,
+)
+from cratepy.types.literal_format import type_text
+from cratepy.types.numeric_bounds import bounded_argument
+from cratepy.types.parsing import strip_array_bounds
+
+if TYPE_CHECKING:
+    from cratepy.sql.analyze.expression.expressions import ExpressionAnalyzer
+
+
+def analyze_cast(a: ExpressionAnalyzer, node: tree.CastNode) -> Expression:
+    if node.type.name in _BY_NAME and not node.type.depth:
+        return a.call(_BY_NAME[node.type.name], [a.analyze(node.operand)], node)
+    target = resolve_type_name(a.context, node.type)
+    operand = a.analyze(node.operand)
+    if target.kind == "undefined" and not (isinstance(operand, Literal) and operand.value is None):
+        # No value has this type, so the operand is unchanged. An untyped parameter is the text that the client sends.
+        return cast_to(a.context, operand, TEXT) if operand.type.kind == "undefined" else operand
+    if (operand.type.kind == "undefined" and not isinstance(operand, Literal)) or operand.type == ANY_JSON:
+        # A parameter that is cast to a catalog type is read as a name, even if the client sends a number.
+        is_named = isinstance(operand, Parameter) and target.kind in ("regclass", "regproc", "regtype")
+        # TRY_CAST reads an untyped sub-column as text: reading it as the target type would fail on other values.
+        is_tried = node.is_try and not isinstance(operand, Parameter)
+        operand = cast_to(a.context, operand, TEXT if is_named or is_tried else target)
+        if operand.type == target:
+            return operand
+    if isinstance(operand, Parameter) and operand.type == OBJECT and target.kind in JSON_TEXT_KINDS:
+        return cast_to(a.context, operand, target)
+    if target.element is not None and isinstance(operand, Literal) and operand.type == TEXT:
+        target = _with_dimensions(target, operand.value or "")
+    if target == REGCLASS and isinstance(operand, Literal) and isinstance(operand.value, str):
+        return _resolve_regclass(a, operand.value)
+    if not node.is_try and (operand.type.kind, target.kind) in _BY_CATALOG:
+        function = _BY_CATALOG[operand.type.kind, target.kind]
+        value = a.call(function, [operand], node)
+        return value if target.length is None else Cast(value, target)
+    if not registry.can_cast(operand.type, target, explicit=True):
+        if node.is_try:
+            return Literal(None, target)
+        source, wanted = type_text(operand.type), type_text(target)
+        raise SQLParseError(f"Cannot cast expressions from type `{source}` to type `{wanted}`")
+    if target.kind == "numeric" and isinstance(operand, Literal) and operand.written is not None:
+        operand = to_exact_numeric(operand)
+    if target == NUMERIC:
+        number = to_exact_numeric(operand) if isinstance(operand, Literal) else operand
+        target = bounded_argument(NUMERIC, number.type)
+    return Cast(operand, _merge_object_fields(operand.type, target), is_try=node.is_try)
+
+
+#: Pseudo-types that are only a notation for an oid or a name, with the function that converts in both directions.
+_BY_NAME: Final = {"regnamespace": "_regnamespace", "regrole": "_regrole"}
+#: The functions for casts that have to look up names in the cluster state.
+_BY_CATALOG: Final = {
+    ("regclass", "text"): "_regclass_text",
+    ("text", "regclass"): "_regclass",
+    ("regtype", "text"): "_regtype_text",
+    ("text", "regtype"): "_regtype",
+}
+
+
+def _with_dimensions(target: DataType, text: str) -> DataType:
+    """Return the array type with as many dimensions as the array literal has.
+
+    In PostgreSQL, ``int[]`` stands for an array with any number of dimensions.
+    """
+    text = strip_array_bounds(text)
+    braces = text[: len(text) - len(text.lstrip("{ "))].count("{")
+    for _ in range(array_depth(target), min(braces, ARRAY_DEPTH_MAX)) if innermost(target).kind != "object" else ():
+        target = array_of(target)
+    return target
+
+
+def _merge_object_fields(source: DataType, target: DataType) -> DataType:
+    """Return the target type of a cast. An object target also keeps the source's fields, unless it is strict."""
+    if target.kind == source.kind == "object" and target.policy != "strict" and source.fields:
+        known = {field.name for field in target.fields}
+        fields = (*target.fields, *(field for field in source.fields if field.name not in known))
+        return object_of(fields, target.policy)
+    return target
+
+
+def _resolve_regclass(a: ExpressionAnalyzer, text: str) -> Expression:
+    """Resolve ``'schema.table'::regclass`` to the relation's oid. Raise RelationUnknown if there is none."""
+    if text.isascii() and text.removeprefix("-").isdigit():
+        return cast_to(a.context, Literal(text, TEXT), REGCLASS)
+    found = a.context.catalog.find(split_qualified_name(text))
+    oid = relation_oid(a.context.catalog.state, found.name) if found is not None else None
+    if oid is None and (sequence := a.context.catalog.sequence(split_qualified_name(text))) is not None:
+        oid = sequence.oid
+    if oid is None:
+        raise RelationUnknown(f"Relation '{text}' unknown")
+    return Literal(oid, REGCLASS)

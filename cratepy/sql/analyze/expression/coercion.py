@@ -1,0 +1,436 @@
+"""Resolves type names, finds common types and inserts implicit casts.
+
+A literal is converted immediately, an untyped parameter takes the required type, and any other expression is wrapped in
+a Cast. An impossible cast raises an error with CrateDB's message.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Callable, Sequence
+from typing import Any, Final
+
+import msgspec
+
+from cratepy.errors import ConversionError, CrateError, SQLParseError, UnsupportedFeature
+from cratepy.functions import registry
+from cratepy.model.plan.expressions import Call, Cast, Column, Expression, Literal, Parameter
+from cratepy.sql.analyze.context import Context
+from cratepy.sql.parse.statement_tree import ColumnDef
+from cratepy.sql.parse.tree import TypeName
+from cratepy.types.casts import convert, format_for_message
+from cratepy.types.data_types import (
+    ANY_JSON,
+    BYTEA,
+    DOUBLE,
+    INTEGER,
+    INTEGER_KINDS,
+    JSON_TEXT_KINDS,
+    NUMERIC,
+    OBJECT,
+    REAL,
+    TEXT,
+    TYPE_NAMES,
+    UNDEFINED,
+    DataType,
+    Field,
+    array_of,
+    common_type,
+    numeric_of,
+    object_of,
+)
+from cratepy.types.literal_format import literal_text
+from cratepy.types.values import INTEGER_RANGES
+
+#: The maximum precision of a decimal in columns and in the engine.
+NUMERIC_DIGITS_MAX: Final = 38
+#: The mantissa bits of the two floating point types.
+REAL_BITS_MAX: Final = 24
+DOUBLE_BITS_MAX: Final = 53
+_LENGTH_MAX: Final = 2**31 - 1
+_WITH_LENGTH: Final = frozenset({"text", "character", "bit", "float_vector"})
+
+
+def resolve_type_name(context: Context, written: TypeName) -> DataType:
+    """Resolve a type name to its DataType. Raise SQLParseError if it is unknown or has invalid parameters."""
+    result = _scalar_type(context, written)
+    for _ in range(written.depth):
+        result = array_of(result)
+    return result
+
+
+def _scalar_type(context: Context, written: TypeName) -> DataType:
+    name = written.name if not written.is_quoted else f'"{written.name}"'
+    known = TYPE_NAMES.get(name) or TYPE_NAMES.get(written.name)
+    known = known or context.catalog.user_type((written.schema, written.name) if written.schema else (written.name,))
+    if known is None and written.name.startswith("_") and written.name[1:] in TYPE_NAMES:
+        return array_of(_scalar_type(context, msgspec.structs.replace(written, name=written.name[1:])))
+    if known is None or written.name == "undefined":
+        raise SQLParseError(f"Cannot find data type: {written.name}")
+    arguments = written.arguments
+    if known.kind == "object":
+        fields = tuple(Field(column.name, _subcolumn_type(context, column)) for column in written.columns or ())
+        return object_of(fields, written.policy or "dynamic")
+    if not arguments:
+        return known
+    if known.kind in _WITH_LENGTH:
+        return _with_length(known, arguments)
+    if known.kind == "numeric":
+        if len(arguments) > 2 or arguments[0] < 1:
+            raise SQLParseError(f"Invalid precision or scale of numeric: {arguments}")
+        if arguments[0] > NUMERIC_DIGITS_MAX:
+            raise UnsupportedFeature(
+                f"Precision for NUMERIC({arguments[0]}) is too large. Only up to {NUMERIC_DIGITS_MAX} can be stored"
+            )
+        scale = arguments[1] if len(arguments) == 2 else None
+        if scale is not None and scale > arguments[0]:
+            raise SQLParseError(f"Precision must be between 1 and {arguments[0]}")
+        return DataType("numeric", precision=arguments[0], scale=scale)
+    if written.name == "float" and len(arguments) == 1:
+        # Precision in bits, as in standard SQL. PostgreSQL clients use it (pandas: FLOAT(53)); CrateDB has no FLOAT(n).
+        if not 1 <= arguments[0] <= DOUBLE_BITS_MAX:
+            raise SQLParseError(f"Precision of float must be between 1 and {DOUBLE_BITS_MAX} bits: {arguments[0]}")
+        return REAL if arguments[0] <= REAL_BITS_MAX else DOUBLE
+    if known.is_timestamp or known.kind in ("time with time zone", "time without time zone", "interval"):
+        return known
+    raise SQLParseError(f"The '{written.name}' type doesn't support type parameters.")
+
+
+def _with_length(known: DataType, arguments: tuple[int, ...]) -> DataType:
+    length = arguments[0]
+    if length < 1:
+        raise SQLParseError(f"The {known.kind} type length must be at least 1, received: {length}")
+    if known.kind == "float_vector" and length > 2048:
+        raise SQLParseError("Float vector type's length cannot exceed 2048")
+    if length > _LENGTH_MAX:
+        raise SQLParseError(f"The {known.kind} type length cannot exceed {_LENGTH_MAX}, received: {length}")
+    return DataType(known.kind, length=length)
+
+
+def _subcolumn_type(context: Context, column: ColumnDef) -> DataType:
+    if column.identity is not None:
+        raise UnsupportedFeature(f"Sub-column {column.name} of an object cannot have a sequence")
+    if column.type is None:
+        raise SQLParseError(
+            f"Column [{column.name}]: data type needs to be provided or column should be defined as a generated expression"
+        )
+    return resolve_type_name(context, column.type)
+
+
+# --- implicit casts --------------------------------------------------------------------------------------------------
+
+
+def cast_to(context: Context, expression: Expression, target: DataType) -> Expression:
+    """Implicitly cast the expression to ``target``. Raise ConversionError or SQLParseError if that is impossible."""
+    source = expression.type
+    if source.kind == "undefined" and isinstance(expression, Call) and expression.function == "subscript":
+        # The value of an undeclared key is read as the type that its context requires.
+        return Call("subscript", expression.arguments, target if target.kind != "undefined" else ANY_JSON)
+    if source == target:
+        return expression
+    if target.kind == "undefined":
+        return expression
+    if source == ANY_JSON:
+        return _read_as(expression, target)
+    if isinstance(expression, Parameter) and source.kind == "undefined":
+        return context.infer_parameter_type(expression, target)
+    if isinstance(expression, Parameter) and source == OBJECT and target.kind in JSON_TEXT_KINDS:
+        # A parameter that the client declares as JSON need not be an object.
+        return context.override_parameter_type(expression, target)
+    if isinstance(expression, Literal):
+        return _cast_literal(expression, target)
+    if not registry.can_cast(source, target, explicit=False):
+        raise SQLParseError(f"Cannot cast expressions from type `{source.name}` to type `{target.name}`")
+    if _is_wider(source, target):
+        return _relabel_column(expression, target)
+    return Cast(expression, target, is_implicit=True)
+
+
+def default_to_any_json(expression: Expression) -> Expression:
+    """Give an untyped subscript (an undeclared object key) the type ANY_JSON. Return other expressions unchanged."""
+    if expression.type.kind == "undefined" and isinstance(expression, Call) and expression.function == "subscript":
+        return Call("subscript", expression.arguments, ANY_JSON)
+    return expression
+
+
+def _read_as(expression: Expression, target: DataType) -> Expression:
+    """Convert an ANY_JSON value from a subquery or view to ``target``, by the rules for reading an undeclared key."""
+    name = Literal("value", TEXT)
+    carrier = Call("_map", (name, expression), object_of((Field("value", ANY_JSON),)))
+    return Call("subscript", (carrier, name), target)
+
+
+def resolve_overload(
+    resolve: Callable[[list[DataType]], registry.Resolution], arguments: Sequence[Expression]
+) -> tuple[registry.Resolution, list[Expression]]:
+    """Choose a function's overload with ``resolve``, and return it with the arguments adapted to it.
+
+    An untyped subscript that is passed to a parameter of any type becomes ANY_JSON. That can change the result type,
+    for example to an array of JSON values.
+    """
+    known = floats_to_numerics(arguments)
+    types = [UNDEFINED if argument.type == ANY_JSON else argument.type for argument in known]
+    chosen = resolve(types)
+    taken = False
+    for index, wanted in enumerate(chosen.argument_types):
+        if wanted.kind == "undefined" and default_to_any_json(known[index]).type == ANY_JSON:
+            known[index], types[index], taken = default_to_any_json(known[index]), ANY_JSON, True
+    return (resolve(types) if taken else chosen), known
+
+
+def floats_to_numerics(expressions: Sequence[Expression]) -> list[Expression]:
+    """Convert float literals to numerics if any of the expressions is a numeric.
+
+    The literal then has the decimal value that was written, not the nearest binary fraction.
+    """
+    if not any(expression.type.kind == "numeric" for expression in expressions):
+        return list(expressions)
+    return [to_exact_numeric(e) if e.type == DOUBLE and isinstance(e, Literal) else e for e in expressions]
+
+
+def to_exact_numeric(literal: Literal) -> Literal:
+    """Convert a literal to a numeric with exactly its written digits. Return it unchanged if it is not a number."""
+    try:
+        written = literal if literal.written is None else Literal(literal.written, TEXT)
+        text = None if literal.value is None else convert(written.value, written.type, NUMERIC)
+    except CrateError:
+        return literal
+    return literal if text is None else Literal(text, numeric_of(text))
+
+
+def _is_wider(source: DataType, target: DataType) -> bool:
+    """Return True if every value of ``source`` is valid for ``target`` unchanged, as ``varchar(3)`` is for ``text``."""
+    if source.kind == target.kind == "integer":
+        return True
+    return source.kind == target.kind == "text" and target.length is None
+
+
+def _relabel_column(expression: Expression, target: DataType) -> Expression:
+    """Return a column with its type changed to ``target`` without a cast. Return other expressions unchanged."""
+    return msgspec.structs.replace(expression, type=target) if isinstance(expression, Column) else expression
+
+
+def _cast_literal(literal: Literal, target: DataType) -> Expression:
+    if literal.value is None:
+        return Literal(None, target)
+    if not registry.can_cast(literal.type, target, explicit=literal.type.kind == "text"):
+        raise _conversion_error(literal, target)
+    if target.kind == literal.type.kind == "bit" and target.length not in (None, len(literal.value)):
+        raise SQLParseError(f"bit string length {len(literal.value)} does not match type {target.name}")
+    exact = to_exact_numeric(literal) if literal.written is not None and target.kind == "numeric" else literal
+    try:
+        value = convert(exact.value, exact.type, target, is_implicit=True)
+    except UnsupportedFeature:
+        raise
+    except CrateError as error:
+        if "too long" in error.message or "length" in error.message:
+            raise SQLParseError(error.message) from error
+        raise _conversion_error(literal, target) from error
+    return Literal(value, target)
+
+
+def _fits(part: Any, source: DataType | None, target: DataType) -> bool:
+    """Return True if the value can be implicitly converted to ``target`` as a field of an object."""
+    known = object_of(() if source is None else (Field("part", source),))
+    try:
+        convert({"part": part}, known, object_of((Field("part", target),)), is_implicit=True)
+    except CrateError:
+        return False
+    return True
+
+
+def _conversion_error(literal: Literal, target: DataType) -> ConversionError:
+    """Return the ConversionError, with CrateDB's message, for a literal that cannot be cast."""
+    value = literal.value
+    if isinstance(value, dict) and target.kind == "object":
+        for name, part in value.items():
+            wanted = target.field(name)
+            if wanted is not None and not _fits(part, literal.type.field(name), wanted):
+                return ConversionError(
+                    f"Cannot cast object element `{name}` with value `{format_for_message(part)}` to type `{wanted.name}`"
+                )
+    if isinstance(value, list) and literal.type.element is not None and target.element is not None:
+        # Naming the offending element is more helpful than naming the whole array.
+        for item in value:
+            if item is not None and not _fits(item, literal.type.element, target.element):
+                return _conversion_error(Literal(item, literal.type.element), target.element)
+    if isinstance(value, str) and target.kind == "object" and literal.type.kind == "text":
+        return ConversionError(f"Cannot cast value `{value}` to type `object`")
+    shown = literal_text(value, literal.type)
+    return ConversionError(f"Cannot cast `{shown}` of type `{literal.type.name}` to type `{target.name}`")
+
+
+def merge_types(left: DataType, right: DataType) -> DataType:
+    """Return the common type for implicit casts of two types.
+
+    That is the type of higher precedence if both can be cast to it, and otherwise the other one. If neither works, the
+    type of higher precedence is returned and the cast reports the error.
+    """
+    target = common_type(left, right)
+    if ANY_JSON in (left, right):
+        return target
+    if registry.can_cast(left, target, explicit=False) and registry.can_cast(right, target, explicit=False):
+        return target
+    other = right if target == left else left
+    return other if registry.can_cast(target, other, explicit=False) else target
+
+
+def find_common_type(types: Sequence[DataType]) -> DataType:
+    """Return the common type to which all of the types are implicitly cast."""
+    result = UNDEFINED
+    #: The last type that left the result unchanged. Lists of thousands of literals have only one or two types.
+    settling: DataType | None = None
+    for one in types:
+        if one is not settling:
+            before, result = result, merge_types(result, one)
+            settling = one if result == before else None
+    return result
+
+
+def cast_to_common_type(
+    context: Context, expressions: Sequence[Expression], *, keeps_column: bool = False
+) -> tuple[Expression, ...]:
+    """Cast all expressions to their common type. With ``keeps_column``, constants that fit take the column's type."""
+    expressions = floats_to_numerics(expressions)
+    target = find_common_type([expression.type for expression in expressions])
+    if target.kind == "undefined":
+        return tuple(map(default_to_any_json, expressions))
+    filled = pad_character_operands(context, expressions) if keeps_column else None
+    if filled is not None:
+        return filled
+    if keeps_column:
+        target = _prefer_column_type(expressions, target)
+    return tuple(cast_to(context, expression, target) for expression in expressions)
+
+
+def coerce_for_comparison(context: Context, left: Expression, right: Expression) -> tuple[Expression, Expression]:
+    """Return both sides of a comparison, cast to a common type if there is one.
+
+    An integer literal that is compared with an integer column takes the column's type if it fits. The column then needs
+    no cast, which would prevent the use of an index or the primary key.
+    """
+    if left.type == right.type:
+        return left, right
+    if isinstance(right, Parameter) and right.type == BYTEA and isinstance(left, Column) and left.type.kind == "text":
+        return coerce_for_comparison(context, left, context.override_parameter_type(right, TEXT))
+    left, right = floats_to_numerics((left, right))
+    filled = pad_character_operands(context, (left, right))
+    if filled is not None:
+        return filled[0], filled[1]
+    narrowed = _narrow_literal(left, right)
+    if narrowed is not None:
+        return left, narrowed
+    narrowed = _narrow_literal(right, left)
+    if narrowed is not None:
+        return narrowed, right
+    # As in CrateDB, a number compared with a text column becomes text, so the column's values need not be numbers.
+    if isinstance(left, Column) and isinstance(right, Literal) and left.type.kind == "text" and right.type.is_numeric:
+        return left, cast_to(context, right, left.type)
+    if isinstance(right, Column) and isinstance(left, Literal) and right.type.kind == "text" and left.type.is_numeric:
+        return cast_to(context, left, right.type), right
+    target = merge_types(left.type, right.type)
+    if ANY_JSON not in (left.type, right.type) and not (
+        registry.can_cast(left.type, target, explicit=False) and registry.can_cast(right.type, target, explicit=False)
+    ):
+        # No overload accepts these types either, and that error names the whole comparison.
+        return left, right
+    return cast_to(context, left, target), cast_to(context, right, target)
+
+
+def pad_character_operands(context: Context, expressions: Sequence[Expression]) -> tuple[Expression, ...] | None:
+    """Pad the operands of a comparison with a ``character(n)`` to one length, so that trailing spaces do not matter.
+
+    Return None if there is no ``character(n)``, or if another operand is neither one nor a string constant. All
+    operands are then compared as text, without the padding.
+    """
+    lengths = [e.type.length or 1 for e in expressions if e.type.kind == "character"]
+    if not lengths:
+        return None
+    target = DataType("character", length=max(lengths))
+    filled: list[Expression] = []
+    for expression in expressions:
+        if expression.type.kind == "character":
+            filled.append(cast_to(context, expression, target))
+        elif isinstance(expression, Literal | Parameter) and expression.type.kind in ("text", "undefined"):
+            filled.append(pad_constant(context, expression, target))
+        else:
+            return None
+    return tuple(filled)
+
+
+def pad_constant(context: Context, constant: Expression, target: DataType) -> Expression:
+    """Pad a string constant, or an array of them, to a ``character(n)`` type. A longer string equals no such value."""
+    wanted, given = target, TEXT
+    if constant.type.element is not None:
+        wanted, given = array_of(target), array_of(TEXT)
+    if isinstance(constant, Literal) and constant.value is None:
+        return Literal(None, wanted)
+    return Call("_filled_up", (cast_to(context, constant, given), Literal(target.length, INTEGER)), wanted)
+
+
+def _narrow_literal(operand: Expression, literal: Expression) -> Literal | None:
+    """Return the literal converted to the operand's integer or numeric type, or None if it does not fit exactly."""
+    kind = operand.type.kind
+    if not isinstance(literal, Literal) or isinstance(operand, Literal):
+        return None
+    if operand.type.precision is not None and literal.type.is_numeric and literal.value is not None:
+        # A numeric(p, s) is compared with a number that it may be able to hold.
+        exact = to_exact_numeric(literal)
+        return (
+            Literal(convert(exact.value, exact.type, operand.type), operand.type)
+            if _fits_numeric(exact, operand)
+            else None
+        )
+    if kind not in INTEGER_KINDS:
+        return None
+    value = literal.value
+    if (
+        isinstance(value, bool)
+        or not isinstance(value, int | float)
+        or value != value
+        or value in (_INFINITE, -_INFINITE)
+    ):
+        return None
+    low, high = INTEGER_RANGES[kind]
+    if literal.type.is_numeric and value == int(value) and low <= value <= high:
+        return Literal(int(value), operand.type)
+    return None
+
+
+def _fits_numeric(number: Literal, operand: Expression) -> bool:
+    """Return True if the operand's numeric type can hold the literal exactly."""
+    return number.type.kind == "numeric" and common_type(operand.type, number.type) == operand.type
+
+
+#: The types for which ``||`` reads an untyped NULL as a value of the same type.
+_CONCATENATED_KINDS: Final = frozenset({"text", "character", "array", "object", "json", "jsonb", "undefined"})
+
+
+def coerce_concat_operand(operand: Expression, other: Expression) -> Expression:
+    """Return an operand of ``||``.
+
+    An untyped NULL becomes an array if ``other`` is not a string, array, object or JSON.
+    """
+    is_null = isinstance(operand, Literal) and operand.type == UNDEFINED
+    return Literal(None, array_of(other.type)) if is_null and other.type.kind not in _CONCATENATED_KINDS else operand
+
+
+_INFINITE: Final = float("inf")
+
+
+def _prefer_column_type(expressions: Sequence[Expression], target: DataType) -> DataType:
+    """Return the type of the non-constant expressions if they share one that all literals fit, else ``target``.
+
+    For example, ``id IN (1, 2)`` on a smallint column is compared as smallint.
+    """
+    others = {e.type for e in expressions if not isinstance(e, Literal | Parameter)}
+    if len(others) != 1:
+        return target
+    (single,) = others
+    if (single.kind not in INTEGER_KINDS and single.precision is None) or single == target:
+        return target
+    probe = next(e for e in expressions if e.type == single)
+    for expression in expressions:
+        if isinstance(expression, Literal) and expression.value is not None and expression.type != single:
+            if _narrow_literal(probe, expression) is None:
+                return target
+    return single

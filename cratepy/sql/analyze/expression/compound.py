@@ -1,0 +1,201 @@
+"""Analyzes expressions that combine several operands: CASE, arrays, IN lists, rows and objects.
+
+The operands of CASE, arrays and IN lists are cast to a common type. If there is none, the error names the whole
+expression, as for a function without a matching overload. An undeclared sub-column fits every type. The fields of an
+object keep their own types.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Iterator, Sequence
+from typing import TYPE_CHECKING, Any
+
+from cratepy import limits
+from cratepy.errors import FunctionUnknown, SQLParseError, StatementTooComplex
+from cratepy.model.plan.compile_budget import spend
+from cratepy.model.plan.expressions import Branch, Call, Case, Expression, InList, Literal
+from cratepy.sql.analyze.ddl.storable import check_composite
+from cratepy.sql.analyze.expression.coercion import cast_to, cast_to_common_type, default_to_any_json, find_common_type
+from cratepy.sql.analyze.expression.shared_operands import share_operands
+from cratepy.sql.analyze.expression.time_comparisons import align_list_with_time
+from cratepy.sql.parse import tree
+from cratepy.types.cast_rules import can_cast
+from cratepy.types.casts import to_json_value
+from cratepy.types.data_types import (
+    ANY_JSON,
+    BOOLEAN,
+    TEXT,
+    UNDEFINED,
+    DataType,
+    Field,
+    array_of,
+    innermost,
+    object_of,
+    row_of,
+    unbounded,
+)
+
+if TYPE_CHECKING:
+    from cratepy.sql.analyze.expression.expressions import ExpressionAnalyzer
+
+
+def analyze_case(a: ExpressionAnalyzer, node: tree.CaseNode) -> Expression:
+    if node.operand is None:
+        return _build_case(a, node, None)
+    return share_operands(
+        [a.analyze(node.operand)], lambda shared: _build_case(a, node, shared[0]), uses=len(node.branches)
+    )
+
+
+def _build_case(a: ExpressionAnalyzer, node: tree.CaseNode, operand: Expression | None) -> Expression:
+    conditions: list[Expression] = []
+    values: list[Expression] = []
+    for condition, value in node.branches:
+        if operand is None:
+            conditions.append(a.analyze_as_boolean(condition))
+        else:
+            conditions.append(a.build_comparison("=", operand, a.analyze(condition), node))
+        values.append(a.analyze(value))
+    values.append(Literal(None, UNDEFINED) if node.default is None else a.analyze(node.default))
+    check_common_type(a, values, node, valid="(boolean, T)")
+    *results, default = cast_to_common_type(a.context, values)
+    branches = tuple(Branch(c, v) for c, v in zip(conditions, results, strict=True))
+    return Case(branches, default, find_common_type([*(v.type for v in results), default.type]))
+
+
+def analyze_array(a: ExpressionAnalyzer, node: tree.ArrayNode) -> Expression:
+    analyzed = [a.analyze(item) for item in node.items]
+    check_common_type(a, analyzed, node, valid="(E)")
+    items = cast_to_common_type(a.context, analyzed)
+    element = find_common_type([item.type for item in items])
+    if all(isinstance(item, Literal) for item in items):
+        return Literal([item.value for item in items if isinstance(item, Literal)], array_of(element))
+    return Call("_array", items, array_of(element))
+
+
+def analyze_row(a: ExpressionAnalyzer, node: tree.RowNode) -> Expression:
+    analyzed = map(a.analyze, node.items)
+    parts = tuple(cast_to(a.context, part, TEXT) if part.type in (UNDEFINED, ANY_JSON) else part for part in analyzed)
+    kind = row_of(unbounded(part.type) for part in parts)
+    check_composite(kind)
+    return Call("_row", parts, kind) if parts else Literal("()", kind)
+
+
+def analyze_in_list(a: ExpressionAnalyzer, node: tree.InItems) -> InList:
+    """Analyze an IN list, casting the operand and the items to one type. Constants that fit take the column's type."""
+    expressions = align_list_with_time(a.context, a.analyze(node.operand), [a.analyze(item) for item in node.items])
+    check_common_type(a, expressions, node, valid="(E, array(E))")
+    operand, *items = cast_to_common_type(a.context, expressions, keeps_column=True)
+    return InList(operand, tuple(items))
+
+
+def analyze_row_test(a: ExpressionAnalyzer, test: tree.Node, rows: Sequence[tree.Node], *, uses: int) -> Expression:
+    """Analyze ``test``, which names each value of the rows up to ``uses`` times. A computed value is analyzed once."""
+    written = [value for row in rows for value in _computed_values(row) if id(value) not in a.analyzed]
+
+    def build(shared: Sequence[Expression]) -> Expression:
+        a.analyzed.update(zip(map(id, written), shared, strict=True))
+        expression = a.analyze(test)
+        for value in written:
+            del a.analyzed[id(value)]
+        return expression
+
+    return share_operands([a.analyze(value) for value in written], build, uses=uses)
+
+
+def _computed_values(node: tree.Node) -> Iterator[tree.Node]:
+    """Yield the values of a (nested) row that are not names, parameters, numbers or strings."""
+    if isinstance(node, tree.RowNode):
+        for item in node.items:
+            yield from _computed_values(item)
+    elif not isinstance(node, tree.Name | tree.ParameterNode | tree.NumberLiteral | tree.StringLiteral):
+        yield node
+
+
+def expand_row_in_list(row: tree.RowNode, items: Sequence[tree.Node]) -> tree.Logic:
+    """Rewrite ``(a, b) IN ((1, 2), …)`` as an OR of ANDs that compare the individual values."""
+    alternatives: list[tree.Node] = []
+    for item in items:
+        if not isinstance(item, tree.RowNode) or len(item.items) != len(row.items):
+            raise SQLParseError("All rows of an IN list must have as many values as the left side")
+        pairs = zip(row.items, item.items, strict=True)
+        alternatives.append(tree.Logic("and", tuple(tree.Binary("=", left, right) for left, right in pairs)))
+    return tree.Logic("or", tuple(alternatives))
+
+
+def expand_row_comparison(operator: str, left: tree.RowNode, right: tree.RowNode) -> tree.Node:
+    """Rewrite a row comparison such as ``(a, b) < (1, 2)`` as comparisons of the individual values.
+
+    The first pair that differs decides the result.
+    """
+    if len(left.items) != len(right.items) or not left.items:
+        raise SQLParseError("Rows that are compared must have the same number of values")
+    pairs = list(zip(left.items, right.items, strict=True))
+    if operator in ("=", "<>"):
+        return tree.Logic("and" if operator == "=" else "or", tuple(tree.Binary(operator, *pair) for pair in pairs))
+    rest: tree.Node = tree.Binary(operator, *pairs[-1])
+    for pair in reversed(pairs[:-1]):
+        rest = tree.Logic("or", (tree.Binary(operator[0], *pair), tree.Logic("and", (tree.Binary("=", *pair), rest))))
+    return rest
+
+
+def build_balanced_tree(function: str, operands: list[Expression]) -> Expression:
+    """Combine the operands with AND or OR, in a tree of logarithmic depth."""
+    while len(operands) > 1:
+        paired: list[Expression] = [
+            Call(function, (operands[i], operands[i + 1]), BOOLEAN) for i in range(0, len(operands) - 1, 2)
+        ]
+        if len(operands) % 2:
+            paired.append(operands[-1])
+        operands = paired
+    return operands[0]
+
+
+def check_common_type(a: ExpressionAnalyzer, expressions: Sequence[Expression], node: tree.Node, *, valid: str) -> None:
+    """Raise FunctionUnknown if the expressions have no common type. A string literal fits every type."""
+    types = [expression.type for expression in expressions]
+    if all(kind is types[0] for kind in types):
+        return  # fast path for long lists of constants
+    target = find_common_type(types)
+    for expression, kind in zip(expressions, types, strict=True):
+        is_string = isinstance(expression, Literal) and kind.kind == "text"
+        if not is_string and kind != ANY_JSON and not can_cast(kind, target, explicit=False):
+            given = ", ".join(kind.name for kind in types)
+            raise FunctionUnknown(f"Invalid arguments in: {a.format_node(node)} with ({given}). Valid types: {valid}")
+
+
+def analyze_object(a: ExpressionAnalyzer, node: tree.ObjectNode) -> Expression:
+    entries: dict[str, Expression] = {}
+    for name, written in node.entries:
+        if name in entries:
+            raise SQLParseError(f"Object literal cannot contain duplicate keys (`{name}`)")
+        entries[name] = default_to_any_json(a.analyze(written))
+    _check_key_count([value.type for value in entries.values() if not isinstance(value, Literal)])
+    merged = object_of(tuple(Field(name, value.type) for name, value in entries.items()))
+    if all(isinstance(value, Literal) for value in entries.values()):
+        return Literal(_to_json_object(entries), merged)
+    arguments: list[Expression] = []
+    for name, value in entries.items():
+        arguments += (Literal(name, TEXT), value)
+    return Call("_map", tuple(arguments), merged)
+
+
+def _check_key_count(types: list[DataType]) -> None:
+    """Raise StatementTooComplex if the types have too many keys: ``{a = x, b = x}`` doubles those of ``x``."""
+    count = 0
+    while types:
+        fields = innermost(types.pop()).fields
+        count += len(fields)
+        if count > limits.CONSTRUCTED_OBJECT_KEYS_MAX:
+            raise StatementTooComplex(
+                f"The values of an object have more than {limits.CONSTRUCTED_OBJECT_KEYS_MAX} keys"
+            )
+        types.extend(field.type for field in fields)
+    spend(4 * count)
+
+
+def _to_json_object(entries: dict[str, Expression]) -> dict[str, Any]:
+    """Return the literal entries of an object as a dict of JSON values."""
+    return {
+        name: to_json_value(value.value, value.type) for name, value in entries.items() if isinstance(value, Literal)
+    }

@@ -1,0 +1,477 @@
+"""Turns a syntax node into a typed expression, resolving its names in a scope.
+
+Every name becomes a column, every operator and call becomes one overload from ``functions``, and every implicit cast is
+made explicit. The analyzer collects the operators that an expression depends on: subqueries become Apply operators
+below the operator that uses them, and set-returning calls become a ProjectSet. Aggregates and window functions stay in
+the expression until the SELECT extracts them. Calls are in ``analyze.calls``, and subqueries in ``analyze.subqueries``.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Callable, Sequence
+from functools import partial
+from typing import Any, Final
+
+from cratepy.errors import (
+    FunctionUnknown,
+    SQLParseError,
+    UnsupportedFeature,
+)
+from cratepy.functions import registry
+from cratepy.model.plan.compile_budget import spend
+from cratepy.model.plan.expressions import (
+    Call,
+    Cast,
+    Expression,
+    Literal,
+    Parameter,
+)
+from cratepy.model.plan.relations import Item, Relation
+from cratepy.records import dataclass
+from cratepy.sql.analyze.context import Context
+from cratepy.sql.analyze.expression.casts import analyze_cast
+from cratepy.sql.analyze.expression.coercion import (
+    cast_to,
+    coerce_concat_operand,
+    coerce_for_comparison,
+    default_to_any_json,
+    find_common_type,
+    pad_constant,
+    resolve_overload,
+)
+from cratepy.sql.analyze.expression.compound import (
+    analyze_array,
+    analyze_case,
+    analyze_in_list,
+    analyze_object,
+    analyze_row,
+    analyze_row_test,
+    build_balanced_tree,
+    expand_row_comparison,
+    expand_row_in_list,
+)
+from cratepy.sql.analyze.expression.literals import (
+    analyze_bit_string,
+    analyze_boolean,
+    analyze_column_name,
+    analyze_interval,
+    analyze_null,
+    analyze_number,
+    analyze_parameter,
+    analyze_string,
+    number_literal,
+    reject_default,
+    reject_star,
+)
+from cratepy.sql.analyze.expression.naming import format_syntax_node
+from cratepy.sql.analyze.expression.shared_operands import share_operands
+from cratepy.sql.analyze.expression.subscripts import (
+    analyze_field_access,
+    analyze_slice,
+    analyze_subscript,
+    build_attribute_access,
+)
+from cratepy.sql.analyze.expression.time_comparisons import align_with_time
+from cratepy.sql.analyze.query.scope import Scope
+from cratepy.sql.parse import tree
+from cratepy.sql.parse.tree import Node
+from cratepy.types.data_types import (
+    ANY_JSON,
+    BOOLEAN,
+    INTEGER,
+    INTERVAL,
+    JSONB,
+    TEXT,
+    TIME,
+    UNDEFINED,
+    DataType,
+    array_of,
+)
+
+#: Functions that treat the padding spaces of a ``character(n)`` as part of the string.
+_KEEPS_PADDING: Final = frozenset({"op_like", "op_ilike", "op_~", "op_~*", "octet_length"})
+
+
+@dataclass(frozen=True, slots=True)
+class PendingApply:
+    """A subquery that still needs an Apply below the operator that uses it. ``id`` is the column id of its result."""
+
+    kind: str
+    right: Relation
+    id: int
+    name: str
+    type: DataType
+    operand: Expression | None = None
+    operator: str | None = None
+
+
+class ExpressionAnalyzer:
+    """Analyzes the expressions of one clause, and collects their subqueries and set-returning calls.
+
+    ``clause`` names the clause in error messages. ``allows`` says which of "aggregate", "window" and "set"
+    (set-returning) functions the clause permits.
+    """
+
+    def __init__(
+        self,
+        context: Context,
+        scope: Scope,
+        *,
+        clause: str,
+        allows: frozenset[str] = frozenset(),
+        windows: dict[str, tree.WindowDef] | None = None,
+    ) -> None:
+        self.context = context
+        self.scope = scope
+        self.clause = clause
+        self.allows = allows
+        self.windows = windows or {}
+        self.applies: list[PendingApply] = []
+        self.sets: list[Item] = []
+        self.has_aggregate = False
+        self.has_window = False
+        #: The values of the rows that are being compared, by the id of their syntax node.
+        self.analyzed: dict[int, Expression] = {}
+
+    def analyze(self, node: Node) -> Expression:
+        """Return the typed expression for a syntax node. Errors have CrateDB's messages."""
+        spend(8)
+        if self.analyzed and id(node) in self.analyzed:
+            return self.analyzed[id(node)]
+        return _HANDLERS[type(node)](self, node)
+
+    def analyze_as_boolean(self, node: Node) -> Expression:
+        """Analyze the node and implicitly cast the result to boolean."""
+        return self.cast_to_boolean(self.analyze(node), node)
+
+    def cast_to_boolean(self, operand: Expression, node: Node) -> Expression:
+        """Cast an analyzed operand of ``node`` to boolean. Raise FunctionUnknown if its type does not allow that."""
+        if operand.type == BOOLEAN:
+            return operand
+        if operand.type != ANY_JSON and not registry.can_cast(operand.type, BOOLEAN, explicit=False):
+            shown = self.format_node(node)
+            raise FunctionUnknown(f"Invalid arguments in: {shown} with ({operand.type.name}). Valid types: (boolean)")
+        return cast_to(self.context, operand, BOOLEAN)
+
+    def build_comparison(self, operator: str, left: Expression, right: Expression, node: Node) -> Expression:
+        """Build a comparison with :func:`compare`. Modules that this one imports use this to avoid an import cycle."""
+        return compare(self, operator, left, right, node)
+
+    def analyze_condition(self, node: Node) -> Expression:
+        """Analyze a WHERE, HAVING or ON condition. Raise SQLParseError unless it is boolean or untyped."""
+        condition = self.analyze(node)
+        if condition.type.kind not in ("boolean", "undefined"):
+            raise SQLParseError(f"Expected query value to be of type `Boolean`, but got: {self.format_node(node)}")
+        return cast_to(self.context, condition, BOOLEAN)
+
+    def call(self, name: str, arguments: list[Expression], node: Node) -> Expression:
+        """Resolve the overload of a scalar function, and return a call with the arguments cast to its signature."""
+        types = [argument.type for argument in arguments]
+        name = registry.overload(name, types)
+        try:
+            chosen, arguments = resolve_overload(partial(registry.resolve, name), arguments)
+        except FunctionUnknown as error:
+            loose = _types_with_untyped_strings(name, arguments)
+            if loose == types:
+                raise self.unknown_function(error, types, node) from None
+            try:
+                chosen = registry.resolve(name, loose)
+            except FunctionUnknown:
+                raise self.unknown_function(error, types, node) from None
+        if chosen.function in _KEEPS_PADDING:
+            arguments = [Call("_with_blanks", (e,), TEXT) if e.type.kind == "character" else e for e in arguments]
+        cast = tuple(
+            argument if argument.type == wanted else cast_to(self.context, argument, wanted)
+            for argument, wanted in zip(arguments, chosen.argument_types, strict=True)
+        )
+        if chosen.function in registry.CATALOG_READERS:
+            self.context.reads_catalog = True
+        return Call(chosen.function, cast, chosen.result_type)
+
+    def unknown_function(self, error: FunctionUnknown, types: list[DataType], node: Node) -> FunctionUnknown:
+        """Return a FunctionUnknown error that quotes the call as written.
+
+        Printing is expensive, so it is done only here.
+        """
+        shown = self.format_node(node)
+        if error.message.startswith("Unknown"):
+            return FunctionUnknown(f"Unknown function: {shown}")
+        valid = error.message.rpartition(" Valid types: ")[2]
+        given = f" with ({', '.join(kind.name for kind in types)})" if types else ""
+        return FunctionUnknown(f"Invalid arguments in: {shown}{given}. Valid types: {valid}")
+
+    def format_node(self, node: Node) -> str:
+        """Format the expression for an error message, with qualified column names."""
+        return format_syntax_node(node, self.scope.qualify_name)
+
+
+def _types_with_untyped_strings(name: str, arguments: list[Expression]) -> list[DataType]:
+    """Return the argument types, with string literals untyped in calls that take an array or a JSON path.
+
+    This follows PostgreSQL, and allows for example ``coalesce(names, '{}')``.
+    """
+    if not name.startswith(("op_#>", "op_#-", "op_?", "jsonb_")) and not any(e.type.kind == "array" for e in arguments):
+        return [argument.type for argument in arguments]
+    return [UNDEFINED if isinstance(a, Literal) and a.type == TEXT else a.type for a in arguments]
+
+
+# --- operators -------------------------------------------------------------------------------------------------------
+
+#: Operators whose right side is a key or a path. A parameter there does not take the type of the left side.
+_JSON_OPERATORS: Final = frozenset({"->", "->>", "#>", "#>>", "#-", "?", "?|", "?&"})
+_ORDERINGS: Final = frozenset({"<", "<=", ">", ">="})
+_COMPARISONS: Final = _ORDERINGS | {"=", "<>"}
+
+
+def _analyze_unary(a: ExpressionAnalyzer, node: tree.Unary) -> Expression:
+    if node.operator == "not":
+        return Call("op_not", (a.cast_to_boolean(a.analyze(node.operand), node),), BOOLEAN)
+    if isinstance(node.operand, tree.NumberLiteral):
+        literal = number_literal(node.operand.text)
+        value = f"-{literal.value}" if isinstance(literal.value, str) else -literal.value
+        return Literal(value, literal.type, literal.written and f"-{literal.written}")
+    operand = a.analyze(node.operand)
+    if isinstance(operand, Literal) and operand.type == TEXT:
+        raise UnsupportedFeature(
+            f"Cannot negate {format_syntax_node(node.operand)}. You may need to add explicit type casts"
+        )
+    if isinstance(operand, Literal) and operand.type == INTERVAL:
+        return Literal([-part for part in operand.value], INTERVAL)
+    if operand.type.kind == "byte":
+        operand = cast_to(a.context, operand, INTEGER)
+    return a.call("op_negate", [operand], node)
+
+
+def _analyze_binary(a: ExpressionAnalyzer, node: tree.Binary) -> Expression:
+    operator = node.operator
+    if isinstance(node.left, tree.RowNode) and isinstance(node.right, tree.RowNode) and operator in _COMPARISONS:
+        test = expand_row_comparison(operator, node.left, node.right)
+        return analyze_row_test(a, test, (node.left, node.right), uses=2) if operator in _ORDERINGS else a.analyze(test)
+    left, right = a.analyze(node.left), a.analyze(node.right)
+    if operator == "+" and right.type == TIME:
+        left, right = right, left
+    if operator in _JSON_OPERATORS or (operator == "-" and left.type == JSONB):
+        return a.call(f"op_{operator}", [left, right], node)
+    if {left.type.kind, right.type.kind} == {"range", "text"} and operator != "||":
+        left, right = coerce_for_comparison(a.context, left, right)
+    if operator in _COMPARISONS:
+        return compare(a, operator, left, right, node)
+    if left.type.kind == "undefined" or right.type.kind == "undefined":
+        left, right = _infer_operand_types(a, operator, left, right)
+        if operator == "||":
+            left, right = coerce_concat_operand(left, right), coerce_concat_operand(right, left)
+    return a.call(f"op_{operator}", [left, right], node)
+
+
+def _infer_operand_types(
+    a: ExpressionAnalyzer, operator: str, left: Expression, right: Expression
+) -> tuple[Expression, Expression]:
+    """Return both operands, giving an untyped parameter the type of the other side (except in ``array || element``)."""
+    if not isinstance(left if left.type.kind == "undefined" else right, Parameter):
+        return left, right
+    if operator == "||":
+        if left.type == right.type:
+            return cast_to(a.context, left, TEXT), cast_to(a.context, right, TEXT)
+        return left, right
+    if left.type == right.type:
+        return left, right
+    if left.type.kind == "undefined" and right.type.kind not in ("interval", "date"):
+        return cast_to(a.context, left, right.type), right
+    if right.type.kind == "undefined" and left.type.kind not in ("interval", "date") and not left.type.is_timestamp:
+        return left, cast_to(a.context, right, left.type)
+    return left, right
+
+
+def compare(a: ExpressionAnalyzer, operator: str, left: Expression, right: Expression, node: Node) -> Expression:
+    """Build a comparison, casting both sides to a common type."""
+    if left.type != right.type:
+        if operator in _ORDERINGS and (left.type == TEXT) != (right.type == TEXT):
+            _refuse_unordered(a, operator, left, right, node)
+        left, right = coerce_for_comparison(a.context, *align_with_time(a.context, left, right))
+    return a.call(f"op_{operator}", [left, right], node)
+
+
+def _refuse_unordered(a: ExpressionAnalyzer, operator: str, left: Expression, right: Expression, node: Node) -> None:
+    """Raise FunctionUnknown if a string is ordered against a type without an order, such as an object or a point.
+
+    This check precedes the cast, so the error is the same whether or not the string is a valid value of that type.
+    """
+    types = [left.type, right.type]
+    if ANY_JSON in types or JSONB in types:
+        return
+    try:
+        registry.resolve(f"op_{operator}", [find_common_type(types)] * 2)
+    except FunctionUnknown as error:
+        raise a.unknown_function(error, types, node) from None
+
+
+def _analyze_and_or(a: ExpressionAnalyzer, node: tree.Logic) -> Expression:
+    return build_balanced_tree(f"op_{node.operator}", [a.analyze_as_boolean(operand) for operand in node.operands])
+
+
+def negate_if(expression: Expression, is_negated: bool) -> Expression:
+    """Return ``NOT expression`` if ``is_negated`` is true, and otherwise the expression itself."""
+    return Call("op_not", (expression,), BOOLEAN) if is_negated else expression
+
+
+def _analyze_is_null(a: ExpressionAnalyzer, node: tree.IsNull) -> Expression:
+    """Analyze IS [NOT] NULL. A row is NULL if all of its attributes are, and NOT NULL if none is."""
+    operand = default_to_any_json(a.analyze(node.operand))
+    count = len(operand.type.attributes) if operand.type.kind == "composite" else 0
+
+    def build(shared: Sequence[Expression]) -> Expression:
+        parts = [build_attribute_access(shared[0], place) for place in range(count)] or shared
+        return build_balanced_tree(
+            "op_and", [negate_if(Call("op_isnull", (part,), BOOLEAN), node.is_negated) for part in parts]
+        )
+
+    return share_operands([operand], build, uses=count)
+
+
+def _analyze_boolean_test(a: ExpressionAnalyzer, node: tree.IsTruth) -> Expression:
+    operand = a.analyze_as_boolean(node.operand)
+    function = {True: "op_is_true", False: "op_is_false", None: "op_isnull"}[node.value]
+    return negate_if(Call(function, (operand,), BOOLEAN), node.is_negated)
+
+
+def _analyze_is_distinct(a: ExpressionAnalyzer, node: tree.IsDistinct) -> Expression:
+    left, right = coerce_for_comparison(
+        a.context, *align_with_time(a.context, a.analyze(node.left), a.analyze(node.right))
+    )
+    return negate_if(a.call("op_is_distinct_from", [left, right], node), node.is_negated)
+
+
+def _analyze_between(a: ExpressionAnalyzer, node: tree.Between) -> Expression:
+    operand, low, high = a.analyze(node.operand), a.analyze(node.low), a.analyze(node.high)
+
+    def within(value: Expression, lower: Expression, upper: Expression) -> Expression:
+        return Call("op_and", (compare(a, ">=", value, lower, node), compare(a, "<=", value, upper, node)), BOOLEAN)
+
+    def within_either(shared: Sequence[Expression]) -> Expression:
+        value, one, other = shared
+        return Call("op_or", (within(value, one, other), within(value, other, one)), BOOLEAN)
+
+    if node.is_symmetric:
+        inside = share_operands([operand, low, high], within_either, uses=4)
+    else:
+        inside = share_operands([operand], lambda shared: within(shared[0], low, high), uses=2)
+    return negate_if(inside, node.is_negated)
+
+
+def _analyze_in_items(a: ExpressionAnalyzer, node: tree.InItems) -> Expression:
+    if isinstance(node.operand, tree.RowNode):
+        test = expand_row_in_list(node.operand, node.items)
+        return negate_if(analyze_row_test(a, test, (node.operand,), uses=len(node.items)), node.is_negated)
+    return negate_if(analyze_in_list(a, node), node.is_negated)
+
+
+def _analyze_like(a: ExpressionAnalyzer, node: tree.Like) -> Expression:
+    arguments = [a.analyze(node.operand), a.analyze(node.pattern)]
+    if node.escape is not None:
+        arguments.append(a.analyze(node.escape))
+    name = "op_ilike" if node.is_insensitive else "op_like"
+    arguments = [cast_to(a.context, e, TEXT) if e.type.kind == "undefined" else e for e in arguments]
+    return negate_if(a.call(name, arguments, node), node.is_negated)
+
+
+def _is_literal_or_parameter(expression: Expression) -> bool:
+    """Return True if the expression is a literal or a parameter, possibly inside casts."""
+    while isinstance(expression, Cast):
+        expression = expression.argument
+    return isinstance(expression, Literal | Parameter)
+
+
+def _analyze_quantified(a: ExpressionAnalyzer, node: tree.Quantified) -> Expression:
+    """Analyze ``left OP ANY (…)`` or ``left OP ALL (…)`` over an array or a subquery."""
+    from cratepy.sql.analyze.query.subqueries import analyze_quantified_subquery  # avoids an import cycle
+
+    if isinstance(node.right, tree.Query):
+        return analyze_quantified_subquery(a, node, node.right)
+    left, right = a.analyze(node.left), a.analyze(node.right)
+    if left.type.kind == "character" and node.operator in _COMPARISONS and isinstance(right, Literal | Parameter):
+        if right.type.kind == "undefined":
+            right = cast_to(a.context, right, array_of(TEXT))
+        if right.type.element == TEXT:
+            right = pad_constant(a.context, right, left.type)
+    if right.type.kind != "array" and right.type.kind in ("undefined", "text"):
+        right = cast_to(a.context, right, array_of(left.type if left.type.kind != "undefined" else TEXT))
+    if left.type.kind == "undefined" and right.type.element is not None:
+        left = cast_to(a.context, left, right.type.element)
+    left, right = _align_integer_array(a, *align_with_time(a.context, left, right))
+    operator = node.operator.replace(" ", "_")
+    if node.quantifier == "any" and operator.endswith("like") and _is_literal_or_parameter(left):
+        operator += "_either"
+    return a.call(f"op_{node.quantifier}_{operator}", [left, right], node)
+
+
+def _align_integer_array(a: ExpressionAnalyzer, left: Expression, right: Expression) -> tuple[Expression, Expression]:
+    """Cast a literal integer array to the type of the integer operand if it fits, so that a column needs no cast."""
+    element = right.type.element
+    if element is None or element == left.type or not isinstance(right, Literal) or isinstance(left, Literal):
+        return left, right
+    if left.type.is_integer and element.is_integer and left.type != element:
+        try:
+            return left, cast_to(a.context, right, array_of(left.type))
+        except SQLParseError:
+            return left, right
+    return left, right
+
+
+# --- expressions that other modules analyze ---------------------------------------------------------------------------
+
+
+def _analyze_function(a: ExpressionAnalyzer, node: tree.Function) -> Expression:
+    from cratepy.sql.analyze.expression.calls import analyze_call  # avoids an import cycle
+    from cratepy.sql.analyze.expression.matching import analyze_knn_match
+
+    return analyze_knn_match(a, node) if node.name == ("knn_match",) else analyze_call(a, node)
+
+
+def _analyze_subquery(a: ExpressionAnalyzer, node: Any) -> Expression:
+    from cratepy.sql.analyze.query.subqueries import analyze_subquery  # avoids an import cycle
+
+    return analyze_subquery(a, node)
+
+
+def _analyze_match(a: ExpressionAnalyzer, node: tree.MatchNode) -> Expression:
+    from cratepy.sql.analyze.expression.matching import analyze_match  # avoids an import cycle
+
+    return analyze_match(a, node)
+
+
+_HANDLERS: Final[dict[type, Callable[[ExpressionAnalyzer, Any], Expression]]] = {
+    tree.NullLiteral: analyze_null,
+    tree.BooleanLiteral: analyze_boolean,
+    tree.NumberLiteral: analyze_number,
+    tree.StringLiteral: analyze_string,
+    tree.BitStringLiteral: analyze_bit_string,
+    tree.IntervalLiteral: analyze_interval,
+    tree.ParameterNode: analyze_parameter,
+    tree.DefaultKeyword: reject_default,
+    tree.Name: analyze_column_name,
+    tree.Star: reject_star,
+    tree.Unary: _analyze_unary,
+    tree.Binary: _analyze_binary,
+    tree.Logic: _analyze_and_or,
+    tree.IsNull: _analyze_is_null,
+    tree.IsTruth: _analyze_boolean_test,
+    tree.IsDistinct: _analyze_is_distinct,
+    tree.Between: _analyze_between,
+    tree.InItems: _analyze_in_items,
+    tree.InSubquery: _analyze_subquery,
+    tree.Like: _analyze_like,
+    tree.Quantified: _analyze_quantified,
+    tree.Function: _analyze_function,
+    tree.CastNode: analyze_cast,
+    tree.CaseNode: analyze_case,
+    tree.Subscript: analyze_subscript,
+    tree.Slice: analyze_slice,
+    tree.FieldOf: analyze_field_access,
+    tree.ArrayNode: analyze_array,
+    tree.ObjectNode: analyze_object,
+    tree.RowNode: analyze_row,
+    tree.ScalarSubquery: _analyze_subquery,
+    tree.ArraySubquery: _analyze_subquery,
+    tree.ExistsNode: _analyze_subquery,
+    tree.MatchNode: _analyze_match,
+}

@@ -1,0 +1,52 @@
+"""Rewrites JSON aggregates as ``array_agg`` plus a conversion, and expands whole-row arguments (``row_to_json(t)``)."""
+
+from __future__ import annotations
+
+from typing import Final
+
+import msgspec
+
+from cratepy.errors import ColumnUnknown, FunctionUnknown
+from cratepy.sql.analyze.expression.naming import format_syntax_node
+from cratepy.sql.analyze.query.scope import Scope, matches_qualifier
+from cratepy.sql.parse import tree
+
+replace = msgspec.structs.replace
+
+#: The number of arguments of each JSON aggregate.
+_AGGREGATES: Final = {"json_agg": 1, "jsonb_agg": 1, "json_object_agg": 2, "jsonb_object_agg": 2}
+JSON_CALLS: Final = frozenset({*_AGGREGATES, "to_json", "to_jsonb", "row_to_json"})
+
+
+def rewrite_json_call(node: tree.Function, scope: Scope) -> tree.Function:
+    """Rewrite a call of one of ``JSON_CALLS`` in terms of registered functions."""
+    name = node.name[-1]
+    arguments = tuple(_expand_whole_row(argument, scope) for argument in node.arguments)
+    if name not in _AGGREGATES:
+        return replace(node, arguments=arguments)
+    if len(arguments) != _AGGREGATES[name]:
+        raise FunctionUnknown(f"Unknown function: {format_syntax_node(node)}")
+    kind = name.partition("_")[0]
+    finish = f"_{kind}_of_items"
+    if len(arguments) == 2:
+        finish, arguments = f"_{kind}_of_pairs", (tree.Function(("json_build_array",), arguments),)
+    return tree.Function((finish,), (replace(node, name=("array_agg",), arguments=arguments),))
+
+
+def _expand_whole_row(node: tree.Node, scope: Scope) -> tree.Node:
+    """Return an object of all the relation's columns if the node names a relation and no column, else the node."""
+    relation = node.qualifier if isinstance(node, tree.Star) else node.parts if isinstance(node, tree.Name) else ()
+    if not relation or not any(matches_qualifier(source, relation) for source in scope.sources):
+        return node
+    if isinstance(node, tree.Name) and _is_column(node, scope):
+        return node
+    pairs = [(tree.StringLiteral(name), tree.Name((*relation, name))) for name, _ in scope.expand_star(relation)]
+    return tree.Function(("_whole_row",), tuple(part for pair in pairs for part in pair))
+
+
+def _is_column(node: tree.Name, scope: Scope) -> bool:
+    try:
+        scope.resolve(node.parts)
+    except ColumnUnknown:
+        return False
+    return True

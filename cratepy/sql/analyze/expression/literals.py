@@ -1,0 +1,151 @@
+"""Analyzes literals, parameters and column names, which are the expressions without operands.
+
+A number is an integer if it fits, otherwise a bigint, otherwise a numeric. With a decimal point or an exponent it is a
+double precision.
+"""
+
+from __future__ import annotations
+
+import decimal
+import math
+from typing import TYPE_CHECKING, Final
+
+from cratepy.errors import (
+    ConversionError,
+    CrateError,
+    SQLParseError,
+    UnsupportedFeature,
+)
+from cratepy.model.plan.expressions import (
+    Expression,
+    Literal,
+)
+from cratepy.sql.parse import tree
+from cratepy.types.casts import convert
+from cratepy.types.data_types import (
+    BIGINT,
+    BOOLEAN,
+    DOUBLE,
+    INTEGER,
+    INTERVAL,
+    TEXT,
+    UNDEFINED,
+    DataType,
+    numeric_of,
+)
+
+if TYPE_CHECKING:
+    from cratepy.sql.analyze.expression.expressions import ExpressionAnalyzer
+
+_INT_MAX: Final = 2**31 - 1
+_LONG_MAX: Final = 2**63 - 1
+_LONG_DIGITS: Final = 19
+#: A decimal with at most this many digits survives a round trip through double precision.
+_DOUBLE_DIGITS: Final = 15
+
+
+def analyze_null(_a: ExpressionAnalyzer, _node: tree.NullLiteral) -> Expression:
+    return Literal(None, UNDEFINED)
+
+
+def analyze_boolean(_a: ExpressionAnalyzer, node: tree.BooleanLiteral) -> Expression:
+    return Literal(node.value, BOOLEAN)
+
+
+def number_literal(text: str) -> Literal:
+    """Return the literal for a number: the first of integer, bigint and numeric that holds it.
+
+    A number with a decimal point or an exponent is a double precision.
+    """
+    if text.isdigit():
+        digits = text.lstrip("0") or "0"
+        # Check the length first: Python refuses to parse integers with more than a few thousand digits.
+        if len(digits) > _LONG_DIGITS or int(digits) > _LONG_MAX:
+            return Literal(digits, numeric_of(digits))
+        return Literal(int(digits), INTEGER if int(digits) <= _INT_MAX else BIGINT)
+    value = float(text)
+    return Literal(value, DOUBLE, None if _is_exact(text, value) else text)
+
+
+def _is_exact(text: str, value: float) -> bool:
+    """Return True if the float prints as the same decimal number as the text that it was parsed from."""
+    if value == 0 or math.isinf(value):
+        return not text.strip("0.")
+    return len(text) <= _DOUBLE_DIGITS or decimal.Decimal(text) == decimal.Decimal(repr(value))
+
+
+def analyze_number(_a: ExpressionAnalyzer, node: tree.NumberLiteral) -> Expression:
+    return number_literal(node.text)
+
+
+def analyze_string(_a: ExpressionAnalyzer, node: tree.StringLiteral) -> Expression:
+    return Literal(node.value, TEXT)
+
+
+def analyze_bit_string(_a: ExpressionAnalyzer, node: tree.BitStringLiteral) -> Expression:
+    return Literal(node.text, DataType("bit", length=len(node.text)))
+
+
+_INTERVAL_FIELD_ORDER: Final = {"year": 0, "month": 1, "day": 2, "hour": 3, "minute": 4, "second": 5}
+
+
+def analyze_interval(_a: ExpressionAnalyzer, node: tree.IntervalLiteral) -> Expression:
+    text = node.text
+    if node.end is not None and _INTERVAL_FIELD_ORDER.get(node.unit or "", -1) > _INTERVAL_FIELD_ORDER.get(
+        node.end, -1
+    ):
+        raise SQLParseError("Startfield must be less significant than Endfield")
+    if node.unit is not None and node.end is None and text.strip().lstrip("+-").replace(".", "", 1).isdigit():
+        text = f"{text.strip()} {node.unit}"
+    value = _parse_interval(text)
+    last = node.end or node.unit
+    if last is not None and last in _INTERVAL_FIELD_ORDER:
+        value = _truncate_interval(value, last)
+    if node.is_negative:
+        value = [-part for part in value]
+    return Literal(value, INTERVAL)
+
+
+def _parse_interval(text: str) -> list[int]:
+    try:
+        value: list[int] = convert(text, TEXT, INTERVAL)
+    except CrateError as error:
+        raise ConversionError(f"Cannot cast `'{text}'` of type `text` to type `interval`") from error
+    return value
+
+
+def _truncate_interval(value: list[int], last: str) -> list[int]:
+    """Return [months, days, ms] without the fields that are less significant than the unit ``last``."""
+    months, days, ms = value
+    level = _INTERVAL_FIELD_ORDER[last]
+    if level == 0:
+        return [months - months % 12 if months >= 0 else -(-months - -months % 12), 0, 0]
+    if level == 1:
+        return [months, 0, 0]
+    if level == 2:
+        return [months, days, 0]
+    unit = {3: 3_600_000, 4: 60_000}.get(level)
+    if unit is None:
+        return value
+    return [months, days, (abs(ms) - abs(ms) % unit) * (1 if ms >= 0 else -1)]
+
+
+def analyze_parameter(a: ExpressionAnalyzer, node: tree.ParameterNode) -> Expression:
+    return a.context.parameter(node.index)
+
+
+def reject_default(_a: ExpressionAnalyzer, _node: tree.DefaultKeyword) -> Expression:
+    """Raise UnsupportedFeature: DEFAULT is not valid as a general expression."""
+    raise UnsupportedFeature("DEFAULT is only allowed in INSERT VALUES")
+
+
+def analyze_column_name(a: ExpressionAnalyzer, node: tree.Name) -> Expression:
+    parts = node.parts
+    if len(parts) > 4:
+        raise SQLParseError(f'Column reference "{".".join(parts)}" has too many parts')
+    return a.scope.resolve(parts)
+
+
+def reject_star(_a: ExpressionAnalyzer, _node: tree.Star) -> Expression:
+    """Raise SQLParseError: ``*`` is not valid as a general expression."""
+    raise SQLParseError("'*' can only be used in the select list and in count(*)")

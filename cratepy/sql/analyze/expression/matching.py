@@ -1,0 +1,408 @@
+"""Analyzes MATCH and ``analyze_knn_match`` predicates into boolean columns of a scan.
+
+A MATCH over columns of one table becomes a virtual column of that table's scan (``model.plan.relations.TextMatch``). Every
+rule that moves predicates therefore treats it like any other boolean, under OR and NOT, in joins and in subqueries. The
+optimizer turns the matches that every row must satisfy into full-text index queries.
+
+A column without a full-text index is compared for equality, as in CrateDB, whose plain index has one term per value. A
+MATCH on a shape is ``intersects``, ``within`` or ``disjoint``, evaluated row by row because shapes have no index. Error
+messages follow CrateDB's ``ExpressionAnalyzer``, ``MatchPredicate`` and ``OptionParser``.
+"""
+
+from __future__ import annotations
+
+from typing import Any, Final
+
+from cratepy.errors import BadRequest, ColumnUnknown, SQLParseError, UnsupportedFeature
+from cratepy.functions.analysis.analyzers import find_analyzer
+from cratepy.functions.analysis.match_options import check_option_names, match_options
+from cratepy.model.catalog.full_text import IndexedSource, subcolumn_path
+from cratepy.model.catalog.schema import ColumnDefinition, TableDefinition
+from cratepy.model.plan.expressions import Call, Column, Expression, Literal, OuterColumn
+from cratepy.model.plan.relations import (
+    NEAREST,
+    Apply,
+    Filter,
+    Item,
+    Join,
+    Limit,
+    Project,
+    ProjectSet,
+    Relation,
+    Scan,
+    Sort,
+    TextMatch,
+    WindowCalculation,
+    children,
+    with_children,
+)
+from cratepy.records import dataclass
+from cratepy.sql.analyze.admin.settings import evaluate_constant
+from cratepy.sql.analyze.expression.coercion import cast_to
+from cratepy.sql.analyze.expression.expressions import ExpressionAnalyzer, compare, negate_if
+from cratepy.sql.analyze.expression.naming import format_syntax_node
+from cratepy.sql.analyze.query.scope import (
+    DerivedSource,
+    Scope,
+    Source,
+    TableSource,
+    as_outer,
+    matches_qualifier,
+    with_match,
+)
+from cratepy.sql.analyze.walk import nodes
+from cratepy.sql.parse import tree
+from cratepy.sql.plan.formatting import expression_text
+from cratepy.sql.plan.subqueries import is_self_contained
+from cratepy.types.data_types import BOOLEAN, DOUBLE, GEO_SHAPE, INTEGER, TEXT, DataType, innermost
+
+_CLAUSE_ERRORS: Final = {
+    "the select list": "match predicate cannot be selected",
+    "GROUP BY": "match predicate cannot be used in a GROUP BY clause",
+    "ORDER BY": "match predicate cannot be used in an ORDER BY clause",
+    "HAVING": "match predicate cannot be used in a HAVING clause",
+}
+
+_SHAPE_KINDS: Final = ("disjoint", "intersects", "within")
+
+
+@dataclass(frozen=True, slots=True)
+class _Target:
+    """A column or named index in a MATCH. ``depth`` is the number of query levels between its table and the MATCH."""
+
+    source: Source
+    definition: TableDefinition
+    depth: int
+    #: The name as EXPLAIN prints it.
+    name: str
+    type: DataType
+    #: The physical name of the index, or None if the column has no full-text index.
+    index: str | None
+    #: The boost, as an expression if its value is known only at execution time.
+    boost: float | Expression | None
+    node: tree.Node
+    #: The column's id if the source is a subquery.
+    column_id: int
+
+
+def analyze_match(a: ExpressionAnalyzer, node: tree.MatchNode) -> Expression:
+    """Analyze MATCH into a virtual column of the table's scan, or into comparisons for unindexed columns.
+
+    Raise SQLParseError or UnsupportedFeature if it is invalid.
+    """
+    if a.clause not in ("WHERE", "ON"):
+        raise UnsupportedFeature(_CLAUSE_ERRORS.get(a.clause, f"match predicate cannot be used in {a.clause}"))
+    targets = [_resolve_target(a, column, boost) for column, boost in node.columns]
+    _check_types(targets)
+    if any(target.source is not targets[0].source for target in targets):
+        raise SQLParseError("Must not use columns from more than 1 relation inside the MATCH predicate")
+    if targets[0].type == GEO_SHAPE:
+        return _analyze_shape_match(a, node, targets)
+    kind, options, late = _analyze_options(a, node, targets[0].definition)
+    term = _analyze_term(a, node.term)
+    predicates = [compare(a, "=", a.analyze(t.node), term, node) for t in targets if t.index is None]
+    if predicates and (kind == "phrase_prefix" or any(name == "fuzziness" for name, _ in (*options, *late))):
+        bare = next(target.name for target in targets if target.index is None)
+        raise UnsupportedFeature(f"Column {bare} has no fulltext index, so MATCH can only compare it")
+    indexed = [target for target in targets if target.index is not None]
+    if indexed:
+        predicates.append(_add_fulltext_match(a, indexed, term, kind, options, late))
+    result = predicates[0]
+    for predicate in predicates[1:]:
+        result = Call("op_or", (result, predicate), BOOLEAN)
+    return result
+
+
+def _analyze_shape_match(a: ExpressionAnalyzer, node: tree.MatchNode, targets: list[_Target]) -> Expression:
+    """Rewrite ``MATCH (shape, 'POLYGON …') USING within`` as a spatial function call. A NULL shape does not match."""
+    kind = node.method or "intersects"
+    if kind not in _SHAPE_KINDS:
+        raise SQLParseError(
+            f"invalid MATCH type '{kind}' for type 'geo_shape'. Valid types are: [{', '.join(_SHAPE_KINDS)}]"
+        )
+    if len(targets) > 1 or node.options:
+        raise SQLParseError("MATCH on a column of type geo_shape takes one column and no options")
+    arguments = [a.analyze(targets[0].node), _analyze_term(a, node.term, GEO_SHAPE)]
+    if kind == "within":
+        return a.call("within", arguments, node)
+    return negate_if(a.call("intersects", arguments, node), kind == "disjoint")
+
+
+def _add_fulltext_match(
+    a: ExpressionAnalyzer,
+    targets: list[_Target],
+    term: Expression,
+    kind: str,
+    options: tuple[tuple[str, str], ...],
+    late: tuple[tuple[str, Expression], ...],
+) -> Expression:
+    """Add the virtual column for a MATCH over full-text indexes of one table, and return it."""
+    shown = ", ".join(f"{t.name} {_boost_text(t.boost)}" for t in targets)
+    settings = ", ".join(f"{name}={v if isinstance(v, str) else expression_text(v)}" for name, v in (*options, *late))
+    is_late = any(isinstance(t.boost, Expression) for t in targets)
+    wanted = TextMatch(
+        source="",
+        name=f"MATCH(({shown}), {expression_text(term)}) USING {kind} WITH ({{{settings}}})",
+        columns=tuple(
+            IndexedSource(t.index, t.boost if isinstance(t.boost, float) else 1.0)
+            for t in targets
+            if t.index is not None
+        ),
+        text=term,
+        kind=kind,
+        options=options,
+        late_options=late,
+        late_boosts=tuple(t.boost if isinstance(t.boost, Expression) else None for t in targets) if is_late else (),
+    )
+    return _add_match_column(a, targets[0], wanted)
+
+
+def analyze_knn_match(a: ExpressionAnalyzer, node: tree.Function) -> Expression:
+    """Analyze ``analyze_knn_match(column, vector, k)`` into a virtual column of the table's scan."""
+    if len(node.arguments) != 3:
+        raise SQLParseError("knn_match takes a column, a vector and a number of neighbours")
+    column, vector, count = node.arguments
+    if a.clause not in ("WHERE", "ON") or not isinstance(column, tree.Name):
+        raise UnsupportedFeature(
+            "knn_match can only be used in WHERE clause for tables as it needs an index to operate on"
+        )
+    target = _resolve_target(a, column, None)
+    if target.type.kind != "float_vector" or target.index is None:
+        raise SQLParseError(f"knn_match needs a column of type float_vector, not of '{target.type.name}'")
+    term, k = _analyze_term(a, vector, DataType("float_vector")), cast_to(a.context, a.analyze(count), INTEGER)
+    if any(isinstance(part, Column | OuterColumn) for part in nodes(k)):
+        raise UnsupportedFeature("The number of neighbours of knn_match is a constant or a parameter")
+    wanted = TextMatch(
+        source="",
+        name=f"knn_match({target.name}, {expression_text(term)}, {expression_text(k)})",
+        columns=(IndexedSource(target.index, 1.0),),
+        text=term,
+        kind=NEAREST,
+        late_options=(("k", k),),
+    )
+    return _add_match_column(a, target, wanted)
+
+
+def _add_match_column(a: ExpressionAnalyzer, target: _Target, wanted: TextMatch) -> Expression:
+    """Add the match to the scan of the target's table, and return the boolean column that holds its result."""
+    if isinstance(target.source, TableSource):
+        column: Expression = target.source.add_match(wanted)
+    else:
+        column = _expose_match(target, wanted, a.context.next_id())
+    if target.depth and any(isinstance(part, Column) for part in nodes(wanted.text)):
+        raise UnsupportedFeature("A subquery as the query term of MATCH must be in the same query as the matched table")
+    for _ in range(target.depth):
+        column = as_outer(column)
+    return column
+
+
+# --- searched columns and indexes -------------------------------------------------------------------------------------
+
+
+def _resolve_target(a: ExpressionAnalyzer, node: tree.Node, boost: tree.Node | None) -> _Target:
+    """Resolve a column or named index of a MATCH, with its boost. Raise ColumnUnknown or SQLParseError."""
+    late = cast_to(a.context, a.analyze(boost), DOUBLE) if isinstance(boost, tree.ParameterNode) else None
+    factor = None if boost is None or late is not None else evaluate_constant(a.context, boost)
+    if factor is not None and (isinstance(factor, bool) or not isinstance(factor, int | float)):
+        raise SQLParseError(f"The boost of {format_syntax_node(node)} must be a number, not '{factor}'")
+    parts, path = _split_subscripts(node)
+    scope: Scope | None = a.scope
+    depth = 0
+    while scope is not None:
+        named = [source for source in scope.sources if len(parts) == 1 or matches_qualifier(source, parts[:-1])]
+        for source in named:
+            found = _find_in_source(a, source, parts[-1], path)
+            if found is not None:
+                definition, kind, index, place = found
+                name = subcolumn_path(parts[-1], *path)
+                weight = late if factor is None else float(factor)
+                return _Target(source, definition, depth, name, kind, index, weight, node, place)
+        scope = scope.parent
+        depth += 1
+    # No column or index has this name. Analyze it as a column to raise the usual error.
+    a.analyze(node)
+    raise SQLParseError(f"can only MATCH on columns, not on {format_syntax_node(node)}")
+
+
+def _split_subscripts(node: tree.Node) -> tuple[tuple[str, ...], tuple[str, ...]]:
+    """Split ``t.o['a']['b']`` into the qualified name (t, o) and the keys (a, b)."""
+    path: list[str] = []
+    while isinstance(node, tree.Subscript) and isinstance(node.index, tree.StringLiteral):
+        path.append(node.index.value)
+        node = node.base
+    if not isinstance(node, tree.Name):
+        raise SQLParseError(f"can only MATCH on columns, not on {format_syntax_node(node)}")
+    return node.parts, tuple(reversed(path))
+
+
+def _find_in_source(
+    a: ExpressionAnalyzer, source: Source, name: str, path: tuple[str, ...]
+) -> tuple[TableDefinition, DataType, str | None, int] | None:
+    """Look up a column or named index in one FROM item, and return None if it has none of that name.
+
+    The result is (table definition, type, physical index name, column id if the item is a derived table).
+    """
+    if isinstance(source, TableSource):
+        definition = source.definition
+        if not isinstance(definition, TableDefinition):
+            if source.real_name(name) is not None:
+                raise UnsupportedFeature(f"MATCH can only be used on user tables, not on {definition.name}")
+            return None
+        if not path:
+            index = next((i for i in definition.indexes if i.name == name), None)
+            if index is not None:
+                return definition, TEXT, f"c{index.oid}", 0
+        column = definition.column(source.real_name(name) or "")
+        return None if column is None else (definition, *_column_type_and_index(definition, column, path), 0)
+    for known, expression in source.columns:
+        if known == name and isinstance(expression, Column):
+            scanned = _trace_to_scan(source.built, expression.id)
+            if scanned is None:
+                break
+            scan, real = scanned
+            definition = a.context.catalog.state.tables[scan.table_uuid].definition
+            column = next((c for c in definition.columns if f"c{c.oid}" == real), None)
+            if column is not None:
+                return (definition, *_column_type_and_index(definition, column, path), expression.id)
+    if any(known == name for known, _ in source.columns):
+        raise UnsupportedFeature(f"MATCH can only be used on columns of user tables, and {name} is computed")
+    return None
+
+
+def _column_type_and_index(
+    definition: TableDefinition, column: ColumnDefinition, path: tuple[str, ...]
+) -> tuple[DataType, str | None]:
+    """Return the type of a column or sub-column, and the physical name of its index (None without one)."""
+    name = subcolumn_path(column.name, *path)
+    kind = column.type
+    for part in path:
+        while kind.kind == "array":
+            assert kind.element is not None
+            kind = kind.element
+        found = kind.field(part) if kind.kind == "object" else None
+        if found is None:
+            raise ColumnUnknown(f"Column {name} unknown")
+        kind = found
+    if path:
+        index = next((i for i in definition.indexes if i.name == name), None)
+        return kind, None if index is None else f"c{index.oid}"
+    if column.index == "off" and kind.kind == "text":
+        raise SQLParseError(f"Cannot search on field [{name}] since it is not indexed.")
+    return kind, f"c{column.oid}" if column.index == "fulltext" or kind.kind == "float_vector" else None
+
+
+# --- columns of subqueries and views ---------------------------------------------------------------------------------
+
+
+def _trace_to_scan(relation: Relation, column_id: int) -> tuple[Scan, str] | None:
+    """Trace a column back to the scan that it comes from unchanged. Return that scan and its physical name, or None."""
+    match relation:
+        case Scan():
+            return next(((relation, c.source) for c in relation.columns if c.id == column_id), None)
+        case Project():
+            for item in relation.items:
+                if item.id == column_id and isinstance(item.expression, Column):
+                    return _trace_to_scan(relation.child, item.expression.id)
+            return None
+        case Filter() | Sort() | Limit() | ProjectSet() | WindowCalculation() | Join() | Apply():
+            for child in children(relation)[: 1 if isinstance(relation, Apply) else 2]:
+                found = _trace_to_scan(child, column_id)
+                if found is not None:
+                    return found
+            return None
+        case _:
+            return None
+
+
+def _expose_match(target: _Target, wanted: TextMatch, new_id: int) -> Column:
+    """Add the match to the scan inside a subquery or view, and return it as an extra output column."""
+    source = target.source
+    assert isinstance(source, DerivedSource)
+    made: list[Column] = []
+
+    def exposed(relation: Relation, column_id: int) -> Relation:
+        match relation:
+            case Scan():
+                scan, column = with_match(relation, wanted, new_id)
+                made.append(column)
+                return scan
+            case Project():
+                inner = next(item.expression for item in relation.items if item.id == column_id)
+                assert isinstance(inner, Column)
+                child = exposed(relation.child, inner.id)
+                passed = Item(made[0].id, made[0].name, made[0])
+                return Project(child, (*relation.items, passed))
+            case _:
+                new = [exposed(c, column_id) if _trace_to_scan(c, column_id) else c for c in children(relation)]
+                return with_children(relation, new)
+
+    source.built = exposed(source.built, target.column_id)
+    return made[0]
+
+
+# --- types, term, options --------------------------------------------------------------------------------------------
+
+
+def _check_types(targets: list[_Target]) -> None:
+    for target in targets:
+        if target.index is not None and innermost(target.type).kind == "text":
+            continue
+        if target.type == GEO_SHAPE and all(other.type == GEO_SHAPE for other in targets):
+            continue
+        if target.type.kind != "text":
+            raise SQLParseError(
+                f"Can only use MATCH on columns of type STRING or GEO_SHAPE, not on '{target.type.name}'"
+            )
+
+
+def _analyze_term(a: ExpressionAnalyzer, node: tree.Node, kind: DataType = TEXT) -> Expression:
+    """Analyze the query term of a match, which must have one value for the whole statement.
+
+    A subquery as the term is the column of its Apply, which is replaced by a value before any predicate is moved.
+    """
+    waiting = len(a.applies)
+    term = cast_to(a.context, a.analyze(node), kind)
+    values = a.applies[waiting:]
+    if values and (a.clause != "WHERE" or not all(is_self_contained(value.right) for value in values)):
+        raise UnsupportedFeature("A subquery as the query term of MATCH must not depend on rows")
+    known = {value.id for value in values}
+    if any(isinstance(part, Column | OuterColumn) and part.id not in known for part in nodes(term)):
+        raise UnsupportedFeature(f"The query term of MATCH must not depend on columns: {format_syntax_node(node)}")
+    if isinstance(term, Literal) and term.value is None:
+        raise SQLParseError("cannot use NULL as query term in match predicate")
+    return term
+
+
+def _analyze_options(
+    a: ExpressionAnalyzer, node: tree.MatchNode, definition: TableDefinition
+) -> tuple[str, tuple[tuple[str, str], ...], tuple[tuple[str, Expression], ...]]:
+    """Return the match type, the validated constant options, and the options that are parameters.
+
+    The values of parameters are validated at execution time.
+    """
+    late = tuple(
+        (name.lower(), cast_to(a.context, a.analyze(value), TEXT))
+        for name, value in node.options
+        if isinstance(value, tree.ParameterNode)
+    )
+    found = {
+        name.lower(): _option_text(evaluate_constant(a.context, value))
+        for name, value in node.options
+        if not isinstance(value, tree.ParameterNode)
+    }
+    try:
+        check_option_names(node.method, [name for name, _ in late])
+        checked = match_options(node.method, tuple(found.items()))
+    except BadRequest as error:
+        raise SQLParseError(error.message) from error
+    if checked.analyzer is not None and find_analyzer(checked.analyzer, definition.analyzers) is None:
+        raise SQLParseError(f"[match] analyzer [{checked.analyzer}] not found")
+    return checked.kind, tuple(found.items()), late
+
+
+def _option_text(value: Any) -> str:
+    return str(value).lower() if isinstance(value, bool) else str(value)
+
+
+def _boost_text(boost: float | Expression | None) -> str:
+    return expression_text(boost) if isinstance(boost, Expression) else "NULL" if boost is None else str(boost)

@@ -1,0 +1,50 @@
+"""Extracts from a select list the calls that the session evaluates itself, such as ``nextval``.
+
+They are executed through a :class:`~cratepy.model.plan.plans.SessionCallsPlan`.
+"""
+
+from __future__ import annotations
+
+from typing import Final
+
+from msgspec.structs import replace
+
+from cratepy.errors import FunctionUnknown
+from cratepy.sql.analyze.context import Context
+from cratepy.sql.analyze.expression.naming import format_syntax_node
+from cratepy.sql.parse import tree
+from cratepy.types.data_types import BIGINT, BOOLEAN, DataType
+
+#: For each function: its parameter types, the number of required arguments, and its result type.
+SESSION_CALLS: Final[dict[str, tuple[tuple[str, ...], int, DataType]]] = {
+    "nextval": (("regclass",), 1, BIGINT),
+    "setval": (("regclass", "bigint", "boolean"), 2, BIGINT),
+    "pg_cancel_backend": (("integer",), 1, BOOLEAN),
+    "pg_terminate_backend": (("integer", "bigint"), 1, BOOLEAN),
+}
+
+
+def extract_session_calls(context: Context, query: tree.Query) -> tuple[tree.Query, tuple[tuple[int, str], ...]]:
+    """Replace each session-level call in the select list by a JSON array of its arguments.
+
+    Return the rewritten query, and the select list index and function name of each replaced call.
+    """
+    select = query.body
+    if not isinstance(select, tree.Select) or select.is_distinct:
+        return query, ()
+    items, calls = list(select.items), []
+    for index, item in enumerate(items):
+        match item.expression:
+            case tree.Star():
+                break
+            case tree.Function((*_, name), arguments, over=None) if name in SESSION_CALLS:
+                types, needed, _ = SESSION_CALLS[name]
+                if not needed <= len(arguments) <= len(types):
+                    raise FunctionUnknown(
+                        f"Invalid arguments in: {format_syntax_node(item.expression)}. Valid types: ({', '.join(types)})"
+                    )
+                cast = tuple(map(tree.CastNode, arguments, map(tree.TypeName, types)))
+                items[index] = tree.SelectItem(tree.Function(("json_build_array",), cast), item.alias or name)
+                calls.append((index, name))
+                context.reads_catalog = True
+    return replace(query, body=replace(select, items=tuple(items))), tuple(calls)

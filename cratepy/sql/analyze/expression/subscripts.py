@@ -1,0 +1,231 @@
+"""Analyzes subscripts, slices and field access: ``o['k']``, ``a[1]``, ``a[1:2]`` and ``(o).k``."""
+
+from __future__ import annotations
+
+from typing import TYPE_CHECKING
+
+from cratepy.errors import (
+    ColumnUnknown,
+    FunctionUnknown,
+    UnsupportedFeature,
+)
+from cratepy.model.catalog.guessed_types import types_by_keys
+from cratepy.model.catalog.sql_text import quote_literal
+from cratepy.model.plan.expressions import (
+    Call,
+    Column,
+    Expression,
+    Literal,
+    OuterColumn,
+)
+from cratepy.sql.analyze.expression.coercion import cast_to, default_to_any_json
+from cratepy.sql.analyze.expression.naming import format_syntax_node, output_name
+from cratepy.sql.analyze.suggestions import unknown_column
+from cratepy.sql.parse import tree
+from cratepy.sql.parse.tree import Node
+from cratepy.types.data_types import (
+    ANY_JSON,
+    BOOLEAN,
+    INT2VECTOR,
+    INTEGER,
+    TEXT,
+    UNDEFINED,
+    DataType,
+    array_of,
+)
+
+if TYPE_CHECKING:
+    from cratepy.sql.analyze.expression.expressions import ExpressionAnalyzer
+
+
+def analyze_subscript(a: ExpressionAnalyzer, node: tree.Subscript) -> Expression:
+    """Analyze ``base[index]``. As in CrateDB, ``o[1]['tags']`` on an object means ``o['tags'][1]``."""
+    value, deferred = _analyze_subscript_chain(a, node, is_before_key=False)
+    for index in deferred:
+        value = _build_subscript(a, value, index, node)
+    return value
+
+
+def _analyze_subscript_chain(
+    a: ExpressionAnalyzer, node: tree.Subscript, *, is_before_key: bool
+) -> tuple[Expression, list[Expression]]:
+    """Analyze a subscript, and return its value and the array indexes that are not applied yet.
+
+    An array index on an object is deferred until a later key yields an array.
+    """
+    column = _resolve_doc_subscript(a, node)
+    if column is not None:
+        return column, []
+    deferred: list[Expression] = []
+    try:
+        if isinstance(node.base, tree.Subscript):
+            has_key = is_before_key or isinstance(node.index, tree.StringLiteral)
+            base, deferred = _analyze_subscript_chain(a, node.base, is_before_key=has_key)
+        else:
+            base = a.analyze(node.base)
+    except ColumnUnknown:
+        column = _find_column_named_like_subscript(a, node)
+        if column is None:
+            raise
+        return column, []
+    if isinstance(node.base, tree.StringLiteral | tree.NumberLiteral | tree.BooleanLiteral | tree.NullLiteral):
+        kind = type(node.base).__name__.replace("Word", "Literal").replace("Number", "Integer")
+        raise UnsupportedFeature(f"An expression of type {kind} cannot have an index accessor ([])")
+    index = a.analyze(node.index)
+    is_position = index.type.kind in ("byte", "smallint", "integer", "bigint")
+    if is_position and (deferred or (is_before_key and _is_object_without_key(base.type, index))):
+        return base, [*deferred, index]
+    value = _build_subscript(a, base, index, node)
+    while deferred and value.type.kind == "array":
+        value = _build_subscript(a, value, deferred.pop(0), node)
+    return value, deferred
+
+
+def _is_object_without_key(data_type: DataType, index: Expression) -> bool:
+    """Return True for an object type that has no key which is spelled like the index."""
+    is_key = isinstance(index, Literal) and data_type.field(str(index.value)) is not None
+    return data_type.kind == "object" and data_type != ANY_JSON and not is_key
+
+
+def _find_column_named_like_subscript(a: ExpressionAnalyzer, node: tree.Subscript) -> Expression | None:
+    """Return the column that is literally named like the subscript, or None.
+
+    A subquery or view that selects ``o['a']`` has an output column with that name.
+    """
+    base: Node = node
+    while isinstance(base, tree.Subscript):
+        base = base.base
+    if not isinstance(base, tree.Name):
+        return None
+    try:
+        return a.scope.resolve((*base.parts[:-1], output_name(node)))
+    except ColumnUnknown:
+        return None
+
+
+def _resolve_doc_subscript(a: ExpressionAnalyzer, node: tree.Subscript) -> Expression | None:
+    """Return column ``a`` for ``_doc['a']`` if the table has it, and otherwise None. This avoids building ``_doc``."""
+    base, index = node.base, node.index
+    if not isinstance(base, tree.Name) or base.parts[-1] != "_doc" or not isinstance(index, tree.StringLiteral):
+        return None
+    return a.scope.resolve_doc_subscript(base.parts[:-1], index.value)
+
+
+def analyze_field_access(a: ExpressionAnalyzer, node: tree.FieldOf) -> Expression:
+    base = a.analyze(node.base)
+    if base.type.kind == "composite":
+        names = [field.name for field in base.type.attributes]
+        if node.field not in names:
+            raise ColumnUnknown(f"The type {base.type.name} has no attribute `{node.field}`")
+        return build_attribute_access(base, names.index(node.field))
+    if base.type.kind == "record":
+        part = base.type.field(node.field)
+        if part is None:
+            raise ColumnUnknown(f"The record {format_syntax_node(node.base)} does not contain the field `{node.field}`")
+        return Call("subscript", (base, Literal(node.field, TEXT)), part)
+    return _build_subscript(a, base, Literal(node.field, TEXT), node)
+
+
+def build_attribute_access(row: Expression, index: int) -> Expression:
+    """Return the expression that reads the attribute at ``index`` from a composite value."""
+    return Call("_attribute", (row, Literal(index, INTEGER)), row.type.attributes[index].type)
+
+
+def _build_subscript(a: ExpressionAnalyzer, base: Expression, index: Expression, node: Node) -> Expression:
+    """Build ``base[index]``, which is an array element or an object's field, with its declared type."""
+    base = default_to_any_json(base)
+    kind = base.type.kind
+    if kind == "jsonb":
+        return a.call("op_->", [base, index], node)
+    if kind not in ("array", "object", "undefined"):
+        if index.type.kind == "text" and _is_column_or_subcolumn(base):
+            raise ColumnUnknown(f"Column {format_syntax_node(node)} unknown")
+        valid = "(array(object), text), (array(E), integer), (object, text), (undefined, text)"
+        given = f"({base.type.name}, {index.type.name})"
+        raise FunctionUnknown(f"Invalid arguments in: {a.format_node(node)} with {given}. Valid types: {valid}")
+    if kind == "array" and index.type.kind == "text" and isinstance(index, Literal):
+        element, depth = base.type, 0
+        while element.element is not None:
+            element, depth = element.element, depth + 1
+        if element.kind == "object":
+            part = _declared_field_type(a, element, str(index.value), base, node)
+            arguments = _key_arguments(a, base, index, part)
+            for _ in range(depth):
+                part = array_of(part)
+            return Call("subscript", arguments, part)
+        raise _unknown_key_error(a, f"ARRAY({element.name.upper()})", str(index.value), base, node)
+    if kind in ("object", "undefined") and index.type.kind == "text":
+        part = UNDEFINED
+        if kind == "object" and isinstance(index, Literal):
+            part = _declared_field_type(a, base.type, str(index.value), base, node)
+        return Call("subscript", _key_arguments(a, base, index, part), part)
+    if base.type == INT2VECTOR:
+        index = a.call("op_+", [index, Literal(1, INTEGER)], node)
+    if base.type == ANY_JSON:
+        base = cast_to(a.context, base, array_of(ANY_JSON))
+    return a.call("subscript", [base, index], node)
+
+
+def _key_arguments(a: ExpressionAnalyzer, base: Expression, key: Expression, part: DataType) -> tuple[Expression, ...]:
+    """Return the arguments of a subscript by key, with a third one if the key may hold a value of another type.
+
+    An object can reach the subscript through views, subqueries and functions. It is therefore recognized by the name
+    and the type of the key, among the tables of the statement that may hold conflicts.
+    """
+    tables = a.context.tables_with_conflicts.values()
+    if not tables or not isinstance(key, Literal) or part.kind == "undefined":
+        return base, key
+    typed_keys = (found for table in tables for column in table.columns for found in types_by_keys(column.type))
+    if any(keys and keys[-1] == key.value and kind.kind == part.kind for keys, kind in typed_keys):
+        return base, key, Literal(True, BOOLEAN)
+    return base, key
+
+
+def _unknown_key_error(a: ExpressionAnalyzer, kind: str, name: str, base: Expression, node: Node) -> ColumnUnknown:
+    """Return the ColumnUnknown error for a key that an object type does not have."""
+    if _is_column_or_subcolumn(base):
+        return ColumnUnknown(f"Column {format_syntax_node(node)} unknown")
+    of_node = node.base if isinstance(node, tree.Subscript | tree.FieldOf) else node
+    return ColumnUnknown(
+        f"The return type `{kind}` of the expression `{a.format_node(of_node)}` does not contain the key `{name}`"
+    )
+
+
+def _declared_field_type(
+    a: ExpressionAnalyzer, object_type: DataType, name: str, base: Expression, node: Node
+) -> DataType:
+    """Return the declared type of an object's field.
+
+    For an unknown field, return UNDEFINED if the object's policy and the session allow it, and otherwise raise
+    ColumnUnknown.
+    """
+    part = object_type.field(name)
+    if part is not None:
+        return part
+    if object_type.policy in ("ignored", "any"):
+        return UNDEFINED
+    is_column = _is_column_or_subcolumn(base)
+    if object_type.policy == "dynamic" and (
+        not a.context.session.fails_on_unknown_object_key or not (is_column or object_type.fields)
+    ):
+        return UNDEFINED
+    inner = ", ".join(f'"{field.name}" {field.type.name.upper()}' for field in object_type.fields)
+    shown = f"OBJECT({object_type.policy.upper()})" + (f" AS ({inner})" if inner else "")
+    if is_column:
+        keys = (field.name for field in object_type.fields)
+        raise unknown_column(name, keys, shown=format_syntax_node(node), spell=lambda key: f"[{quote_literal(key)}]")
+    raise _unknown_key_error(a, shown, name, base, node)
+
+
+def _is_column_or_subcolumn(expression: Expression) -> bool:
+    """Return True if the expression is a column, or a chain of subscripts on a column."""
+    while isinstance(expression, Call) and expression.function == "subscript":
+        expression = expression.arguments[0]
+    return isinstance(expression, Column | OuterColumn)
+
+
+def analyze_slice(a: ExpressionAnalyzer, node: tree.Slice) -> Expression:
+    base = a.analyze(node.base)
+    low = Literal(None, INTEGER) if node.low is None else a.analyze(node.low)
+    high = Literal(None, INTEGER) if node.high is None else a.analyze(node.high)
+    return a.call("array_slice", [base, low, high], node)

@@ -1,0 +1,97 @@
+"""Reads a number that is compared with a timestamp or a date as the time that INSERT would store for it.
+
+An integer counts milliseconds since 1970, and a floating point number counts seconds. The number is cast, never the
+time, so that partitions, blocks and primary keys can be chosen by the comparison.
+
+Two kinds of floats count milliseconds instead: those that the statement computes from a time, such as ``avg(ts)``, and
+those that as seconds would lie beyond the year 9999, such as ``extract(epoch FROM now()) * 1000``.
+"""
+
+from __future__ import annotations
+
+from typing import Final
+
+from cratepy.errors import ConversionError
+from cratepy.functions.evaluate import has_columns, subexpressions
+from cratepy.functions.scalar.datetimes import FLOAT_SECONDS_MAX
+from cratepy.model.plan.expressions import Aggregate, Call, Cast, Column, Expression, Literal, Window
+from cratepy.sql.analyze.context import Context
+from cratepy.sql.analyze.expression.coercion import cast_to
+from cratepy.types.data_types import DOUBLE, TIMESTAMPTZ, DataType, array_of, innermost
+from cratepy.types.values import DAY_MS
+
+_FLOATS: Final = ("real", "double precision")
+
+
+def align_with_time(context: Context, left: Expression, right: Expression) -> tuple[Expression, Expression]:
+    """Return both sides of a comparison; a number, or an array of numbers, is cast if the other side is a time."""
+    return cast_to_time(context, left, innermost(right.type)), cast_to_time(context, right, innermost(left.type))
+
+
+def align_list_with_time(context: Context, operand: Expression, items: list[Expression]) -> list[Expression]:
+    """Return the operand and the items of an IN list, with each number that meets a time cast to one."""
+    time = next((one.type for one in (operand, *items) if _is_time(one.type)), None)
+    if time is None:
+        return [operand, *items]
+    return [cast_to_time(context, one, time) for one in (operand, *items)]
+
+
+def cast_to_time(context: Context, number: Expression, other: DataType) -> Expression:
+    """Return ``number`` as a time if it is compared with a value of the time type ``other``, and otherwise as it is."""
+    if not _is_time(other):
+        return number
+    element = innermost(number.type)
+    if element.is_integer:
+        if has_columns(number):
+            return number  # The comparison has the same result either way, and the column needs no cast.
+    elif element.kind not in _FLOATS or _is_computed_from_time(context, number):
+        return number
+    elif not _is_constant_seconds(number):
+        if isinstance(number, Literal) and number.type.element is None:
+            return number
+        floats = cast_to(context, number, _with_element(number.type, DOUBLE))
+        number = Call("_time_of_float", (floats,), _with_element(number.type, TIMESTAMPTZ))
+    try:
+        # A date is compared with the instant, which a cast to date would move to midnight.
+        cast = cast_to(context, number, _with_element(number.type, other if other.is_timestamp else TIMESTAMPTZ))
+        if other.kind == "date" and isinstance(cast, Literal) and type(cast.value) is int and cast.value % DAY_MS == 0:
+            return cast_to(context, cast, other)
+    except ConversionError:
+        return number  # An infinite or huge constant is beyond every time in either unit.
+    return cast
+
+
+def note_milliseconds(context: Context, column_id: int, expression: Expression) -> None:
+    """Record the column's id if it is a float computed from a time, so that comparisons read it as milliseconds."""
+    if expression.type.kind in _FLOATS and _is_computed_from_time(context, expression):
+        context.millisecond_ids.add(column_id)
+
+
+def _is_constant_seconds(number: Expression) -> bool:
+    """Return True for a float literal that is small enough to be read as seconds since 1970."""
+    return isinstance(number, Literal) and isinstance(number.value, float) and abs(number.value) < FLOAT_SECONDS_MAX
+
+
+def _is_time(data_type: DataType) -> bool:
+    return data_type.is_timestamp or data_type.kind == "date"
+
+
+def _is_computed_from_time(context: Context, number: Expression) -> bool:
+    """Return True if the expression is derived from a time's milliseconds, as ``ts - 0.5 * span`` and
+    ``avg(ts)`` are.
+    """
+    for part in subexpressions(number):
+        match part:
+            case Column() if part.id in context.millisecond_ids:
+                return True
+            case Cast() if part.type.is_numeric and _is_time(part.argument.type):
+                return True
+            case Aggregate() | Window() if part.type.kind in _FLOATS and part.arguments:
+                if _is_time(part.arguments[0].type):
+                    return True
+    return False
+
+
+def _with_element(data_type: DataType, element: DataType) -> DataType:
+    """Return the type with its innermost element type replaced. For a scalar type, return ``element``."""
+    return element if data_type.element is None else array_of(_with_element(data_type.element, element))

@@ -1,0 +1,469 @@
+"""Analyzes the FROM clause: tables, views, WITH queries, subqueries, functions and joins.
+
+The result is a scope and a function that builds the relation (:func:`FromClause.relation`). That function is called
+after all expressions of the SELECT are analyzed, because only then is it known which columns the scans must read.
+"""
+
+from __future__ import annotations
+
+import dataclasses
+from collections.abc import Callable
+
+from cratepy.errors import ColumnUnknown, RoleUnknown, SQLParseError, UnsupportedFeature, ViewCycle
+from cratepy.functions import registry
+from cratepy.model.catalog.catalog_objects import ForeignTable
+from cratepy.model.catalog.names import BLOB_SCHEMA, SUPERUSER, quoted_name
+from cratepy.model.catalog.schema import TableDefinition, ViewDefinition
+from cratepy.model.catalog.table_blocks import check_blocks
+from cratepy.model.plan.expressions import Column, Expression
+from cratepy.model.plan.relations import (
+    Apply,
+    Filter,
+    Item,
+    Join,
+    OutputColumn,
+    Project,
+    ProjectSet,
+    RecursiveReference,
+    Relation,
+    TableFunction,
+    Values,
+    output_columns,
+)
+from cratepy.records import dataclass
+from cratepy.sql.analyze.catalog import CatalogView
+from cratepy.sql.analyze.context import VIEW_DEPTH_MAX, Context
+from cratepy.sql.analyze.ddl import stored_expressions
+from cratepy.sql.analyze.ddl.foreign import foreign_scan
+from cratepy.sql.analyze.expression.coercion import cast_to
+from cratepy.sql.analyze.expression.compound import build_balanced_tree
+from cratepy.sql.analyze.expression.expressions import ExpressionAnalyzer, PendingApply, compare
+from cratepy.sql.analyze.expression.naming import format_syntax_node, output_name
+from cratepy.sql.analyze.query.file_functions import FILE_FUNCTIONS, file_scan, split_hidden_columns
+from cratepy.sql.analyze.query.lateral import analyze_lateral_function, column_names
+from cratepy.sql.analyze.query.materialization import needs_materializing, read_materialized
+from cratepy.sql.analyze.query.scope import DerivedSource, Scope, Source, TableSource, WithBinding
+from cratepy.sql.analyze.query.table_sizes import SIZES, built_in_views
+from cratepy.sql.analyze.walk import outer_ids
+from cratepy.sql.parse import tree
+from cratepy.sql.parse.parser import parse
+from cratepy.types.data_types import BIGINT, innermost
+
+RelationBuilder = Callable[[], Relation]
+
+
+@dataclass(slots=True)
+class FromClause:
+    """The scope of a FROM clause, and a function that builds its relation after all expressions are analyzed."""
+
+    scope: Scope
+    relation: RelationBuilder
+
+
+def empty_row() -> Relation:
+    """Return a relation with one row and no columns, which is the input of a SELECT without FROM."""
+    return Values(rows=((),), columns=())
+
+
+def analyze_from(
+    context: Context,
+    tables: tuple[tree.TableNode, ...],
+    *,
+    parent: Scope | None,
+    with_names: dict[str, WithBinding],
+) -> FromClause:
+    """Analyze the items of a FROM clause, and join them from left to right."""
+    scope = Scope(parent=parent, with_names=with_names)
+    if not tables:
+        return FromClause(scope, empty_row)
+    return FromClause(scope, cross_join_tables(context, _analyze_table(context, tables[0], scope), tables[1:], scope))
+
+
+def cross_join_tables(
+    context: Context, first: RelationBuilder, tables: tuple[tree.TableNode, ...], scope: Scope
+) -> RelationBuilder:
+    """Add the tables to the scope, and return a builder for their cross (or lateral) join with ``first``."""
+    steps = [_analyze_next_table(context, table, scope) for table in tables]
+
+    def build() -> Relation:
+        relation = first()
+        for step in steps:
+            relation = step(relation)
+        return relation
+
+    return build
+
+
+def _analyze_next_table(context: Context, table: tree.TableNode, scope: Scope) -> Callable[[Relation], Relation]:
+    """Add a FROM item to the scope, and return a function that joins it to the relation on its left."""
+    lateral = analyze_lateral_function(context, table, scope)
+    if lateral is None:
+        right = _analyze_table(context, table, scope)
+        return lambda left: Join("cross", left, right(), None)
+    source, items = lateral
+    _check_alias(scope, source)
+    scope.sources.append(source)
+    return lambda left: ProjectSet(left, items)
+
+
+def _check_alias(scope: Scope, added: Source) -> None:
+    if added.alias is None:
+        return
+    if any((source.schema, source.alias) == (added.schema, added.alias) for source in scope.sources):
+        shown = f"{added.schema}.{added.alias}" if added.schema else added.alias
+        raise SQLParseError(f'"{shown}" specified more than once in the FROM clause')
+
+
+def _analyze_table(context: Context, table: tree.TableNode, scope: Scope) -> RelationBuilder:
+    match table:
+        case tree.TableName():
+            source = _analyze_table_name(context, table, scope)
+        case tree.DerivedTable():
+            source = _analyze_derived_table(context, table, scope)
+        case tree.FunctionTable():
+            source = _analyze_function_table(context, table, scope)
+        case tree.JoinTable():
+            return _analyze_join(context, table, scope)
+    _check_alias(scope, source)
+    scope.sources.append(source)
+    return source.relation
+
+
+# --- single tables ---------------------------------------------------------------------------------------------------
+
+
+def _analyze_table_name(context: Context, table: tree.TableName, scope: Scope) -> Source:
+    """Resolve a name in FROM to a WITH query, a view, or a foreign, system or user table."""
+    if len(table.parts) == 1 and table.parts[0] in scope.with_names:
+        return _analyze_with_reference(context, table, scope.with_names[table.parts[0]])
+    found = (
+        built_in_views()[SIZES] if table.parts == (SIZES.schema, SIZES.name) else context.catalog.relation(table.parts)
+    )
+    found = built_in_views().get(found.name, found)
+    alias = table.alias if table.alias is not None else found.name.name
+    schema = None if table.alias is not None else found.name.schema
+    if isinstance(found, ForeignTable):
+        scan = foreign_scan(context, found)
+        return _make_derived_source(scan, output_columns(scan), alias, schema, table.columns)
+    if context.catalog.hides_blob_content(found):
+        listed = f"SELECT digest, last_modified FROM {quoted_name(BLOB_SCHEMA, found.name.name)} WHERE part = ''"
+        found = ViewDefinition(found.name, 0, listed, SUPERUSER)
+    if isinstance(found, ViewDefinition):
+        return _expand_view(context, table, found, alias, schema)
+    if isinstance(found, TableDefinition):
+        check_blocks(found, "READ")
+        context.tables[found.uuid] = None
+    source = TableSource(context, found, alias, schema)
+    if isinstance(found, TableDefinition):
+        source.partition_columns = stored_expressions.partition_columns(context, found)
+    if table.columns:
+        source.rename(table.columns)
+    return source
+
+
+def _expand_view(
+    context: Context, table: tree.TableName, view: ViewDefinition, alias: str, schema: str | None
+) -> Source:
+    """Expand a view by analyzing its SQL with its owner's privileges and the search path of its definition."""
+    from cratepy.sql.analyze.query.queries import analyze_query  # avoids an import cycle
+
+    if view.name in context.open_views:
+        raise ViewCycle(f"View '{view.name}' cannot be defined by a query that reads the view itself")
+    if len(context.open_views) >= VIEW_DEPTH_MAX:
+        raise SQLParseError(f"View '{view.name}' is defined by views nested too deeply")
+    context.count_expansion()
+    (parsed,) = parse(view.sql)
+    assert isinstance(parsed.tree, tree.Query)
+    outside = context.catalog
+    if view.owner != SUPERUSER and view.owner not in outside.state.roles:
+        raise RoleUnknown(f"The owner '{view.owner}' of view '{view.name}' does not exist any more")
+    # The relations inside a view are read with the privileges of its owner.
+    context.catalog = CatalogView(outside.state, view.search_path or outside.search_path, view.owner)
+    context.catalog.sees_blob_content = view.name.schema == BLOB_SCHEMA
+    context.catalog.suggests_names = outside.suggests_names and (
+        outside.access.is_superuser or outside.access.user == view.owner
+    )
+    context.open_views.append(view.name)
+    try:
+        result = analyze_query(context, parsed.tree, parent=None, with_names={})
+    finally:
+        context.catalog = outside
+        context.open_views.pop()
+    outside.reveal_types(column.type for column in result.columns)
+    return _make_derived_source(result.relation, result.columns, alias, schema, table.columns)
+
+
+def _analyze_with_reference(context: Context, table: tree.TableName, binding: WithBinding) -> Source:
+    """Return the source for a reference to a WITH query, which is either inlined or materialized."""
+
+    alias = table.alias if table.alias is not None else table.parts[0]
+    item = binding.item
+    if binding.rows is not None:
+        fields = innermost(binding.rows.type).fields
+        if not fields:
+            raise UnsupportedFeature(f'WITH query "{item.name}" does not have a RETURNING clause')
+        columns = tuple(OutputColumn(context.next_id(), field.name, field.type) for field in fields)
+        given = TableFunction(function="_rows", arguments=(binding.rows,), columns=columns)
+        return _make_derived_source(
+            given, _rename_columns(columns, item.columns, item.name), alias, None, table.columns
+        )
+    if binding.reference is not None:
+        columns = tuple(OutputColumn(context.next_id(), name, kind) for name, kind in binding.reference)
+        return _make_derived_source(RecursiveReference(item.name, columns), columns, alias, None, table.columns)
+    if binding.materialized is None:
+        requests_before = context.inlined_materialized
+        relation, columns = _expand_with_query(context, binding)
+        # Inlining a query twice would also repeat the MATERIALIZED queries that were inlined into it.
+        is_requested = item.is_materialized or context.inlined_materialized > requests_before
+        assert binding.readers is not None
+        if not needs_materializing(item.name, relation, binding.readers, is_requested=is_requested):
+            context.inlined_materialized += item.is_materialized
+            return _make_derived_source(relation, columns, alias, None, table.columns)
+        binding.materialized = len(context.materialized), columns
+        context.materialized.append(relation)
+    number, columns = binding.materialized
+    relation = read_materialized(context, number, item.name, columns)
+    return _make_derived_source(relation, output_columns(relation), alias, None, table.columns)
+
+
+def _expand_with_query(context: Context, binding: WithBinding) -> tuple[Relation, tuple[OutputColumn, ...]]:
+    from cratepy.sql.analyze.query.queries import analyze_query, analyze_recursive_query  # avoids an import cycle
+
+    context.count_expansion()
+    if binding.is_recursive:
+        return analyze_recursive_query(context, binding)
+    item = binding.item
+    result = analyze_query(context, item.query, parent=binding.parent, with_names=binding.names)
+    return result.relation, _rename_columns(result.columns, item.columns, item.name)
+
+
+def _rename_columns(
+    columns: tuple[OutputColumn, ...], names: tuple[str, ...], table_name: str | None
+) -> tuple[OutputColumn, ...]:
+    """Return the columns with the leading ones renamed to ``names``. ``table_name`` is used in the error message."""
+    if len(names) > len(columns):
+        raise SQLParseError(
+            f'table "{table_name}" has {len(columns)} columns available but {len(names)} columns specified'
+        )
+    return tuple(
+        OutputColumn(column.id, names[i] if i < len(names) else column.name, column.type)
+        for i, column in enumerate(columns)
+    )
+
+
+def _make_derived_source(
+    relation: Relation,
+    columns: tuple[OutputColumn, ...],
+    alias: str | None,
+    schema: str | None,
+    names: tuple[str, ...],
+) -> DerivedSource:
+    """Wrap a relation as a FROM item, with its leading columns renamed to ``names``."""
+    renamed = _rename_columns(columns, names, alias)
+    pairs: tuple[tuple[str, Expression], ...] = tuple((c.name, Column(c.id, c.name, c.type)) for c in renamed)
+    return DerivedSource(relation, pairs, alias, schema)
+
+
+def _analyze_derived_table(context: Context, table: tree.DerivedTable, scope: Scope) -> Source:
+    from cratepy.sql.analyze.query.queries import analyze_query  # avoids an import cycle
+
+    if table.alias is None and not isinstance(table.query.body, tree.ValuesNode):
+        raise UnsupportedFeature("subquery in FROM clause must have an alias")
+    result = analyze_query(context, table.query, parent=scope.parent, with_names=scope.with_names)
+    return _make_derived_source(result.relation, result.columns, table.alias, None, table.columns)
+
+
+def _analyze_function_table(context: Context, table: tree.FunctionTable, scope: Scope) -> Source:
+    """Analyze a function in FROM. A scalar function becomes a table with one row and one column."""
+    call = table.call
+    if isinstance(call, tree.Function) and call.name[-1] in FILE_FUNCTIONS and not table.with_ordinality:
+        scan = file_scan(context, call)
+        shown, hidden = split_hidden_columns(scan)
+        source = _make_derived_source(scan, shown, table.alias or call.name[-1], None, table.columns)
+        source.hidden = {column.name: Column(column.id, column.name, column.type) for column in hidden}
+        return source
+    around = Scope(parent=scope.parent, with_names=scope.with_names)
+    a = ExpressionAnalyzer(context, around, clause="a function in FROM")
+    if not isinstance(call, tree.Function) or not registry.is_table_function(".".join(call.name)):
+        return _scalar_table(context, table, a)
+    name = ".".join(call.name)
+    arguments = [a.analyze(argument) for argument in call.arguments]
+    if a.applies:
+        raise UnsupportedFeature("Subqueries are not supported in the arguments of a table function")
+    types = [argument.type for argument in arguments]
+    chosen = registry.resolve_table_function(name, types, shown=format_syntax_node(call))
+    cast = tuple(cast_to(context, e, t) for e, t in zip(arguments, chosen.argument_types, strict=True))
+    names = column_names(table, [column for column, _ in chosen.columns])
+    columns = tuple(
+        OutputColumn(context.next_id(), n, kind) for n, (_, kind) in zip(names, chosen.columns, strict=True)
+    )
+    if table.with_ordinality:
+        columns = (*columns, OutputColumn(context.next_id(), "ordinality", BIGINT))
+    relation = TableFunction(
+        function=chosen.function, arguments=cast, columns=columns, with_ordinality=table.with_ordinality
+    )
+    alias = table.alias if table.alias is not None else call.name[-1]
+    source = _make_derived_source(relation, columns, alias, None, table.columns)
+    source.is_function = True
+    return source
+
+
+def _scalar_table(context: Context, table: tree.FunctionTable, a: ExpressionAnalyzer) -> Source:
+    call = table.call
+    if isinstance(call, tree.Function):
+        name = ".".join(call.name)
+        if registry.is_aggregate(name) or registry.is_window(name):
+            raise UnsupportedFeature(
+                f"Window or Aggregate function: '{name}' is not allowed in function in FROM clause"
+            )
+    if table.with_ordinality:
+        raise UnsupportedFeature("WITH ORDINALITY needs a table function")
+    value = a.analyze(call)
+    column = OutputColumn(context.next_id(), table.alias or output_name(call), value.type)
+    relation: Relation = Project(empty_row(), (Item(column.id, column.name, value),))
+    for apply in a.applies:
+        relation = Project(with_applies(empty_row(), [apply]), (Item(column.id, column.name, value),))
+    alias = table.alias if table.alias is not None else column.name
+    source = _make_derived_source(relation, (column,), alias, None, table.columns)
+    source.is_function = True
+    return source
+
+
+# --- joins -----------------------------------------------------------------------------------------------------------
+
+
+def _analyze_join(context: Context, table: tree.JoinTable, scope: Scope) -> RelationBuilder:
+    if table.is_natural:
+        raise UnsupportedFeature("join criteria NaturalJoin not supported")
+    before = len(scope.sources)
+    left = _analyze_table(context, table.left, scope)
+    middle = len(scope.sources)
+    if table.kind == "cross" or (
+        table.kind == "inner" and table.on == tree.BooleanLiteral(True) and isinstance(table.right, tree.FunctionTable)
+    ):
+        visible = dataclasses.replace(scope, sources=scope.sources[before:])
+        crossed = cross_join_tables(context, left, (table.right,), visible)
+        for source in visible.sources[middle - before :]:
+            _check_alias(scope, source)
+            scope.sources.append(source)
+        return crossed
+    right = _analyze_table(context, table.right, scope)
+    if table.using:
+        condition = _analyze_using(context, table, scope, scope.sources[before:middle], scope.sources[middle:])
+        return lambda: Join(table.kind, left(), right(), condition)
+    assert table.on is not None
+    # Only the tables of this join are visible in its condition.
+    visible = Scope(
+        sources=scope.sources[before:],
+        parent=scope.parent,
+        with_names=scope.with_names,
+        merged=scope.merged,
+        merged_sources=scope.merged_sources,
+    )
+    a = ExpressionAnalyzer(context, visible, clause="ON")
+    on = a.analyze_condition(table.on)
+    if not a.applies:
+        return lambda: Join(table.kind, left(), right(), on)
+    applies = list(a.applies)
+    return lambda: _join_with_subqueries(table.kind, left(), right(), on, applies)
+
+
+def _join_with_subqueries(
+    kind: str, left: Relation, right: Relation, on: Expression, applies: list[PendingApply]
+) -> Relation:
+    """Build a join whose condition has subqueries. Each is applied to the side whose columns it refers to.
+
+    Only in an inner join may a subquery refer to both sides; the join then becomes a filtered cross join.
+    """
+
+    right_ids = {column.id for column in output_columns(right)}
+    left_ids = {column.id for column in output_columns(left)}
+    all_named = _outer_dependencies(applies)
+    if any(named & left_ids and named & right_ids for named in all_named):
+        if kind != "inner":
+            raise UnsupportedFeature(
+                "A subquery in the condition of an outer join can refer to only one side of the join"
+            )
+        return Filter(with_applies(Join("cross", left, right, None), applies), on)
+    for apply, named in zip(applies, all_named, strict=True):
+        if named & right_ids:
+            right = with_applies(right, [apply])
+        else:
+            left = with_applies(left, [apply])
+    return Join(kind, left, right, on)
+
+
+def _outer_dependencies(applies: list[PendingApply]) -> list[set[int]]:
+    """Return the ids of the outer columns that each subquery depends on.
+
+    Subqueries that are compared with each other share their ids, because they must be on the same side of the join.
+    """
+    named = [outer_ids(apply.right) | _operand_ids(apply) for apply in applies]
+    for user, apply in enumerate(applies):
+        for used, other in enumerate(applies):
+            if other.id in _operand_ids(apply):
+                named[user] |= named[used]
+                # Share one set, so that ids added later count for both.
+                named[used] = named[user]
+    return named
+
+
+def _operand_ids(apply: PendingApply) -> set[int]:
+    from cratepy.sql.analyze.walk import column_ids  # needed only for this rare case
+
+    return set() if apply.operand is None else column_ids(apply.operand)
+
+
+def _analyze_using(
+    context: Context, table: tree.JoinTable, scope: Scope, left: list[Source], right: list[Source]
+) -> Expression:
+    """Return the condition for JOIN … USING, and add its merged columns to the scope."""
+    a = ExpressionAnalyzer(context, scope, clause="USING")
+    left_scope = Scope(sources=left, merged={n: e for n, e in scope.merged.items() if _is_merged_from(scope, n, left)})
+    right_scope = Scope(
+        sources=right, merged={n: e for n, e in scope.merged.items() if _is_merged_from(scope, n, right)}
+    )
+    conditions: list[Expression] = []
+    for name in table.using:
+        first, second = (
+            _resolve_using_column(left_scope, name, "left"),
+            _resolve_using_column(right_scope, name, "right"),
+        )
+        conditions.append(compare(a, "=", first, second, tree.Name((name,))))
+        if table.kind == "right":
+            shared = second
+        elif table.kind == "full":
+            shared = a.call("coalesce", [first, second], tree.Name((name,)))
+        else:
+            shared = first
+        scope.merged[name] = shared
+        scope.merged_sources[name] = [*scope.merged_sources.get(name, ()), *left, *right]
+    return build_balanced_tree("op_and", conditions)
+
+
+def _resolve_using_column(scope: Scope, name: str, side: str) -> Expression:
+    try:
+        return scope.resolve((name,))
+    except ColumnUnknown:
+        raise SQLParseError(f"column {name} specified in USING clause does not exist in {side} table") from None
+
+
+def _is_merged_from(scope: Scope, name: str, sources: list[Source]) -> bool:
+    """Return True if the merged USING column ``name`` comes from one of the sources."""
+    return any(merged is source for merged in scope.merged_sources.get(name, ()) for source in sources)
+
+
+def with_applies(relation: Relation, applies: list[PendingApply]) -> Relation:
+    """Wrap the relation in one Apply operator per subquery, each of which adds a column for the subquery's value."""
+    for apply in applies:
+        relation = Apply(
+            kind=apply.kind,
+            left=relation,
+            right=apply.right,
+            id=apply.id,
+            name=apply.name,
+            type=apply.type,
+            operand=apply.operand,
+            operator=apply.operator,
+        )
+    return relation

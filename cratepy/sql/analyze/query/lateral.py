@@ -1,0 +1,60 @@
+"""Analyzes lateral table functions, whose arguments refer to earlier tables: ``FROM t, unnest(t.tags) AS tag``.
+
+Such a function is evaluated for each row, like a set-returning function in the select list.
+"""
+
+from __future__ import annotations
+
+from cratepy.errors import SQLParseError
+from cratepy.functions import registry
+from cratepy.functions.table_functions import ordinality_of
+from cratepy.model.plan.expressions import Call, Column, Expression, Literal
+from cratepy.model.plan.relations import Item, Values
+from cratepy.sql.analyze.context import Context
+from cratepy.sql.analyze.ddl.stored_expressions import column_references
+from cratepy.sql.analyze.expression.expressions import ExpressionAnalyzer
+from cratepy.sql.analyze.query.scope import DerivedSource, Scope
+from cratepy.sql.analyze.walk import column_ids
+from cratepy.sql.parse import tree
+from cratepy.types.data_types import BIGINT, TEXT
+
+
+def column_names(table: tree.FunctionTable, declared: list[str]) -> list[str]:
+    """Return the column names of a table function.
+
+    As in PostgreSQL, a single column is named after the alias, except for the ``value`` column of JSON functions.
+    """
+    return [table.alias] if table.alias is not None and len(declared) == 1 and declared != ["value"] else declared
+
+
+def analyze_lateral_function(
+    context: Context, table: tree.TableNode, scope: Scope
+) -> tuple[DerivedSource, tuple[Item, ...]] | None:
+    """Return the source and the ProjectSet items for a lateral table function, or None for any other FROM item."""
+    if not isinstance(table, tree.FunctionTable) or not isinstance(written := table.call, tree.Function):
+        return None
+    if not registry.is_table_function(".".join(written.name)) or not column_references(written):
+        return None
+    a = ExpressionAnalyzer(context, scope, clause="a function in FROM", allows=frozenset({"set"}))
+    row = a.analyze(written)
+    call = a.sets[0].expression
+    if a.applies or len(a.sets) > 1 or not column_ids(call):
+        return None
+    assert isinstance(call, Call)
+    declared = registry.resolve_table_function(call.function, [argument.type for argument in call.arguments]).columns
+    values: list[Expression] = [row]
+    if len(declared) > 1:
+        values = [Call("subscript", (row, Literal(name, TEXT)), kind) for name, kind in declared]
+    names = column_names(table, [name for name, _ in declared])
+    if table.with_ordinality:
+        a.sets.append(Item(context.next_id(), "ordinality", ordinality_of(call)))
+        values.append(Column(a.sets[-1].id, "ordinality", BIGINT))
+        names.append("ordinality")
+    alias = table.alias or written.name[-1]
+    if len(table.columns) > len(names):
+        raise SQLParseError(
+            f'table "{alias}" has {len(names)} columns available but {len(table.columns)} columns specified'
+        )
+    names[: len(table.columns)] = table.columns
+    columns = tuple(zip(names, values, strict=True))
+    return DerivedSource(Values(rows=(), columns=()), columns, alias, is_function=True), tuple(a.sets)

@@ -1,0 +1,308 @@
+"""Analyzes a query into a relation and its output columns.
+
+A single SELECT is handled by ``analyze.selects``. This module handles what surrounds it: WITH, VALUES, set operations
+and their common types, recursion, ORDER BY over a set operation, LIMIT and OFFSET.
+"""
+
+from __future__ import annotations
+
+import itertools
+
+import msgspec
+
+from cratepy.errors import ColumnUnknown, SQLParseError, UnsupportedFeature
+from cratepy.model.plan.expressions import Column, Expression, Literal, Parameter, SortKey
+from cratepy.model.plan.relations import (
+    Item,
+    Limit,
+    OutputColumn,
+    Project,
+    RecursiveQuery,
+    Relation,
+    SetOperation,
+    Sort,
+    Values,
+)
+from cratepy.records import dataclass
+from cratepy.sql.analyze.context import Context
+from cratepy.sql.analyze.expression.coercion import cast_to, find_common_type
+from cratepy.sql.analyze.expression.expressions import ExpressionAnalyzer
+from cratepy.sql.analyze.expression.naming import format_syntax_node
+from cratepy.sql.analyze.query.from_clause import empty_row, with_applies
+from cratepy.sql.analyze.query.materialization import WithReaders
+from cratepy.sql.analyze.query.scope import Scope, WithBinding
+from cratepy.sql.parse import tree
+from cratepy.types.data_types import BIGINT, DataType, unbounded
+
+#: Types that have no order.
+UNORDERED_KINDS = frozenset({"array", "object", "geo_point", "geo_shape", "float_vector", "json", "jsonb", "record"})
+
+
+@dataclass(frozen=True, slots=True)
+class QueryRelation:
+    """An analyzed query: a relation whose output columns are exactly ``columns``."""
+
+    relation: Relation
+    columns: tuple[OutputColumn, ...]
+
+
+def analyze_query(
+    context: Context, query: tree.Query, *, parent: Scope | None, with_names: dict[str, WithBinding]
+) -> QueryRelation:
+    """Analyze a query. ``parent`` is the scope of the enclosing query, and ``with_names`` has the
+    visible WITH queries.
+    """
+    names = bind_with(query, with_names, parent, WithReaders(query)) if query.with_items else with_names
+    body = query.body
+    if isinstance(body, tree.Select):
+        from cratepy.sql.analyze.query.selects import analyze_select  # avoids an import cycle
+
+        result = analyze_select(context, body, query.order_by, parent=parent, with_names=names)
+    else:
+        result = _analyze_body(context, body, parent=parent, with_names=names)
+        if query.order_by:
+            result = _apply_order_by(context, result, query.order_by)
+    return _apply_limit(context, result, query)
+
+
+def bind_with(
+    query: tree.Query, around: dict[str, WithBinding], parent: Scope | None, readers: WithReaders
+) -> dict[str, WithBinding]:
+    """Return the names that are visible around the query, together with those of its own WITH clause."""
+    names = dict(around)
+    seen: set[str] = set()
+    for item in query.with_items:
+        if item.name in seen:
+            raise SQLParseError(f"WITH query name '{item.name}' specified more than once")
+        seen.add(item.name)
+        is_recursive = query.is_recursive and isinstance(item.query.body, tree.SetNode)
+        names[item.name] = WithBinding(item, dict(names), parent, is_recursive=is_recursive, readers=readers)
+    return names
+
+
+def _analyze_body(
+    context: Context, body: tree.QueryBody, *, parent: Scope | None, with_names: dict[str, WithBinding]
+) -> QueryRelation:
+    match body:
+        case tree.Query():
+            return analyze_query(context, body, parent=parent, with_names=with_names)
+        case tree.Select():
+            return analyze_query(context, tree.Query(body), parent=parent, with_names=with_names)
+        case tree.ValuesNode():
+            return _analyze_values(context, body, parent=parent, with_names=with_names)
+        case tree.SetNode():
+            return _analyze_set_operation(context, body, parent=parent, with_names=with_names)
+
+
+# --- VALUES ----------------------------------------------------------------------------------------------------------
+
+
+def _analyze_values(
+    context: Context, node: tree.ValuesNode, *, parent: Scope | None, with_names: dict[str, WithBinding]
+) -> QueryRelation:
+    a = ExpressionAnalyzer(context, Scope(parent=parent, with_names=with_names), clause="VALUES")
+    width = len(node.rows[0])
+    if any(len(row) != width for row in node.rows):
+        raise SQLParseError("VALUES lists must all be the same length")
+    rows: list[list[Expression]] = []
+    apply_offsets = [0]
+    for written in node.rows:
+        rows.append([a.analyze(value) for value in written])
+        apply_offsets.append(len(a.applies))
+    types = [_values_type([row[index].type for row in rows]) for index in range(width)]
+    cast = tuple(tuple(cast_to(context, value, kind) for value, kind in zip(row, types, strict=True)) for row in rows)
+    columns = tuple(OutputColumn(context.next_id(), f"col{index + 1}", kind) for index, kind in enumerate(types))
+    if not a.applies:
+        return QueryRelation(Values(rows=cast, columns=columns), columns)
+    # With subqueries, each row becomes a projection over an empty row.
+    children = []
+    for row, (start, end) in zip(cast, itertools.pairwise(apply_offsets), strict=True):
+        items = tuple(Item(context.next_id(), c.name, value) for c, value in zip(columns, row, strict=True))
+        children.append(Project(with_applies(empty_row(), a.applies[start:end]), items))
+    if len(children) == 1:
+        return _result_of(children[0])
+    return QueryRelation(SetOperation(kind="union_all", children=tuple(children), columns=columns), columns)
+
+
+def _values_type(types: list[DataType]) -> DataType:
+    return find_common_type(types)
+
+
+def _result_of(relation: Project) -> QueryRelation:
+    return QueryRelation(relation, tuple(OutputColumn(i.id, i.name, i.expression.type) for i in relation.items))
+
+
+# --- set operations --------------------------------------------------------------------------------------------------
+
+
+def _flatten_operands(node: tree.SetNode) -> list[tree.QueryBody]:
+    """Flatten consecutive set operations of the same kind into their operands, from left to right.
+
+    This uses no recursion, because a long UNION ALL is a deep left-leaning tree.
+    """
+    found: list[tree.QueryBody] = []
+    current: tree.QueryBody = node
+    while isinstance(current, tree.SetNode) and (current.kind, current.is_all) == (node.kind, node.is_all):
+        found.append(current.right)
+        current = current.left
+    return [current, *reversed(found)]
+
+
+def _analyze_set_operation(
+    context: Context, node: tree.SetNode, *, parent: Scope | None, with_names: dict[str, WithBinding]
+) -> QueryRelation:
+    if node.is_all and node.kind != "union":
+        raise UnsupportedFeature(f"{node.kind.upper()} ALL is not supported")
+    kind = "union_all" if node.is_all else node.kind
+    # EXCEPT is not associative, but a flat list of children is evaluated from left to right.
+    results = [_analyze_body(context, body, parent=parent, with_names=with_names) for body in _flatten_operands(node)]
+    return build_set_operation(context, kind, results, node.kind)
+
+
+def build_set_operation(context: Context, kind: str, results: list[QueryRelation], shown: str) -> QueryRelation:
+    """Combine queries in one set operation, casting their columns to common types.
+
+    Raise UnsupportedFeature if they differ in their number of columns. ``shown`` names the operation in that error.
+    """
+    width = len(results[0].columns)
+    if any(len(result.columns) != width for result in results):
+        raise UnsupportedFeature(f"Number of output columns must be the same for all parts of a {shown.upper()}")
+    types = [find_common_type([result.columns[index].type for result in results]) for index in range(width)]
+    first = results[0].columns
+    columns = tuple(OutputColumn(context.next_id(), c.name, kind_) for c, kind_ in zip(first, types, strict=True))
+    children = tuple(cast_columns(context, result, types) for result in results)
+    return QueryRelation(SetOperation(kind=kind, children=children, columns=columns), columns)
+
+
+def cast_columns(context: Context, result: QueryRelation, types: list[DataType]) -> Relation:
+    """Return the query's relation with its columns cast to the given types."""
+    if all(column.type == kind for column, kind in zip(result.columns, types, strict=True)):
+        return result.relation
+    items: list[Item] = []
+    for column, kind in zip(result.columns, types, strict=True):
+        plain = Column(column.id, column.name, column.type)
+        if column.type == kind:
+            items.append(Item(column.id, column.name, plain))
+        else:
+            items.append(Item(context.next_id(), column.name, cast_output(context, result.relation, plain, kind)))
+    return Project(result.relation, tuple(items))
+
+
+def cast_output(context: Context, relation: Relation, column: Column, kind: DataType) -> Expression:
+    """Cast an output column of a relation to a type.
+
+    If the column is a projected literal, the literal is cast instead, so that ``SELECT '1' UNION ALL SELECT 2`` works.
+    """
+    if isinstance(relation, Project):
+        for item in relation.items:
+            if item.id == column.id and isinstance(item.expression, Literal):
+                return cast_to(context, item.expression, kind)
+            if item.id == column.id and isinstance(item.expression, Parameter) and column.type.kind == "undefined":
+                context.note_parameter_type(item.expression, kind)
+    return cast_to(context, column, kind)
+
+
+# --- WITH RECURSIVE --------------------------------------------------------------------------------------------------
+
+
+def analyze_recursive_query(context: Context, binding: WithBinding) -> tuple[Relation, tuple[OutputColumn, ...]]:
+    """Analyze a recursive WITH query of the form ``base UNION [ALL] step``.
+
+    A query that does not refer to itself behaves as an ordinary union.
+    """
+    item, names, parent = binding.item, binding.names, binding.parent
+    body = item.query.body
+    assert isinstance(body, tree.SetNode)
+    if body.kind != "union":
+        raise UnsupportedFeature(f"Recursive query '{item.name}' must have the form base UNION [ALL] step")
+    base = _analyze_body(context, body.left, parent=parent, with_names=names)
+    given = tuple(
+        # The recursive step may produce numbers with more digits than the base has.
+        (item.columns[i] if i < len(item.columns) else column.name, unbounded(column.type))
+        for i, column in enumerate(base.columns)
+    )
+    inner = {**names, item.name: WithBinding(item, names, parent, reference=given)}
+    step = _analyze_body(context, body.right, parent=parent, with_names=inner)
+    if len(step.columns) != len(base.columns):
+        raise UnsupportedFeature("Number of output columns must be the same for all parts of a UNION")
+    types = [kind for _, kind in given]
+    columns = tuple(OutputColumn(context.next_id(), name, kind) for name, kind in given)
+    relation: Relation = RecursiveQuery(
+        name=item.name,
+        base=cast_columns(context, base, types),
+        step=cast_columns(context, step, types),
+        columns=columns,
+        is_distinct=not body.is_all,
+    )
+    result = QueryRelation(relation, columns)
+    if item.query.order_by:
+        result = _apply_order_by(context, result, item.query.order_by)
+    result = _apply_limit(context, result, item.query)
+    return result.relation, result.columns
+
+
+# --- ORDER BY, LIMIT -------------------------------------------------------------------------------------------------
+
+
+def ordinal(node: tree.Node) -> int | None:
+    """Return the column position in ``ORDER BY 2`` or ``GROUP BY 1``, or None if the node is no integer literal."""
+    return int(node.text) if isinstance(node, tree.NumberLiteral) and node.text.isdigit() else None
+
+
+def sort_key(expression: Expression, item: tree.SortItem) -> SortKey:
+    """Build a sort key, with NULLs largest by default. Raise UnsupportedFeature for a type without an order."""
+    if expression.type.kind in UNORDERED_KINDS:
+        raise UnsupportedFeature(
+            f"Cannot ORDER BY '{format_syntax_node(item.expression)}': invalid data type '{expression.type.name}'."
+        )
+    nulls_first = item.is_descending if item.nulls_first is None else item.nulls_first
+    return SortKey(expression, item.is_descending, nulls_first)
+
+
+def _apply_order_by(context: Context, result: QueryRelation, order_by: tuple[tree.SortItem, ...]) -> QueryRelation:
+    """Apply ORDER BY to a set operation or VALUES. The keys can refer only to its output columns."""
+    from cratepy.sql.analyze.query.scope import DerivedSource  # for expressions over the output columns
+
+    pairs: tuple[tuple[str, Expression], ...] = tuple((c.name, Column(c.id, c.name, c.type)) for c in result.columns)
+    scope = Scope(sources=[DerivedSource(result.relation, pairs, None)])
+    keys: list[SortKey] = []
+    for item in order_by:
+        position = ordinal(item.expression)
+        if position is not None:
+            if not 1 <= position <= len(result.columns):
+                raise SQLParseError(f"ORDER BY position {position} is not in select list")
+            keys.append(sort_key(pairs[position - 1][1], item))
+            continue
+        a = ExpressionAnalyzer(context, scope, clause="ORDER BY")
+        key = a.analyze(item.expression)
+        if a.applies:
+            raise ColumnUnknown("ORDER BY of a UNION can only name its columns")
+        keys.append(sort_key(key, item))
+    return QueryRelation(Sort(result.relation, tuple(keys)), result.columns)
+
+
+def _apply_limit(context: Context, result: QueryRelation, query: tree.Query) -> QueryRelation:
+    limit = _analyze_limit_value(context, query.limit)
+    offset = _analyze_limit_value(context, query.offset)
+    if limit is None and offset is None:
+        return result
+    relation = result.relation
+    if isinstance(relation, Project) and isinstance(relation.child, Sort):
+        # Put the Limit directly on the Sort, below the projection that removes hidden sort columns.
+        return QueryRelation(
+            msgspec.structs.replace(relation, child=Limit(relation.child, limit, offset)), result.columns
+        )
+    return QueryRelation(Limit(relation, limit, offset), result.columns)
+
+
+def _analyze_limit_value(context: Context, node: tree.Node | None) -> Expression | None:
+    """Analyze a LIMIT or OFFSET value as a bigint. Return None if it is absent or NULL."""
+    if node is None or isinstance(node, tree.NullLiteral):
+        return None
+    a = ExpressionAnalyzer(context, Scope(), clause="LIMIT")
+    expression = cast_to(context, a.analyze(node), BIGINT)
+    if a.applies:
+        raise UnsupportedFeature("Subqueries are not supported in LIMIT and OFFSET")
+    if isinstance(expression, Literal) and expression.value is None:
+        return None
+    return expression

@@ -1,0 +1,329 @@
+"""Resolves column names against the relations that are visible at one point of a query.
+
+A scope holds the relations of one FROM clause. A name that is not found there is looked up in the enclosing scope (a
+correlated subquery) and becomes an OuterColumn. A table's column gets an id when it is first referenced, so that a scan
+reads only the columns that the statement uses.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Iterator
+from dataclasses import field
+
+import msgspec
+
+from cratepy.errors import AmbiguousColumn, RelationUnknown, SQLParseError
+from cratepy.model.catalog.kept_conflicts import may_hold_conflicts
+from cratepy.model.catalog.names import DEFAULT_SCHEMA
+from cratepy.model.catalog.oids import system_relation_oids
+from cratepy.model.catalog.schema import SYSTEM_COLUMN_IDS, SYSTEM_COLUMNS, TableDefinition, exact_indexes
+from cratepy.model.plan.expressions import Column, Expression, Literal, OuterColumn, Parameter
+from cratepy.model.plan.relations import (
+    MATCH_SOURCE_PREFIX,
+    OutputColumn,
+    PartitionColumn,
+    Relation,
+    Scan,
+    ScanColumn,
+    SystemScan,
+    TextMatch,
+)
+from cratepy.records import dataclass
+from cratepy.sql.analyze.catalog import SystemTable
+from cratepy.sql.analyze.context import Context
+from cratepy.sql.analyze.query.materialization import WithReaders
+from cratepy.sql.analyze.suggestions import unknown_column
+from cratepy.sql.parse import tree
+from cratepy.sql.plan.walk import map_child_expressions
+from cratepy.types.data_types import BOOLEAN, INTEGER, DataType, Field, object_of
+
+
+@dataclass(slots=True)
+class TableSource:
+    """A user or system table in FROM. With ``by_oid`` the ids of its columns are their oids (the target of a write)."""
+
+    context: Context
+    definition: TableDefinition | SystemTable
+    alias: str | None
+    schema: str | None
+    by_oid: bool = False
+    #: The column aliases of ``AS t (a, b)``, mapped to the real column names.
+    renamed: dict[str, str] = field(default_factory=dict)
+    used: dict[str, ScanColumn] = field(default_factory=dict)
+    #: The MATCH predicates on this table, each with its virtual column.
+    matches: list[tuple[TextMatch, ScanColumn]] = field(default_factory=list)
+    #: The value for :attr:`Scan.partition_columns`.
+    partition_columns: tuple[PartitionColumn, ...] = ()
+    _types: dict[str, tuple[DataType, int]] = field(default_factory=dict)
+
+    def __post_init__(self) -> None:
+        if isinstance(self.definition, TableDefinition):
+            self._types = {column.name: (column.type, column.oid) for column in self.definition.columns}
+            if may_hold_conflicts(self.definition):
+                self.context.tables_with_conflicts[self.definition.uuid] = self.definition
+        else:
+            self._types = {name: (data_type, 0) for name, data_type in self.definition.columns}
+
+    def names(self) -> Iterator[str]:
+        """Return the names of the columns that ``*`` expands to, with aliases applied."""
+        if not self.renamed:
+            return iter(self._types)
+        given = {real: name for name, real in self.renamed.items()}
+        return iter([given.get(name, name) for name in self._types])
+
+    def rename(self, names: tuple[str, ...]) -> None:
+        if len(names) > len(self._types):
+            raise SQLParseError(
+                f'table "{self.alias}" has {len(self._types)} columns available but {len(names)} columns specified'
+            )
+        self.renamed = dict(zip(names, self._types, strict=False))
+
+    def real_name(self, name: str) -> str | None:
+        """Return the real name of the column that a name or alias refers to, or None if there is none."""
+        real = self.renamed.get(name)
+        if real is None and name in self.renamed.values():
+            return None
+        real = real or name
+        return real if real in self._types else None
+
+    def find(self, name: str) -> list[Expression]:
+        """Return the column with this name as a list of one, or [] if there is none. The scan will read it."""
+        real = self.real_name(name)
+        if real is None:
+            return []
+        name = real
+        found = self.used.get(name)
+        if found is None:
+            found = self._add_scan_column(name, *self._types[name])
+        return [Column(found.id, found.name, found.type)]
+
+    def _add_scan_column(self, name: str, data_type: DataType, oid: int) -> ScanColumn:
+        """Assign an id to a column and add it to the columns that the scan reads."""
+        is_user = isinstance(self.definition, TableDefinition)
+        column_id = oid if self.by_oid else self.context.next_id()
+        column = ScanColumn(column_id, name, data_type, f"c{oid}" if is_user else name)
+        self.used[name] = column
+        return column
+
+    def find_system(self, name: str) -> list[Expression]:
+        """Return the system column with this name as a list of one, or [] if there is none.
+
+        User tables have ``_id``, ``_score`` and so on. Every table has PostgreSQL's ``tableoid``.
+        """
+        if name == "tableoid":
+            return [Literal(self._oid(), INTEGER)]
+        if name not in SYSTEM_COLUMNS or not isinstance(self.definition, TableDefinition):
+            return []
+        found = self.used.get(name)
+        if found is None:
+            data_type = SYSTEM_COLUMNS[name]
+            if name == "_doc":
+                data_type = object_of(tuple(Field(n, t) for n, (t, _) in self._types.items()), "ignored")
+            column_id = SYSTEM_COLUMN_IDS[name] if self.by_oid else self.context.next_id()
+            self.used[name] = found = ScanColumn(column_id, name, data_type, name)
+        return [Column(found.id, found.name, found.type)]
+
+    def add_match(self, match: TextMatch) -> Column:
+        """Add a MATCH to the table's scan, and return the boolean column that holds its result for each row."""
+        match = msgspec.structs.replace(match, source=f"{MATCH_SOURCE_PREFIX}{len(self.matches)}")
+        column = ScanColumn(self.context.next_id(), match.name, BOOLEAN, match.source)
+        self.matches.append((match, column))
+        return Column(column.id, column.name, column.type)
+
+    def _oid(self) -> int:
+        if isinstance(self.definition, TableDefinition):
+            return self.definition.oid
+        return system_relation_oids()[self.definition.name]
+
+    def relation(self) -> Relation:
+        """Build the scan of the columns referenced so far. Call this after all expressions have been analyzed."""
+        columns = tuple(self.used.values())
+        if isinstance(self.definition, TableDefinition):
+            return Scan(
+                table_uuid=self.definition.uuid,
+                table=self.definition.name,
+                columns=(*columns, *(column for _, column in self.matches)),
+                matches=tuple(match for match, _ in self.matches),
+                exact_indexes=exact_indexes(self.definition),
+                partition_columns=self.partition_columns,
+            )
+        return SystemScan(table=self.definition.name, columns=columns)
+
+
+@dataclass(slots=True)
+class DerivedSource:
+    """A subquery, view, CTE or table function in FROM."""
+
+    built: Relation
+    columns: tuple[tuple[str, Expression], ...]
+    alias: str | None
+    schema: str | None = None
+    #: True for a table function, whose only column can also be referenced by the alias.
+    is_function: bool = False
+    #: Columns that can be named, but that ``*`` leaves out.
+    hidden: dict[str, Expression] = field(default_factory=dict)
+
+    def names(self) -> Iterator[str]:
+        return (name for name, _ in self.columns)
+
+    def find(self, name: str) -> list[Expression]:
+        return [column for known, column in self.columns if known == name]
+
+    def find_system(self, name: str) -> list[Expression]:
+        """Return a hidden column, or a function's only column by its alias, as a list of one; otherwise []."""
+        if self.is_function and len(self.columns) == 1 and name == self.alias:
+            return [self.columns[0][1]]
+        return [self.hidden[name]] if name in self.hidden else []
+
+    def relation(self) -> Relation:
+        return self.built
+
+
+Source = TableSource | DerivedSource
+
+
+@dataclass(slots=True)
+class WithBinding:
+    """The meaning of a WITH name: a query in the scope of its definition, or the previous iteration of a recursion."""
+
+    item: tree.WithItem
+    names: dict[str, WithBinding]
+    #: The scope around the query that has the WITH. A WITH in a subquery may refer to columns of the outer query.
+    parent: Scope | None = None
+    is_recursive: bool = False
+    reference: tuple[tuple[str, DataType], ...] | None = None
+    #: The rows that an earlier step of the statement returned, as an array of records.
+    rows: Parameter | None = None
+    readers: WithReaders | None = None
+    #: The number and the columns of the query, once its first reader has decided to materialize it.
+    materialized: tuple[int, tuple[OutputColumn, ...]] | None = None
+
+
+@dataclass(slots=True)
+class Scope:
+    """The relations and WITH queries that names can refer to at one level of a query.
+
+    ``merged`` maps each USING column to the expression that both sides of the join share.
+    """
+
+    sources: list[Source] = field(default_factory=list)
+    parent: Scope | None = None
+    with_names: dict[str, WithBinding] = field(default_factory=dict)
+    merged: dict[str, Expression] = field(default_factory=dict)
+    merged_sources: dict[str, list[Source]] = field(default_factory=dict)
+    #: In ON CONFLICT DO UPDATE: the columns of the proposed row.
+    excluded: dict[str, Expression] | None = None
+
+    def resolve(self, parts: tuple[str, ...], shown: str | None = None) -> Expression:
+        """Return the column that a name refers to, searching enclosing scopes too.
+
+        Raise ColumnUnknown, RelationUnknown or AmbiguousColumn if there is not exactly one.
+        """
+        if self.excluded is not None and parts[:-1] == ("excluded",):
+            return self._resolve_excluded(parts[-1])
+        scope: Scope | None = self
+        depth = 0
+        searched: list[Source] = []
+        while scope is not None:
+            found = scope._find(parts)
+            if found is not None:
+                return found if depth == 0 else as_outer(found)
+            searched += [source for source in scope.sources if len(parts) == 1 or matches_qualifier(source, parts[:-1])]
+            scope = scope.parent
+            depth += 1
+        if len(parts) > 1 and not searched:
+            schema = parts[-3] if len(parts) > 2 else DEFAULT_SCHEMA
+            raise RelationUnknown(f"Relation '{schema}.{parts[-2]}' unknown")
+        raise unknown_column(parts[-1], (name for source in searched for name in source.names()), shown=shown)
+
+    def _resolve_excluded(self, name: str) -> Expression:
+        assert self.excluded is not None
+        found = self.excluded.get(name)
+        if found is None:
+            raise unknown_column(name, self.excluded)
+        return found
+
+    def _find(self, parts: tuple[str, ...]) -> Expression | None:
+        name = parts[-1]
+        if len(parts) == 1:
+            if name in self.merged:
+                return self.merged[name]
+            candidates = self.sources
+        else:
+            candidates = [source for source in self.sources if matches_qualifier(source, parts[:-1])]
+        found = [column for source in candidates for column in source.find(name)]
+        if not found:
+            found = [column for source in candidates for column in source.find_system(name)]
+        if len(found) > 1:
+            raise AmbiguousColumn(f'Column "{name}" is ambiguous')
+        return found[0] if found else None
+
+    def resolve_doc_subscript(self, qualifier: tuple[str, ...], name: str) -> Expression | None:
+        """Return the column that ``_doc['name']`` refers to, or None unless exactly one user table is in question."""
+        candidates = [source for source in self.sources if not qualifier or matches_qualifier(source, qualifier)]
+        if len(candidates) != 1 or candidates[0].find("_doc"):
+            return None
+        source = candidates[0]
+        if not isinstance(source, TableSource) or not isinstance(source.definition, TableDefinition):
+            return None
+        found = source.find(name)
+        return found[0] if len(found) == 1 else None
+
+    def qualify_name(self, parts: tuple[str, ...]) -> str:
+        """Return a column's name for error messages: qualified by its relation, and by the schema unless that is
+        aliased.
+        """
+        scope: Scope | None = self
+        while scope is not None:
+            for source in scope.sources:
+                if (len(parts) == 1 or matches_qualifier(source, parts[:-1])) and source.find(parts[-1]):
+                    shown = (source.schema, source.alias, parts[-1])
+                    return ".".join(part for part in shown if part is not None)
+            scope = scope.parent
+        return parts[-1]
+
+    def expand_star(self, qualifier: tuple[str, ...]) -> list[tuple[str, Expression]]:
+        """Expand ``*`` or ``t.*`` to (name, column) pairs."""
+        if not qualifier:
+            expanded = list(self.merged.items())
+            for source in self.sources:
+                for name, column in _all_columns(source):
+                    if not any(source is merged for merged in self.merged_sources.get(name, ())):
+                        expanded.append((name, column))
+            return expanded
+        for source in self.sources:
+            if matches_qualifier(source, qualifier):
+                return _all_columns(source)
+        if self.parent is not None:
+            return [(name, as_outer(column)) for name, column in self.parent.expand_star(qualifier)]
+        raise SQLParseError(f'The relation "{".".join(qualifier)}" is not in the FROM clause.')
+
+
+def _all_columns(source: Source) -> list[tuple[str, Expression]]:
+    if isinstance(source, DerivedSource):
+        return list(source.columns)
+    return [(name, source.find(name)[0]) for name in source.names()]
+
+
+def with_match(scan: Scan, match: TextMatch, column_id: int) -> tuple[Scan, Column]:
+    """Return the scan with a MATCH added, and the boolean column that holds its result for each row."""
+    match = msgspec.structs.replace(match, source=f"{MATCH_SOURCE_PREFIX}{len(scan.matches)}")
+    column = ScanColumn(column_id, match.name, BOOLEAN, match.source)
+    new = msgspec.structs.replace(scan, columns=(*scan.columns, column), matches=(*scan.matches, match))
+    return new, Column(column.id, column.name, column.type)
+
+
+def matches_qualifier(source: Source, qualifier: tuple[str, ...]) -> bool:
+    """Return True if a qualifier such as ``t`` or ``schema.t`` refers to this FROM item."""
+    if source.alias != qualifier[-1]:
+        return False
+    if len(qualifier) > 1 and source.schema != qualifier[-2]:
+        return False
+    return len(qualifier) < 3 or qualifier[0] == "crate"
+
+
+def as_outer(expression: Expression) -> Expression:
+    """Rewrite the columns of an expression as OuterColumns, which is how a subquery refers to an enclosing scope."""
+    if isinstance(expression, Column):
+        return OuterColumn(expression.id, expression.name, expression.type)
+    return map_child_expressions(expression, as_outer)

@@ -1,0 +1,566 @@
+"""Turns the clauses of one SELECT into a tree of operators.
+
+  Project          output columns only            (if ORDER BY needs more than the select list)
+  └ Sort
+    └ Project      select list + hidden sort keys
+      └ ProjectSet         set-returning functions
+        └ WindowCalculation        (a subquery compared with a window function is above it)
+          └ Apply …        subqueries of the select list and ORDER BY
+            └ Filter       HAVING
+              └ Aggregation
+                └ Apply …  subqueries in aggregates and group keys
+                  └ Filter       WHERE
+                    └ Apply …    subqueries of WHERE
+                      └ FROM
+
+Expressions are first analyzed over the columns of FROM. Group keys and aggregates in them are then replaced by columns
+of the Aggregation, and window functions by columns of the WindowCalculation. In a grouped query, what remains must not
+refer to a column that is not a group key.
+"""
+
+from __future__ import annotations
+
+from dataclasses import field, replace
+
+import msgspec
+
+from cratepy.errors import ColumnUnknown, GroupingError, SQLParseError, UnsupportedFeature
+from cratepy.functions import registry
+from cratepy.model.catalog.schema import TableDefinition
+from cratepy.model.plan.compile_budget import spend
+from cratepy.model.plan.expressions import Aggregate, Call, Column, Expression, Literal, SortKey, Window
+from cratepy.model.plan.relations import (
+    Aggregation,
+    Filter,
+    Item,
+    OutputColumn,
+    Project,
+    ProjectSet,
+    Relation,
+    Sort,
+    WindowCalculation,
+    output_columns,
+)
+from cratepy.records import dataclass
+from cratepy.sql.analyze.context import Context
+from cratepy.sql.analyze.expression.coercion import default_to_any_json
+from cratepy.sql.analyze.expression.expressions import ExpressionAnalyzer, PendingApply
+from cratepy.sql.analyze.expression.naming import format_syntax_node, output_name
+from cratepy.sql.analyze.expression.time_comparisons import note_milliseconds
+from cratepy.sql.analyze.query.from_clause import FromClause, analyze_from, with_applies
+from cratepy.sql.analyze.query.queries import UNORDERED_KINDS, QueryRelation, ordinal, sort_key
+from cratepy.sql.analyze.query.scope import Scope, TableSource, WithBinding
+from cratepy.sql.analyze.walk import column_ids, expression_key, nodes, outer_ids
+from cratepy.sql.parse import tree
+from cratepy.sql.plan.walk import map_child_expressions
+from cratepy.types.data_types import BOOLEAN
+
+_ALL_FUNCTION_KINDS = frozenset({"aggregate", "window", "set"})
+
+
+@dataclass(slots=True)
+class Output:
+    """An item of the select list; ``node`` is how it was written (None for a column of ``*``)."""
+
+    name: str
+    expression: Expression
+    node: tree.Node | None
+    alias: str | None = None
+
+
+@dataclass(slots=True)
+class Clauses:
+    """The analyzed clauses of a SELECT, collected while its operator tree is built."""
+
+    context: Context
+    source: FromClause
+    outputs: list[Output] = field(default_factory=list)
+    sort: list[tuple[Expression, tree.SortItem]] = field(default_factory=list)
+    applies: list[PendingApply] = field(default_factory=list)
+    sets: list[Item] = field(default_factory=list)
+    group_keys: list[tuple[Expression, str]] = field(default_factory=list)
+    having: Expression | None = None
+    #: The condition for QUALIFY or DISTINCT ON, which is evaluated after the window functions.
+    qualify: Expression | None = None
+    has_aggregate: bool = False
+    has_window: bool = False
+    is_grouped: bool = False
+
+
+def analyze_select(
+    context: Context,
+    select: tree.Select,
+    order_by: tuple[tree.SortItem, ...],
+    *,
+    parent: Scope | None,
+    with_names: dict[str, WithBinding],
+) -> QueryRelation:
+    """Analyze one SELECT into a relation whose output columns are its select list."""
+    spend(100)
+    source = analyze_from(context, select.tables, parent=parent, with_names=with_names)
+    windows = _named_windows(select)
+    where = _analyze_where(context, source.scope, select)
+    clauses = Clauses(context, source)
+    _analyze_select_list(clauses, select, windows)
+    _analyze_group_by(clauses, select)
+    _analyze_having(clauses, select, windows)
+    _analyze_order_by(clauses, order_by, windows)
+    if select.qualify is not None:
+        _analyze_qualify(clauses, select.qualify, windows)
+    if select.distinct_on:
+        _analyze_distinct_on(clauses, select.distinct_on, windows)
+    # All expressions are analyzed now, so the scans know which columns to read.
+    relation = source.relation()
+    if where is not None:
+        relation = Filter(with_applies(relation, where[1]), where[0])
+    if clauses.is_grouped:
+        relation = _add_aggregation(clauses, relation)
+    elif clauses.having is not None:
+        relation = Filter(relation, clauses.having)
+    return _add_projection(clauses, relation, is_distinct=select.is_distinct)
+
+
+def _named_windows(select: tree.Select) -> dict[str, tree.WindowDef]:
+    windows: dict[str, tree.WindowDef] = {}
+    for name, window in select.windows:
+        if name in windows:
+            raise SQLParseError(f"Window {name} is already defined")
+        windows[name] = window
+    return windows
+
+
+def _analyze_where(context: Context, scope: Scope, select: tree.Select) -> tuple[Expression, list[PendingApply]] | None:
+    """Return the analyzed WHERE condition with its pending subqueries, or None if there is no WHERE."""
+    if select.where is None:
+        return None
+    a = ExpressionAnalyzer(context, scope, clause="WHERE")
+    return a.analyze_condition(select.where), a.applies
+
+
+def _analyze_select_list(clauses: Clauses, select: tree.Select, windows: dict[str, tree.WindowDef]) -> None:
+    a = ExpressionAnalyzer(
+        clauses.context, clauses.source.scope, clause="the select list", allows=_ALL_FUNCTION_KINDS, windows=windows
+    )
+    for item in select.items:
+        if isinstance(item.expression, tree.Star):
+            if not select.tables and not item.expression.qualifier:
+                raise SQLParseError('"SELECT *" requires a FROM clause')
+            for name, column in clauses.source.scope.expand_star(item.expression.qualifier):
+                spend(4)
+                clauses.outputs.append(Output(name, column, None))
+            continue
+        expression = default_to_any_json(a.analyze(item.expression))
+        name = item.alias if item.alias is not None else output_name(item.expression)
+        clauses.outputs.append(Output(name, expression, item.expression, item.alias))
+    _collect(clauses, a)
+
+
+def _collect(clauses: Clauses, a: ExpressionAnalyzer) -> None:
+    """Add the subqueries, set-returning calls and aggregate and window flags that ``a`` found to ``clauses``."""
+    clauses.applies.extend(a.applies)
+    clauses.sets.extend(a.sets)
+    clauses.has_aggregate = clauses.has_aggregate or a.has_aggregate
+    clauses.has_window = clauses.has_window or a.has_window
+
+
+# --- GROUP BY, HAVING, ORDER BY --------------------------------------------------------------------------------------
+
+
+def _analyze_group_by(clauses: Clauses, select: tree.Select) -> None:
+    if select.groups_all:
+        for output in clauses.outputs:
+            if not any(isinstance(node, Aggregate | Window) for node in nodes(output.expression)):
+                _add_group_key(clauses, output.expression, output.name)
+        clauses.is_grouped = True
+    for node in select.group_by:
+        clauses.is_grouped = True
+        expression, name = _resolve_group_key(clauses, node)
+        _add_group_key(clauses, expression, name)
+    clauses.is_grouped = clauses.is_grouped or clauses.has_aggregate
+
+
+def _add_group_key(clauses: Clauses, expression: Expression, name: str) -> None:
+    if any(isinstance(node, Aggregate) for node in nodes(expression)):
+        raise GroupingError("Aggregate functions are not allowed in GROUP BY")
+    if any(isinstance(node, Window) for node in nodes(expression)):
+        raise SQLParseError("Window functions are not allowed in GROUP BY")
+    set_ids = {item.id for item in clauses.sets}
+    if column_ids(expression) & set_ids:
+        raise SQLParseError("Table functions are not allowed in GROUP BY")
+    clauses.group_keys.append((expression, name))
+
+
+def _resolve_group_key(clauses: Clauses, node: tree.Node) -> tuple[Expression, str]:
+    """Resolve a GROUP BY item to its expression and name.
+
+    An integer is a position in the select list. A name is an input column, or else an alias.
+    """
+    position = ordinal(node)
+    if position is not None:
+        if not 1 <= position <= len(clauses.outputs):
+            raise SQLParseError(f"GROUP BY position {position} is not in select list")
+        output = clauses.outputs[position - 1]
+        return output.expression, output.name
+    a = ExpressionAnalyzer(clauses.context, clauses.source.scope, clause="GROUP BY")
+    try:
+        expression = default_to_any_json(a.analyze(node))
+    except ColumnUnknown:
+        alias = _find_alias(clauses, node)
+        if alias is None:
+            raise
+        return alias.expression, alias.name
+    clauses.applies.extend(a.applies)
+    return expression, output_name(node)
+
+
+def _find_alias(clauses: Clauses, node: tree.Node) -> Output | None:
+    """Return the select list item whose alias the node names, or None."""
+    if isinstance(node, tree.Name) and len(node.parts) == 1:
+        for output in clauses.outputs:
+            if output.alias == node.parts[0]:
+                return output
+    return None
+
+
+def _analyze_having(clauses: Clauses, select: tree.Select, windows: dict[str, tree.WindowDef]) -> None:
+    if select.having is None:
+        return
+    a = ExpressionAnalyzer(
+        clauses.context, clauses.source.scope, clause="HAVING", allows=frozenset({"aggregate"}), windows=windows
+    )
+    clauses.having = a.analyze_condition(select.having)
+    _collect(clauses, a)
+    clauses.is_grouped = clauses.is_grouped or a.has_aggregate
+    if not clauses.is_grouped:
+        raise SQLParseError("HAVING clause can only be used in GROUP BY or global aggregate queries")
+
+
+def _analyze_order_by(
+    clauses: Clauses, order_by: tuple[tree.SortItem, ...], windows: dict[str, tree.WindowDef]
+) -> None:
+    for item in order_by:
+        position = ordinal(item.expression)
+        if position is not None:
+            if not 1 <= position <= len(clauses.outputs):
+                raise SQLParseError(f"ORDER BY position {position} is not in select list")
+            clauses.sort.append((clauses.outputs[position - 1].expression, item))
+            continue
+        output = _named_output(clauses, item.expression)
+        if output is not None:
+            clauses.sort.append((output.expression, item))
+            continue
+        a = ExpressionAnalyzer(
+            clauses.context, clauses.source.scope, clause="ORDER BY", allows=_ALL_FUNCTION_KINDS, windows=windows
+        )
+        clauses.sort.append((default_to_any_json(a.analyze(item.expression)), item))
+        _collect(clauses, a)
+        if a.has_aggregate:
+            clauses.is_grouped = True
+
+
+def _analyze_qualify(clauses: Clauses, condition: tree.Node, windows: dict[str, tree.WindowDef]) -> None:
+    """Analyze a QUALIFY condition. A name in it is a column of FROM, or else an alias from the select list."""
+    scope = clauses.source.scope
+    given = {name for source in scope.sources for name in source.names()}
+    aliases = {out.alias: out.expression for out in clauses.outputs if out.alias and out.alias not in given}
+    scope = replace(scope, merged=aliases | scope.merged)
+    a = ExpressionAnalyzer(
+        clauses.context, scope, clause="QUALIFY", allows=_ALL_FUNCTION_KINDS - {"set"}, windows=windows
+    )
+    clauses.qualify = a.analyze_condition(condition)
+    _collect(clauses, a)
+    clauses.is_grouped = clauses.is_grouped or a.has_aggregate
+    if not clauses.has_window:
+        raise SQLParseError("QUALIFY needs a window function in its condition or in the select list")
+
+
+def _analyze_distinct_on(clauses: Clauses, written: tuple[tree.Node, ...], windows: dict[str, tree.WindowDef]) -> None:
+    """Analyze DISTINCT ON as a ``row_number()`` filter that keeps the first row of each group.
+
+    Its expressions are resolved like those of ORDER BY.
+    """
+    order, clauses.sort = clauses.sort, []
+    _analyze_order_by(clauses, tuple(map(tree.SortItem, written)), windows)
+    groups, clauses.sort = tuple(expression for expression, _ in clauses.sort), order
+    wanted = set(map(expression_key, groups))
+    if not wanted.issuperset(expression_key(expression) for expression, _ in order[: len(wanted)]):
+        raise SQLParseError("SELECT DISTINCT ON expressions must match initial ORDER BY expressions")
+    keys = tuple(sort_key(expression, item) for expression, item in order)
+    used = (*groups, *(key.expression for key in keys))
+    if clauses.qualify is not None or clauses.sets or any(isinstance(n, Window) for e in used for n in nodes(e)):
+        raise UnsupportedFeature("DISTINCT ON needs a subquery to follow QUALIFY, window functions or table functions")
+    clauses.qualify = equals_one(row_number(groups, keys))
+    clauses.has_window = True
+
+
+def row_number(groups: tuple[Expression, ...], order: tuple[SortKey, ...] = ()) -> Window:
+    """Build ``row_number() OVER (PARTITION BY groups ORDER BY order)``."""
+    result = registry.resolve_window("row_number", ()).result_type
+    return Window("row_number", (), result, partition_by=groups, order_by=order)
+
+
+def equals_one(number: Expression) -> Expression:
+    """Build the condition ``number = 1``."""
+    return Call("op_=", (number, Literal(1, number.type)), BOOLEAN)
+
+
+def _named_output(clauses: Clauses, node: tree.Node) -> Output | None:
+    """Return the output column that an ORDER BY name refers to, or None. Aliases take precedence over input columns."""
+    alias = _find_alias(clauses, node)
+    if alias is not None:
+        return alias
+    if isinstance(node, tree.Name) and len(node.parts) == 1:
+        found = [output for output in clauses.outputs if output.name == node.parts[0] and output.alias is None]
+        if found and all(expression_key(output.expression) == expression_key(found[0].expression) for output in found):
+            return found[0]
+    return None
+
+
+# --- aggregation -----------------------------------------------------------------------------------------------------
+
+
+def _add_aggregation(clauses: Clauses, relation: Relation) -> Relation:
+    """Add the Aggregation and HAVING to the relation, and rewrite all later expressions to read its columns."""
+    keys: list[Item] = []
+    key_columns: dict[bytes, Column] = {}
+    for expression, name in clauses.group_keys:
+        encoded = expression_key(expression)
+        if encoded in key_columns:
+            continue
+        key_id = expression.id if isinstance(expression, Column) else clauses.context.next_id()
+        keys.append(Item(key_id, name, expression))
+        key_columns[encoded] = Column(key_id, name, expression.type)
+    aggregates: list[Item] = []
+    aggregate_columns: dict[bytes, Column] = {}
+    late_ids = {apply.id for apply in clauses.applies} | {item.id for item in clauses.sets}
+    plain_keys = {e.id: key_columns[expression_key(e)] for e, _ in clauses.group_keys if isinstance(e, Column)}
+    dependent = _dependent_columns(clauses, set(plain_keys))
+
+    def keep(column: Column) -> None:
+        """Pass on a column that is constant within each group. It keeps its id, because subqueries may refer to it."""
+        aggregates.append(Item(column.id, column.name, Aggregate("any_value", (column,), column.type)))
+        plain_keys[column.id] = column
+
+    def replaced(expression: Expression) -> Expression:
+        if isinstance(expression, Column) and expression.id not in plain_keys and expression.id in dependent:
+            keep(dependent[expression.id])
+        if isinstance(expression, Column) and expression.id in plain_keys:
+            # The type may differ here: a varchar(3) is read as text where it is compared.
+            return msgspec.structs.replace(plain_keys[expression.id], type=expression.type)
+        if not isinstance(expression, Aggregate | Window):
+            key = key_columns.get(expression_key(expression))
+            if key is not None:
+                return key
+        if isinstance(expression, Aggregate):
+            encoded = expression_key(expression)
+            column = aggregate_columns.get(encoded)
+            if column is None:
+                column = Column(clauses.context.next_id(), _aggregate_name(expression), expression.type)
+                aggregate_columns[encoded] = column
+                note_milliseconds(clauses.context, column.id, expression)
+                aggregates.append(Item(column.id, column.name, expression))
+            return column
+        if isinstance(expression, Column) and expression.id not in late_ids:
+            raise _ungrouped_column_error(expression.name)
+        return map_child_expressions(expression, replaced)
+
+    for output in clauses.outputs:
+        output.expression = replaced(output.expression)
+    clauses.sort = [(replaced(expression), item) for expression, item in clauses.sort]
+    clauses.having = None if clauses.having is None else replaced(clauses.having)
+    clauses.qualify = None if clauses.qualify is None else replaced(clauses.qualify)
+    clauses.sets = [Item(item.id, item.name, replaced(item.expression)) for item in clauses.sets]
+    operands: dict[int, Expression | None] = {}
+    for apply in reversed(clauses.applies):
+        # An operand may add aggregates, whose subqueries go below the Aggregation. Iterate in reverse, because a
+        # subquery's users come after it.
+        if all(one.id != apply.id for one in _split_applies(clauses, keys, aggregates)[0]):
+            operands[apply.id] = None if apply.operand is None else replaced(apply.operand)
+    early, late = _split_applies(clauses, keys, aggregates)
+    for column_id in sorted(
+        {i for apply in late for i in outer_ids(apply.right)} & dependent.keys() - plain_keys.keys()
+    ):
+        keep(dependent[column_id])
+    _check_outer_columns(relation, late, set(plain_keys))
+    clauses.applies = [replace(apply, operand=operands[apply.id]) for apply in late]
+    result: Relation = Aggregation(with_applies(relation, early), tuple(keys), tuple(aggregates))
+    if clauses.having is not None:
+        inside, clauses.applies = _partition_applies(clauses.applies, column_ids(clauses.having))
+        result = Filter(with_applies(result, inside), clauses.having)
+    return result
+
+
+def _ungrouped_column_error(name: str) -> GroupingError:
+    return GroupingError(
+        f"'{name}' must appear in the GROUP BY clause or be used in an aggregation function. "
+        "Perhaps you grouped by an alias that clashes with a column in the relations"
+    )
+
+
+def _dependent_columns(clauses: Clauses, grouped: set[int]) -> dict[int, Column]:
+    """Return, by id, the columns of tables whose whole primary key is grouped. They are constant within a group."""
+    found: dict[int, Column] = {}
+    for source in clauses.source.scope.sources:
+        if isinstance(source, TableSource) and isinstance(source.definition, TableDefinition):
+            key = source.definition.primary_key
+            if key and all(name in source.used and source.used[name].id in grouped for name in key):
+                found |= {column.id: Column(column.id, column.name, column.type) for column in source.used.values()}
+    return found
+
+
+def _check_outer_columns(relation: Relation, late: list[PendingApply], key_ids: set[int]) -> None:
+    """Raise GroupingError if a subquery above the Aggregation refers to a column that is not a group key."""
+    if not late:
+        return
+    hidden = {column.id: column.name for column in output_columns(relation) if column.id not in key_ids}
+    for apply in late:
+        for column_id in sorted(outer_ids(apply.right)):
+            if column_id in hidden:
+                raise _ungrouped_column_error(hidden[column_id])
+
+
+def _aggregate_name(aggregate: Aggregate) -> str:
+    return aggregate.function
+
+
+def _split_applies(
+    clauses: Clauses, keys: list[Item], aggregates: list[Item]
+) -> tuple[list[PendingApply], list[PendingApply]]:
+    """Split the subqueries into those below the Aggregation (used by group keys or aggregates) and those above it."""
+    return _partition_applies(
+        clauses.applies, {i for item in (*keys, *aggregates) for i in column_ids(item.expression)}
+    )
+
+
+def _partition_applies(applies: list[PendingApply], ids: set[int]) -> tuple[list[PendingApply], list[PendingApply]]:
+    """Split the subqueries into those needed to compute the columns ``ids``, and the rest.
+
+    The first group includes subqueries that the operands of its members use. The order is kept: dependencies come
+    first.
+    """
+    needed = set(ids)
+    for apply in reversed(applies):
+        if apply.id in needed and apply.operand is not None:
+            needed |= column_ids(apply.operand)
+    return [one for one in applies if one.id in needed], [one for one in applies if one.id not in needed]
+
+
+# --- window functions, set-returning functions, projection ------------------------------------------------------------
+
+
+def _add_projection(clauses: Clauses, relation: Relation, *, is_distinct: bool) -> QueryRelation:
+    """Add the remaining operators: windows, set-returning functions, QUALIFY, projection, DISTINCT and sorting."""
+    relation = _add_windows(clauses, relation) if clauses.has_window else with_applies(relation, clauses.applies)
+    relation = _add_project_sets(clauses, relation)
+    if clauses.qualify is not None:
+        relation = Filter(relation, clauses.qualify)
+    context = clauses.context
+    items: list[Item] = []
+    taken: set[int] = set()
+    by_key: dict[bytes, Column] = {}
+    for output in clauses.outputs:
+        expression = output.expression
+        item_id = expression.id if isinstance(expression, Column) and expression.id not in taken else context.next_id()
+        taken.add(item_id)
+        items.append(Item(item_id, output.name, expression))
+        note_milliseconds(context, item_id, expression)
+        by_key.setdefault(expression_key(expression), Column(item_id, output.name, expression.type))
+    columns = tuple(OutputColumn(item.id, item.name, item.expression.type) for item in items)
+    if is_distinct:
+        return _add_distinct(clauses, relation, items, columns, by_key)
+    keys: list[SortKey] = []
+    hidden: list[Item] = []
+    for expression, written in clauses.sort:
+        column = by_key.get(expression_key(expression))
+        if column is None:
+            hidden_id = (
+                expression.id if isinstance(expression, Column) and expression.id not in taken else context.next_id()
+            )
+            taken.add(hidden_id)
+            column = Column(hidden_id, output_name(written.expression), expression.type)
+            hidden.append(Item(hidden_id, column.name, expression))
+            by_key[expression_key(expression)] = column
+        keys.append(sort_key(column, written))
+    result: Relation = Project(relation, (*items, *hidden))
+    if keys:
+        result = Sort(result, tuple(keys))
+    if hidden:
+        result = Project(result, tuple(Item(c.id, c.name, Column(c.id, c.name, c.type)) for c in columns))
+    return QueryRelation(result, columns)
+
+
+def _add_distinct(
+    clauses: Clauses,
+    relation: Relation,
+    items: list[Item],
+    columns: tuple[OutputColumn, ...],
+    by_key: dict[bytes, Column],
+) -> QueryRelation:
+    """Plan SELECT DISTINCT as an Aggregation by the whole select list. ORDER BY can only use items of that list."""
+    result: Relation = Project(relation, tuple(items))
+    passed = tuple(Item(c.id, c.name, Column(c.id, c.name, c.type)) for c in columns)
+    for column in columns:
+        if column.type.kind in UNORDERED_KINDS - {"array", "object", "jsonb"}:
+            raise UnsupportedFeature(f"Cannot use DISTINCT on column '{column.name}' of type {column.type.name}")
+    result = Aggregation(result, passed, ())
+    keys: list[SortKey] = []
+    for expression, written in clauses.sort:
+        found = by_key.get(expression_key(expression))
+        if found is None:
+            raise SQLParseError(
+                f"ORDER BY '{format_syntax_node(written.expression)}' must appear in the select list of SELECT DISTINCT"
+            )
+        keys.append(sort_key(found, written))
+    return QueryRelation(Sort(result, tuple(keys)) if keys else result, columns)
+
+
+def _add_windows(clauses: Clauses, relation: Relation) -> Relation:
+    """Add the WindowCalculation and the pending subqueries to the relation.
+
+    Subqueries go below the window functions, which may use them, except for those that are compared with a window
+    function.
+    """
+    windows: list[Item] = []
+    known: dict[bytes, Column] = {}
+
+    def replaced(expression: Expression) -> Expression:
+        if isinstance(expression, Window):
+            encoded = expression_key(expression)
+            column = known.get(encoded)
+            if column is None:
+                column = Column(clauses.context.next_id(), expression.function, expression.type)
+                known[encoded] = column
+                note_milliseconds(clauses.context, column.id, expression)
+                windows.append(Item(column.id, column.name, expression))
+            return column
+        return map_child_expressions(expression, replaced)
+
+    for output in clauses.outputs:
+        output.expression = replaced(output.expression)
+    clauses.sort = [(replaced(expression), item) for expression, item in clauses.sort]
+    clauses.qualify = None if clauses.qualify is None else replaced(clauses.qualify)
+    clauses.sets = [Item(item.id, item.name, replaced(item.expression)) for item in clauses.sets]
+    early: list[PendingApply] = []
+    late: list[PendingApply] = []
+    late_ids: set[int] = set()
+    for apply in clauses.applies:
+        operand = None if apply.operand is None else replaced(apply.operand)
+        if operand is apply.operand and (operand is None or not column_ids(operand) & late_ids):
+            early.append(apply)
+        else:
+            late.append(replace(apply, operand=operand))
+            late_ids.add(apply.id)
+    relation = with_applies(relation, early)
+    return with_applies(WindowCalculation(relation, tuple(windows)) if windows else relation, late)
+
+
+def _add_project_sets(clauses: Clauses, relation: Relation) -> Relation:
+    """Add ProjectSet operators for the set-returning calls. A call that uses another's result goes above it."""
+    waiting = list(clauses.sets)
+    while waiting:
+        open_ids = {item.id for item in waiting}
+        ready = [item for item in waiting if not column_ids(item.expression) & open_ids]
+        assert ready, "set-returning functions cannot depend on each other in a cycle"
+        relation = ProjectSet(relation, tuple(ready))
+        waiting = [item for item in waiting if item not in ready]
+    return relation

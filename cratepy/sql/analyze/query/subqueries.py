@@ -1,0 +1,91 @@
+"""Analyzes subqueries in expressions (scalar, EXISTS, IN, ANY, ALL, ARRAY) into columns of Apply operators."""
+
+from __future__ import annotations
+
+from cratepy.errors import UnsupportedFeature
+from cratepy.model.plan.expressions import Column, Expression
+from cratepy.model.plan.relations import Item, OutputColumn, Project, Relation
+from cratepy.sql.analyze.expression.coercion import cast_to
+from cratepy.sql.analyze.expression.expressions import ExpressionAnalyzer, PendingApply, negate_if
+from cratepy.sql.analyze.expression.naming import format_syntax_node, output_name
+from cratepy.sql.analyze.expression.time_comparisons import align_with_time, note_milliseconds
+from cratepy.sql.parse import tree
+from cratepy.types.data_types import BOOLEAN, DataType, array_of, common_type
+
+
+def analyze_subquery(
+    a: ExpressionAnalyzer, node: tree.ScalarSubquery | tree.ArraySubquery | tree.ExistsNode | tree.InSubquery
+) -> Expression:
+    """Analyze a subquery, add it to the analyzer's pending Apply operators, and return the expression for its value."""
+    match node:
+        case tree.ScalarSubquery():
+            relation, column = _single_column(a, node.query)
+            value = _add_pending_apply(a, "scalar", relation, output_name(node), column.type)
+            note_milliseconds(a.context, value.id, Column(column.id, column.name, column.type))
+            return value
+        case tree.ArraySubquery():
+            relation, column = _single_column(a, node.query)
+            return _add_pending_apply(a, "array", relation, output_name(node), array_of(column.type))
+        case tree.ExistsNode():
+            relation, _ = _analyze_inner_query(a, node.query)
+            return _add_pending_apply(a, "exists", relation, output_name(node), BOOLEAN)
+        case tree.InSubquery():
+            operand = a.analyze(node.operand)
+            found = _compare_with_subquery(a, "any", "=", operand, node.query, format_syntax_node(node))
+            return negate_if(found, node.is_negated)
+
+
+def analyze_quantified_subquery(a: ExpressionAnalyzer, node: tree.Quantified, query: tree.Query) -> Expression:
+    """Analyze ``left OP ANY (SELECT …)`` or ``left OP ALL (SELECT …)``, and return the column for its result."""
+    return _compare_with_subquery(
+        a, node.quantifier, node.operator, a.analyze(node.left), query, format_syntax_node(node)
+    )
+
+
+def _compare_with_subquery(
+    a: ExpressionAnalyzer, kind: str, operator: str, operand: Expression, query: tree.Query, name: str
+) -> Expression:
+    """Analyze an ANY or ALL comparison of the operand with a subquery, and return the column for its result."""
+    relation, column = _single_column(a, query)
+    operand, value = align_with_time(a.context, operand, Column(column.id, column.name, column.type))
+    target = common_type(operand.type, value.type)
+    if operator in ("like", "ilike", "not like", "not ilike"):
+        raise UnsupportedFeature(f"{operator.upper()} {kind.upper()} (subquery) is not supported")
+    cast_operand = cast_to(a.context, operand, target)
+    if column.type != target:
+        cast = cast_to(a.context, value, target)
+        relation = Project(relation, (Item(a.context.next_id(), column.name, cast),))
+    return _add_pending_apply(a, kind, relation, name, BOOLEAN, operand=cast_operand, operator=f"op_{operator}")
+
+
+def _analyze_inner_query(a: ExpressionAnalyzer, query: tree.Query) -> tuple[Relation, tuple[OutputColumn, ...]]:
+    if a.clause in ("DEFAULT", "CHECK", "a generated column", "RETURNING", "LIMIT", "EXECUTE"):
+        raise UnsupportedFeature("Subquery not supported in this statement")
+    from cratepy.sql.analyze.query.queries import analyze_query  # avoids an import cycle
+
+    result = analyze_query(a.context, query, parent=a.scope, with_names=a.scope.with_names)
+    return result.relation, result.columns
+
+
+def _single_column(a: ExpressionAnalyzer, query: tree.Query) -> tuple[Relation, OutputColumn]:
+    """Analyze a subquery that must have exactly one column, and return its relation and that column."""
+    relation, columns = _analyze_inner_query(a, query)
+    if len(columns) != 1:
+        raise UnsupportedFeature("Subqueries with more than 1 column are not supported.")
+    return relation, columns[0]
+
+
+def _add_pending_apply(
+    a: ExpressionAnalyzer,
+    kind: str,
+    relation: Relation,
+    name: str,
+    result: DataType,
+    *,
+    operand: Expression | None = None,
+    operator: str | None = None,
+) -> Column:
+    """Add a subquery to the analyzer's pending Apply operators, and return the column for its result."""
+    column_id = a.context.next_id()
+    a.applies.append(PendingApply(kind, relation, column_id, name, result, operand, operator))
+    return Column(column_id, name, result)

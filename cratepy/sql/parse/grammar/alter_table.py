@@ -1,0 +1,197 @@
+"""Parses ALTER TABLE and all of its actions."""
+
+from __future__ import annotations
+
+import msgspec
+
+from cratepy.errors import UnsupportedFeature
+from cratepy.sql.parse import tree
+from cratepy.sql.parse.grammar.expressions import parse_expression
+from cratepy.sql.parse.grammar.queries import parse_qualified_name
+from cratepy.sql.parse.grammar.table_elements import (
+    parse_column,
+    parse_column_path,
+    parse_partition,
+    parse_setting_name,
+    parse_setting_value,
+    parse_settings,
+    parse_with_text,
+)
+from cratepy.sql.parse.grammar.type_names import parse_type
+from cratepy.sql.parse.grammar.unenforced import (
+    parse_column_list,
+    record_unenforced_unique,
+    take_deferral,
+    take_reference,
+)
+from cratepy.sql.parse.statement_tree import AlterTableNode, ColumnDef, ScriptNode, Statement
+from cratepy.sql.parse.tokens import Cursor
+
+
+def parse_alter_table(cursor: Cursor) -> Statement:
+    """Parse the rest of an ALTER TABLE statement. Several actions become a script with one statement for each."""
+    start = cursor.start
+    if_exists = cursor.take_words("if", "exists")
+    is_only = cursor.take("only")
+    name = parse_qualified_name(cursor)
+    if is_only and cursor.key == "partition":
+        raise cursor.error()
+    partition = parse_partition(cursor)
+    head = f"ALTER TABLE {cursor.snippet(start, cursor.index)}\n"
+    texts: list[str] = []
+    while not texts or cursor.take(","):
+        start = cursor.start
+        node = _parse_action(cursor, name)
+        texts.append(head + cursor.snippet(start, cursor.index))
+    if len(texts) > 1:
+        if cursor.parameters:
+            raise UnsupportedFeature("An ALTER TABLE with several actions cannot have parameters")
+        return ScriptNode("ALTER", tuple(texts), are_independent=False)
+    options = parse_settings(cursor) if node.action in ("set", "reset") and cursor.take("with") else ()
+    return msgspec.structs.replace(
+        node, partition=partition, is_only=is_only, if_table_exists=if_exists, options=options
+    )
+
+
+def _parse_action(cursor: Cursor, name: tuple[str, ...]) -> AlterTableNode:
+    """Parse one action of ALTER TABLE for the table ``name``."""
+    if cursor.take("add"):
+        return _parse_add(cursor, name)
+    if cursor.take("set"):
+        return AlterTableNode(name=name, action="set", settings=parse_settings(cursor))
+    if cursor.take("reset"):
+        cursor.expect("(")
+        names = [parse_setting_name(cursor)]
+        while cursor.take(","):
+            names.append(parse_setting_name(cursor))
+        cursor.expect(")")
+        return AlterTableNode(name=name, action="reset", names=tuple(names))
+    if cursor.take_words("rename", "to"):
+        return AlterTableNode(name=name, action="rename", names=parse_qualified_name(cursor))
+    if cursor.take("rename"):
+        cursor.take("column")
+        old = parse_column_path(cursor)
+        cursor.expect("to")
+        return AlterTableNode(name=name, action="rename_column", paths=(old, parse_column_path(cursor)))
+    if cursor.take("drop"):
+        return _parse_drop(cursor, name)
+    if cursor.take("alter"):
+        return _parse_alter_column(cursor, name)
+    if cursor.key in ("open", "close"):
+        return AlterTableNode(name=name, action=cursor.advance())
+    if cursor.take_words("owner", "to"):
+        return AlterTableNode(name=name, action="owner", names=(cursor.any_word(),))
+    if cursor.take("reroute"):
+        return _parse_reroute(cursor, name)
+    raise cursor.error()
+
+
+def _parse_reroute(cursor: Cursor, name: tuple[str, ...]) -> AlterTableNode:
+    """Parse the command after ALTER TABLE … REROUTE, which moves, allocates, promotes or cancels a shard copy."""
+    words = {
+        ("move",): "move",
+        ("allocate", "replica"): "allocate_replica",
+        ("promote", "replica"): "promote_replica",
+        ("allocate", "stale", "primary"): "allocate_stale_primary",
+        ("allocate", "empty", "primary"): "allocate_empty_primary",
+        ("cancel",): "cancel",
+    }
+    action = next((action for written, action in words.items() if cursor.take_words(*written)), None)
+    if action is None:
+        raise cursor.error("expecting {'MOVE', 'ALLOCATE', 'PROMOTE', 'CANCEL'}")
+    cursor.expect("shard")
+    parts = [("shard", parse_setting_value(cursor))]
+    cursor.expect("from" if action == "move" else "on")
+    parts.append(("node", parse_setting_value(cursor)))
+    if action == "move":
+        cursor.expect("to")
+        parts.append(("target", parse_setting_value(cursor)))
+    options = parse_settings(cursor) if cursor.take("with") else ()
+    return AlterTableNode(name=name, action="reroute", names=(action,), settings=(*parts, *options))
+
+
+def _parse_add(cursor: Cursor, name: tuple[str, ...]) -> AlterTableNode:
+    """Parse the columns or the constraint after ALTER TABLE … ADD."""
+    if _is_constraint(cursor, 0):
+        return _parse_add_constraint(cursor, name)
+    columns: list[ColumnDef] = []
+    optional: list[tuple[str, ...]] = []
+    while not columns or (not _is_constraint(cursor, 2) and cursor.take_words(",", "add")):
+        cursor.take("column")
+        if_not_exists = cursor.take_words("if", "not", "exists")
+        columns.append(parse_column(cursor))
+        if if_not_exists:
+            optional.append((columns[-1].name,))
+    return AlterTableNode(name=name, action="add", columns=tuple(columns), optional_paths=tuple(optional))
+
+
+def _is_constraint(cursor: Cursor, ahead: int) -> bool:
+    """Return True if a table constraint begins ``ahead`` tokens after the cursor."""
+    words = cursor.peek(ahead), cursor.peek(ahead + 1)
+    return words[0] == "constraint" or words in (
+        ("check", "("),
+        ("unique", "("),
+        ("foreign", "key"),
+        ("primary", "key"),
+    )
+
+
+def _parse_add_constraint(cursor: Cursor, name: tuple[str, ...]) -> AlterTableNode:
+    constraint = cursor.name() if cursor.take("constraint") else None
+    if cursor.take_words("check", "("):
+        check = (constraint, *parse_with_text(cursor))
+        cursor.expect(")")
+        return AlterTableNode(name=name, action="add_check", check=check)
+    if cursor.take_words("primary", "key"):
+        columns = ", ".join(parse_column_list(cursor))
+        cursor.unenforced.append(
+            f"PRIMARY KEY ({columns}) is not enforced: the key determines the shard of each row, so only CREATE TABLE can set it"
+        )
+    elif cursor.take("unique"):
+        record_unenforced_unique(cursor, f"({', '.join(parse_column_list(cursor))})")
+    elif not take_reference(cursor):
+        raise cursor.error("expecting {'CHECK', 'UNIQUE', 'FOREIGN', 'PRIMARY'}")
+    take_deferral(cursor)
+    return AlterTableNode(name=name, action="unenforced")
+
+
+def _parse_drop(cursor: Cursor, name: tuple[str, ...]) -> AlterTableNode:
+    """Parse the columns or the constraint after ALTER TABLE … DROP."""
+    if cursor.take("constraint"):
+        if_exists = cursor.take_words("if", "exists")
+        return AlterTableNode(name=name, action="drop_constraint", names=(cursor.name(),), if_exists=if_exists)
+    paths: list[tuple[str, ...]] = []
+    optional: list[tuple[str, ...]] = []
+    while True:
+        cursor.take("column")
+        if_exists = cursor.take_words("if", "exists")
+        path = parse_column_path(cursor)
+        paths.append(path)
+        if if_exists:
+            optional.append(path)
+        _ = cursor.take("cascade") or cursor.take("restrict")
+        if cursor.peek(2) == "constraint" or not cursor.take_words(",", "drop"):
+            return AlterTableNode(name=name, action="drop", paths=tuple(paths), optional_paths=tuple(optional))
+
+
+def _parse_alter_column(cursor: Cursor, name: tuple[str, ...]) -> AlterTableNode:
+    cursor.take("column")
+    path = parse_column_path(cursor)
+    for verb in ("set", "drop"):
+        if cursor.take_words(verb, "not", "null"):
+            return AlterTableNode(name=name, action=f"{verb}_not_null", paths=(path,))
+    if cursor.take("type") or cursor.take_words("set", "data", "type"):
+        written = parse_type(cursor)
+        if cursor.take("using"):
+            match parse_expression(cursor):
+                case tree.CastNode(tree.Name(parts), target) if (parts, target) == (path, written):
+                    pass
+                case _:
+                    raise UnsupportedFeature("ALTER COLUMN TYPE cannot compute new values; add a column and UPDATE it")
+        return AlterTableNode(name=name, action="set_type", paths=(path,), type=written)
+    if cursor.take("set"):
+        cursor.expect("default")
+        return AlterTableNode(name=name, action="set_default", paths=(path,), default=parse_with_text(cursor))
+    cursor.expect("drop")
+    cursor.expect("default")
+    return AlterTableNode(name=name, action="drop_default", paths=(path,))

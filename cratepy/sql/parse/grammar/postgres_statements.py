@@ -1,0 +1,106 @@
+"""Parses PostgreSQL statements that CrateDB lacks: PREPARE, EXECUTE, COMMENT, and those that have no effect here."""
+
+from __future__ import annotations
+
+from typing import Final
+
+from cratepy.errors import UnsupportedFeature
+from cratepy.sql.parse import statement_tree, tree
+from cratepy.sql.parse.grammar.expressions import parse_list
+from cratepy.sql.parse.grammar.queries import parse_qualified_name
+from cratepy.sql.parse.grammar.type_names import parse_type
+from cratepy.sql.parse.grammar.unenforced import record_unenforced_lock, record_unenforced_unique
+from cratepy.sql.parse.statement_tree import NoOperation, Statement
+from cratepy.sql.parse.tokens import STRING, Cursor
+
+_MERGED: Final = "segments are merged in the background, or by OPTIMIZE TABLE"
+_NO_INDEXES: Final = "indexes are declared with their table"
+#: The first words of each statement that has no effect, and the reason.
+_NO_OP_REASONS: Final = {
+    "vacuum": _MERGED,
+    "cluster": _MERGED,
+    "reindex": _MERGED,
+    "checkpoint": "every write is on disk when it is acknowledged",
+    "create index": _NO_INDEXES,
+    "alter index": _NO_INDEXES,
+    "drop index": _NO_INDEXES,
+    "set constraints": "constraints are checked when a row is written",
+}
+#: The unsupported kinds of objects, and what to use instead.
+_UNSUPPORTED_OBJECTS: Final = {
+    "domain": "use the base type with a CHECK",
+    "extension": "all functions are built in",
+    "trigger": "use a generated column",
+    "materialized view": "use CREATE TABLE AS",
+    "database": "use a schema",
+}
+
+
+def parse_no_op_statement(cursor: Cursor) -> Statement | None:
+    """Parse a statement that is accepted without effect, such as VACUUM or CREATE INDEX. Return None for any other.
+
+    Raises UnsupportedFeature for an attempt to create an unsupported kind of object.
+    """
+    for words, reason in _NO_OP_REASONS.items():
+        if cursor.take_words(*words.split()):
+            cursor.skip_rest()
+            return NoOperation(words.upper(), notice=f"{words.upper()} does nothing: {reason}")
+    for kind, advice in _UNSUPPORTED_OBJECTS.items():
+        if cursor.take_words("create", *kind.split()):
+            raise UnsupportedFeature(f"CREATE {kind.upper()} is not supported: {advice}")
+        if cursor.take_words("drop", *kind.split(), "if", "exists"):
+            cursor.skip_rest()
+            return NoOperation(f"DROP {kind.upper()}", notice=f"there is no such {kind}, skipping")
+    if cursor.take_words("create", "unique", "index"):
+        record_unenforced_unique(cursor, "INDEX")
+        cursor.skip_rest()
+        return NoOperation("CREATE INDEX")
+    if cursor.take("lock"):
+        record_unenforced_lock(cursor, "LOCK TABLE")
+        cursor.skip_rest()
+        return NoOperation("LOCK TABLE")
+    return None
+
+
+def parse_comment(cursor: Cursor) -> Statement:
+    cursor.advance()
+    cursor.expect("on")
+    kind = cursor.any_word()
+    if kind not in ("table", "view", "column"):
+        cursor.skip_rest()
+        return NoOperation("COMMENT", notice="COMMENT does nothing: only tables, their columns and views keep one")
+    name, column = parse_qualified_name(cursor), None
+    if kind == "column":
+        if len(name) < 2:
+            raise cursor.error("expecting '.'")
+        name, column = name[:-1], name[-1]
+    cursor.expect("is")
+    return statement_tree.CommentNode(name=name, column=column, text="" if cursor.take("null") else cursor.string())
+
+
+def parse_prepare(cursor: Cursor) -> Statement:
+    cursor.advance()
+    if cursor.key == "transaction" and cursor.peek() == STRING:
+        raise UnsupportedFeature("PREPARE TRANSACTION is not supported: there are no transactions")
+    name = cursor.name()
+    types: list[tree.TypeName] = []
+    if cursor.take("("):
+        while not types or cursor.take(","):
+            types.append(parse_type(cursor))
+        cursor.expect(")")
+    cursor.expect("as")
+    if cursor.key not in ("select", "with", "values", "table", "(", "insert", "update", "delete", "merge"):
+        raise cursor.error("expecting {'SELECT', 'INSERT', 'UPDATE', 'DELETE', 'MERGE'}")
+    start = cursor.start
+    cursor.skip_rest()
+    return statement_tree.PrepareNode(name=name, types=tuple(types), text=cursor.snippet(start, cursor.index))
+
+
+def parse_execute(cursor: Cursor) -> Statement:
+    cursor.advance()
+    name = cursor.name()
+    arguments: tuple[tree.Node, ...] = ()
+    if cursor.take("("):
+        arguments = parse_list(cursor)
+        cursor.expect(")")
+    return statement_tree.ExecuteNode(name=name, arguments=arguments)

@@ -1,0 +1,349 @@
+"""Parses queries: SELECT, VALUES, set operations, WITH, FROM and joins."""
+
+from __future__ import annotations
+
+from typing import Final
+
+from cratepy.errors import UnsupportedFeature
+from cratepy.sql.parse import tree
+from cratepy.sql.parse.grammar.expressions import (
+    holds_query,
+    parse_expression,
+    parse_list,
+    parse_parenthesized_list,
+    parse_value,
+    starts_query,
+)
+from cratepy.sql.parse.grammar.function_calls import parse_sort_items, parse_window
+from cratepy.sql.parse.grammar.unenforced import take_row_lock
+from cratepy.sql.parse.keywords import FUNCTION_WORDS, NO_IMPLICIT_ALIAS
+from cratepy.sql.parse.tokens import QUOTED, Cursor
+from cratepy.sql.parse.tree import Node, Query, QueryBody, SelectItem, TableNode
+
+_ITEM_ENDS: Final = frozenset(
+    {"", ")", "from", "where", "group", "having", "order", "limit", "offset", "union", "intersect", "except", "fetch"}
+)
+_JOIN_WORDS: Final = frozenset({"join", "inner", "left", "right", "full", "cross", "natural"})
+_AFTER_ALIAS: Final = _ITEM_ENDS | _JOIN_WORDS | {",", "on", "using", "window", "returning"}
+
+
+def parse_query(cursor: Cursor) -> Query:
+    """Parse a query, including its WITH, ORDER BY, LIMIT and OFFSET clauses."""
+    with_items: list[tree.WithItem] = []
+    is_recursive = False
+    if cursor.take("with"):
+        is_recursive = cursor.take("recursive")
+        with_items.append(_parse_with_item(cursor))
+        while cursor.take(","):
+            with_items.append(_parse_with_item(cursor))
+    body = _parse_set_operation(cursor)
+    order_by = parse_sort_items(cursor) if cursor.take_words("order", "by") else ()
+    if cursor.key == "order":
+        cursor.advance()
+        cursor.expect("by")
+    limit, offset = _parse_limit(cursor)
+    return Query(body, tuple(with_items), is_recursive, order_by, limit, offset)
+
+
+def parse_with_head(cursor: Cursor) -> tuple[str, tuple[str, ...], bool]:
+    """Parse ``name (columns) AS [[NOT] MATERIALIZED] (``, and return the name, the columns and whether it is
+    MATERIALIZED.
+    """
+    name = cursor.name()
+    columns = _parse_names(cursor) if cursor.key == "(" else ()
+    cursor.expect("as")
+    is_materialized = not cursor.take_words("not", "materialized") and cursor.take("materialized")
+    cursor.expect("(")
+    return name, columns, is_materialized
+
+
+def _parse_with_item(cursor: Cursor) -> tree.WithItem:
+    name, columns, is_materialized = parse_with_head(cursor)
+    query = parse_query(cursor)
+    cursor.expect(")")
+    return tree.WithItem(name, columns, query, is_materialized)
+
+
+def _parse_names(cursor: Cursor) -> tuple[str, ...]:
+    """Parse a parenthesized list of names."""
+    cursor.expect("(")
+    names = [cursor.name()]
+    while cursor.take(","):
+        names.append(cursor.name())
+    cursor.expect(")")
+    return tuple(names)
+
+
+def _parse_limit(cursor: Cursor) -> tuple[Node | None, Node | None]:
+    """Parse LIMIT, OFFSET, FETCH and row-locking clauses in any order, and return the limit and the offset."""
+    limit = offset = None
+    while True:
+        if cursor.key == "limit" and limit is None:
+            cursor.advance()
+            limit = tree.NullLiteral() if cursor.take("all") else _parse_row_count(cursor)
+        elif cursor.key == "offset" and offset is None:
+            cursor.advance()
+            offset = _parse_row_count(cursor)
+            if not cursor.take("rows"):
+                cursor.take("row")
+        elif cursor.key == "fetch" and limit is None:
+            cursor.advance()
+            if not cursor.take("next"):
+                cursor.expect("first")
+            limit = tree.NumberLiteral("1") if cursor.key in ("row", "rows") else _parse_row_count(cursor)
+            if not cursor.take("rows"):
+                cursor.expect("row")
+            cursor.expect("only")
+        elif cursor.key != "for" or not take_row_lock(cursor):
+            return limit, offset
+
+
+def _parse_row_count(cursor: Cursor) -> Node:
+    """Parse the count of LIMIT, OFFSET or FETCH: an integer, a parameter, NULL or a subquery, possibly with casts."""
+    start = cursor.index
+    node = parse_value(cursor)
+    inner = node
+    while isinstance(inner, tree.CastNode):
+        inner = inner.operand
+    is_count = isinstance(inner, tree.NumberLiteral) and inner.text.isdigit()
+    if not is_count and not isinstance(inner, tree.ParameterNode | tree.NullLiteral | tree.ScalarSubquery):
+        # Drivers that interpolate values write '2', which PostgreSQL reads as a number.
+        if not isinstance(inner, tree.StringLiteral) or (inner is node and not inner.value.isdecimal()):
+            cursor.rewind(start)
+            raise cursor.error()
+    return node
+
+
+def _parse_set_operation(cursor: Cursor) -> QueryBody:
+    left = _parse_intersection(cursor)
+    while cursor.key in ("union", "except"):
+        kind = cursor.advance()
+        is_all = cursor.take("all")
+        if not is_all:
+            cursor.take("distinct")
+        left = tree.SetNode(kind, is_all, left, _parse_intersection(cursor))
+    return left
+
+
+def _parse_intersection(cursor: Cursor) -> QueryBody:
+    left = _parse_query_term(cursor)
+    while cursor.take("intersect"):
+        is_all = cursor.take("all")
+        if not is_all:
+            cursor.take("distinct")
+        left = tree.SetNode("intersect", is_all, left, _parse_query_term(cursor))
+    return left
+
+
+def _parse_query_term(cursor: Cursor) -> QueryBody:
+    """Parse an operand of a set operation: SELECT, VALUES, ``TABLE name`` or a parenthesized query."""
+    if cursor.key == "select":
+        return _parse_select(cursor)
+    if cursor.key == "values":
+        cursor.advance()
+        return parse_values(cursor)
+    if cursor.key == "(" and starts_query(cursor):
+        cursor.advance()
+        query = parse_query(cursor)
+        cursor.expect(")")
+        return query
+    if cursor.key == "table" and cursor.peek() != "(":
+        cursor.advance()
+        name = _parse_table_name(cursor)
+        return tree.Select((SelectItem(tree.Star()),), tables=(name,))
+    raise cursor.error("expecting {'SELECT', 'VALUES', 'WITH', '('}")
+
+
+def parse_values(cursor: Cursor) -> tree.ValuesNode:
+    """Parse the parenthesized rows after VALUES."""
+    rows = [parse_parenthesized_list(cursor)]
+    while cursor.take(","):
+        rows.append(parse_parenthesized_list(cursor))
+    return tree.ValuesNode(tuple(rows))
+
+
+def _parse_select(cursor: Cursor) -> tree.Select:
+    cursor.advance()
+    distinct_on = parse_parenthesized_list(cursor) if cursor.take_words("distinct", "on") else ()
+    is_distinct = not distinct_on and cursor.take("distinct")
+    if not is_distinct:
+        cursor.take("all")
+    items = parse_select_items(cursor)
+    tables = parse_from(cursor) if cursor.take("from") else ()
+    where = parse_expression(cursor) if cursor.take("where") else None
+    group_by: tuple[Node, ...] = ()
+    groups_all = False
+    if cursor.take_words("group", "by"):
+        groups_all = cursor.take("all")
+        if not groups_all:
+            group_by = parse_list(cursor)
+    having = parse_expression(cursor) if cursor.take("having") else None
+    windows: list[tuple[str, tree.WindowDef]] = []
+    if cursor.take("window"):
+        windows.append(_parse_named_window(cursor))
+        while cursor.take(","):
+            windows.append(_parse_named_window(cursor))
+    qualify = parse_expression(cursor) if cursor.take("qualify") else None
+    return tree.Select(
+        items, is_distinct, tables, where, group_by, groups_all, having, tuple(windows), distinct_on, qualify
+    )
+
+
+def parse_from(cursor: Cursor) -> tuple[TableNode, ...]:
+    """Parse the comma-separated tables and joins after FROM or USING."""
+    tables = [_parse_table_expression(cursor)]
+    while cursor.take(","):
+        tables.append(_parse_table_expression(cursor))
+    return tuple(tables)
+
+
+def _parse_named_window(cursor: Cursor) -> tuple[str, tree.WindowDef]:
+    name = cursor.name()
+    cursor.expect("as")
+    return name, parse_window(cursor)
+
+
+def parse_select_items(cursor: Cursor) -> tuple[SelectItem, ...]:
+    """Parse a select list or RETURNING list, which may be empty."""
+    if cursor.key in _ITEM_ENDS:
+        return ()
+    items = [_parse_select_item(cursor)]
+    while cursor.take(","):
+        items.append(_parse_select_item(cursor))
+    return tuple(items)
+
+
+def _parse_select_item(cursor: Cursor) -> SelectItem:
+    expression = parse_expression(cursor)
+    if cursor.take("as"):
+        return SelectItem(expression, cursor.any_word())
+    if cursor.key == QUOTED or (cursor.is_name() and cursor.key not in NO_IMPLICIT_ALIAS):
+        return SelectItem(expression, cursor.advance())
+    return SelectItem(expression)
+
+
+# --- FROM ------------------------------------------------------------------------------------------------------------
+
+
+def _parse_table_expression(cursor: Cursor) -> TableNode:
+    left = _parse_table(cursor)
+    while cursor.key in _JOIN_WORDS:
+        left = _parse_join(cursor, left)
+    return left
+
+
+def _parse_join(cursor: Cursor, left: TableNode) -> TableNode:
+    is_natural = cursor.take("natural")
+    kind = "inner"
+    if cursor.key in ("left", "right", "full"):
+        kind = cursor.advance()
+        cursor.take("outer")
+    elif cursor.key in ("inner", "cross"):
+        kind = cursor.advance()
+    cursor.expect("join")
+    right = _parse_table(cursor)
+    if kind == "cross" or is_natural:
+        return tree.JoinTable(kind, left, right, is_natural=is_natural)
+    # In ``a JOIN b JOIN c ON … ON …``, the nested join is completed first.
+    while cursor.key in _JOIN_WORDS:
+        right = _parse_join(cursor, right)
+    if cursor.take("using"):
+        return tree.JoinTable(kind, left, right, using=_parse_names(cursor))
+    cursor.expect("on")
+    return tree.JoinTable(kind, left, right, on=parse_expression(cursor))
+
+
+def _parse_table(cursor: Cursor) -> TableNode:
+    """Parse one item of FROM without its joins: a table name, subquery, VALUES, function or parenthesized join."""
+    if cursor.key == "lateral" and _is_lateral(cursor.peek(), cursor.peek(2)):
+        cursor.advance()
+        if cursor.key == "(":
+            raise UnsupportedFeature("LATERAL is not supported for subqueries, only for functions")
+    if cursor.key == "(":
+        cursor.advance()
+        if holds_query(cursor):
+            query = parse_query(cursor)
+            cursor.expect(")")
+            alias, columns = _parse_alias(cursor)
+            return tree.DerivedTable(query, alias, columns)
+        inner = _parse_table_expression(cursor)
+        cursor.expect(")")
+        return inner
+    if cursor.key == "values" and cursor.peek() == "(":
+        cursor.advance()
+        values = parse_values(cursor)
+        alias, columns = _parse_alias(cursor)
+        return tree.DerivedTable(Query(values), alias, columns)
+    is_call = _is_call(cursor)
+    if is_call or (cursor.key in FUNCTION_WORDS and not cursor.is_name()):
+        return _parse_function_table(cursor)
+    return _parse_table_name(cursor)
+
+
+def _is_lateral(following: str, second: str) -> bool:
+    """Return True if the next two tokens show that LATERAL is the keyword here, and not the name of a table."""
+    is_word = following[:1].isalpha() and following not in _ITEM_ENDS | _JOIN_WORDS
+    return following == "(" or (is_word and second == "(")
+
+
+def _is_call(cursor: Cursor) -> bool:
+    """Return True if the cursor is at a possibly qualified name that is followed by an opening parenthesis."""
+    ahead = 0
+    while cursor.peek(ahead + 1) == ".":
+        ahead += 2
+    return cursor.peek(ahead + 1) == "("
+
+
+def _parse_function_table(cursor: Cursor) -> TableNode:
+    call = parse_value(cursor)
+    with_ordinality = cursor.take_words("with", "ordinality")
+    alias, columns = _parse_alias(cursor)
+    return tree.FunctionTable(call, alias, columns, with_ordinality)
+
+
+def _parse_table_name(cursor: Cursor) -> tree.TableName:
+    start = cursor.start
+    parts = parse_qualified_name(cursor)
+    alias, columns = _parse_alias(cursor)
+    return tree.TableName(parts, alias, columns, start)
+
+
+def parse_qualified_name(cursor: Cursor) -> tuple[str, ...]:
+    """Parse a dotted name such as ``a.b.c`` into its components."""
+    parts = [cursor.name()]
+    while cursor.key == ".":
+        cursor.advance()
+        parts.append(cursor.any_word())
+    return tuple(parts)
+
+
+def _parse_alias(cursor: Cursor) -> tuple[str | None, tuple[str, ...]]:
+    """Parse an optional table alias and its optional column names."""
+    alias = None
+    if cursor.take("as"):
+        alias = cursor.name()
+    elif cursor.key == "qualify" and cursor.peek() not in _AFTER_ALIAS:
+        return None, ()
+    elif cursor.key == QUOTED or (cursor.is_name() and cursor.key not in NO_IMPLICIT_ALIAS):
+        alias = cursor.advance()
+    if alias is not None and cursor.key == "(":
+        return alias, _parse_alias_columns(cursor)
+    return alias, ()
+
+
+def _parse_alias_columns(cursor: Cursor) -> tuple[str, ...]:
+    """Parse an alias's column names, ``(a, b)``.
+
+    Types after the names, as for PostgreSQL's functions in FROM, are skipped.
+    """
+    cursor.expect("(")
+    names: list[str] = []
+    while True:
+        names.append(cursor.name())
+        if cursor.key not in (",", ")"):
+            from cratepy.sql.parse.grammar.type_names import parse_type  # only for this rare form
+
+            parse_type(cursor)
+        if not cursor.take(","):
+            cursor.expect(")")
+            return tuple(names)

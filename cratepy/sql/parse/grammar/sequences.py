@@ -1,0 +1,50 @@
+"""Parses the statements for sequences, and the options of identity columns."""
+
+from __future__ import annotations
+
+from typing import Any, Final
+
+from cratepy.errors import UnsupportedFeature
+from cratepy.sql.parse.grammar.queries import parse_qualified_name
+from cratepy.sql.parse.grammar.type_names import parse_type
+from cratepy.sql.parse.statement_tree import NoOperation, SequenceClauses, SequenceNode, Statement
+from cratepy.sql.parse.tokens import Cursor
+
+SERIAL_TYPES: Final = {
+    "smallserial": "smallint", "serial2": "smallint", "serial": "integer", "serial4": "integer", "bigserial": "bigint", "serial8": "bigint",
+}  # fmt: skip
+
+
+def parse_sequence_clauses(cursor: Cursor) -> SequenceClauses:
+    given: dict[str, Any] = {}
+    while True:
+        if cursor.key in ("start", "increment", "minvalue", "maxvalue"):
+            name = cursor.advance()
+            _ = cursor.take("with") or cursor.take("by")
+            given[name] = cursor.signed_integer()
+        elif cursor.take("as"):
+            given["type"] = parse_type(cursor)
+        elif cursor.take("cache"):
+            cursor.integer()  # Ignored: nodes decide how many values they reserve.
+        elif cursor.take("cycle"):
+            raise UnsupportedFeature("CYCLE is not supported: the numbers of a sequence are unique")
+        elif not any(cursor.take_words("no", word) for word in ("minvalue", "maxvalue", "cycle")):
+            return SequenceClauses(**given)
+
+
+def parse_create_sequence(cursor: Cursor) -> Statement:
+    is_optional = cursor.take_words("if", "not", "exists")
+    name = parse_qualified_name(cursor)
+    return SequenceNode(action="create", name=name, clauses=parse_sequence_clauses(cursor), is_optional=is_optional)
+
+
+def parse_alter_sequence(cursor: Cursor) -> Statement:
+    is_optional = cursor.take_words("if", "exists")
+    name = parse_qualified_name(cursor)
+    if cursor.key in ("owned", "owner"):
+        cursor.skip_rest()
+        return NoOperation("ALTER", notice="the statement does nothing: a sequence stays until it is dropped by name")
+    if not cursor.take("restart"):
+        raise UnsupportedFeature("ALTER SEQUENCE supports RESTART only")
+    start = cursor.signed_integer() if cursor.take("with") or cursor.key else None
+    return SequenceNode(action="restart", name=name, clauses=SequenceClauses(start=start), is_optional=is_optional)

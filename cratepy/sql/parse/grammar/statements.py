@@ -1,0 +1,381 @@
+"""Parses a statement by dispatching on its first word to the function for that kind of statement."""
+
+from __future__ import annotations
+
+from collections.abc import Callable
+from typing import Final
+
+from msgspec.structs import replace
+
+from cratepy.errors import SQLParseError, UnsupportedFeature
+from cratepy.model.catalog.names import BLOB_SCHEMA, quoted_name
+from cratepy.model.catalog.temporary_schemas import PG_TEMP
+from cratepy.sql.parse import statement_tree
+from cratepy.sql.parse.grammar.alter_table import parse_alter_table
+from cratepy.sql.parse.grammar.analyzers import parse_create_analyzer, parse_drop_analyzer
+from cratepy.sql.parse.grammar.copy_statements import parse_copy
+from cratepy.sql.parse.grammar.dml import (
+    parse_delete,
+    parse_insert,
+    parse_merge,
+    parse_truncate,
+    parse_update,
+    parse_with,
+)
+from cratepy.sql.parse.grammar.expressions import parse_list, parse_value
+from cratepy.sql.parse.grammar.foreign import parse_foreign, parse_import
+from cratepy.sql.parse.grammar.postgres_statements import (
+    parse_comment,
+    parse_execute,
+    parse_no_op_statement,
+    parse_prepare,
+)
+from cratepy.sql.parse.grammar.publications import (
+    parse_alter_replication,
+    parse_create_replication,
+    parse_drop_replication,
+    parse_read_publication,
+)
+from cratepy.sql.parse.grammar.queries import parse_qualified_name, parse_query
+from cratepy.sql.parse.grammar.roles import parse_alter_role, parse_create_role, parse_drop_role, parse_privileges
+from cratepy.sql.parse.grammar.sequences import parse_alter_sequence, parse_create_sequence
+from cratepy.sql.parse.grammar.session_statements import (
+    parse_alter_cluster,
+    parse_close,
+    parse_deallocate,
+    parse_declare,
+    parse_discard,
+    parse_fetch,
+    parse_kill,
+    parse_notification,
+    parse_reset,
+    parse_savepoint,
+    parse_set,
+    parse_show,
+    parse_transaction,
+)
+from cratepy.sql.parse.grammar.snapshots import (
+    parse_alter_repository,
+    parse_create_repository,
+    parse_create_snapshot,
+    parse_drop_repository,
+    parse_drop_snapshot,
+    parse_restore_snapshot,
+)
+from cratepy.sql.parse.grammar.table_elements import parse_like, parse_settings, parse_table_elements, parse_tables
+from cratepy.sql.parse.grammar.user_functions import parse_function_statement
+from cratepy.sql.parse.grammar.user_types import parse_alter_type, parse_create_type
+from cratepy.sql.parse.statement_tree import Statement
+from cratepy.sql.parse.tokens import Cursor
+from cratepy.sql.parse.tree import Node
+
+
+def parse_statement(cursor: Cursor) -> Statement:
+    """Parse one statement, which must use all tokens of the cursor. Raises ParsingError."""
+    statement = _dispatch_statement(cursor)
+    if cursor.key != "":
+        raise cursor.error("expecting {<EOF>, ';'}")
+    return statement
+
+
+def _dispatch_statement(cursor: Cursor) -> Statement:
+    """Dispatch on the first word and parse a statement, without checking that the tokens end after it."""
+    if cursor.key == "(" or cursor.key in ("select", "values", "table"):
+        return parse_query(cursor)
+    parse = _STATEMENTS.get(cursor.key)
+    if parse is None:
+        if (no_op := parse_no_op_statement(cursor)) is not None:
+            return no_op
+        raise cursor.error(
+            "expecting {'SELECT', 'INSERT', 'UPDATE', 'DELETE', 'CREATE', 'ALTER', 'DROP', 'COPY', 'SET', 'SHOW', …}"
+        )
+    return parse(cursor)
+
+
+# --- DDL -------------------------------------------------------------------------------------------------------------
+
+
+def _parse_create(cursor: Cursor) -> Statement:
+    start = cursor.index
+    cursor.advance()
+    or_replace = cursor.take_words("or", "replace")
+    if cursor.peek() in ("temp", "temporary"):
+        _ = cursor.take("local") or cursor.take("global")
+    is_temporary = cursor.peek() in ("table", "view") and (cursor.take("temp") or cursor.take("temporary"))
+    if not or_replace and (cursor.take("table") or cursor.take_words("unlogged", "table")):
+        return _parse_create_table(cursor, is_temporary=is_temporary)
+    if cursor.take("view"):
+        name = _parse_new_name(cursor, is_temporary=is_temporary)
+        cursor.expect("as")
+        text_start = cursor.start
+        query = parse_query(cursor)
+        return statement_tree.CreateViewNode(
+            name=name, query=query, text=cursor.snippet(text_start, cursor.index), or_replace=or_replace
+        )
+    if not or_replace and cursor.take("schema"):
+        if_not_exists = cursor.take_words("if", "not", "exists")
+        return statement_tree.CreateSchemaNode(name=parse_qualified_name(cursor), if_not_exists=if_not_exists)
+    if not or_replace and cursor.take("sequence"):
+        return parse_create_sequence(cursor)
+    if cursor.key in ("function", "aggregate"):
+        return parse_function_statement(cursor, is_drop=False, or_replace=or_replace)
+    if not or_replace and (foreign := parse_foreign(cursor, "create")):
+        return foreign
+    if not or_replace and cursor.take_words("blob", "table"):
+        return _parse_create_blob_table(cursor)
+    if not or_replace and cursor.take("type"):
+        return parse_create_type(cursor)
+    if not or_replace and cursor.take("analyzer"):
+        return parse_create_analyzer(cursor)
+    if not or_replace and cursor.take("repository"):
+        return parse_create_repository(cursor)
+    if not or_replace and cursor.take("snapshot"):
+        return parse_create_snapshot(cursor)
+    if not or_replace and cursor.key in ("publication", "subscription"):
+        return parse_create_replication(cursor)
+    if not or_replace and cursor.key in ("user", "role") and cursor.peek() != "mapping":
+        return parse_create_role(cursor)
+    return _parse_no_op_or_fail(cursor, start)
+
+
+def _parse_no_op_or_fail(cursor: Cursor, start: int) -> Statement:
+    """Reparse an unrecognized CREATE, DROP or ALTER from token ``start`` as a no-op statement, or raise
+    a syntax error.
+    """
+    cursor.rewind(start)
+    if (no_op := parse_no_op_statement(cursor)) is not None:
+        return no_op
+    cursor.advance()
+    raise cursor.error()
+
+
+def _parse_new_name(cursor: Cursor, *, is_temporary: bool) -> tuple[str, ...]:
+    """Parse the name of a table or view that is being created. A temporary one is put in the schema ``pg_temp``."""
+    name = parse_qualified_name(cursor)
+    if is_temporary and name[:-1] not in ((), (PG_TEMP,)):
+        raise SQLParseError("cannot create temporary relation in non-temporary schema")
+    return (PG_TEMP, name[-1]) if is_temporary else name
+
+
+def _skip_on_commit(cursor: Cursor) -> None:
+    """Skip an optional ON COMMIT PRESERVE ROWS. Raises UnsupportedFeature for any other ON COMMIT action."""
+    if cursor.take_words("on", "commit") and not cursor.take_words("preserve", "rows"):
+        raise UnsupportedFeature("Only ON COMMIT PRESERVE ROWS is supported: a temporary table ends with its session")
+
+
+def _parse_create_table(cursor: Cursor, *, is_temporary: bool) -> Statement:
+    if_not_exists = cursor.take_words("if", "not", "exists")
+    name = _parse_new_name(cursor, is_temporary=is_temporary)
+    _skip_on_commit(cursor)
+    if cursor.take("as"):
+        return statement_tree.CreateTableNode(name=name, if_not_exists=if_not_exists, query=parse_query(cursor))
+    if cursor.key == "(" and cursor.peek() == "like":
+        like, like_parts = parse_like(cursor)
+        return statement_tree.CreateTableNode(name=name, if_not_exists=if_not_exists, like=like, like_parts=like_parts)
+    elements = parse_table_elements(cursor)
+    _skip_on_commit(cursor)
+    partitioned_by: tuple[Node, ...] = ()
+    clustered_by = shards = None
+    while cursor.key in ("partitioned", "clustered"):
+        if cursor.take_words("partitioned", "by"):
+            cursor.expect("(")
+            partitioned_by = parse_list(cursor)
+            cursor.expect(")")
+            continue
+        cursor.expect("clustered")
+        if cursor.take("by"):
+            cursor.expect("(")
+            clustered_by = parse_value(cursor)
+            cursor.expect(")")
+        if cursor.take("into"):
+            shards = parse_value(cursor)
+            cursor.expect("shards")
+        elif clustered_by is None:
+            raise cursor.error("expecting {'BY', 'INTO'}")
+    settings = parse_settings(cursor) if cursor.take("with") else ()
+    return statement_tree.CreateTableNode(
+        name=name,
+        if_not_exists=if_not_exists,
+        partitioned_by=partitioned_by,
+        clustered_by=clustered_by,
+        shards=shards,
+        settings=settings,
+        **elements,
+    )
+
+
+def _parse_create_blob_table(cursor: Cursor) -> Statement:
+    if_not_exists = cursor.take_words("if", "not", "exists")
+    name, shards = _qualify_blob_name(parse_qualified_name(cursor)), None
+    if cursor.take_words("clustered", "into"):
+        shards = parse_value(cursor)
+        cursor.expect("shards")
+    settings = parse_settings(cursor) if cursor.take("with") else ()
+    return statement_tree.CreateBlobTableNode(
+        statement_tree.CreateTableNode(name=name, if_not_exists=if_not_exists, shards=shards, settings=settings)
+    )
+
+
+def _qualify_blob_name(parts: tuple[str, ...]) -> tuple[str, ...]:
+    """Qualify a BLOB table's name with the schema ``blob``. Raises SQLParseError if it names another schema."""
+    if parts[:-1] not in ((), (BLOB_SCHEMA,)):
+        raise SQLParseError(f'The Schema "{parts[-2]}" isn\'t valid in a [CREATE | ALTER] BLOB TABLE clause')
+    return BLOB_SCHEMA, parts[-1]
+
+
+def _parse_drop(cursor: Cursor) -> Statement:
+    start = cursor.index
+    cursor.advance()
+    if cursor.key in ("function", "aggregate"):
+        return parse_function_statement(cursor, is_drop=True)
+    if cursor.take_words("blob", "table"):
+        if_exists = cursor.take_words("if", "exists")
+        return statement_tree.DropNode(
+            kind="table", names=(_qualify_blob_name(parse_qualified_name(cursor)),), if_exists=if_exists
+        )
+    if cursor.take("analyzer"):
+        return parse_drop_analyzer(cursor)
+    if cursor.take("repository"):
+        return parse_drop_repository(cursor)
+    if cursor.take("snapshot"):
+        return parse_drop_snapshot(cursor)
+    if cursor.key in ("publication", "subscription"):
+        return parse_drop_replication(cursor)
+    if cursor.key in ("user", "role") and cursor.peek() != "mapping":
+        cursor.advance()
+        return parse_drop_role(cursor)
+    if cursor.key not in ("table", "view", "schema", "sequence", "type"):
+        return parse_foreign(cursor, "drop") or _parse_no_op_or_fail(cursor, start)
+    kind = cursor.advance()
+    if_exists = cursor.take_words("if", "exists")
+    names = [parse_qualified_name(cursor)]
+    while cursor.take(","):
+        names.append(parse_qualified_name(cursor))
+    cascade = cursor.take("cascade")
+    if not cascade:
+        cursor.take("restrict")
+    if kind == "table" and len(names) > 1:
+        head = "DROP TABLE IF EXISTS" if if_exists else "DROP TABLE"
+        return statement_tree.ScriptNode("DROP", tuple(f"{head} {quoted_name(*name)}" for name in dict.fromkeys(names)))
+    return statement_tree.DropNode(kind=kind, names=tuple(names), if_exists=if_exists, cascade=cascade)
+
+
+def _parse_alter(cursor: Cursor) -> Statement:
+    start = cursor.index
+    cursor.advance()
+    if cursor.take("sequence"):
+        return parse_alter_sequence(cursor)
+    if cursor.take("type"):
+        return parse_alter_type(cursor)
+    if cursor.take_words("blob", "table"):
+        node = parse_alter_table(cursor)
+        if not isinstance(node, statement_tree.AlterTableNode):
+            raise cursor.error()
+        return replace(node, name=_qualify_blob_name(node.name))
+    if cursor.take("cluster"):
+        return parse_alter_cluster(cursor)
+    if cursor.key in ("user", "role") and cursor.peek() != "mapping":
+        cursor.advance()
+        return parse_alter_role(cursor)
+    if cursor.take("repository"):
+        return parse_alter_repository(cursor)
+    if cursor.key in ("publication", "subscription"):
+        return parse_alter_replication(cursor)
+    if not (cursor.take("table") or cursor.take("view")):
+        return parse_foreign(cursor, "alter") or _parse_no_op_or_fail(cursor, start)
+    return parse_alter_table(cursor)
+
+
+# --- other statements ------------------------------------------------------------------------------------------------
+
+
+def _parse_refresh(cursor: Cursor) -> Statement:
+    cursor.advance()
+    cursor.expect("table")
+    return statement_tree.RefreshNode(parse_tables(cursor))
+
+
+def _parse_optimize(cursor: Cursor) -> Statement:
+    cursor.advance()
+    cursor.expect("table")
+    tables = parse_tables(cursor)
+    return statement_tree.OptimizeNode(tables, parse_settings(cursor) if cursor.take("with") else ())
+
+
+def _parse_explain(cursor: Cursor) -> Statement:
+    cursor.advance()
+    flags = {"analyze": False, "verbose": False, "costs": False}
+    if cursor.key == "(" and cursor.peek() in flags:
+        cursor.advance()
+        while not cursor.take(")"):
+            name = cursor.any_word()
+            if name not in flags:
+                raise cursor.error()
+            flags[name] = True
+            if cursor.key in ("true", "false", "on", "off"):
+                flags[name] = cursor.advance() in ("true", "on")
+            cursor.take(",")
+    else:
+        while cursor.key in ("analyze", "verbose"):
+            flags[cursor.advance()] = True
+    return statement_tree.ExplainStatement(
+        statement=_dispatch_statement(cursor),
+        is_analyze=flags["analyze"],
+        is_verbose=flags["verbose"],
+        shows_costs=flags["costs"],
+    )
+
+
+def _parse_analyze(cursor: Cursor) -> Statement:
+    cursor.advance()
+    if cursor.is_name():
+        parse_qualified_name(cursor)
+    return statement_tree.NoOperation("ANALYZE", 1)
+
+
+_STATEMENTS: Final[dict[str, Callable[[Cursor], Statement]]] = {
+    "insert": parse_insert,
+    "update": parse_update,
+    "delete": parse_delete,
+    "truncate": parse_truncate,
+    "merge": parse_merge,
+    "with": parse_with,
+    "prepare": parse_prepare,
+    "execute": parse_execute,
+    "comment": parse_comment,
+    "create": _parse_create,
+    "drop": _parse_drop,
+    "alter": _parse_alter,
+    "copy": parse_copy,
+    "import": parse_import,
+    "refresh": _parse_refresh,
+    "optimize": _parse_optimize,
+    "explain": _parse_explain,
+    "analyze": _parse_analyze,
+    "set": parse_set,
+    "reset": parse_reset,
+    "show": parse_show,
+    "begin": parse_transaction,
+    "start": parse_transaction,
+    "commit": parse_transaction,
+    "end": parse_transaction,
+    "rollback": parse_transaction,
+    "abort": parse_transaction,
+    "savepoint": parse_savepoint,
+    "release": parse_savepoint,
+    "declare": parse_declare,
+    "fetch": parse_fetch,
+    "move": parse_fetch,
+    "close": parse_close,
+    "deallocate": parse_deallocate,
+    "discard": parse_discard,
+    "listen": parse_notification,
+    "unlisten": parse_notification,
+    "notify": parse_notification,
+    "kill": parse_kill,
+    "read": parse_read_publication,
+    "restore": parse_restore_snapshot,
+    "grant": parse_privileges,
+    "deny": parse_privileges,
+    "revoke": parse_privileges,
+}

@@ -1,0 +1,304 @@
+"""Parses the elements of CREATE TABLE, and option lists of the form ``WITH (name = value, …)``.
+
+DEFAULT, GENERATED and CHECK expressions are returned with their source text, which is what the schema stores.
+"""
+
+from __future__ import annotations
+
+from typing import Any
+
+from cratepy.errors import UnsupportedFeature
+from cratepy.model.catalog.full_text import subcolumn_path
+from cratepy.sql.parse import statement_tree, tree
+from cratepy.sql.parse.grammar.expressions import parse_expression, parse_list, parse_value
+from cratepy.sql.parse.grammar.queries import parse_qualified_name
+from cratepy.sql.parse.grammar.sequences import SERIAL_TYPES, parse_sequence_clauses
+from cratepy.sql.parse.grammar.type_names import parse_type
+from cratepy.sql.parse.grammar.unenforced import (
+    parse_column_list,
+    record_unenforced_unique,
+    take_deferral,
+    take_reference,
+)
+from cratepy.sql.parse.statement_tree import ColumnDef
+from cratepy.sql.parse.tokens import QUOTED, STRING, Cursor
+from cratepy.sql.parse.tree import Node
+from cratepy.types.data_types import TYPE_NAMES, UNDEFINED
+
+_COLUMN_WORDS = frozenset(
+    {
+        "primary",
+        "not",
+        "null",
+        "index",
+        "storage",
+        "default",
+        "generated",
+        "as",
+        "check",
+        "constraint",
+        "on",
+        "unique",
+        "references",
+    }
+)
+
+
+#: The properties that LIKE can include.
+_LIKE_PARTS = ("comments", "constraints", "defaults", "generated", "identity", "indexes", "storage")
+
+
+def parse_column(cursor: Cursor, uniques: list[list[str]] | None = None) -> ColumnDef:
+    """Parse a column definition, ``name [type] constraint*``. In ALTER TABLE ADD the name may be a path such as
+    ``o['k']``.
+
+    A UNIQUE constraint is appended to ``uniques`` if that is given, and is otherwise recorded as unenforced.
+    """
+    name, *path = parse_column_path(cursor)
+    written = None
+    if cursor.key not in _COLUMN_WORDS and cursor.key not in (",", ")", ""):
+        written = parse_type(cursor)
+    fields: dict[str, Any] = {}
+    if written is not None and written.name in SERIAL_TYPES and not written.depth:
+        written, fields["identity"] = tree.TypeName(SERIAL_TYPES[written.name]), "serial"
+    checks: list[tuple[str | None, Node, str]] = []
+    while True:
+        constraint_name = cursor.name() if cursor.take("constraint") else None
+        if not _parse_constraint(cursor, fields, checks, constraint_name):
+            if constraint_name is not None:
+                raise cursor.error()
+            if fields.pop("is_unique", False):
+                if uniques is None:
+                    record_unenforced_unique(cursor, f"({name})")
+                else:
+                    uniques.append([name])
+            if fields.get("identity") == "always" and not _is_integer(written):
+                # A sequence cannot fill a non-integer column, so ``identity`` is the name of another column here.
+                del fields["identity"]
+                fields["generated"] = tree.Name(("identity",)), '"identity"'
+            if path and "identity" in fields:
+                raise UnsupportedFeature(f"A sub-column of object {name} cannot have a sequence")
+            return ColumnDef(name=name, type=written, checks=tuple(checks), path=tuple(path), **fields)
+
+
+def parse_column_path(cursor: Cursor) -> tuple[str, ...]:
+    """Parse ``name`` or ``name['a']['b']`` into the column name followed by its keys."""
+    path = [cursor.name()]
+    while cursor.key == "[" and cursor.peek() == STRING:
+        cursor.advance()
+        path.append(cursor.string())
+        cursor.expect("]")
+    return tuple(path)
+
+
+def _parse_constraint(
+    cursor: Cursor, fields: dict[str, Any], checks: list[tuple[str | None, Node, str]], name: str | None
+) -> bool:
+    """Parse one column constraint into ``fields`` or ``checks``. Return False if there is none at the cursor."""
+    if cursor.take_words("primary", "key"):
+        fields["is_primary_key"] = True
+        fields["primary_key_name"] = name
+    elif cursor.take_words("not", "null"):
+        fields["declares_both"] = fields.get("is_nullable") is True
+        fields["is_nullable"] = False
+    elif cursor.take("null"):
+        fields["declares_both"] = fields.get("is_nullable") is False
+        fields["is_nullable"] = fields.get("is_nullable", True)
+    elif cursor.key == "index" and cursor.peek() in ("off", "using"):
+        cursor.advance()
+        if cursor.take("off"):
+            fields["index"] = "off"
+        else:
+            cursor.advance()
+            fields["index"] = cursor.any_word()
+            if cursor.take("with"):
+                fields["index_options"] = parse_settings(cursor)
+    elif cursor.take_words("storage", "with"):
+        fields["storage"] = parse_settings(cursor)
+    elif cursor.take("default"):
+        fields["default"] = parse_with_text(cursor)
+    elif (identity := _parse_identity(cursor)) is not None:
+        fields["identity"] = identity
+        if cursor.take("("):
+            fields["sequence"] = parse_sequence_clauses(cursor)
+            cursor.expect(")")
+    elif cursor.take_words("generated", "always", "as") or cursor.take("as"):
+        fields["generated"] = parse_with_text(cursor)
+        cursor.take("stored")
+    elif cursor.take("check"):
+        cursor.expect("(")
+        checks.append((name, *parse_with_text(cursor)))
+        cursor.expect(")")
+    elif cursor.take("unique"):
+        take_deferral(cursor)
+        fields["is_unique"] = True
+    else:
+        return take_reference(cursor)
+    return True
+
+
+def _is_integer(written: tree.TypeName | None) -> bool:
+    return written is not None and not written.depth and TYPE_NAMES.get(written.name, UNDEFINED).is_integer
+
+
+def _parse_identity(cursor: Cursor) -> str | None:
+    """Parse ``GENERATED … AS IDENTITY`` and return ``by default`` or ``always``, or None if it is not there."""
+    if cursor.take_words("generated", "by", "default", "as", "identity"):
+        return "by default"
+    # ``AS identity + 1`` names a column.
+    is_alone = cursor.peek(4) in _COLUMN_WORDS or cursor.peek(4) in ("(", ",", ")", "")
+    return "always" if is_alone and cursor.take_words("generated", "always", "as", "identity") else None
+
+
+def parse_with_text(cursor: Cursor) -> tuple[Node, str]:
+    """Parse an expression, and return it with its source text."""
+    start = cursor.start
+    node = parse_expression(cursor)
+    text = cursor.snippet(start, cursor.index)
+    # In ``AS (a + 1)`` the parentheses belong to the clause, and the rest to the expression.
+    return node, text
+
+
+def parse_partition(cursor: Cursor) -> statement_tree.PartitionClause:
+    """Parse an optional ``PARTITION (column = value, o['k'] = value, …)`` clause.
+
+    The result is empty if there is none.
+    """
+    if not cursor.take("partition"):
+        return ()
+    cursor.expect("(")
+    values: list[tuple[str, Node]] = []
+    while not values or cursor.take(","):
+        name, *path = parse_column_path(cursor)
+        cursor.expect("=")
+        values.append((subcolumn_path(name, *path) if path else name, parse_value(cursor)))
+    cursor.expect(")")
+    return tuple(values)
+
+
+def parse_tables(cursor: Cursor) -> tuple[statement_tree.TableReference, ...]:
+    """Parse a list of table references, ``table [PARTITION (…)], …``."""
+    tables: list[statement_tree.TableReference] = []
+    while not tables or cursor.take(","):
+        tables.append(statement_tree.TableReference(parse_qualified_name(cursor), parse_partition(cursor)))
+    return tuple(tables)
+
+
+def parse_settings(cursor: Cursor) -> tuple[tuple[str, Node], ...]:
+    """Parse a list of settings, ``(a.b = v, "c.d" = [v, w], …)``. The caller has consumed WITH."""
+    cursor.expect("(")
+    settings: list[tuple[str, Node]] = []
+    while not cursor.take(")"):
+        if settings:
+            cursor.expect(",")
+        name = parse_setting_name(cursor)
+        cursor.expect("=")
+        settings.append((name, parse_setting_value(cursor)))
+    return tuple(settings)
+
+
+def parse_setting_name(cursor: Cursor) -> str:
+    parts = [cursor.string() if cursor.key == STRING else cursor.any_word()]
+    while cursor.take("."):
+        parts.append(cursor.any_word())
+    return ".".join(parts)
+
+
+def parse_setting_value(cursor: Cursor) -> Node:
+    """Parse a setting's value: an expression, or a bare word such as ``on`` or ``read``, which becomes a string."""
+    if cursor.key not in ("null", "true", "false", "default", "case", "cast") and _is_bare_word(cursor):
+        return tree.StringLiteral(cursor.advance())
+    return parse_value(cursor)
+
+
+def _is_bare_word(cursor: Cursor) -> bool:
+    key = cursor.key
+    is_word = key == QUOTED or key[:1].isalpha() or key[:1] == "_"
+    return is_word and cursor.peek() in (",", ")", "", ";")
+
+
+def parse_like(cursor: Cursor) -> tuple[tuple[str, ...], tuple[str, ...]]:
+    """Parse ``(LIKE table INCLUDING … EXCLUDING …)``, and return the table name and the properties that end up
+    included.
+    """
+    cursor.expect("(")
+    cursor.expect("like")
+    name = parse_qualified_name(cursor)
+    included: set[str] = set()
+    while cursor.key in ("including", "excluding"):
+        is_included = cursor.advance() == "including"
+        word = cursor.any_word()
+        if word not in (*_LIKE_PARTS, "all"):
+            raise cursor.error(f"expecting {{'ALL', {', '.join(repr(part.upper()) for part in _LIKE_PARTS)}}}")
+        parts = _LIKE_PARTS if word == "all" else (word,)
+        included = included.union(parts) if is_included else included.difference(parts)
+    cursor.expect(")")
+    return name, tuple(sorted(included))
+
+
+def parse_table_elements(cursor: Cursor) -> dict[str, Any]:
+    """Parse the ``(element, …)`` list of CREATE TABLE into keyword arguments for CreateTableNode."""
+    columns: list[ColumnDef] = []
+    checks: list[tuple[str | None, Node, str]] = []
+    indexes: list[statement_tree.IndexDef] = []
+    fields: dict[str, Any] = {}
+    uniques: list[list[str]] = []
+    cursor.expect("(")
+    while True:
+        name = cursor.name() if cursor.take("constraint") else None
+        if cursor.key == "primary" and cursor.peek() == "key" and cursor.peek(2) == "(":
+            cursor.take_words("primary", "key")
+            cursor.expect("(")
+            if "primary_key" in fields:
+                raise cursor.error()
+            fields["primary_key"] = parse_list(cursor)
+            fields["primary_key_name"] = name
+            cursor.expect(")")
+        elif cursor.key == "check" and cursor.peek() == "(":
+            cursor.advance()
+            cursor.advance()
+            checks.append((name, *parse_with_text(cursor)))
+            cursor.expect(")")
+        elif cursor.peek() == "(" and cursor.take("unique"):
+            uniques.append(parse_column_list(cursor))
+            take_deferral(cursor)
+        elif cursor.key == "foreign" and cursor.peek() == "key":
+            take_reference(cursor)
+        elif name is not None:
+            raise cursor.error()
+        elif cursor.key == "index" and cursor.peek(2) == "using":
+            indexes.append(_parse_index(cursor))
+        else:
+            columns.append(parse_column(cursor, uniques))
+        if not cursor.take(","):
+            cursor.expect(")")
+            _record_unenforced_uniques(cursor, uniques, columns, fields.get("primary_key", ()))
+            return {**fields, "columns": tuple(columns), "checks": tuple(checks), "indexes": tuple(indexes)}
+
+
+def _record_unenforced_uniques(
+    cursor: Cursor, uniques: list[list[str]], columns: list[ColumnDef], listed: tuple[Node, ...]
+) -> None:
+    """Record each UNIQUE constraint as unenforced, unless it contains the whole primary key and so holds anyway."""
+    key = {node.parts[0] if isinstance(node, tree.Name) else "" for node in listed}
+    key |= {column.name for column in columns if _is_in_key(column)}
+    for names in uniques:
+        if not key or not key.issubset(names):
+            record_unenforced_unique(cursor, f"({', '.join(names)})")
+
+
+def _is_in_key(column: ColumnDef) -> bool:
+    """Return True if the column, or one of its sub-columns, is declared PRIMARY KEY."""
+    return column.is_primary_key or (column.type is not None and any(map(_is_in_key, column.type.columns or ())))
+
+
+def _parse_index(cursor: Cursor) -> statement_tree.IndexDef:
+    cursor.advance()
+    name = cursor.name()
+    cursor.expect("using")
+    method = cursor.any_word()
+    cursor.expect("(")
+    columns = parse_list(cursor)
+    cursor.expect(")")
+    options = parse_settings(cursor) if cursor.take("with") else ()
+    return statement_tree.IndexDef(name=name, method=method, columns=columns, options=options)

@@ -1,0 +1,201 @@
+"""Estimates cardinalities and selectivities, mainly for join ordering.
+
+:class:`cratepy.sql.plan.cost.estimates.Estimates` gives upper estimates that ignore filters. Here each predicate has a
+selectivity. Values are assumed to be uniformly distributed and columns to be independent (Selinger and others, 1979);
+without statistics a default selectivity is used. A wrong estimate costs time but never changes a result.
+"""
+
+from __future__ import annotations
+
+import math
+from collections.abc import Sequence
+from typing import Final
+
+from cratepy.model.plan.expressions import Call, Cast, Column, Expression, InList, Literal, conjuncts, disjuncts
+from cratepy.model.plan.relations import (
+    Aggregation,
+    Filter,
+    Join,
+    Limit,
+    Project,
+    Relation,
+    Scan,
+    ScanColumn,
+    Sort,
+    children,
+)
+from cratepy.model.plan.statistics import ColumnStatistics
+from cratepy.sql.plan.cost.estimates import Estimates
+from cratepy.sql.plan.distribute.joins import find_equi_join_keys
+from cratepy.sql.plan.walk import columns_of
+
+#: The default selectivity of an equality on a column that is not a key.
+EQUALITY_SELECTIVITY: Final = 0.1
+#: The default selectivity of any other filter or join predicate.
+DEFAULT_SELECTIVITY: Final = 0.3
+#: Min/max come from a sample and cached plans outlive new rows, so no range is assumed to be empty.
+_RANGE_SELECTIVITY_MIN: Final = 0.001
+_SMALL_GROUP_ROWS: Final = 4
+
+
+def estimate_cardinality(relation: Relation, estimates: Estimates) -> float | None:
+    """Estimate the relation's rows after filters, at least 1. Return None if the table sizes are unknown."""
+    match relation:
+        case Scan(filter=condition):
+            rows = estimates.rows(relation)
+            return None if rows is None else max(1.0, rows * _selectivity(condition, relation, estimates))
+        case Filter(child=child, predicate=condition):
+            below = estimate_cardinality(child, estimates)
+            return None if below is None else max(1.0, below * _selectivity(condition, child, estimates))
+        case Project(child=child) | Sort(child=child):
+            return estimate_cardinality(child, estimates)
+        case Join():
+            return _estimate_join(relation, estimates)
+        case Aggregation(child=child, keys=keys) if keys:
+            below = estimate_cardinality(child, estimates)
+            groups = math.prod(_estimate_distinct(key.expression, child, estimates) or math.inf for key in keys)
+            return None if below is None else min(below, groups)
+        case _:
+            rows = estimates.rows(relation)
+            return None if rows is None else max(1.0, float(rows))
+
+
+def has_small_groups(aggregation: Aggregation, estimates: Estimates) -> bool:
+    """Return True if one group key alone has nearly as many distinct values as there are rows.
+
+    Combinations of keys are not considered, because they may be correlated.
+    """
+    columns = (key.expression for key in aggregation.keys if isinstance(key.expression, Column))
+    values = max((_estimate_distinct(column, aggregation.child, estimates) or 0 for column in columns), default=0)
+    rows = estimates.rows(aggregation.child)
+    return rows is not None and values * _SMALL_GROUP_ROWS >= rows
+
+
+def _estimate_join(join: Join, estimates: Estimates) -> float | None:
+    """Estimate the rows of a join from the cardinalities of its inputs and the selectivity of its condition."""
+    left, right = estimate_cardinality(join.left, estimates), estimate_cardinality(join.right, estimates)
+    if left is None or right is None:
+        return None
+    pairs = find_equi_join_keys(join)
+    selectivities = [equi_join_selectivity([(one, join.left), (other, join.right)], estimates) for one, other in pairs]
+    rows = left * right * combine_selectivities(selectivities, children(join), estimates)
+    rows *= DEFAULT_SELECTIVITY ** (len(conjuncts(join.condition)) - len(pairs))
+    by_kind = {
+        "semi": min(left, rows),
+        "anti": max(left - rows, left * DEFAULT_SELECTIVITY),
+        "left": max(left, rows),
+        "right": max(right, rows),
+        "full": max(left, right, rows),
+    }
+    return max(1.0, by_kind.get(join.kind, rows))
+
+
+def combine_selectivities(selectivities: Sequence[float], sides: Sequence[Relation], estimates: Estimates) -> float:
+    """Combine the selectivities of several equalities between two relations.
+
+    They usually form one composite key, which cannot have more distinct values than there are rows.
+    """
+    if len(selectivities) < 2:
+        return math.prod(selectivities)
+    return min(*selectivities, max(math.prod(selectivities), 1 / min(estimates.rows(side) or 1 for side in sides)))
+
+
+def equi_join_selectivity(sides: Sequence[tuple[Expression, Relation]], estimates: Estimates) -> float:
+    """Estimate the fraction of row pairs of two relations in which an expression of one equals an expression of the
+    other.
+    """
+    keys = [values for side in sides if (values := _estimate_distinct(*side, estimates)) is not None]
+    if keys:
+        return 1 / max(keys)
+    # Most joins follow a key anyway. Assuming the smaller side's key gives more matches, which is the safer estimate.
+    rows = [count for _, relation in sides if (count := estimates.rows(relation)) is not None]
+    return EQUALITY_SELECTIVITY if len(rows) < len(sides) else 1 / max(1, min(rows))
+
+
+def _selectivity(condition: Expression | None, relation: Relation, estimates: Estimates) -> float:
+    """Estimate the fraction of the relation's rows that satisfy a condition."""
+    selectivity = 1.0
+    # Two bounds on one column are not independent: each removes its own end of the range.
+    within: dict[frozenset[int], float] = {}
+    for part in conjuncts(condition):
+        outside = _fraction_outside_range(part, relation, estimates)
+        if outside is None:
+            selectivity *= _conjunct_selectivity(part, relation, estimates)
+        else:
+            within[columns_of(part)] = within.get(columns_of(part), 1.0) - outside
+    return selectivity * math.prod(max(rest, _RANGE_SELECTIVITY_MIN) for rest in within.values())
+
+
+def _fraction_outside_range(condition: Expression, relation: Relation, estimates: Estimates) -> float | None:
+    """Estimate the fraction of rows that a range comparison with a number or time rejects, or None without min/max."""
+    match condition:
+        case Call("op_<" | "op_<=" | "op_>" | "op_>=" as operator, (operand, Literal(int() | float() as value))):
+            origin = _find_source_column(operand, relation)
+            known = None if origin is None else _statistics(*origin, estimates)
+            if known is not None and known.bounds is not None and known.bounds[0] < known.bounds[1]:
+                least, most = known.bounds
+                below = min(1.0, max(0.0, (value - least) / (most - least)))
+                return below if ">" in operator else 1 - below
+    return None
+
+
+def _conjunct_selectivity(condition: Expression, relation: Relation, estimates: Estimates) -> float:
+    """Estimate the selectivity of a single conjunct from its operator."""
+    match condition:
+        case Call(function="op_or"):
+            return min(1.0, sum(_selectivity(part, relation, estimates) for part in disjuncts(condition)))
+        case Call(function="op_=", arguments=(one, other)) if not (columns_of(one) and columns_of(other)):
+            return _equality_selectivity(one if columns_of(one) else other, relation, estimates)
+        case Call(function="op_<>", arguments=(operand, Literal())):
+            return max(EQUALITY_SELECTIVITY, 1 - _equality_selectivity(operand, relation, estimates))
+        case Call(function="op_not", arguments=(negated,)):
+            return max(EQUALITY_SELECTIVITY, 1 - _selectivity(negated, relation, estimates))
+        case Call(function="op_like" | "op_ilike"):
+            return EQUALITY_SELECTIVITY
+        case InList(operand=operand, items=items):
+            return min(1.0, len(items) * _equality_selectivity(operand, relation, estimates))
+        case _:
+            return DEFAULT_SELECTIVITY
+
+
+def _equality_selectivity(operand: Expression, relation: Relation, estimates: Estimates) -> float:
+    """Estimate the fraction of rows in which the operand equals one given value."""
+    distinct = _estimate_distinct(operand, relation, estimates)
+    return EQUALITY_SELECTIVITY if distinct is None else 1 / distinct
+
+
+def _estimate_distinct(expression: Expression, relation: Relation, estimates: Estimates) -> float | None:
+    """Estimate the distinct values of a column before any filter. Return None if that is unknown."""
+    origin = _find_source_column(expression, relation)
+    rows = None if origin is None else estimates.rows(origin[0])
+    if origin is None or rows is None:
+        return None
+    if estimates.has_key(origin[0], {origin[1].id}):
+        return max(1, rows)
+    known = _statistics(*origin, estimates)
+    return None if known is None else max(1, min(rows, known.distinct))
+
+
+def _statistics(scan: Scan, column: ScanColumn, estimates: Estimates) -> ColumnStatistics | None:
+    return estimates.statistics(scan.table_uuid, column.source)
+
+
+def _find_source_column(expression: Expression, relation: Relation) -> tuple[Scan, ScanColumn] | None:
+    """Trace an expression back through casts and operators to the scan and table column that it comes from, or None."""
+    while isinstance(expression, Cast):
+        expression = expression.argument
+    if not isinstance(expression, Column):
+        return None
+    match relation:
+        case Scan():
+            return next(((relation, column) for column in relation.columns if column.id == expression.id), None)
+        case Project(items=items) | Aggregation(keys=items):
+            return next(
+                (_find_source_column(item.expression, relation.child) for item in items if item.id == expression.id),
+                None,
+            )
+        case Filter() | Sort() | Limit() | Join():
+            return next(
+                filter(None, (_find_source_column(expression, child) for child in reversed(children(relation)))), None
+            )
+    return None

@@ -1,0 +1,104 @@
+"""Eliminates common subplans: finds aggregations that a statement computes more than once, and gives them the same
+number.
+
+They arise, for example, when a WITH query or a view is referenced twice.
+"""
+
+from __future__ import annotations
+
+from collections import Counter
+from collections.abc import Iterator
+from typing import Any
+
+import msgspec
+import xxhash
+
+from cratepy import limits
+from cratepy.model.plan.expressions import Column, SubqueryValue
+from cratepy.model.plan.plans import Phase, QueryPlan
+from cratepy.model.plan.relations import (
+    Aggregation,
+    Item,
+    OutputColumn,
+    Relation,
+    Scan,
+    ScanColumn,
+    children,
+    with_children,
+)
+from cratepy.sql.plan.cost.cardinality import estimate_cardinality
+from cratepy.sql.plan.cost.estimates import Estimates
+from cratepy.sql.plan.volatility import is_repeatable_relation
+from cratepy.sql.plan.walk import expressions_of, nodes, operators, outer_references
+
+
+def mark_common_aggregations(plan: QueryPlan, estimates: Estimates) -> QueryPlan:
+    """Return the plan and its subplans with ``shared`` set on the outermost aggregations that occur more than once."""
+    found = [
+        (operator, phase)
+        for one in (plan, *(sub.plan for sub in plan.subplans))
+        for phase in one.phases
+        for operator in operators(phase.relation)
+        if isinstance(operator, Aggregation)
+    ]
+    if len(found) < 2:
+        return plan
+    digests = {
+        id(operator): _fingerprint(operator, phase) for operator, phase in found if _may_be_shared(operator, estimates)
+    }
+    counts = Counter(digests.values())
+
+    def marked(relation: Relation) -> Relation:
+        if counts[digest := digests.get(id(relation), 0)] > 1:
+            return msgspec.structs.replace(relation, shared=digest)
+        return with_children(relation, [marked(child) for child in children(relation)])
+
+    def with_marks(one: QueryPlan) -> QueryPlan:
+        phases = tuple(msgspec.structs.replace(phase, relation=marked(phase.relation)) for phase in one.phases)
+        subplans = tuple(msgspec.structs.replace(sub, plan=with_marks(sub.plan)) for sub in one.subplans)
+        return msgspec.structs.replace(one, phases=phases, subplans=subplans)
+
+    return with_marks(plan) if max(counts.values(), default=0) > 1 else plan
+
+
+def _may_be_shared(groups: Aggregation, estimates: Estimates) -> bool:
+    """Return True if an aggregation depends only on shards and statement parameters, and is likely small enough to
+    keep.
+    """
+    below = list(operators(groups))
+    parts = (part for operator in below for expression in expressions_of(operator) for part in nodes(expression))
+    return (
+        all(isinstance(operator, Scan) for operator in below if not children(operator))
+        and not any(isinstance(part, SubqueryValue) for part in parts)
+        and not outer_references(groups)
+        and is_repeatable_relation(groups)
+        and (estimate_cardinality(groups, estimates) or 0) <= limits.EARLY_ROWS_MAX
+    )
+
+
+def _fingerprint(groups: Aggregation, phase: Phase) -> int:
+    """Return a non-zero hash of an aggregation's tree and the shards that it reads, ignoring column ids and names."""
+    tables = {operator.table_uuid for operator in operators(groups) if isinstance(operator, Scan)}
+    shards = sorted(repr(source) for source in phase.shards if source.scanned_uuid in tables)
+    return xxhash.xxh3_64_intdigest(repr([*_canonical_tokens(groups, {}), shards]).encode()) >> 1 | 1
+
+
+def _canonical_tokens(value: Any, numbers: dict[int, int]) -> Iterator[object]:
+    """Flatten a plan value into tokens for hashing.
+
+    Columns are numbered in order of appearance, in place of ids and names.
+    """
+    if isinstance(value, tuple):
+        yield len(value)
+        for item in value:
+            yield from _canonical_tokens(item, numbers)
+    elif isinstance(value, msgspec.Struct):
+        yield type(value).__name__
+        is_column = isinstance(value, Column | Item | ScanColumn | OutputColumn)
+        for field in value.__struct_fields__:
+            if is_column and field == "id":
+                yield numbers.setdefault(getattr(value, field), len(numbers))
+            elif not (is_column and field == "name"):
+                yield from _canonical_tokens(getattr(value, field), numbers)
+    else:
+        yield value

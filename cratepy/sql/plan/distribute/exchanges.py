@@ -1,0 +1,51 @@
+"""Removes the columns that no later phase reads from each exchange.
+
+The rules prune the columns of the whole tree, but an operator may return more than was requested (a scan keeps the
+columns of its filter). That is free inside a node, but costs bytes between nodes.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Sequence
+
+import msgspec
+
+from cratepy.model.plan.plans import HashPartition, Phase
+from cratepy.model.plan.relations import ExchangeInput, Relation, output_columns
+from cratepy.sql.plan.rules.columns import prune_columns, remove_redundant_projects
+from cratepy.sql.plan.walk import map_relations, operators, with_output
+
+
+def prune_exchange_columns(phases: tuple[Phase, ...]) -> tuple[Phase, ...]:
+    """Return the phases with each one sending only the columns that its receiver reads.
+
+    The final output is unchanged.
+    """
+    narrowed = list(phases)
+    for at in range(len(phases) - 1, -1, -1):
+        # Receivers come after their senders, so this phase's own output is already final.
+        phase = narrowed[at]
+        relation = remove_redundant_projects(prune_columns(phase.relation))
+        relation = map_relations(relation, lambda node: _keep_partition_keys(node, narrowed))
+        relation = with_output(relation, output_columns(phase.relation))
+        narrowed[at] = msgspec.structs.replace(phase, relation=relation)
+        for node in operators(relation):
+            if isinstance(node, ExchangeInput):
+                source = narrowed[node.phase]
+                sending = with_output(source.relation, node.columns)
+                narrowed[node.phase] = msgspec.structs.replace(source, relation=sending)
+    return tuple(narrowed)
+
+
+def _keep_partition_keys(relation: Relation, phases: Sequence[Phase]) -> Relation:
+    """If the operator is an exchange input, add back its hash partitioning columns, which the sender needs even if
+    unread.
+    """
+    if not isinstance(relation, ExchangeInput):
+        return relation
+    source = phases[relation.phase]
+    if not isinstance(source.output, HashPartition):
+        return relation
+    wanted = {column.id for column in relation.columns} | set(source.output.keys)
+    columns = tuple(column for column in output_columns(source.relation) if column.id in wanted)
+    return ExchangeInput(relation.phase, columns)

@@ -1,0 +1,175 @@
+"""Defines plan fragments, with the nodes that they run on, and builds the exchanges between them.
+
+A fragment is a relation that runs on each of its nodes over the local data; its rows are the union of their results.
+Adding a row-by-row operator to it is free. An operator that needs rows from other nodes ends it: the fragment becomes a
+phase, and an ExchangeInput represents its rows in the next fragment. A sending phase learns its destination only when
+the phase that reads it is closed.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Callable, Sequence
+from dataclasses import field, replace
+from typing import Final
+
+import msgspec
+
+from cratepy.functions.scalar.comparison_keys import may_hold_floats
+from cratepy.model.cluster.state import ClusterState
+from cratepy.model.plan.expressions import Column
+from cratepy.model.plan.plans import Broadcast, Gather, HashPartition, Output, Phase, ShardSource
+from cratepy.model.plan.relations import ExchangeInput, Item, Project, Relation, output_columns
+from cratepy.records import dataclass
+from cratepy.sql.plan.cost.estimates import Estimates
+from cratepy.sql.plan.walk import operators
+from cratepy.types.data_types import DataType
+
+#: One set of equivalent columns per partitioning key. Rows that agree on one column of each set are on the same node.
+Partitioning = tuple[frozenset[int], ...]
+
+#: Kinds that have no hash. Types that contain floats are not partitioned either: equal values may differ in their bits.
+_UNHASHABLE_KINDS: Final = frozenset({"array", "oidvector"})
+
+
+@dataclass(frozen=True, slots=True, kw_only=True)
+class Fragment:
+    """A part of a plan under construction, with the nodes that run it and the way its rows are partitioned.
+
+    ``nodes`` are sorted. If there are none, the relation returns the same rows on any node and may run anywhere.
+    """
+
+    relation: Relation
+    nodes: tuple[str, ...]
+    shards: tuple[ShardSource, ...] = ()
+    partitioning: Partitioning | None = None
+    #: True if each row derives from one stored row, so the fragment returns nothing on a node without shards of the
+    #: table.
+    is_row_local: bool = False
+
+    @property
+    def is_anywhere(self) -> bool:
+        """True if the fragment is not tied to any node and returns the same rows wherever it runs."""
+        return not self.nodes
+
+    @property
+    def is_single_node(self) -> bool:
+        """True if all of the fragment's rows are on one node."""
+        return len(self.nodes) <= 1
+
+
+@dataclass(slots=True)
+class FragmentBuilder:
+    """Turns the fragments of one query into phases and exchanges, and holds the phases that are closed so far."""
+
+    state: ClusterState
+    handler_id: str
+    estimates: Estimates
+    new_id: Callable[[], int]
+    #: If True, no replica is read.
+    primaries_only: bool = False
+    phases: list[Phase] = field(default_factory=list)
+    _outputs: dict[int, Gather | HashPartition | Broadcast] = field(default_factory=dict)
+
+    def close(self, fragment: Fragment, output: Output | None) -> Phase:
+        """Turn the fragment into a phase, and make the phases that it reads send their rows to it.
+
+        The destination of ``output`` is filled in later, when its receiver is closed.
+        """
+        phase = Phase(
+            id=len(self.phases),
+            nodes=fragment.nodes or (self.handler_id,),
+            relation=fragment.relation,
+            output=output,
+            shards=fragment.shards,
+        )
+        for node in operators(fragment.relation):
+            if isinstance(node, ExchangeInput):
+                source = self.phases[node.phase]
+                assert source.output is not None
+                addressed = msgspec.structs.replace(source.output, phase=phase.id)
+                self.phases[node.phase] = msgspec.structs.replace(source, output=addressed)
+        self.phases.append(phase)
+        return phase
+
+    def _send(self, fragment: Fragment, output: Output) -> ExchangeInput:
+        """Close the fragment as a phase with this output, and return the operator that receives its rows."""
+        phase = self.close(fragment, output)
+        return ExchangeInput(phase.id, output_columns(fragment.relation))
+
+    def move_to_handler(self, fragment: Fragment) -> Fragment:
+        """Return a fragment with all rows on the handler node, adding a gather exchange only if they are elsewhere."""
+        if fragment.is_anywhere:
+            return replace(fragment, nodes=(self.handler_id,))
+        if fragment.nodes == (self.handler_id,):
+            return fragment
+        return self.gather(fragment)
+
+    def gather(self, fragment: Fragment) -> Fragment:
+        """Send all rows to the handler node through an exchange, even if they are already there, so the fragment runs
+        only once.
+        """
+        return Fragment(relation=self._send(fragment, Gather(_UNASSIGNED_PHASE)), nodes=(self.handler_id,))
+
+    def move_to_one_node(self, fragment: Fragment) -> Fragment:
+        """Return a fragment with all rows on one node: the current one if there is only one, otherwise the handler
+        node.
+        """
+        return fragment if fragment.is_single_node else self.move_to_handler(fragment)
+
+    def repartition(self, fragment: Fragment, keys: Sequence[int], nodes: tuple[str, ...]) -> Fragment:
+        """Add an exchange that hash-partitions the rows by the columns ``keys`` over ``nodes``, and return the
+        receiving fragment.
+        """
+        sent = self._send(fragment, HashPartition(_UNASSIGNED_PHASE, tuple(keys)))
+        return Fragment(relation=sent, nodes=nodes, partitioning=tuple(frozenset({key}) for key in keys))
+
+    def broadcast(self, fragment: Fragment) -> ExchangeInput:
+        """Add an exchange that sends all rows to every node of the receiving fragment, and return its
+        input operator.
+        """
+        return self._send(fragment, Broadcast(_UNASSIGNED_PHASE))
+
+
+#: The placeholder for the id of a receiving phase that is not closed yet.
+_UNASSIGNED_PHASE: Final = -1
+
+
+def extend_fragment(fragment: Fragment, relation: Relation) -> Fragment:
+    """Return the fragment with ``relation``, its old relation plus operators that run in place, as its new root.
+
+    The nodes stay the same, and the partitioning is kept if its key columns survive.
+    """
+    return replace(fragment, relation=relation, partitioning=_map_partitioning(fragment.partitioning, relation))
+
+
+def _map_partitioning(partitioning: Partitioning | None, relation: Relation) -> Partitioning | None:
+    """Express a partitioning in the relation's output columns. Return None if the relation drops one of its keys."""
+    if partitioning is None:
+        return None
+    given = {column.id: {column.id} for column in output_columns(relation)}
+    if isinstance(relation, Project):
+        given = {}
+        for item in relation.items:
+            if isinstance(item.expression, Column):
+                given.setdefault(item.expression.id, set()).add(item.id)
+    carried = tuple(frozenset(new for old in key for new in given.get(old, ())) for key in partitioning)
+    return carried if all(carried) else None
+
+
+def merge_shard_sources(fragments: Sequence[Fragment]) -> tuple[ShardSource, ...]:
+    """Return the shards that any of the fragments reads, without duplicates and in a fixed order."""
+    found = {source for fragment in fragments for source in fragment.shards}
+    return tuple(sorted(found, key=lambda source: (source.node_id, source.table_uuid)))
+
+
+def is_partitionable(data_type: DataType) -> bool:
+    """Return True if equal values of the type always have equal hashes, so that rows can be hash-partitioned by it."""
+    return data_type.kind not in _UNHASHABLE_KINDS and not may_hold_floats(data_type)
+
+
+def add_computed_columns(fragment: Fragment, items: Sequence[Item]) -> Fragment:
+    """Return the fragment with a projection on top that appends these computed columns."""
+    if not items:
+        return fragment
+    passed = tuple(Item(c.id, c.name, Column(c.id, c.name, c.type)) for c in output_columns(fragment.relation))
+    return extend_fragment(fragment, Project(fragment.relation, (*passed, *items)))

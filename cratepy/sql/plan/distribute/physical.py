@@ -1,0 +1,249 @@
+"""The physical planner, which cuts an optimized relation into the phases of a :class:`QueryPlan` and assigns them to
+nodes.
+
+Rows are moved only where an operator needs rows from several nodes:
+- Scans run on the nodes that hold the shards, system tables on the handler node or on every node, and reads by key on
+  the handler node.
+- Filters, projections and set-returning functions run where their input is.
+- Aggregations and joins are placed by ``aggregations.py``, ``eager_aggregation.py`` and ``joins.py``.
+- ``ORDER BY … LIMIT n`` and ``LIMIT n`` run on every node and again on the handler node. A sort without a limit runs on
+  the handler node.
+- Window functions run where each of their partitions is on one node.
+- UNION ALL stays on the nodes of its branches if they are simple scans. Other set operations, recursive queries and
+  remaining Apply subqueries run on the handler node, over the results of their independent subtrees.
+
+If all rows are on one node, no exchange is added; on the handler node this gives a plan with a single phase. Modelled
+on CrateDB's ``ExecutionPlan`` building (``Merge.ensureOnHandler``, ``GroupHashAggregate``, ``HashJoin``).
+"""
+
+from __future__ import annotations
+
+from dataclasses import replace
+from itertools import count
+from typing import assert_never
+
+import msgspec
+
+from cratepy.model.cluster.state import ClusterState
+from cratepy.model.plan.expressions import Column, Window
+from cratepy.model.plan.plans import QueryPlan, SubPlan
+from cratepy.model.plan.relations import (
+    Aggregation,
+    Apply,
+    ExchangeInput,
+    ExternalScan,
+    Filter,
+    Join,
+    KeyRead,
+    Limit,
+    MaterializedScan,
+    OutputColumn,
+    Project,
+    ProjectSet,
+    RecursiveQuery,
+    RecursiveReference,
+    Relation,
+    RowCount,
+    Scan,
+    SetOperation,
+    Sort,
+    SystemScan,
+    TableFunction,
+    Values,
+    WindowCalculation,
+    children,
+    output_columns,
+    with_children,
+)
+from cratepy.sql.plan.cost.estimates import Estimates
+from cratepy.sql.plan.cost.size_hints import add_size_hints
+from cratepy.sql.plan.distribute.aggregations import distribute_aggregation
+from cratepy.sql.plan.distribute.common_subplans import mark_common_aggregations
+from cratepy.sql.plan.distribute.eager_aggregation import apply_eager_aggregation
+from cratepy.sql.plan.distribute.exchanges import prune_exchange_columns
+from cratepy.sql.plan.distribute.fragments import (
+    Fragment,
+    FragmentBuilder,
+    extend_fragment,
+    is_partitionable,
+    merge_shard_sources,
+)
+from cratepy.sql.plan.distribute.joins import distribute_join
+from cratepy.sql.plan.distribute.mixed_distinct import split_mixed_distinct
+from cratepy.sql.plan.distribute.placement import shard_sources, system_nodes
+from cratepy.sql.plan.optimizer import Optimized
+from cratepy.sql.plan.rules.limits import max_input_rows
+from cratepy.sql.plan.subqueries import is_self_contained
+from cratepy.sql.plan.volatility import depends_on_row_order, is_repeatable_relation, is_volatile
+from cratepy.sql.plan.walk import all_ids, expressions_of, with_output
+
+
+def plan_query(
+    optimized: Optimized,
+    *,
+    columns: tuple[OutputColumn, ...],
+    tables: tuple[str, ...],
+    state: ClusterState,
+    handler_id: str,
+    estimates: Estimates,
+    primaries_only: bool = False,
+) -> QueryPlan:
+    """Build the physical plan of an optimized query and of the subqueries that run before it.
+
+    Raises ShardUnavailable.
+    """
+
+    def phases_of(relation: Relation, wanted: tuple[OutputColumn, ...]) -> QueryPlan:
+        new_id = count(max(all_ids(relation), default=0) + 1).__next__
+        builder = FragmentBuilder(
+            state=state, handler_id=handler_id, estimates=estimates, new_id=new_id, primaries_only=primaries_only
+        )
+        relation = split_mixed_distinct(relation, estimates, new_id, is_single_node=len(state.nodes) == 1)
+        relation = add_size_hints(apply_eager_aggregation(relation, estimates, new_id), estimates)
+        last = builder.move_to_handler(distribute(relation, builder))
+        builder.close(replace(last, relation=with_output(last.relation, wanted)), None)
+        return QueryPlan(phases=prune_exchange_columns(tuple(builder.phases)), columns=wanted)
+
+    subplans = tuple(
+        SubPlan(slot=s.slot, kind=s.kind, plan=phases_of(s.relation, output_columns(s.relation)))
+        for s in optimized.subqueries
+    )
+    plan = msgspec.structs.replace(phases_of(optimized.relation, columns), subplans=subplans, tables=tables)
+    return mark_common_aggregations(plan, estimates)
+
+
+def distribute(relation: Relation, builder: FragmentBuilder) -> Fragment:
+    """Assign a relation to nodes and return its top fragment. The phases that it reads are closed in ``builder``."""
+    match relation:
+        case Scan():
+            sources = shard_sources(
+                builder.state,
+                relation,
+                handler_id=builder.handler_id,
+                is_large=builder.estimates.should_spread(relation),
+                busy=builder.estimates.busy_nodes,
+                primaries_only=builder.primaries_only,
+            )
+            # With no partition to read there are no rows, so any node will do.
+            nodes = tuple(dict.fromkeys(source.node_id for source in sources)) or (builder.handler_id,)
+            return Fragment(relation=relation, nodes=nodes, shards=sources, is_row_local=True)
+        case KeyRead() | RowCount() | ExternalScan() | MaterializedScan():
+            return Fragment(relation=relation, nodes=(builder.handler_id,))
+        case SystemScan():
+            nodes = system_nodes(builder.state, relation.table, builder.handler_id)
+            return Fragment(relation=relation, nodes=nodes, is_row_local=True)
+        case Values() | TableFunction():
+            return _pin_if_volatile(Fragment(relation=relation, nodes=()), relation, builder)
+        case Filter() | Project() | ProjectSet():
+            child = _pin_if_volatile(distribute(relation.child, builder), relation, builder)
+            return extend_fragment(child, with_children(relation, [child.relation]))
+        case Aggregation():
+            return distribute_aggregation(relation, distribute(relation.child, builder), builder)
+        case WindowCalculation():
+            return _distribute_window(relation, builder)
+        case Join():
+            left, right = distribute(relation.left, builder), distribute(relation.right, builder)
+            return distribute_join(relation, left, right, builder)
+        case Sort():
+            return _apply_on_single_node(relation, builder.move_to_one_node(distribute(relation.child, builder)))
+        case Limit():
+            return _distribute_limit(relation, builder)
+        case SetOperation():
+            return _distribute_set_operation(relation, builder)
+        case Apply() | RecursiveQuery():
+            return _run_on_handler(relation, builder)
+        case RecursiveReference() | ExchangeInput():
+            raise AssertionError(f"{type(relation).__name__} cannot be placed by itself")
+        case _:
+            assert_never(relation)
+
+
+def _pin_if_volatile(fragment: Fragment, operator: Relation, builder: FragmentBuilder) -> Fragment:
+    """Move a fragment that could run anywhere to the handler node if the operator is volatile, so that it runs only
+    once.
+    """
+    if fragment.is_anywhere and any(is_volatile(expression) for expression in expressions_of(operator)):
+        return builder.move_to_handler(fragment)
+    return fragment
+
+
+def _apply_on_single_node(relation: Relation, child: Fragment) -> Fragment:
+    """Put an operator on top of a fragment whose rows are all on one node."""
+    assert child.is_single_node
+    return replace(extend_fragment(child, with_children(relation, [child.relation])), is_row_local=False)
+
+
+def _distribute_limit(limit: Limit, builder: FragmentBuilder) -> Fragment:
+    sort = limit.child if isinstance(limit.child, Sort) else None
+    child = distribute(limit.child if sort is None else sort.child, builder)
+
+    def limited(below: Relation, wanted: Limit) -> Relation:
+        ordered = below if sort is None else Sort(below, sort.keys)
+        return msgspec.structs.replace(wanted, child=ordered)
+
+    wanted = max_input_rows(limit)
+    if not child.is_single_node:
+        if wanted is not None:
+            # A row that is not among a node's first rows cannot be among the first rows overall.
+            child = extend_fragment(child, limited(child.relation, Limit(child.relation, wanted)))
+        child = builder.move_to_handler(child)
+    return replace(extend_fragment(child, limited(child.relation, limit)), is_row_local=False)
+
+
+def _distribute_window(window: WindowCalculation, builder: FragmentBuilder) -> Fragment:
+    child = distribute(window.child, builder)
+    if child.is_single_node:
+        return _apply_on_single_node(window, child)
+    shared: set[int] | None = None
+    for item in window.items:
+        assert isinstance(item.expression, Window)
+        keys = {
+            key.id for key in item.expression.partition_by if isinstance(key, Column) and is_partitionable(key.type)
+        }
+        shared = keys if shared is None else shared & keys
+    if not shared:
+        return _apply_on_single_node(window, builder.move_to_handler(child))
+    if child.partitioning is None or not all(columns & shared for columns in child.partitioning):
+        child = builder.repartition(child, sorted(shared), child.nodes)
+    return extend_fragment(child, with_children(window, [child.relation]))
+
+
+def _distribute_set_operation(operation: SetOperation, builder: FragmentBuilder) -> Fragment:
+    branches = [distribute(child, builder) for child in operation.children]
+    fixed = [branch for branch in branches if not branch.is_anywhere]
+    is_plain = operation.kind == "union_all" and all(branch.is_row_local for branch in branches)
+    if not is_plain and len({branch.nodes for branch in fixed}) <= 1 and all(b.is_single_node for b in fixed):
+        nodes = fixed[0].nodes if fixed else ()
+    elif is_plain:
+        # A node without shards of a table reads no rows of it.
+        nodes = tuple(sorted({node for branch in branches for node in branch.nodes}))
+    else:
+        branches = [builder.move_to_handler(branch) for branch in branches]
+        nodes = (builder.handler_id,)
+    return Fragment(
+        relation=with_children(operation, [branch.relation for branch in branches]),
+        nodes=nodes,
+        shards=merge_shard_sources(branches),
+        is_row_local=is_plain,
+    )
+
+
+def _run_on_handler(relation: Relation, builder: FragmentBuilder) -> Fragment:
+    """Run an operator on the handler node.
+
+    Each self-contained subtree runs where its data is, and its rows are gathered.
+    """
+    parts: list[Fragment] = []
+
+    def gathered(part: Relation) -> Relation:
+        if not is_self_contained(part) or part is relation:
+            return with_children(part, [gathered(child) for child in children(part)])
+        fragment = distribute(part, builder)
+        # The engine reads a correlated subquery's outer rows twice: to get the lookup values, and to join the results.
+        is_outer = isinstance(relation, Apply) and part is relation.left
+        must_run_once = is_outer and (not is_repeatable_relation(part) or depends_on_row_order(part))
+        parts.append(builder.gather(fragment) if must_run_once else builder.move_to_handler(fragment))
+        return parts[-1].relation
+
+    rebuilt = gathered(relation)
+    return Fragment(relation=rebuilt, nodes=(builder.handler_id,), shards=merge_shard_sources(parts))

@@ -1,0 +1,243 @@
+"""Reorders inner joins greedily: equi-joins before cross products, and the join with the fewest estimated rows first.
+
+``FROM a, b, c WHERE a.x = c.x AND c.y = b.y`` is written as ``(a × b) ⋈ c``. The inputs ("members") of such a tree are
+rejoined in pairs. Each step picks the pair that an equality connects and that has the smallest estimated result, or
+else a pair that another condition connects. Only if no condition connects any pair are the two smallest cross-joined.
+The result may be a bushy tree. If sizes are unknown, the written order decides.
+
+The written order is kept unless the new one has fewer cross products or much less estimated work, because sizes are
+estimates and the user may have chosen the order on purpose. Outer, semi and anti joins are members and are never taken
+apart. A semi or anti join that tests only one member of the joins below it moves down to that member, if it has no more
+rows there.
+"""
+
+from __future__ import annotations
+
+import math
+from collections.abc import Iterator, Sequence
+from itertools import islice
+
+from cratepy import limits
+from cratepy.functions.can_raise import may_fail
+from cratepy.model.plan.expressions import Call, Expression, conjuncts
+from cratepy.model.plan.relations import Join, Project, Relation, children, output_columns, with_children
+from cratepy.records import dataclass
+from cratepy.sql.plan.cost.cardinality import (
+    DEFAULT_SELECTIVITY,
+    combine_selectivities,
+    equi_join_selectivity,
+    estimate_cardinality,
+)
+from cratepy.sql.plan.cost.estimates import UNKNOWN, Estimates
+from cratepy.sql.plan.volatility import is_volatile
+from cratepy.sql.plan.walk import columns_of, conjunction, is_pass_through, output_ids, with_output
+
+Members = frozenset[int]
+
+
+@dataclass(frozen=True, slots=True)
+class _Condition:
+    """One conjunct of the join conditions, with the numbers of the members that it refers to."""
+
+    expression: Expression
+    members: Members
+    #: The members on each side of an equality. None if it is not an equality, or if one side is a constant.
+    sides: tuple[Members, Members] | None
+    #: The fraction of row pairs that satisfy the condition.
+    selectivity: float
+    #: True if it may be applied as soon as its members are joined. Otherwise it waits for the last join.
+    is_early: bool
+
+
+@dataclass(frozen=True, slots=True)
+class _JoinTree:
+    """A subtree of members that are already joined, with its estimated rows and cost."""
+
+    relation: Relation
+    members: Members
+    rows: float
+    #: The input rows of its joins, plus the row pairs that joins without an equality examine.
+    work: float = 0.0
+    products: int = 0
+
+
+def order_joins(relation: Relation, estimates: Estimates = UNKNOWN) -> Relation:
+    """Reorder the inner joins of a relation where that removes a cross product or greatly reduces the
+    estimated work.
+    """
+    if isinstance(relation, Join) and relation.kind in ("semi", "anti"):
+        relation = _push_semi_join_down(relation, estimates)
+    if not _is_inner(relation):
+        return with_children(relation, [order_joins(child, estimates) for child in children(relation)])
+    members = [order_joins(member, estimates) for member in _join_inputs(relation)]
+    written = _with_members(relation, iter(members))
+    if len(members) < 3:
+        return written
+    sizes = [size for member in members if (size := estimate_cardinality(member, estimates)) is not None]
+    if len(sizes) < len(members):
+        sizes, estimates = [1.0] * len(members), UNKNOWN
+    subtrees = [_JoinTree(member, frozenset((i,)), sizes[i]) for i, member in enumerate(members)]
+    conditions = _collect_conditions(written, members, estimates)
+    before = _cost_written_order(written, iter(subtrees), iter(conditions))
+    after = _order_greedily(subtrees, conditions)
+    # The members have to be read in any order, and that is the cheaper part of the work.
+    reading = 0 if estimates is UNKNOWN else 0.9 * sum(sizes)
+    if after.products < before.products or (after.work - reading) * limits.JOIN_ORDER_GAIN_MIN <= before.work - reading:
+        return with_output(after.relation, output_columns(relation))
+    return written
+
+
+# --- the tree --------------------------------------------------------------------------------------------------------
+
+
+def _push_semi_join_down(test: Join, estimates: Estimates) -> Relation:
+    """Push a semi or anti join down to the one member of the inner joins that it tests, if that has no more rows."""
+    joins = test.left
+    while isinstance(joins, Project) and all(map(is_pass_through, joins.items)):
+        joins = joins.child
+    if not _is_inner(joins) or test.condition is None or may_fail(test.condition) or is_volatile(test.condition):
+        return test
+    members, named = list(_join_inputs(joins)), columns_of(test.condition) - output_ids(test.right)
+    for index, member in enumerate(members):
+        if named <= output_ids(member) and (estimate_cardinality(member, estimates) or math.inf) <= (
+            estimate_cardinality(joins, estimates) or 0
+        ):
+            members[index] = with_children(test, [member, test.right])
+            return with_output(_with_members(joins, iter(members)), output_columns(test))
+    return test
+
+
+def _is_inner(relation: Relation) -> bool:
+    return isinstance(relation, Join) and relation.kind in ("inner", "cross")
+
+
+def _join_inputs(relation: Relation) -> Iterator[Relation]:
+    """Yield the inputs of a tree of inner and cross joins, from left to right."""
+    if _is_inner(relation):
+        for child in children(relation):
+            yield from _join_inputs(child)
+    else:
+        yield relation
+
+
+def _with_members(relation: Relation, members: Iterator[Relation]) -> Relation:
+    """Rebuild a tree of inner and cross joins with its inputs replaced by the next ones from ``members``."""
+    if _is_inner(relation):
+        return with_children(relation, [_with_members(child, members) for child in children(relation)])
+    return next(members)
+
+
+def _collect_conditions(relation: Relation, members: Sequence[Relation], estimates: Estimates) -> list[_Condition]:
+    """Return the conjuncts of all conditions in a tree of inner joins, with their selectivities, lower joins first."""
+    owners = {id_: number for number, member in enumerate(members) for id_ in output_ids(member)}
+
+    so_far: dict[Members, list[float]] = {}
+
+    def named(expression: Expression) -> Members:
+        return frozenset([owners[id_] for id_ in columns_of(expression)])
+
+    def known(predicate: Expression) -> _Condition:
+        sides, selectivity = None, DEFAULT_SELECTIVITY
+        if isinstance(predicate, Call) and predicate.function == "op_=":
+            one, other = map(named, predicate.arguments)
+            sides = (one, other) if one and other and not one & other else None
+            if len(one) == len(other) == 1 and sides is not None:
+                of_sides = [members[number] for number in (*one, *other)]
+                selectivity = equi_join_selectivity(list(zip(predicate.arguments, of_sides, strict=True)), estimates)
+                selectivities = so_far.setdefault(one | other, [])
+                selectivities.append(selectivity)
+                selectivity = combine_selectivities(selectivities, of_sides, estimates) / combine_selectivities(
+                    selectivities[:-1], of_sides, estimates
+                )
+        # A non-key condition that can raise waits for the last join, because other joins may drop the row it fails on.
+        is_early = (sides is not None or not may_fail(predicate)) and not is_volatile(predicate)
+        return _Condition(predicate, named(predicate), sides, 1.0 if estimates is UNKNOWN else selectivity, is_early)
+
+    def below(relation: Relation) -> Iterator[Expression]:
+        if isinstance(relation, Join) and _is_inner(relation):
+            yield from below(relation.left)
+            yield from below(relation.right)
+            yield from conjuncts(relation.condition)
+
+    return [known(predicate) for predicate in below(relation)]
+
+
+# --- orders ----------------------------------------------------------------------------------------------------------
+
+
+def _cost_written_order(
+    relation: Relation, subtrees: Iterator[_JoinTree], conditions: Iterator[_Condition]
+) -> _JoinTree:
+    """Estimate the rows and the cost of the join tree in its written order."""
+    if not (isinstance(relation, Join) and _is_inner(relation)):
+        return next(subtrees)
+    left = _cost_written_order(relation.left, subtrees, conditions)
+    right = _cost_written_order(relation.right, subtrees, conditions)
+    return _join_subtrees(left, right, list(islice(conditions, len(conjuncts(relation.condition)))))
+
+
+def _order_greedily(subtrees: Sequence[_JoinTree], conditions: Sequence[_Condition]) -> _JoinTree:
+    """Join the subtrees greedily, the best pair at a time, until one is left."""
+    while len(subtrees) > 1:
+        left, right = _choose_next_pair(subtrees, conditions)
+        members, is_last = left.members | right.members, len(subtrees) == 2
+        is_ready = [condition.members <= members and (condition.is_early or is_last) for condition in conditions]
+        joined = _join_subtrees(left, right, [one for one, ready in zip(conditions, is_ready, strict=True) if ready])
+        conditions = [one for one, ready in zip(conditions, is_ready, strict=True) if not ready]
+        subtrees = [joined if subtree is left else subtree for subtree in subtrees if subtree is not right]
+    assert not conditions, "a join condition names a column of none of the joined relations"
+    return subtrees[0]
+
+
+def _choose_next_pair(subtrees: Sequence[_JoinTree], conditions: Sequence[_Condition]) -> tuple[_JoinTree, _JoinTree]:
+    """Choose the two subtrees to join next, and return them in their written order."""
+    owners = {member: index for index, subtree in enumerate(subtrees) for member in subtree.members}
+    #: For each pair of subtree indexes: whether an equality connects them, and the combined selectivity.
+    links: dict[tuple[int, int], tuple[bool, float]] = {}
+    for condition in conditions:
+        indexes = sorted({owners[member] for member in condition.members})
+        if len(indexes) != 2 or not condition.is_early:
+            continue
+        pair = indexes[0], indexes[1]
+        is_equal, selectivity = links.get(pair, (False, 1.0))
+        links[pair] = (
+            is_equal or _equates(condition, subtrees[pair[0]], subtrees[pair[1]]),
+            selectivity * condition.selectivity,
+        )
+        if len(links) == limits.JOIN_CANDIDATES_MAX:
+            break
+
+    def rank(pair: tuple[int, int]) -> tuple[bool, float, tuple[int, int]]:
+        is_equal, selectivity = links[pair]
+        return not is_equal, subtrees[pair[0]].rows * subtrees[pair[1]].rows * selectivity, pair
+
+    if links:
+        left, right = min(links, key=rank)
+    else:
+        left, right = sorted(sorted(range(len(subtrees)), key=lambda index: subtrees[index].rows)[:2])
+    return subtrees[left], subtrees[right]
+
+
+def _equates(condition: _Condition, left: _JoinTree, right: _JoinTree) -> bool:
+    """Return True if the condition equates an expression of one subtree with an expression of the other."""
+    if condition.sides is None:
+        return False
+    one, other = condition.sides
+    return (one <= left.members and other <= right.members) or (one <= right.members and other <= left.members)
+
+
+def _join_subtrees(left: _JoinTree, right: _JoinTree, conditions: Sequence[_Condition]) -> _JoinTree:
+    """Join two subtrees on the given conditions, and estimate the rows and the cost of the result."""
+    on = conjunction([condition.expression for condition in conditions])
+    pairs = left.rows * right.rows
+    rows = pairs
+    for condition in conditions:
+        rows *= condition.selectivity
+    has_equality = any(_equates(condition, left, right) for condition in conditions)
+    return _JoinTree(
+        relation=Join("cross" if on is None else "inner", left.relation, right.relation, on),
+        members=left.members | right.members,
+        rows=rows,
+        work=left.work + right.work + left.rows + right.rows + (0.0 if has_equality else pairs),
+        products=left.products + right.products + (on is None),
+    )

@@ -1,0 +1,151 @@
+"""Decides the outcome of each row of a write batch by the rules for versions, uniqueness and conflicts.
+
+The functions are pure. Given the current location of each id, they return which rows are written and with which
+versions, which rows these replace, and which are refused and why. Rows are decided in order, so each sees the earlier
+rows of its batch. A new id starts at version 1. Source: Elasticsearch 7 ``InternalEngine`` (plans for index and
+delete).
+"""
+
+from __future__ import annotations
+
+from collections.abc import Mapping, Sequence
+from typing import Final
+
+import numpy as np
+
+from cratepy.records import dataclass
+from cratepy.storage.operations import Refusal, WriteBatch
+from cratepy.storage.read.lookup import RowHolder, RowLocation, RowLocations, row_version_info, seq_nos_of, versions_of
+
+_DUPLICATE, _CONFLICT, _MISSING = 1, 2, 3
+_REFUSALS: Final[tuple[Refusal, ...]] = ("duplicate", "duplicate", "conflict", "missing")
+
+
+@dataclass(frozen=True, slots=True)
+class Decision:
+    """The outcome of a write batch. ``accepted`` lists the rows to write in order, or is None if all are accepted."""
+
+    accepted: Sequence[int] | None
+    failures: Sequence[tuple[int, Refusal]]
+    #: The new version of each row of the batch, or 0 if the row is refused.
+    versions: Sequence[int]
+    #: The existing rows that the batch replaces or deletes.
+    replaced: Sequence[tuple[RowHolder, Sequence[int]]]
+    #: Indexes into the accepted rows of those that a later row of the same batch replaces.
+    replaced_in_batch: Sequence[int]
+    #: True if no id of the batch existed before and none repeats.
+    is_all_new: bool = False
+
+
+@dataclass(frozen=True, slots=True)
+class _CurrentVersion:
+    """The current version of an id, as the next row of the batch sees it.
+
+    If the batch itself wrote that version, ``location`` is its index among the accepted rows.
+    """
+
+    seq_no: int
+    primary_term: int
+    version: int
+    location: RowLocation | int
+
+
+def decide_all_new(count: int) -> Decision:
+    """Return the decision for a batch whose ids are all new and distinct and that has no version conditions."""
+    return Decision(None, (), [1] * count, (), (), is_all_new=True)
+
+
+def decide_distinct(batch: WriteBatch, locations: RowLocations) -> Decision:
+    """Decide a batch in which no id repeats. Its rows are independent, so they are decided with array operations."""
+    exists = locations.holder_of >= 0
+    #: Indexes into ``_REFUSALS``, or 0 for an accepted row.
+    refused: np.ndarray = np.zeros(len(exists), dtype=np.int8)
+    expected = None if batch.expected is None else _ExpectedVersions.of(batch.expected)
+    if batch.kind == "insert":
+        refused[exists] = _DUPLICATE
+    if batch.kind == "delete":
+        refused[~exists] = _MISSING
+    elif expected is not None:
+        refused[~exists & expected.is_given] = _MISSING
+    versions: np.ndarray = np.ones(len(exists), dtype=np.int64)
+    replaced: list[tuple[RowHolder, Sequence[int]]] = []
+    for number, holder in enumerate(locations.holders):
+        positions, rows = locations.in_holder(number)
+        if expected is not None and len(rows):
+            is_met = expected.are_met(positions, *seq_nos_of(holder, rows))
+            refused[positions[~is_met]] = _CONFLICT
+        is_written = refused[positions] == 0
+        if is_written.any():
+            positions, rows = positions[is_written], rows[is_written]
+            versions[positions] = versions_of(holder, rows) + 1
+            replaced.append((holder, rows.tolist()))
+    versions[refused > 0] = 0
+    failures = [(row, _REFUSALS[refused[row]]) for row in np.flatnonzero(refused).tolist()]
+    accepted = np.flatnonzero(refused == 0).tolist() if failures else None
+    return Decision(accepted, failures, versions.tolist(), replaced, ())
+
+
+@dataclass(frozen=True, slots=True)
+class _ExpectedVersions:
+    """The seq_no and primary term that each row of a batch expects to find (optimistic concurrency control)."""
+
+    is_given: np.ndarray
+    seq_nos: np.ndarray
+    primary_terms: np.ndarray
+
+    @staticmethod
+    def of(expected: Sequence[tuple[int, int] | None]) -> _ExpectedVersions:
+        pairs = np.array([(-1, -1) if pair is None else pair for pair in expected], dtype=np.int64).reshape(-1, 2)
+        # Valid sequence numbers are never negative.
+        return _ExpectedVersions(pairs[:, 0] >= 0, pairs[:, 0], pairs[:, 1])
+
+    def are_met(self, positions: np.ndarray, seq_nos: np.ndarray, primary_terms: np.ndarray) -> np.ndarray:
+        """Return a mask of the rows at ``positions`` that have no version condition or whose condition holds."""
+        is_same = (self.seq_nos[positions] == seq_nos) & (self.primary_terms[positions] == primary_terms)
+        is_met: np.ndarray = ~self.is_given[positions] | is_same
+        return is_met
+
+
+def decide(batch: WriteBatch, locations: Mapping[str, RowLocation], first_seq_no: int) -> Decision:
+    """Decide a batch row by row, given the current location of each existing id. Handles repeated ids."""
+    accepted: list[int] = []
+    failures: list[tuple[int, Refusal]] = []
+    versions = [0] * len(batch.ids)
+    replaced: list[tuple[RowHolder, Sequence[int]]] = []
+    replaced_in_batch: list[int] = []
+    written: dict[str, _CurrentVersion | None] = {}
+    for row, row_id in enumerate(batch.ids):
+        current = written[row_id] if row_id in written else _current_version(locations.get(row_id))
+        refusal = _refusal_reason(batch, row, current)
+        if refusal is not None:
+            failures.append((row, refusal))
+            continue
+        version = 1
+        if current is not None:
+            version = current.version + 1
+            if isinstance(current.location, int):
+                replaced_in_batch.append(current.location)
+            else:
+                replaced.append((current.location[0], current.location[1:]))
+        versions[row] = version
+        seq_no = first_seq_no + len(accepted)
+        is_delete = batch.kind == "delete"
+        written[row_id] = None if is_delete else _CurrentVersion(seq_no, batch.primary_term, version, len(accepted))
+        accepted.append(row)
+    everything = len(accepted) == len(batch.ids)
+    return Decision(None if everything else accepted, failures, versions, replaced, replaced_in_batch)
+
+
+def _current_version(location: RowLocation | None) -> _CurrentVersion | None:
+    """Return the version of the stored row at a location, or None if there is no location."""
+    return None if location is None else _CurrentVersion(*row_version_info(location), location)
+
+
+def _refusal_reason(batch: WriteBatch, row: int, current: _CurrentVersion | None) -> Refusal | None:
+    """Return the reason to refuse a row given the current version of its id, or None to accept it."""
+    expected = None if batch.expected is None else batch.expected[row]
+    if current is None:
+        return "missing" if batch.kind == "delete" or expected is not None else None
+    if expected is not None and expected != (current.seq_no, current.primary_term):
+        return "conflict"
+    return "duplicate" if batch.kind == "insert" else None

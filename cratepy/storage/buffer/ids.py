@@ -1,0 +1,94 @@
+"""Keeps the ids of a large batch in one Arrow array, from the caller through the translog and buffer into a segment.
+
+Their hashes are computed once, for the whole array. A Python string per id cost more than the rest of a bulk insert,
+because every access to one is a cache miss.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Iterator, Sequence
+from typing import overload
+
+import numpy as np
+import pyarrow as pa
+
+from cratepy.storage.io.bulk_hashing import hash_array
+from cratepy.storage.io.integer_strings import parse_canonical_integers
+
+
+class IdArray(Sequence[str]):
+    """An immutable sequence of ids backed by an Arrow string array without NULLs."""
+
+    __slots__ = ("_hashes", "_is_parsed", "_numbers", "_texts", "array")
+
+    def __init__(self, array: pa.StringArray, *, hashes: np.ndarray | None = None) -> None:
+        assert array.type == pa.string()
+        assert array.null_count == 0
+        self.array = array
+        self._hashes = hashes
+        self._texts: list[str] | None = None
+        self._numbers: np.ndarray | None = None
+        self._is_parsed = False
+
+    @staticmethod
+    def of(ids: Sequence[str]) -> IdArray:
+        return ids if isinstance(ids, IdArray) else IdArray(pa.array(ids, pa.string()))
+
+    def __len__(self) -> int:
+        return len(self.array)
+
+    @overload
+    def __getitem__(self, index: int) -> str: ...
+    @overload
+    def __getitem__(self, index: slice) -> IdArray: ...
+    def __getitem__(self, index: int | slice) -> str | IdArray:
+        if isinstance(index, slice):
+            return IdArray(self.array[index], hashes=None if self._hashes is None else self._hashes[index])
+        text: str = self.array[index].as_py()
+        return text
+
+    def __iter__(self) -> Iterator[str]:
+        return iter(self.texts)
+
+    @property
+    def hashes(self) -> np.ndarray:
+        """Return the xxh3-64 hash of each id (uint64), computing them on first use."""
+        if self._hashes is None:
+            self._hashes = hash_array(self.array)
+        return self._hashes
+
+    @property
+    def texts(self) -> list[str]:
+        if self._texts is None:
+            self._texts = self.array.to_pylist()
+        return self._texts
+
+    @property
+    def numbers(self) -> np.ndarray | None:
+        """Return the ids as int64 if all are integers in canonical form, otherwise None."""
+        if not self._is_parsed:
+            self._numbers = parse_canonical_integers(self.array)
+            self._is_parsed = True
+        return self._numbers
+
+    @property
+    def has_repeats(self) -> bool:
+        """Return True if two ids have the same hash, so an id may repeat. False means that all ids are distinct."""
+        ordered = np.sort(self.hashes)
+        return bool((ordered[1:] == ordered[:-1]).any())
+
+    @property
+    def known_hashes(self) -> np.ndarray | None:
+        """Return the hashes if they are already computed, otherwise None."""
+        return self._hashes
+
+    def take(self, positions: np.ndarray) -> IdArray:
+        hashes = None if self._hashes is None else self._hashes[positions]
+        return IdArray(self.array.take(pa.array(positions)), hashes=hashes)
+
+
+def ids_at(ids: Sequence[str], positions: Sequence[int] | np.ndarray) -> Sequence[str]:
+    """Return the ids at ``positions``, in that order."""
+    if isinstance(ids, IdArray):
+        return ids.take(np.asarray(positions, dtype=np.int64))
+    return [ids[position] for position in positions]

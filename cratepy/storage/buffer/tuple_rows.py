@@ -1,0 +1,121 @@
+"""Writes, logs and reads single rows as tuples, avoiding Arrow, which needs 20 to 100 µs for a one-element array.
+
+This path determines the latency of a durable single-row insert. Rows accumulate in a :class:`TupleBlock` in the write
+buffer, and become one Arrow batch only when they are written to a segment. The creator of a :class:`TupleRow` must have
+validated every value (range, UTF-8), because a conversion that failed later would fail the shard.
+"""
+
+from __future__ import annotations
+
+import decimal
+from collections.abc import Sequence
+from typing import Any, Final
+
+import msgspec
+import pyarrow as pa
+
+from cratepy.records import dataclass
+from cratepy.storage.segment.cells import CellReader
+from cratepy.types.arrow import MS_PER_DAY
+from cratepy.types.data_types import DataType
+
+#: The estimated memory overhead of a value, in addition to its size in the translog.
+VALUE_BYTES: Final = 60
+
+_encode = msgspec.msgpack.Encoder().encode
+_decode = msgspec.msgpack.Decoder(list[Any]).decode
+
+
+@dataclass(frozen=True, slots=True)
+class TupleRow:
+    """One row as a SQL value for each field of the storage schema ``schema``.
+
+    Objects and arrays of dates or numerics are not allowed.
+    """
+
+    schema: pa.Schema
+    values: Sequence[Any]
+
+    @property
+    def num_rows(self) -> int:
+        return 1
+
+    @property
+    def num_columns(self) -> int:
+        return len(self.values)
+
+    def batch(self) -> pa.RecordBatch:
+        return tuples_to_batch(self.schema, [self.values])
+
+    def serialize(self) -> bytes:
+        return _encode(self.values)
+
+
+def decode_tuple_row(body: bytes | memoryview, schema: pa.Schema) -> TupleRow:
+    """Decode the body of a "row" translog record. Raises msgspec.MsgspecError or IndexError if it is malformed."""
+    values = _decode(body)
+    if len(values) != len(schema):
+        raise IndexError(f"a row of {len(values)} values for {len(schema)} columns")
+    return TupleRow(schema, values)
+
+
+def tuples_to_batch(schema: pa.Schema, rows: Sequence[Sequence[Any]]) -> pa.RecordBatch:
+    """Convert rows of SQL values to one record batch in storage representation."""
+    columns = zip(*rows, strict=True)
+    arrays = [
+        pa.array(_to_storage_values(column, field.type), field.type)
+        for column, field in zip(columns, schema, strict=True)
+    ]
+    return pa.RecordBatch.from_arrays(arrays, schema=schema)
+
+
+def _to_storage_values(values: Sequence[Any], stored: pa.DataType) -> Sequence[Any]:
+    """Convert SQL values to what Arrow's constructor expects for the storage type. See :mod:`cratepy.types.arrow`."""
+    if pa.types.is_date32(stored):
+        return [None if value is None else value // MS_PER_DAY for value in values]
+    if pa.types.is_decimal(stored):
+        return [None if value is None else decimal.Decimal(value) for value in values]
+    return values
+
+
+class TupleBlock:
+    """A block of tuple rows with one schema that grows row by row, and is read like a
+    :class:`~cratepy.storage.segment.blocks.Block`.
+
+    One thread appends; any thread may read the rows that it knows to exist.
+    """
+
+    __slots__ = ("_column_indexes", "readers", "rows", "schema")
+
+    def __init__(self, schema: pa.Schema) -> None:
+        self.schema = schema
+        self.rows: list[Sequence[Any]] = []
+        #: The cell readers created so far, by source.
+        self.readers: dict[str, CellReader] = {}
+        self._column_indexes = {name: index for index, name in enumerate(schema.names)}
+
+    @property
+    def row_count(self) -> int:
+        return len(self.rows)
+
+    @property
+    def batch(self) -> pa.RecordBatch:
+        """Build a record batch of the current rows. The result is not cached."""
+        return tuples_to_batch(self.schema, self.rows)
+
+    def reader(self, source: str, data_type: DataType) -> CellReader:
+        reader = self.readers.get(source)
+        if reader is None:
+            rows, index = self.rows, self._column_indexes.get(source)
+            reader = _read_null if index is None else lambda row: rows[row][index]
+            self.readers[source] = reader
+        return reader
+
+    def document(self, row: int, layout: Any) -> dict[str, Any]:
+        """Return a row as a dict of its non-NULL columns, which is the value of ``_doc``."""
+        values = ((name, self.reader(source, layout.types[source])(row)) for name, source in layout.columns)
+        return {name: value for name, value in values if value is not None}
+
+
+def _read_null(row: int) -> None:
+    return None

@@ -1,0 +1,389 @@
+"""Holds the rows that are in the translog but not yet in a segment.
+
+Buffered rows can be read by id immediately (``get`` is real-time). The buffer also records which older rows its writes
+replaced or deleted; searches see those deletes only when the buffer becomes a segment.
+
+One thread writes, under the shard's write lock, and any thread may read, so a row must be complete before its id points
+to it. Row numbers start at 0 and never change. Small batches are merged into larger chunks so that thousands of one-row
+batches slow down neither a refresh nor waste memory. Tuple rows stay tuples until they become a segment.
+
+Deletes and the rows of small batches are indexed in a dict by id. The rows of large batches
+(:class:`~cratepy.storage.buffer.ids.IdArray`) are indexed in a hash table, where a row is valid unless it is marked dead. If
+both have an id, the dict entry is newer.
+"""
+
+from __future__ import annotations
+
+import bisect
+from array import array
+from collections.abc import Sequence
+from typing import Any, Final
+
+import numpy as np
+import pyarrow as pa
+
+from cratepy.records import dataclass
+from cratepy.storage.buffer.id_index import ROW_BYTES as INDEXED_ROW_BYTES
+from cratepy.storage.buffer.id_index import IdIndex
+from cratepy.storage.buffer.ids import IdArray
+from cratepy.storage.buffer.row_versions import RowVersions, array_of
+from cratepy.storage.buffer.tuple_rows import VALUE_BYTES, TupleBlock, TupleRow
+from cratepy.storage.io.hashing import hash_id, hash_ids
+from cratepy.storage.segment.blocks import (
+    ID,
+    PRIMARY_TERM,
+    SEQ_NO,
+    SYSTEM_FIELDS,
+    VERSION,
+    Block,
+    conform_to_schema,
+)
+from cratepy.types import lazy_compute as pc
+
+#: The row number that stands for an id that the buffer does not know.
+UNKNOWN: Final = -1
+#: A deleted id maps to this value minus the seq_no of the delete. It overrides any row in the segments.
+_TOMBSTONES: Final = -2
+
+#: The number of chunks of one size class that are merged into one of the next. Takes 60 µs for one-row chunks.
+_JOINED_CHUNKS: Final = 32
+_NEVER_JOINED: Final = 2
+#: Estimated memory per row (its id in the dict, the list and the arrays). Per-batch and per-column estimates follow
+#: below.
+_ROW_BYTES: Final = 250
+#: Estimated memory per row of a large batch, in the arrays and the hash table. The id itself counts as payload.
+_ARRAY_ROW_BYTES: Final = 24 + 8 + INDEXED_ROW_BYTES
+_BATCH_BYTES: Final = 600
+_COLUMN_BYTES: Final = 350
+
+
+@dataclass(frozen=True, slots=True)
+class _Chunks:
+    """The buffered rows in order, as parallel lists with one entry per chunk.
+
+    The whole object is replaced when chunks are merged. ``starts`` is appended to last, because readers rely on it.
+    """
+
+    starts: list[int]
+    blocks: list[Block | TupleBlock]
+    ids: list[list[str] | IdArray]
+    row_versions: list[RowVersions]
+
+
+class WriteBuffer:
+    """The in-memory rows and deletes of a shard copy since its last refresh.
+
+    ``rows_by_id`` holds the live rows of small batches, and the tombstones.
+    """
+
+    __slots__ = (
+        "_chunks",
+        "_index",
+        "_unindexed",
+        "buffered_bytes",
+        "dead",
+        "frozen_deletes",
+        "last_seq_no",
+        "row_count",
+        "rows_by_id",
+        "segment_deletes",
+    )
+
+    def __init__(self) -> None:
+        self.rows_by_id: dict[str, int] = {}
+        self._index = IdIndex()
+        #: The first row number and the ids of each batch that is not indexed yet; see ``add``.
+        self._unindexed: list[tuple[int, IdArray]] = []
+        #: The number of rows, including dead ones.
+        self.row_count = 0
+        #: Rows of this buffer that were replaced or deleted.
+        self.dead: set[int] = set()
+        #: Rows of the frozen buffer (the one being written to a segment) that were replaced or deleted since it was
+        #: frozen.
+        self.frozen_deletes: list[int] = []
+        #: The rows that were replaced or deleted since the last refresh, by segment number.
+        self.segment_deletes: dict[int, list[int]] = {}
+        self.buffered_bytes = 0
+        #: The seq_no of the last operation in the buffer; set when it is frozen.
+        self.last_seq_no = -1
+        self._chunks = _Chunks([], [], [], [])
+
+    @property
+    def is_empty(self) -> bool:
+        """Return True if the buffer has no rows and no deletes, so a refresh would change nothing."""
+        return not self.row_count and not self.segment_deletes and not self.frozen_deletes
+
+    def add(
+        self,
+        ids: Sequence[str],
+        rows: pa.RecordBatch | TupleRow,
+        *,
+        first_seq_no: int,
+        primary_term: int,
+        versions: Sequence[int] | int,
+        payload_bytes: int,
+        is_looked_up: bool = True,
+    ) -> None:
+        """Append rows. If an id repeats, the last row wins. The caller marks the replaced rows dead afterwards.
+
+        A single number in ``versions`` applies to all rows. If ``is_looked_up`` is False, indexing may be deferred
+        until :meth:`index_pending_rows`. Replaying a log of inserts needs no lookups, and indexing took a third of its
+        time.
+        """
+        if isinstance(rows, TupleRow):
+            version = versions if isinstance(versions, int) else versions[0]
+            self.add_row(ids[0], rows, (first_seq_no, primary_term, version), payload_bytes)
+            return
+        # Store the rows before their ids become visible to readers.
+        count, first = len(ids), self.row_count
+        self.row_count += count
+        chunks = self._chunks
+        chunks.blocks.append(Block(rows))
+        chunks.ids.append(ids if isinstance(ids, IdArray) else list(ids))
+        chunks.row_versions.append(RowVersions.of_batch(first_seq_no, primary_term, versions, count))
+        chunks.starts.append(first)
+        self.buffered_bytes += payload_bytes + _BATCH_BYTES + rows.num_columns * _COLUMN_BYTES
+        if isinstance(ids, IdArray):
+            if is_looked_up:
+                self.index_pending_rows()
+                self._index.add(first, ids.hashes)
+            else:
+                self._unindexed.append((first, ids))
+            if self.rows_by_id:
+                known = self.rows_by_id.keys() & ids.texts
+                if known:
+                    self.rows_by_id.update((text, first + row) for row, text in enumerate(ids.texts) if text in known)
+            self.buffered_bytes += count * _ARRAY_ROW_BYTES
+        else:
+            self.rows_by_id.update(zip(ids, range(first, first + count), strict=True))
+            self.buffered_bytes += count * _ROW_BYTES
+        self._join_chunks()
+
+    def index_pending_rows(self) -> None:
+        """Index the rows that were added without indexing. The writer must call this before any lookup by id."""
+        for first, ids in self._unindexed:
+            self._index.add(first, ids.hashes)
+        self._unindexed.clear()
+
+    def add_row(self, id: str, row: TupleRow, version_info: tuple[int, int, int], payload_bytes: int) -> None:
+        """Append one tuple row. ``version_info`` is its (seq_no, primary_term, version)."""
+        number = self.row_count
+        self.row_count = number + 1
+        chunks = self._chunks
+        last = chunks.blocks[-1] if chunks.blocks else None
+        values = row.values
+        # Store the row before its id becomes visible to readers.
+        if type(last) is TupleBlock and last.schema is row.schema:
+            last.rows.append(values)
+            chunks.ids[-1].append(id)  # type: ignore[union-attr]  # of a PlainBlock they are a list
+            chunks.row_versions[-1].append(version_info)
+        else:
+            last = TupleBlock(row.schema)
+            last.rows.append(values)
+            chunks.blocks.append(last)
+            chunks.ids.append([id])
+            chunks.row_versions.append(RowVersions(*(array("q", (value,)) for value in version_info)))
+            chunks.starts.append(number)
+        self.rows_by_id[id] = number
+        self.buffered_bytes += payload_bytes + _ROW_BYTES + len(values) * VALUE_BYTES
+
+    # --- lookup by id ---
+
+    def find(self, id: str) -> int | None:
+        """Return the live row number of an id, a negative number if the id was deleted, or None if the buffer does not
+        know it.
+        """
+        row = self.rows_by_id.get(id)
+        if row is not None or not self._index.row_count:
+            return row
+        id_hash, seen = hash_id(id), UNKNOWN
+        while True:
+            newest = next((row for row in self._index.find(id_hash) if self.id_of(row) == id), UNKNOWN)
+            if newest != UNKNOWN and newest not in self.dead:
+                return newest
+            row = self.rows_by_id.get(id)
+            if row is not None or newest == seen:
+                return row
+            # A writer adds the new row before marking the old one dead, so any newer row is visible by now.
+            seen = newest
+
+    @property
+    def has_index(self) -> bool:
+        """Return True if any rows are in the hash table, which indexes large batches."""
+        return self._index.row_count > 0
+
+    def has_any_hash(self, hashes: np.ndarray) -> bool:
+        """Return True if the hash table has a row with any of these id hashes."""
+        return len(self._index.find_many(hashes)[0]) > 0
+
+    def find_many(self, ids: IdArray) -> np.ndarray:
+        """Return, for each id, its live row number, UNKNOWN, or another negative number if it was deleted (int64)."""
+        found: np.ndarray = np.full(len(ids), UNKNOWN, dtype=np.int64)
+        if self._index.row_count:
+            positions, rows = self._index.find_many(ids.hashes)
+            if len(positions):
+                self._resolve_hash_matches(found, ids, positions, rows)
+        if self.rows_by_id:
+            get = self.rows_by_id.get
+            newer = np.fromiter((get(text, UNKNOWN) for text in ids.texts), dtype=np.int64, count=len(ids))
+            found = np.where(newer == UNKNOWN, found, newer)
+        return found
+
+    def _resolve_hash_matches(self, found: np.ndarray, ids: IdArray, positions: np.ndarray, rows: np.ndarray) -> None:
+        """Verify hash matches against the actual ids and store the live row numbers in ``found``.
+
+        Each of ``rows`` has the same hash as the id at the corresponding entry of ``positions``.
+        """
+        chunks = self._chunks
+        chunk_of = np.searchsorted(np.array(chunks.starts, dtype=np.int64), rows, side="right") - 1
+        for chunk in np.unique(chunk_of).tolist():
+            chosen = np.flatnonzero(chunk_of == chunk)
+            there = IdArray.of(chunks.ids[chunk]).array.take(pa.array(rows[chosen] - chunks.starts[chunk]))
+            is_same = pc.equal(there, ids.array.take(pa.array(positions[chosen]))).to_numpy(zero_copy_only=False)
+            dead = self.dead
+            newest = zip(positions[chosen].tolist(), rows[chosen].tolist(), is_same.tolist(), strict=True)
+            for position, row, has_id in newest:
+                if has_id and row not in dead:
+                    found[position] = row
+                else:
+                    # The row was replaced or deleted, possibly just now, or this is a hash collision.
+                    other = self.find(ids[position])
+                    found[position] = UNKNOWN if other is None else other
+
+    def id_of(self, row: int) -> str:
+        chunks = self._chunks
+        at = bisect.bisect_right(chunks.starts, row) - 1
+        return chunks.ids[at][row - chunks.starts[at]]
+
+    def version_info(self, row: int) -> tuple[int, int, int]:
+        """Return the (seq_no, primary_term, version) of a row."""
+        chunks = self._chunks
+        at = bisect.bisect_right(chunks.starts, row) - 1
+        heads, position = chunks.row_versions[at], row - chunks.starts[at]
+        return int(heads.seq_nos[position]), int(heads.primary_terms[position]), int(heads.versions[position])
+
+    def delete(self, id: str, seq_no: int) -> None:
+        """Record a tombstone for an id. The caller marks its previous row dead afterwards."""
+        if id not in self.rows_by_id:
+            self.buffered_bytes += _ROW_BYTES
+        self.rows_by_id[id] = _TOMBSTONES - seq_no
+
+    def last_seq_no_of(self, id: str) -> int | None:
+        """Return the seq_no of the last operation on an id, or None if the buffer does not know the id."""
+        row = self.find(id)
+        if row is None:
+            return None
+        return self.version_info(row)[0] if row >= 0 else _TOMBSTONES - row
+
+    def _join_chunks(self) -> None:
+        """Merge the last ``_JOINED_CHUNKS`` chunks if they have the same size class and schema.
+
+        No row is copied more than twice.
+        """
+        chunks = self._chunks
+        while len(chunks.blocks) >= _JOINED_CHUNKS:
+            size_class = _size_class(chunks.blocks[-1])
+            if size_class == _NEVER_JOINED or _size_class(chunks.blocks[-_JOINED_CHUNKS]) != size_class:
+                return
+            last = chunks.blocks[-_JOINED_CHUNKS:]
+            schema = last[0].schema
+            if any(_size_class(block) != size_class or not block.schema.equals(schema) for block in last):
+                return
+            self.buffered_bytes -= (_JOINED_CHUNKS - 1) * (_BATCH_BYTES + len(schema) * _COLUMN_BYTES)
+            ids = _concat_ids(chunks.ids[-_JOINED_CHUNKS:])
+            joined = Block(pa.concat_batches([block.batch for block in last]))
+            # Build new lists, so that concurrent readers can keep using the old ones.
+            chunks = self._chunks = _Chunks(
+                chunks.starts[: -_JOINED_CHUNKS + 1],
+                [*chunks.blocks[:-_JOINED_CHUNKS], joined],
+                [*chunks.ids[:-_JOINED_CHUNKS], ids],
+                [*chunks.row_versions[:-_JOINED_CHUNKS], RowVersions.concat(chunks.row_versions[-_JOINED_CHUNKS:])],
+            )
+
+    def locate(self, row: int) -> tuple[Block | TupleBlock, int]:
+        """Return the block that holds a row, and the row's position in that block."""
+        chunks = self._chunks
+        index = bisect.bisect_right(chunks.starts, row) - 1
+        return chunks.blocks[index], row - chunks.starts[index]
+
+    def versions_of(self, rows: np.ndarray) -> np.ndarray:
+        """Return the versions of the given rows (int64). The caller holds the write lock."""
+        chunks = self._chunks
+        chunk_of = np.searchsorted(np.array(chunks.starts, dtype=np.int64), rows, side="right") - 1
+        versions: np.ndarray = np.empty(len(rows), dtype=np.int64)
+        for chunk in np.unique(chunk_of).tolist():
+            chosen = np.flatnonzero(chunk_of == chunk)
+            versions[chosen] = array_of(chunks.row_versions[chunk].versions)[rows[chosen] - chunks.starts[chunk]]
+        return versions
+
+    def system_value(self, row: int, source: str) -> Any:
+        """Return the value of a system column (``_id``, ``_seq_no``, ``_version`` or ``_primary_term``) for a row."""
+        if source == ID:
+            return self.id_of(row)
+        if source == SEQ_NO:
+            return self.version_info(row)[0]
+        if source == VERSION:
+            return self.version_info(row)[2]
+        assert source == PRIMARY_TERM
+        return self.version_info(row)[1]
+
+    def live_rows(self) -> np.ndarray:
+        """Return the numbers of the live rows in ascending order (int64)."""
+        if not self.dead:
+            return np.arange(self.row_count, dtype=np.int64)
+        alive: np.ndarray = np.ones(self.row_count, dtype=bool)
+        alive[np.fromiter(self.dead, dtype=np.int64, count=len(self.dead))] = False
+        return np.flatnonzero(alive)
+
+    def table(self, live: np.ndarray, schema: pa.Schema) -> pa.Table:
+        """Return the rows ``live`` as a table with ``schema`` (table columns, then system columns).
+
+        Missing columns are NULL.
+        """
+        columns = pa.schema([schema.field(i) for i in range(len(schema) - len(SYSTEM_FIELDS))])
+        rows = pa.Table.from_batches(
+            [conform_to_schema(block.batch, columns) for block in self._chunks.blocks], columns
+        )
+        heads = RowVersions.concat(self._chunks.row_versions)
+        system = [
+            pa.chunked_array([IdArray.of(ids).array for ids in self._chunks.ids], pa.string()),
+            pa.array(heads.seq_nos),
+            pa.array(heads.primary_terms),
+            pa.array(heads.versions),
+        ]
+        table = pa.table([*rows.columns, *system], schema=schema)
+        return table if len(live) == self.row_count else table.take(pa.array(live))
+
+    def hashes(self) -> np.ndarray:
+        """Return the id hash of every row."""
+        parts = [ids.hashes if isinstance(ids, IdArray) else hash_ids(ids) for ids in self._chunks.ids]
+        return np.concatenate(parts)
+
+    def batches(self) -> list[pa.RecordBatch]:
+        """Return all rows, dead ones included, with the types that they were written with."""
+        return [block.batch for block in self._chunks.blocks if block.row_count]
+
+    def schemas(self) -> list[pa.Schema]:
+        """Return the schemas of the chunks, without consecutive duplicates."""
+        found: list[pa.Schema] = []
+        for block in self._chunks.blocks:
+            if not any(block.schema.equals(schema) for schema in found[-1:]):
+                found.append(block.schema)
+        return found
+
+
+def _concat_ids(parts: Sequence[list[str] | IdArray]) -> list[str] | IdArray:
+    arrays = [part for part in parts if isinstance(part, IdArray)]
+    if len(arrays) < len(parts):
+        return [text for part in parts for text in part]
+    return IdArray(
+        pa.concat_arrays([part.array for part in arrays]), hashes=np.concatenate([part.hashes for part in arrays])
+    )
+
+
+def _size_class(block: Block | TupleBlock) -> int:
+    """Return 0, 1 or ``_NEVER_JOINED`` according to the block's row count. Only chunks of one class are merged."""
+    rows = block.row_count
+    if rows < _JOINED_CHUNKS:
+        return 0
+    return 1 if rows < _JOINED_CHUNKS * _JOINED_CHUNKS else _NEVER_JOINED

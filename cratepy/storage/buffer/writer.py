@@ -1,0 +1,436 @@
+"""Applies writes to a shard copy: checks each row, appends it to the translog and adds it to the write buffer.
+
+This path determines the latency of an insert. Nothing is buffered unless it was logged, so a full disk refuses a batch
+without side effects. Nothing is logged that a segment could not store: invalid UTF-8 would block every refresh and
+every later opening of the shard.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Sequence
+from dataclasses import replace
+from typing import Final
+
+import numpy as np
+import pyarrow as pa
+
+from cratepy import limits
+from cratepy.errors import BadRequest, CrateError, NotUtf8, ShardFailed, StaleRouting
+from cratepy.storage.buffer.decisions import Decision, decide, decide_all_new, decide_distinct
+from cratepy.storage.buffer.ids import IdArray
+from cratepy.storage.buffer.new_ids import are_all_new
+from cratepy.storage.buffer.tuple_rows import TupleRow
+from cratepy.storage.buffer.write_buffer import WriteBuffer
+from cratepy.storage.core import ShardCore
+from cratepy.storage.io.filesystem import is_disk_full
+from cratepy.storage.maintenance.merge_policy import LiveSegment
+from cratepy.storage.operations import WriteBatch, WriteResult
+from cratepy.storage.read.lookup import RowHolder, find_row, find_rows, row_version_info
+from cratepy.storage.replica.log_batches import LoggedOperation
+from cratepy.storage.segment.stored_blocks import SegmentDamaged
+from cratepy.storage.translog.records import RecordHeader
+from cratepy.types.utf8 import find_invalid_utf8, is_utf8
+
+#: A larger batch is split in two, so that each translog record stays below its size limit.
+_SPLIT_BYTES: Final = limits.TRANSLOG_RECORD_BYTES_MAX // 2
+#: From this many rows on, ids are handled as one Arrow array; below it, one by one is faster. Inserts need more rows to
+#: repay numpy's millisecond of overhead, because checking a new id takes only 0.3 µs.
+_ARRAY_IDS_MIN: Final = 128
+_ARRAY_INSERTS_MIN: Final = 640
+#: From this many ids on, they are checked for being new in bulk: 0.3 µs per id instead of 0.7 plus 0.5 per segment.
+_BULK_CHECK_IDS_MIN: Final = 24
+
+
+class ShardWriter:
+    """Writes new and replayed operations to one shard copy. ``write`` is thread-safe."""
+
+    def __init__(self, core: ShardCore) -> None:
+        self._core = core
+
+    def write(self, batch: WriteBatch, *, is_awaited: bool = False) -> WriteResult:
+        """Check, log and buffer a batch. Raises ShardFailed, StaleRouting, DiskFull and NotUtf8."""
+        if isinstance(batch.rows, pa.RecordBatch):
+            _check_utf8(batch.rows)
+        try:
+            return self._write(batch, is_awaited=is_awaited)
+        except UnicodeEncodeError as error:
+            raise _lone_surrogate_error(error) from error
+
+    def _write(self, batch: WriteBatch, *, is_awaited: bool) -> WriteResult:
+        if (
+            isinstance(batch.rows, pa.RecordBatch)
+            and batch.rows.get_total_buffer_size() > _SPLIT_BYTES
+            and batch.rows.nbytes > _SPLIT_BYTES
+        ):
+            return self._write_in_two(batch)
+        if isinstance(batch.rows, TupleRow) and (batch.kind == "insert") == (batch.expected is None):
+            written = self._write_row(
+                batch.ids[0],
+                batch.rows,
+                primary_term=batch.primary_term,
+                is_awaited=is_awaited,
+                operation=batch.operation,
+                expected=None if batch.expected is None else batch.expected[0],
+            )
+            if written is not None:
+                return WriteResult(written[0], (), written[1], (written[2],), batch.primary_term)
+        core, hashes = self._core, None
+        if len(batch.ids) >= (_ARRAY_INSERTS_MIN if batch.kind == "insert" else _ARRAY_IDS_MIN):
+            ids = IdArray.of(batch.ids)
+            batch = replace(batch, ids=ids)
+            # Compute the hashes before taking the write lock.
+            assert len(ids.hashes) == len(ids)
+        elif isinstance(batch.ids, IdArray):
+            hashes = batch.ids.known_hashes
+            batch = replace(batch, ids=batch.ids.texts)
+        with core.write_lock:
+            core.raise_if_unusable()
+            if (
+                batch.primary_term != core.primary_term
+                or not core.is_primary
+                or core.writes_blocked_until
+                or core.layout.is_sealed
+            ):
+                self._begin_term(batch.primary_term)
+            if batch.is_mirrored and core.layout.definition.mirror_of is None:
+                raise StaleRouting(f"{core} is no mirror any more")
+            if batch.operation:
+                done = core.deduplicator.find(batch.operation, position=core.log.position)
+                if done is not None:
+                    return done
+            first_seq_no = core.max_seq_no + 1
+            try:
+                decision = self._decide(batch, first_seq_no, hashes)
+            except SegmentDamaged as error:
+                raise core.fail_as_corrupt(error) from error
+            if batch.versions is not None:
+                is_all_new = decision.is_all_new and max(batch.versions) == 1
+                decision = replace(decision, versions=batch.versions, is_all_new=is_all_new)
+            position = self._log_and_apply(batch, decision, first_seq_no, is_awaited=is_awaited)
+        return WriteResult(position, decision.failures, first_seq_no, decision.versions, batch.primary_term)
+
+    def write_row(
+        self, id: str, row: TupleRow, *, primary_term: int, is_awaited: bool, operation: str = ""
+    ) -> tuple[int, int] | None:
+        """Log and buffer one row with a new id, and return its (translog position, seq_no).
+
+        Returns None, having done nothing, if the id exists or the request was already applied. Takes a third of the
+        time of :meth:`write` and raises the same errors.
+        """
+        try:
+            written = self._write_row(id, row, primary_term=primary_term, is_awaited=is_awaited, operation=operation)
+        except UnicodeEncodeError as error:
+            raise _lone_surrogate_error(error) from error
+        return None if written is None else written[:2]
+
+    def _write_row(
+        self,
+        id: str,
+        row: TupleRow,
+        *,
+        primary_term: int,
+        is_awaited: bool,
+        operation: str,
+        expected: tuple[int, int] | None = None,
+    ) -> tuple[int, int, int] | None:
+        """Insert one new row, or replace the row that has the ``expected`` (seq_no, primary_term).
+
+        Return its (translog position, seq_no, version), or None, having done nothing, if the condition fails or the
+        request is a retry.
+        """
+        core = self._core
+        with core.write_lock:
+            core.raise_if_unusable()
+            if (
+                primary_term != core.primary_term
+                or not core.is_primary
+                or core.writes_blocked_until
+                or core.layout.is_sealed
+            ):
+                self._begin_term(primary_term)
+            state = core.state
+            if operation and core.deduplicator.has(operation):
+                return None
+            version = 1
+            try:
+                location = find_row(state, id)
+                if location is not None:
+                    seen_seq_no, seen_term, version = row_version_info(location)
+                    if expected != (seen_seq_no, seen_term):
+                        return None
+                    version += 1
+                elif expected is not None:
+                    return None
+            except SegmentDamaged as error:
+                raise core.fail_as_corrupt(error) from error
+            seq_no = core.max_seq_no + 1
+            try:
+                size = core.log.append_row(
+                    id,
+                    row,
+                    seq_no=seq_no,
+                    primary_term=primary_term,
+                    version=version,
+                    is_awaited=is_awaited,
+                    operation=operation,
+                )
+            except OSError as error:
+                raise self._on_append_error(error) from error
+            if operation:
+                core.deduplicator.record(operation, 1, first_seq_no=seq_no, primary_term=primary_term, versions=version)
+            if core.tombstones.by_id:
+                core.tombstones.forget((id,))
+            state.active.add_row(id, row, (seq_no, primary_term, version), size)
+            if location is not None:
+                _mark_dead(state.active, location[0], location[1:])
+            core.max_seq_no = seq_no
+            return core.log.position, seq_no, version
+
+    def _begin_term(self, primary_term: int) -> None:
+        """Adopt a write's primary term.
+
+        Raise StaleRouting if it is outdated, or the copy is not the primary, sealed or being handed over.
+        """
+        core = self._core
+        if primary_term < core.primary_term or not core.is_primary:
+            raise StaleRouting(f"primary term {primary_term} is over: {core} is at {core.primary_term}")
+        if core.layout.is_sealed:
+            raise StaleRouting(f"{core} is being replaced by shards of another number")
+        if core.writes_blocked_until:
+            if core.clock.monotonic() < core.writes_blocked_until:
+                raise StaleRouting(f"{core} is being handed over to another node")
+            core.writes_blocked_until = 0.0
+        if primary_term != core.primary_term:
+            core.primary_term = primary_term
+            core.record_term(core.max_seq_no + 1, primary_term)
+
+    def _on_append_error(self, error: OSError) -> CrateError:
+        """Return the error to raise for a failed translog append.
+
+        Unless the disk is merely full, this also fails the copy.
+        """
+        core = self._core
+        if is_disk_full(error):
+            return core.on_write_disk_full(error)
+        core.fail(error)
+        return ShardFailed(str(core.failure))
+
+    def _decide(self, batch: WriteBatch, first_seq_no: int, hashes: np.ndarray | None = None) -> Decision:
+        """Look up the batch's ids and decide which rows to accept, with which versions."""
+        ids, state = batch.ids, self._core.state
+        if isinstance(ids, IdArray):
+            return self._decide_many(batch, ids, first_seq_no)
+        can_be_plain = batch.expected is None and batch.kind != "delete"
+        if can_be_plain and len(ids) >= _BULK_CHECK_IDS_MIN and are_all_new(state, ids, hashes):
+            return decide_all_new(len(ids))
+        found = ((row_id, find_row(state, row_id)) for row_id in ids)
+        locations = {row_id: location for row_id, location in found if location is not None}
+        is_plain = not locations and (len(ids) == 1 or len(set(ids)) == len(ids))
+        if is_plain and can_be_plain:
+            return decide_all_new(len(ids))
+        return decide(batch, locations, first_seq_no)
+
+    def _decide_many(self, batch: WriteBatch, ids: IdArray, first_seq_no: int) -> Decision:
+        locations = find_rows(self._core.state, ids)
+        if not ids.has_repeats:
+            if locations.is_empty and batch.kind != "delete" and batch.expected is None:
+                return decide_all_new(len(ids))
+            return decide_distinct(batch, locations)
+        known = ((row_id, locations.at(position)) for position, row_id in enumerate(ids.texts))
+        return decide(batch, {row_id: location for row_id, location in known if location is not None}, first_seq_no)
+
+    def _log_and_apply(self, batch: WriteBatch, decision: Decision, first_seq_no: int, *, is_awaited: bool) -> int:
+        """Append the accepted rows to the translog and the buffer.
+
+        Return the position that must be durable before replying.
+        """
+        core = self._core
+        ids, rows = batch.ids, batch.rows
+        versions: Sequence[int] | int = 1 if decision.is_all_new else decision.versions
+        if decision.accepted is not None:
+            if not decision.accepted:
+                # A refusal may depend on a row that is not durable yet, so the reply waits for that too.
+                return core.log.position
+            if isinstance(ids, IdArray):
+                ids = ids.take(np.array(decision.accepted))
+            else:
+                ids = [ids[row] for row in decision.accepted]
+            versions = [decision.versions[row] for row in decision.accepted]
+            assert not isinstance(rows, TupleRow), "a single row is accepted or refused as a whole"
+            rows = None if rows is None else rows.take(pa.array(decision.accepted, pa.int32()))
+        if not isinstance(versions, int) and not batch.is_mirrored and versions.count(1) == len(versions):
+            versions = 1  # Lets replay skip the lookups. Not for a mirror, which may overwrite a row with version 1.
+        term = batch.primary_term
+        try:
+            size = core.log.append(
+                ids,
+                rows,
+                first_seq_no=first_seq_no,
+                primary_term=term,
+                versions=versions,
+                is_awaited=is_awaited,
+                operation=batch.operation,
+                refused=decision.failures,
+            )
+        except OSError as error:
+            raise self._on_append_error(error) from error
+        if batch.operation:
+            core.deduplicator.record(
+                batch.operation,
+                len(ids),
+                first_seq_no=first_seq_no,
+                primary_term=term,
+                versions=versions,
+                refused=decision.failures,
+            )
+        self._apply(decision, ids, rows, first_seq_no, term, versions, size)
+        return core.log.position
+
+    def _apply(
+        self,
+        decision: Decision,
+        ids: Sequence[str],
+        rows: pa.RecordBatch | TupleRow | None,
+        first_seq_no: int,
+        primary_term: int,
+        versions: Sequence[int] | int,
+        payload_bytes: int,
+        *,
+        is_looked_up: bool = True,
+    ) -> None:
+        """Apply a logged decision to the write buffer.
+
+        ``ids``, ``rows`` and ``versions`` cover only the accepted rows.
+        """
+        active = self._core.state.active
+        first_row = active.row_count
+        if rows is None:
+            for seq_no, deleted in enumerate(ids, first_seq_no):
+                active.delete(deleted, seq_no)
+            self._core.tombstones.add(ids, first_seq_no=first_seq_no, primary_term=primary_term, versions=versions)
+        else:
+            if self._core.tombstones.by_id:
+                self._core.tombstones.forget(ids)
+            active.add(
+                ids,
+                rows,
+                first_seq_no=first_seq_no,
+                primary_term=primary_term,
+                versions=versions,
+                payload_bytes=payload_bytes,
+                is_looked_up=is_looked_up,
+            )
+        # Mark old rows dead last, so that a reader that sees one dead can find its replacement.
+        active.dead.update(first_row + ordinal for ordinal in decision.replaced_in_batch)
+        for holder, numbers in decision.replaced:
+            _mark_dead(active, holder, numbers)
+        self._core.max_seq_no = first_seq_no + len(ids) - 1
+
+    def _write_in_two(self, batch: WriteBatch) -> WriteResult:
+        """Write an oversized batch as two halves and combine the results."""
+        assert isinstance(batch.rows, pa.RecordBatch)
+        middle = len(batch.ids) // 2
+        if middle == 0:
+            raise BadRequest(f"a row of {batch.rows.nbytes} bytes is above {_SPLIT_BYTES}")
+        parts = [
+            self._write(
+                WriteBatch(
+                    kind=batch.kind,
+                    ids=batch.ids[first:end],
+                    rows=batch.rows.slice(first, end - first),
+                    primary_term=batch.primary_term,
+                    expected=None if batch.expected is None else batch.expected[first:end],
+                    operation=batch.operation and f"{batch.operation}/{first}",
+                    is_mirrored=batch.is_mirrored,
+                    versions=None if batch.versions is None else batch.versions[first:end],
+                ),
+                is_awaited=False,
+            )
+            for first, end in ((0, middle), (middle, len(batch.ids)))
+        ]
+        failures = [*parts[0].failures, *((middle + row, why) for row, why in parts[1].failures)]
+        versions = [*parts[0].versions, *parts[1].versions]
+        return WriteResult(parts[1].position, failures, parts[0].first_seq_no, versions, parts[0].primary_term)
+
+    # --- replay ------------------------------------------------------------------------------------------------------
+
+    def log_replicated(self, operation: LoggedOperation) -> None:
+        """Append an operation from the primary to the translog. Raises ShardFailed and DiskFull."""
+        core = self._core
+        try:
+            core.log.append_replicated(operation, is_awaited=core.layout.is_synchronous)
+        except OSError as error:
+            raise self._on_append_error(error) from error
+
+    def apply_logged(
+        self, header: RecordHeader, ids: Sequence[str], rows: pa.RecordBatch | TupleRow | None, payload_bytes: int
+    ) -> None:
+        """Apply an already logged operation to the write buffer, on replay or on a replica.
+
+        Each row replaces any row with its id.
+        """
+        core = self._core
+        if header.first_seq_no <= core.max_seq_no:
+            raise ShardFailed(f"{core.directory}: the translog repeats sequence number {header.first_seq_no}")
+        core.primary_term = max(core.primary_term, header.primary_term)
+        core.record_term(header.first_seq_no, header.primary_term)
+        if len(ids) >= _ARRAY_IDS_MIN:
+            ids = IdArray.of(ids)
+        if header.versions == 1 and rows is not None:
+            # All versions are 1, so the ids are new and distinct and need no lookup.
+            decision = decide_all_new(len(ids))
+            if isinstance(ids, IdArray):
+                # Compute the hashes here, in parallel with the thread that builds segments and needs them.
+                ids.hashes  # noqa: B018
+        else:
+            self.index_pending_rows()
+            again = WriteBatch(
+                kind="delete" if rows is None else "index", ids=ids, rows=rows, primary_term=header.primary_term
+            )
+            decision = self._decide(again, header.first_seq_no)
+            assert not decision.failures, "an operation of the translog is always possible"
+        if header.operation:
+            core.deduplicator.record(
+                header.operation,
+                len(ids),
+                first_seq_no=header.first_seq_no,
+                primary_term=header.primary_term,
+                versions=header.versions,
+                refused=header.refused,
+            )
+        term, versions = header.primary_term, header.versions
+        self._apply(decision, ids, rows, header.first_seq_no, term, versions, payload_bytes, is_looked_up=False)
+
+    def index_pending_rows(self) -> None:
+        """Index the replayed rows by id. Call before any lookup and at the end of a replay."""
+        state = self._core.state
+        state.active.index_pending_rows()
+        if state.frozen is not None:
+            state.frozen.index_pending_rows()
+
+
+def _mark_dead(active: WriteBuffer, holder: RowHolder, rows: Sequence[int]) -> None:
+    """Record in the active buffer that rows of ``holder`` are deleted. Searches see this after the next refresh."""
+    if holder is active:
+        active.dead.update(rows)
+    elif isinstance(holder, LiveSegment):
+        active.segment_deletes.setdefault(holder.segment.number, []).extend(rows)
+    else:
+        active.frozen_deletes.extend(rows)
+
+
+def _check_utf8(rows: pa.RecordBatch) -> None:
+    """Raise NotUtf8 if any string in the batch is invalid.
+
+    This is a last check; callers report bad rows to the client earlier.
+    """
+    for name, array in zip(rows.schema.names, rows.columns, strict=True):
+        if not is_utf8(array):
+            row, why = next(iter(find_invalid_utf8(array).items()))
+            raise NotUtf8(f"Column {name} of row {row + 1} of the batch: {why}; nothing of the batch was written")
+
+
+def _lone_surrogate_error(error: UnicodeEncodeError) -> NotUtf8:
+    """Return the error for a string with a lone surrogate, which has no UTF-8 encoding and so cannot be logged."""
+    shown = error.object[error.start]
+    return NotUtf8(f"Character {error.start + 1} of a text (U+{ord(shown):04X}) is half of a surrogate pair")

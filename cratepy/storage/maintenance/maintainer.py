@@ -1,0 +1,269 @@
+"""Refreshes and flushes a shard copy: turns the write buffer into a segment, and makes segments durable.
+
+This module decides the order of the steps and what survives an error. The file operations are in
+:mod:`cratepy.storage.maintenance.segment_files`.
+
+A refresh freezes the buffer and then writes it. If the disk is full, the partial files are removed and the frozen
+buffer stays: gets still find its rows, the translog keeps them, and the next refresh writes it first. Automatic
+maintenance (from a write that finds the buffer large, or from the background loop) waits ``limits.MAINTENANCE_RETRY_S``
+between attempts.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Callable
+from typing import Final
+
+import numpy as np
+
+from cratepy import limits
+from cratepy.storage import recovery
+from cratepy.storage.buffer.write_buffer import WriteBuffer
+from cratepy.storage.core import DEFERRABLE_ERRORS, ShardCore
+from cratepy.storage.io.filesystem import is_disk_full
+from cratepy.storage.maintenance import segment_files
+from cratepy.storage.maintenance.merge_policy import LiveSegment
+from cratepy.storage.manifest import Manifest
+from cratepy.storage.read.lookup import ShardState
+from cratepy.storage.replica.tombstones import Tombstones
+from cratepy.storage.segment.segment import Segment
+
+#: A write of fewer rows may run on the event loop, so it avoids triggering a refresh or flush for as long as it can.
+_MAINTENANCE_BATCH_ROWS: Final = 256
+
+
+class ShardMaintainer:
+    """Runs the refreshes and flushes of one shard copy, one at a time, on any worker thread."""
+
+    def __init__(self, core: ShardCore) -> None:
+        self._core = core
+
+    @property
+    def flush_bytes(self) -> int:
+        """Return the translog size that triggers a flush: the table's setting, or CrateDB's default."""
+        value = self._core.layout.definition.settings.get("translog.flush_threshold_size")
+        return value if isinstance(value, int) and value > 0 else limits.TRANSLOG_FLUSH_BYTES
+
+    def enforce_limits(self, rows: int = _MAINTENANCE_BATCH_ROWS) -> None:
+        """Refresh or flush after a write if the buffer or translog exceeds its limit. After a small write, twice the
+        limit is allowed.
+
+        The write is already logged and applied, so a full disk is not reported as its error.
+        """
+        core = self._core
+        urgency = 1 if rows >= _MAINTENANCE_BATCH_ROWS else 2
+        is_big = core.state.active.buffered_bytes > core.buffer_bytes_max * urgency
+        is_long = core.log.size_bytes > self.flush_bytes * urgency
+        if (is_big or is_long) and not core.is_maintenance_deferred:
+            try:
+                if is_big:
+                    self.refresh()
+                if is_long:
+                    self.flush()
+            except DEFERRABLE_ERRORS:
+                assert core.is_maintenance_deferred, "it was noted, and is tried again later"
+
+    def refresh(self, *, on_frozen: Callable[[], None] = lambda: None) -> bool:
+        """Make all rows written before the call visible to scans. Return False if there was nothing new. Raises
+        DiskFull.
+
+        ``on_frozen`` is called once new writes go to a fresh buffer.
+        """
+        core = self._core
+        started = core.clock.monotonic()
+        with core.maintenance_lock:
+            core.raise_if_unusable()
+            with core.fail_on_error():
+                is_changed = self.refresh_locked(on_frozen=on_frozen)
+        if is_changed:
+            core.counters.refresh_s += core.clock.monotonic() - started
+        return is_changed
+
+    def refresh_if_possible(self, *, on_frozen: Callable[[], None] = lambda: None) -> None:
+        """Refresh unless maintenance is deferred, ignoring errors that only defer it.
+
+        A full disk must not stop a shard from opening or a search from running. Gets still find the rows, and scans do
+        after the next refresh.
+        """
+        if not self._core.is_maintenance_deferred:
+            try:
+                self.refresh(on_frozen=on_frozen)
+            except DEFERRABLE_ERRORS:
+                assert self._core.state.frozen is not None, "the rows wait for the next refresh"
+
+    def refresh_locked(
+        self, *, before_freeze: Callable[[], None] = lambda: None, on_frozen: Callable[[], None] = lambda: None
+    ) -> bool:
+        """Refresh while the caller holds the maintenance lock, and return True if anything changed.
+
+        First writes any buffer that an earlier refresh left frozen. ``before_freeze`` runs with writers blocked.
+        """
+        core = self._core
+        is_changed = core.state.frozen is not None
+        if is_changed:
+            self._write_frozen()
+        with core.write_lock:
+            before_freeze()
+            state = core.state
+            if state.active.is_empty:
+                core.visible_seq_no = core.max_seq_no
+                return is_changed
+            state.active.last_seq_no = core.max_seq_no
+            core.state = ShardState(WriteBuffer(), state.active, state.segments)
+        on_frozen()
+        self._write_frozen()
+        return True
+
+    def _write_frozen(self) -> None:
+        """Wait until the frozen buffer's operations are replicated, write it as a segment, and make it visible to
+        searches.
+        """
+        core = self._core
+        frozen = core.state.frozen
+        assert frozen is not None
+        if core.global_checkpoint is not None:
+            core.global_checkpoint.wait(frozen.last_seq_no)
+        live = frozen.live_rows()
+        segment = self._write_segment(frozen, live) if len(live) else None
+        if core.is_open and core.layout.is_synchronous:
+            # Searches are about to see these changes, so they must be durable. Usually they already are.
+            core.log.sync_up_to(frozen.last_seq_no)
+        with core.write_lock:
+            active = core.state.active
+            published = segment_files.with_deletes(core.state.segments, frozen.segment_deletes)
+            if segment is not None:
+                published = (*published, LiveSegment(segment, None, 0))
+                segment_files.carry_deletes(active, segment.number, live)
+            assert not active.frozen_deletes
+            core.state = ShardState(active, None, published)
+            core.visible_seq_no = frozen.last_seq_no
+        core.counters.refreshes += 1
+        if core.global_checkpoint is not None:
+            core.global_checkpoint.notify_refresh()
+
+    def _write_segment(self, frozen: WriteBuffer, live: np.ndarray) -> Segment:
+        core = self._core
+        number = core.next_segment
+        try:
+            with core.build_lock_for(len(live)):
+                segment = segment_files.write_buffer(
+                    core.files, core.directory, frozen, live, number=number, layout=core.layout, cache=core.cache
+                )
+            core.text.add_index(segment, core.layout, core.state.segments, check=lambda: None)
+        except BaseException:
+            segment_files.remove_segment(core.files, core.directory, number)
+            raise
+        core.next_segment += 1
+        return segment
+
+    @property
+    def is_unflushed(self) -> bool:
+        """Return True if a flush would change what is on disk."""
+        core = self._core
+        committed = [(entry.number, entry.deleted) for entry in core.manifest.segments]
+        now = [(live.segment.number, live.deleted) for live in core.state.segments]
+        is_point_moved = core.manifest.deletes_known_from != core.tombstones.known_from
+        is_certain_now = self._replicated_seq_no(core.manifest.max_seq_no) > core.manifest.local_checkpoint
+        return core.log.operations > 0 or committed != now or is_point_moved or is_certain_now
+
+    def _replicated_seq_no(self, flushed_seq_no: int) -> int:
+        """Return the highest flushed seq_no that is known to be on all in-sync copies.
+
+        Opening this copy as a primary relies on it.
+        """
+        core = self._core
+        if core.global_checkpoint is not None:
+            known = core.global_checkpoint.seq_no
+        else:
+            known = flushed_seq_no if core.is_fully_replicated else -1
+        return min(flushed_seq_no, max(known, core.manifest.local_checkpoint))
+
+    def flush(self) -> None:
+        """Refresh, make the segments durable and trim the translog.
+
+        Raises DiskFull, in which case the translog is kept.
+        """
+        core = self._core
+        started = core.clock.monotonic()
+        with core.maintenance_lock:
+            core.raise_if_unusable()
+            core.wants_space = False
+            with core.fail_on_error():
+                if self.is_unflushed:
+                    self._flush()
+                    core.counters.flushes += 1
+                    core.counters.flush_s += core.clock.monotonic() - started
+
+    def _flush(self) -> None:
+        core = self._core
+        # Sync most of the log while writers continue, so that they only wait for the remainder.
+        core.log.sync()
+        operations = flushed_seq_no = 0
+        tombstones = Tombstones()
+
+        def next_generation() -> None:
+            nonlocal operations, flushed_seq_no, tombstones
+            operations = core.log.roll(core.new_file_id())
+            core.on_roll()
+            flushed_seq_no = core.max_seq_no
+            kept = core.tombstones
+            tombstones = Tombstones(kept.entries(), known_from=kept.known_from)
+
+        self.refresh_locked(before_freeze=next_generation)
+        try:
+            core.manifest = segment_files.commit(
+                core.files,
+                core.directory,
+                core.manifest,
+                core.state.segments,
+                max_seq_no=flushed_seq_no,
+                replicated_seq_no=self._replicated_seq_no(flushed_seq_no),
+                primary_term=core.primary_term,
+                translog_generation=core.log.generation,
+                next_segment=core.next_segment,
+                tombstones=tombstones,
+                terms=core.terms,
+            )
+        except OSError as error:
+            if is_disk_full(error):
+                self._remove_orphans()
+            raise
+        core.flushed_seq_no = flushed_seq_no
+        with core.write_lock:
+            core.log.trim(operations)
+        self._remove_orphans()
+
+    def pin_files(self) -> Manifest:
+        """Pin the current manifest's files and all later operations until :meth:`unpin_files`, and
+        return the manifest.
+        """
+        core = self._core
+        core.raise_if_unusable()
+        with core.files_lock:
+            core.file_pins += 1
+            return core.manifest
+
+    def unpin_files(self) -> None:
+        """Release a pin and remove obsolete files, or leave them to the next flush if maintenance is running.
+
+        Call on a worker thread.
+        """
+        core = self._core
+        with core.files_lock:
+            core.file_pins -= 1
+        if core.maintenance_lock.acquire(blocking=False):
+            try:
+                if core.failure is None and not core.is_closed:
+                    self._remove_orphans()
+            finally:
+                core.maintenance_lock.release()
+
+    def _remove_orphans(self) -> None:
+        """Remove the files that neither the manifest, a live segment nor a running merge needs, unless files are
+        pinned.
+        """
+        core = self._core
+        with core.files_lock:
+            if not core.file_pins:
+                spared = {live.segment.number for live in core.state.segments} | core.merging.keys()
+                recovery.remove_orphans(core.files, core.directory, core.manifest, spared=spared)

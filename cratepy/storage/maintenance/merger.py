@@ -1,0 +1,332 @@
+"""Runs the merges of a shard copy concurrently with its writes, refreshes and flushes, and implements OPTIMIZE.
+
+:mod:`cratepy.storage.maintenance.merge_policy` chooses the segments. A merge holds the maintenance lock only to choose its sources and
+to publish the result. In between it reads immutable segments and writes a private one, calling ``pause`` after each
+block so that the caller can throttle it.
+
+Rows can be deleted during a merge, either by a refresh or pending in the write buffer. Both kinds are translated to the
+new segment's rows when it is published. A failure before then loses only the partial files: a full disk or an index
+error defers merging, and an I/O error fails the copy.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Callable, Iterator, Sequence
+from contextlib import nullcontext
+from typing import Final
+
+import pyarrow as pa
+from pyroaring import BitMap
+
+from cratepy import limits
+from cratepy.errors import ShardFailed
+from cratepy.records import dataclass
+from cratepy.storage.core import DEFERRABLE_ERRORS, ShardCore
+from cratepy.storage.maintenance import segment_files
+from cratepy.storage.maintenance.merge_policy import (
+    LiveSegment,
+    MergePlan,
+    SegmentSize,
+    choose_compaction,
+    choose_expunge,
+    choose_merge,
+    choose_optimize,
+    map_rows_to_merged,
+    plan_merge,
+)
+from cratepy.storage.read.lookup import ShardState
+from cratepy.storage.read.vectors import add_vector_indexes, indexed_sources, missing_indexes
+from cratepy.storage.segment.blocks import BEST_COMPRESSION, Layout
+from cratepy.storage.segment.segment import Segment
+from cratepy.storage.segment.stored_blocks import SegmentDamaged
+from cratepy.storage.text.fields import text_fields
+
+#: The free space that a merge must leave is capped at this multiple of what it writes.
+_SPARE_TIMES: Final = 4
+#: A throttling callback, called with the size of each block written and with no lock held.
+Pause = Callable[[int], None]
+
+
+def no_pause(written_bytes: int) -> None:
+    """Do nothing. This is the ``Pause`` callback for unthrottled work."""
+
+
+@dataclass(frozen=True, slots=True)
+class _MergeTask:
+    """A reserved merge: the segments ``sources`` will become segment ``number``."""
+
+    number: int
+    sources: frozenset[int]
+
+
+class ShardMerger:
+    """Merges the segments of one shard copy. Several merges may run at once on worker threads."""
+
+    def __init__(self, core: ShardCore) -> None:
+        self._core = core
+        #: The list of segments that was last found to need no merge.
+        self._checked_segments: tuple[LiveSegment, ...] | None = None
+        self._checked_layout: Layout | None = None
+
+    @property
+    def is_wanted(self) -> bool:
+        """Return True if :meth:`merge` may find work. Cheap while the segments and the definition are unchanged."""
+        core = self._core
+        if core.failure is not None or core.is_closing or core.is_maintenance_deferred:
+            return False
+        return core.state.segments is not self._checked_segments or core.layout is not self._checked_layout
+
+    @property
+    def merges_max(self) -> int:
+        """Return the maximum number of concurrent merges (table setting ``merge.scheduler.max_thread_count``)."""
+        value = self._core.layout.definition.settings.get("merge.scheduler.max_thread_count")
+        return value if isinstance(value, int) and value > 0 else limits.MERGE_THREADS_MAX
+
+    @property
+    def _bytes_max(self) -> int:
+        """Return the maximum size of a segment that a background merge may create."""
+        has_indexes = text_fields(self._core.layout.definition) or indexed_sources(self._core.layout)
+        return limits.TEXT_MERGE_BYTES_MAX if has_indexes else limits.MERGE_BYTES_MAX
+
+    def merge(self, *, bytes_min: int, bytes_max: int, pause: Pause) -> bool:
+        """Run the merge that the policy prefers within the size range.
+
+        Return False if none was run. Raises ShardFailed and DiskFull.
+        """
+        core = self._core
+        with core.maintenance_lock:
+            core.raise_if_unusable()
+            if len(core.merging) >= self.merges_max:
+                return False
+            segments = core.state.segments
+            sizes = self._sizes(segments)
+            layout = core.layout
+            choice = self._choose(sizes, bytes_min=bytes_min, bytes_max=bytes_max)
+            # Small merges must not delay each other, so they leave building vector indexes to the large ones.
+            may_take_long = bytes_max > limits.MERGE_SMALL_BYTES_MAX
+            unindexed = self._find_unindexed(segments, sizes)
+            if choice is None and may_take_long:
+                choice = unindexed
+            if choice is None:
+                if (
+                    not core.merging
+                    and not unindexed
+                    and self._choose(sizes, bytes_min=0, bytes_max=limits.MERGE_BYTES_MAX) is None
+                ):
+                    self._checked_segments, self._checked_layout = segments, layout
+                return False
+            if self._missing_bytes([choice], sizes):
+                return False
+            task = self._reserve(segments[slice(*choice)])
+        self._run(task, pause, indexes_vectors=may_take_long)
+        return True
+
+    def _find_unindexed(self, segments: Sequence[LiveSegment], sizes: Sequence[SegmentSize]) -> tuple[int, int] | None:
+        """Return the range of the first idle segment that must be rewritten to get a vector index, or None."""
+        for index, live in enumerate(segments):
+            if not sizes[index].is_busy and missing_indexes(live.segment, self._core.layout):
+                return index, index + 1
+        return None
+
+    def _choose(self, sizes: Sequence[SegmentSize], *, bytes_min: int, bytes_max: int) -> tuple[int, int] | None:
+        """Return the range of segments to merge next within the size limits, or None.
+
+        Read-only tables may be compacted.
+        """
+        if not self._core.layout.is_compacted:
+            return choose_merge(sizes, bytes_min=bytes_min, bytes_max=min(bytes_max, self._bytes_max))
+        choice = choose_compaction(sizes, bytes_max=self._bytes_max)
+        written = 0 if choice is None else sum(size.live_bytes for size in sizes[slice(*choice)])
+        return choice if bytes_min <= min(written, limits.MERGE_BYTES_MAX) <= bytes_max else None
+
+    def enforce_segment_limit(self) -> None:
+        """Run small merges while the shard has too many segments.
+
+        Called after a refresh, in case background merging falls behind.
+        """
+        core = self._core
+        while len(core.state.segments) > limits.SEGMENTS_MAX and not core.is_maintenance_deferred:
+            try:
+                if not self.merge(bytes_min=0, bytes_max=limits.MERGE_SMALL_BYTES_MAX, pause=no_pause):
+                    return
+            except DEFERRABLE_ERRORS:
+                assert core.is_maintenance_deferred, "it was noted, and is tried again later"
+
+    def optimize(self, *, segments_max: int | None, only_expunge_deletes: bool) -> None:
+        """Merge down to ``segments_max`` segments, or expunge deletes, or with neither option run every merge that the
+        policy wants.
+        """
+        if segments_max is None and not only_expunge_deletes:
+            while self.merge(bytes_min=0, bytes_max=limits.MERGE_BYTES_MAX, pause=no_pause):
+                pass
+            return
+        core = self._core
+        with core.maintenance_lock:
+            while core.merging and not core.is_closing:
+                core.merges_ended.wait()
+            core.raise_if_unusable()
+            segments = core.state.segments
+            sizes = self._sizes(segments)
+            ranges = choose_expunge(sizes) if segments_max is None else choose_optimize(sizes, segments_max)
+            missing = self._missing_bytes(ranges, sizes)
+            if missing:
+                raise core.on_insufficient_space(
+                    f"merging the segments of {core} needs {missing} more bytes of free disk space"
+                )
+            tasks = [self._reserve(segments[first:end]) for first, end in ranges]
+        for index, task in enumerate(tasks):
+            try:
+                self._run(task, no_pause)
+            except BaseException:
+                for rest in tasks[index + 1 :]:
+                    self._release(rest)
+                raise
+
+    def _sizes(self, segments: Sequence[LiveSegment]) -> list[SegmentSize]:
+        busy = frozenset[int]().union(*self._core.merging.values())
+        return [
+            SegmentSize(
+                rows=live.segment.rows,
+                deleted=live.deleted,
+                size_bytes=live.segment.size_bytes,
+                is_busy=live.segment.number in busy,
+                is_compressed=live.segment.codec == BEST_COMPRESSION,
+            )
+            for live in segments
+        ]
+
+    def _missing_bytes(self, ranges: Sequence[tuple[int, int]], sizes: Sequence[SegmentSize]) -> int:
+        """Return how many more bytes of free disk space these merges need, including a safety margin, or 0 if there is
+        enough.
+
+        A merge that fills the disk fails eventually, and until then it makes refreshes and flushes fail, which would
+        otherwise free translog space. Merging frees nothing at first, because the replaced files stay until the next
+        flush.
+        """
+        core = self._core
+        written = sum(size.live_bytes for first, end in ranges for size in sizes[first:end])
+        if not written:
+            return 0
+        if text_fields(core.layout.definition) or indexed_sources(core.layout):
+            # An index is built outside the shard's files and then copied in.
+            written *= 2
+        free, total = core.files.space(core.directory)
+        # Keep the margin proportional, so that small segments can still be merged on a nearly full disk.
+        spare = min(limits.MERGE_SPARE_BYTES, total // limits.MERGE_SPARE_FRACTION, _SPARE_TIMES * written)
+        return max(written + core.buffered_bytes + spare - free, 0)
+
+    def _reserve(self, sources: Sequence[LiveSegment]) -> _MergeTask:
+        """Allocate a segment number and mark the sources as being merged. Call under the maintenance lock."""
+        core = self._core
+        task = _MergeTask(core.next_segment, frozenset(live.segment.number for live in sources))
+        core.next_segment += 1
+        core.merging[task.number] = task.sources
+        return task
+
+    def _release(self, task: _MergeTask) -> None:
+        with self._core.maintenance_lock:
+            del self._core.merging[task.number]
+            self._core.merges_ended.notify_all()
+
+    def _run(self, task: _MergeTask, pause: Pause, *, indexes_vectors: bool = True) -> None:
+        core = self._core
+        started = core.clock.monotonic()
+        try:
+            plan = plan_merge([live for live in core.state.segments if live.segment.number in task.sources])
+            segment = self._write(task, plan, pause, indexes_vectors) if plan.rows else None
+            self._publish(plan, segment)
+        finally:
+            self._release(task)
+        core.counters.merges += 1
+        core.counters.merge_s += core.clock.monotonic() - started
+        core.counters.merged_bytes += 0 if segment is None else segment.size_bytes
+
+    def _write(self, task: _MergeTask, plan: MergePlan, pause: Pause, indexes_vectors: bool) -> Segment:
+        core = self._core
+
+        def paced(batches: Iterator[pa.RecordBatch]) -> Iterator[pa.RecordBatch]:
+            for batch in batches:
+                yield batch
+                pause(batch.nbytes)
+                check()
+
+        def check() -> None:
+            if core.is_closing or core.failure is not None:
+                raise ShardFailed(core.failure or f"{core} is being closed")
+
+        def between_vectors() -> None:
+            pause(0)  # Raises when the node is stopping.
+            check()
+
+        try:
+            with core.build_lock_for(plan.rows) if pause is no_pause else nullcontext():
+                segment = segment_files.write_merged(
+                    core.files,
+                    core.directory,
+                    plan,
+                    number=task.number,
+                    layout=core.layout,
+                    cache=core.cache,
+                    paced=paced,
+                )
+            core.text.add_index(segment, core.layout, core.state.segments, check=check)
+            if indexes_vectors:
+                add_vector_indexes(core, segment, between_vectors)
+            return segment
+        except BaseException as error:
+            self._clean_up(task.number, error)
+            raise
+
+    def _clean_up(self, number: int, error: BaseException) -> None:
+        """Remove the unpublished segment of a failed merge.
+
+        Disk errors and corruption fail the copy; other errors only defer merging.
+        """
+        core = self._core
+        with core.fail_on_error():
+            segment_files.remove_segment(core.files, core.directory, number)
+            if isinstance(error, OSError | SegmentDamaged):
+                raise error
+        if not isinstance(error, ShardFailed):
+            core.defer_maintenance(f"cannot merge segments: {type(error).__name__}: {error}")
+
+    def _publish(self, plan: MergePlan, segment: Segment | None) -> None:
+        """Replace the source segments with the merged one, carrying over the rows deleted since the
+        merge was planned.
+        """
+        core = self._core
+        number = None if segment is None else segment.number
+        with core.maintenance_lock:
+            core.raise_if_unusable()
+            segments = core.state.segments
+            first = [live.segment for live in segments].index(plan.sources[0].segment)
+            now = segments[first : first + len(plan.sources)]
+            assert [live.segment for live in now] == [source.segment for source in plan.sources], "neighbours stay so"
+            dead = _deleted_since(plan, now)
+            merged = () if segment is None else (LiveSegment(segment, dead or None, 1 if dead else 0),)
+            with core.write_lock:
+                state = core.state
+                assert state.segments is segments, "segments change only under the maintenance lock"
+                for buffer in (state.active, state.frozen):
+                    if buffer is not None:
+                        segment_files.move_deletes(buffer, plan, number)
+                core.state = ShardState(
+                    state.active, state.frozen, (*segments[:first], *merged, *segments[first + len(now) :])
+                )
+            committed = {entry.number for entry in core.manifest.segments}
+            with core.fail_on_error():
+                for source in plan.sources:
+                    if source.segment.number not in committed:
+                        segment_files.remove_segment(core.files, core.directory, source.segment.number)
+        core.evict_columns({source.segment.key for source in plan.sources})
+        core.text.forget({source.segment.number for source in plan.sources})
+
+
+def _deleted_since(plan: MergePlan, now: Sequence[LiveSegment]) -> BitMap:
+    """Return the rows of the merged segment that refreshes deleted in its sources while it was being written."""
+    dead = BitMap()
+    for index, (source, live) in enumerate(zip(plan.sources, now, strict=True)):
+        if live.deletes is not None and live.generation != source.generation:
+            died = live.deletes if source.deletes is None else live.deletes - source.deletes
+            dead.update(map_rows_to_merged(plan, index, list(died)))
+    return dead

@@ -1,0 +1,130 @@
+"""Rereads the durable files of a shard copy to detect disk corruption before the data is needed.
+
+Segments are checked against the manifest's checksums, the manifest against its own, and translogs record by record up
+to the synced offset. Corruption fails the copy. Files are read with system calls, so that an I/O error raises an
+exception instead of a signal.
+
+No lock is held while a file is read. A flush may remove it meanwhile, so a bad file counts only if the copy still needs
+it afterwards. Limitation: reads go through the page cache, so cached data always looks intact.
+"""
+
+from __future__ import annotations
+
+import contextlib
+from collections.abc import Callable
+
+import google_crc32c
+
+from cratepy import limits
+from cratepy.errors import DiskFull, ShardFailed
+from cratepy.storage.core import ShardCore
+from cratepy.storage.io.filesystem import is_disk_full
+from cratepy.storage.manifest import FileEntry, SegmentEntry, read_manifest
+from cratepy.storage.segment.segment import segment_name
+from cratepy.storage.translog.translog_file import TranslogReader, translog_name
+
+#: A throttling callback, called with the size of each chunk read and with no lock held.
+Pause = Callable[[int], None]
+
+
+def scrub(core: ShardCore, *, pause: Pause) -> int:
+    """Verify every durable file and return the number of bytes read.
+
+    Raises ShardFailed on corruption or if the copy is closing.
+    """
+    total = 0
+    with core.maintenance_lock:
+        core.raise_if_unusable()
+        with (
+            contextlib.suppress(DiskFull),
+            core.fail_on_error(),
+        ):  # out of file descriptors: the next scrub will check it
+            if core.manifest.revision > 1:  # The first manifest is a translog record.
+                read_manifest(core.files, core.directory)
+        segments = core.manifest.segments
+        tombstones = core.manifest.tombstones
+    if tombstones is not None:
+        total += _scrub_file(core, tombstones.name, tombstones, pause)
+    for segment in segments:
+        for file in _files_of(segment):
+            total += _scrub_file(core, f"{segment_name(segment.number)}/{file.name}", file, pause)
+    generation, synced = core.log.durable_end()
+    for older in range(core.manifest.translog_generation, generation):
+        total += _scrub_translog(core, older, None, pause)
+    return total + _scrub_translog(core, generation, synced, pause)
+
+
+def _files_of(segment: SegmentEntry) -> tuple[FileEntry, ...]:
+    return segment.files if segment.deletes is None else (*segment.files, segment.deletes)
+
+
+def _checksum_file(core: ShardCore, name: str, pause: Pause) -> tuple[int, int]:
+    """Read a file in the copy's directory and return its size and checksum."""
+    size = checksum = 0
+    for chunk in core.files.chunks(core.directory / name, limits.SCRUB_CHUNK_BYTES):
+        if core.is_closing or core.failure is not None:
+            raise ShardFailed(core.failure or f"{core} is being closed")
+        checksum = google_crc32c.extend(checksum, chunk)
+        size += len(chunk)
+        pause(len(chunk))
+    return size, checksum
+
+
+def _scrub_file(core: ShardCore, name: str, file: FileEntry, pause: Pause) -> int:
+    try:
+        if _checksum_file(core, name, pause) == (file.size, file.checksum):
+            return file.size
+        problem = "its checksum does not match"
+    except OSError as error:
+        if is_disk_full(error):
+            return 0
+        problem = str(error)
+    with core.maintenance_lock:
+        manifest = core.manifest
+        needed = {
+            f"{segment_name(each.number)}/{kept.name}": kept for each in manifest.segments for kept in _files_of(each)
+        }
+        if manifest.tombstones is not None:
+            needed[manifest.tombstones.name] = manifest.tombstones
+        if needed.get(name) == file:
+            _fail_as_corrupt(core, name, problem)
+    return file.size
+
+
+def _scrub_translog(core: ShardCore, generation: int, synced: int | None, pause: Pause) -> int:
+    """Verify a translog's records up to offset ``synced`` (None for the whole file), and return the number of bytes
+    verified.
+    """
+    name = translog_name(generation)
+    path = core.directory / name
+    problem = ""
+    end = 0
+    try:
+        _checksum_file(core, name, pause)
+        data = memoryview(core.files.map(path))
+        reader = TranslogReader(data, path=str(path), generation=generation)
+        wanted = len(data) if synced is None else synced
+        for _ in reader:
+            if reader.end >= wanted:
+                break
+        end = reader.end
+        if end < wanted:
+            problem = f"the record at byte {end} is bad although it had been written safely"
+    except OSError as error:
+        if is_disk_full(error):
+            return 0
+        problem = str(error)
+    except ShardFailed as error:
+        if core.is_closing or core.failure is not None:
+            raise
+        problem = error.message
+    if problem:
+        with core.maintenance_lock:
+            if generation >= core.manifest.translog_generation:
+                _fail_as_corrupt(core, name, problem)
+    return end
+
+
+def _fail_as_corrupt(core: ShardCore, name: str, problem: str) -> None:
+    core.fail(f"{core.directory / name} is damaged: {problem}")
+    raise ShardFailed(str(core.failure))

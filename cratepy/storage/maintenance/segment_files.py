@@ -1,0 +1,181 @@
+"""Performs the file operations of refresh, merge and flush, and maps deleted rows into new segments.
+
+:mod:`cratepy.storage.maintenance.maintainer` and :mod:`cratepy.storage.maintenance.merger` decide when these run and what readers see.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Callable, Iterator, Mapping, Sequence
+from pathlib import Path
+from typing import Any
+
+import msgspec
+import numpy as np
+import pyarrow as pa
+from pyroaring import BitMap
+
+from cratepy.storage.buffer.write_buffer import WriteBuffer
+from cratepy.storage.io.filesystem import FileSystem
+from cratepy.storage.io.hashing import stored_hashes
+from cratepy.storage.maintenance.merge_policy import (
+    LiveSegment,
+    MergePlan,
+    map_rows_to_merged,
+    merged_batches,
+    merged_hashes,
+    merged_schema,
+    split_into_blocks,
+)
+from cratepy.storage.manifest import FileEntry, Manifest, SegmentEntry, write_manifest
+from cratepy.storage.recovery import deletes_generation
+from cratepy.storage.replica.term_history import Terms
+from cratepy.storage.replica.tombstones import Tombstones, write_tombstones
+from cratepy.storage.segment.blocks import Layout
+from cratepy.storage.segment.column_cache import ColumnCache
+from cratepy.storage.segment.segment import Segment, open_segment, segment_name
+from cratepy.storage.segment.segment_writing import sync_segment, write_deletes, write_segment
+from cratepy.storage.segment.shredding import shred_batches, with_subcolumn_fields
+
+
+def write_buffer(
+    files: FileSystem,
+    directory: Path,
+    buffer: WriteBuffer,
+    live: np.ndarray,
+    *,
+    number: int,
+    layout: Layout,
+    cache: ColumnCache,
+) -> Segment:
+    """Write the live rows of a frozen buffer as a segment and open it. The segment is not durable yet."""
+    schema = layout.stored_schema(buffer.schemas())
+    batches: Iterator[pa.RecordBatch] = split_into_blocks(buffer.table(live, schema))
+    schema = with_subcolumn_fields(schema, layout)
+    batches = shred_batches(batches, schema, layout)
+    hashes = stored_hashes(buffer.hashes()[live])
+    entry = write_segment(files, directory, number=number, schema=schema, batches=batches, hashes=hashes, layout=layout)
+    return open_segment(files, directory, entry, cache)
+
+
+def write_merged(
+    files: FileSystem,
+    directory: Path,
+    plan: MergePlan,
+    *,
+    number: int,
+    layout: Layout,
+    cache: ColumnCache,
+    paced: Callable[[Iterator[pa.RecordBatch]], Iterator[pa.RecordBatch]],
+) -> Segment:
+    """Write the live rows of the plan's segments as one segment and open it.
+
+    It is not durable yet. ``paced`` throttles the batches.
+    """
+    schema = with_subcolumn_fields(merged_schema(plan, layout), layout)
+    batches = paced(merged_batches(plan, schema, layout))
+    hashes = merged_hashes(plan)
+    entry = write_segment(files, directory, number=number, schema=schema, batches=batches, hashes=hashes, layout=layout)
+    return open_segment(files, directory, entry, cache)
+
+
+def remove_segment(files: FileSystem, directory: Path, number: int) -> None:
+    """Remove the files of a segment that no manifest lists. Current readers keep their memory maps."""
+    files.remove_tree(directory / segment_name(number))
+
+
+def with_deletes(segments: Sequence[LiveSegment], deletes: Mapping[int, Sequence[int]]) -> tuple[LiveSegment, ...]:
+    """Return the segments with additional rows marked deleted. ``deletes`` is keyed by segment number."""
+    result = []
+    for live in segments:
+        rows = deletes.get(live.segment.number)
+        if rows:
+            dead = BitMap(rows) if live.deletes is None else live.deletes | BitMap(rows)
+            live = LiveSegment(live.segment, dead, live.generation + 1)
+        result.append(live)
+    return tuple(result)
+
+
+def carry_deletes(active: WriteBuffer, number: int, live: np.ndarray) -> None:
+    """Translate pending deletes of the frozen buffer's rows to rows of its new segment.
+
+    ``live`` are the buffer rows it was built from.
+    """
+    if active.frozen_deletes:
+        moved: Any = live.searchsorted(np.array(active.frozen_deletes, dtype=np.int64))
+        active.segment_deletes.setdefault(number, []).extend(moved.tolist())
+        active.frozen_deletes.clear()
+
+
+def move_deletes(active: WriteBuffer, plan: MergePlan, number: int | None) -> None:
+    """Translate pending deletes in the merged segments to rows of the new segment ``number`` (None if no rows were
+    alive).
+    """
+    for index, source in enumerate(plan.sources):
+        rows = active.segment_deletes.pop(source.segment.number, None)
+        if rows:
+            assert number is not None, "a row that dies was alive"
+            active.segment_deletes.setdefault(number, []).extend(map_rows_to_merged(plan, index, rows))
+
+
+def commit(
+    files: FileSystem,
+    directory: Path,
+    before: Manifest,
+    segments: Sequence[LiveSegment],
+    *,
+    max_seq_no: int,
+    replicated_seq_no: int,
+    primary_term: int,
+    translog_generation: int,
+    next_segment: int,
+    tombstones: Tombstones,
+    terms: Terms,
+) -> Manifest:
+    """Make the segments, their deletes and ``tombstones`` durable, then write and return the manifest
+    that lists them.
+    """
+    committed = {entry.number: entry for entry in before.segments}
+    entries = []
+    for live in segments:
+        known = committed.get(live.segment.number)
+        if known is None:
+            sync_segment(files, directory, live.segment.entry)
+        deletes = _commit_deletes(files, directory, live, known)
+        entries.append(msgspec.structs.replace(live.segment.entry, deletes=deletes, deleted=live.deleted))
+    revision = before.revision + 1
+    tombstone_file = write_tombstones(files, directory, tombstones.entries(), revision=revision)
+    files.sync_directory(directory)
+    manifest = Manifest(
+        table_uuid=before.table_uuid,
+        shard=before.shard,
+        allocation_id=before.allocation_id,
+        revision=revision,
+        primary_term=primary_term,
+        max_seq_no=max_seq_no,
+        local_checkpoint=replicated_seq_no,
+        translog_generation=translog_generation,
+        next_segment=next_segment,
+        segments=tuple(entries),
+        tombstones=tombstone_file,
+        deletes_known_from=tombstones.known_from,
+        terms=terms,
+    )
+    write_manifest(files, directory, manifest)
+    return manifest
+
+
+def _commit_deletes(
+    files: FileSystem, directory: Path, live: LiveSegment, known: SegmentEntry | None
+) -> FileEntry | None:
+    """Return the entry of a segment's durable deletes file, writing a new generation if rows were deleted since the
+    last flush.
+    """
+    if live.deletes is None:
+        return None
+    if known is not None and known.deletes is not None and deletes_generation(known.deletes.name) == live.generation:
+        return known.deletes
+    entry = write_deletes(
+        files, directory, number=live.segment.number, generation=live.generation, deletes=live.deletes
+    )
+    files.sync_directory(directory / segment_name(live.segment.number))
+    return entry

@@ -1,0 +1,117 @@
+"""Builds and searches adaptive indexes on scalar columns. An index lists a block's row positions in value order, at two
+bytes per row.
+
+An index is scheduled when a second scan applies a selective filter to the column. It is built in the background and
+lives in the node's cache, so it costs nothing on writes or on disk (Idreos, Kersten and Manegold, "Database Cracking",
+2007). A binary search reads about thirty cells in place.
+"""
+
+from __future__ import annotations
+
+import bisect
+from collections.abc import Sequence
+from functools import partial
+from typing import Any, Final
+
+import numpy as np
+
+from cratepy import limits
+from cratepy.storage.operations import ColumnRange
+from cratepy.storage.read.scanning import LiveBlock
+from cratepy.storage.segment.cells import CellReader
+from cratepy.storage.segment.stored_blocks import SegmentDamaged
+from cratepy.types import lazy_compute as pc
+
+#: An index is used only if at most one in this many rows matches.
+_SELECTIVE: Final = 64
+_ENTRY_OVERHEAD_BYTES: Final = 256
+_NO_ROWS: Final[np.ndarray] = np.empty(0, np.uint16)
+assert limits.SEGMENT_BLOCK_ROWS <= 2**16
+
+
+class IndexSearch:
+    """Looks up the range predicates of one scan in column indexes, and schedules the indexes that are missing."""
+
+    def __init__(self, ranges: Sequence[ColumnRange], *, is_forced: bool = False) -> None:
+        """Prepare the search. With ``is_forced``, indexes are built immediately and used however many rows match."""
+        bounded = [one for one in ranges if one.minimum is not None or one.maximum is not None]
+        self._ranges = sorted(bounded, key=lambda one: one.minimum != one.maximum)
+        self._is_forced = is_forced
+        self._name = object()
+        #: The sources for which a sample showed that few rows match.
+        self._selective: set[str] = set()
+        #: The size of the indexes that this scan uses or has scheduled. Beyond the cache size they would keep evicting
+        #: each other.
+        self._index_bytes = 0
+
+    def candidate_rows(self, block: LiveBlock) -> np.ndarray | None:
+        """Return the ascending positions of the block's live rows that may match the ranges, or None if no index
+        applies.
+        """
+        for wanted in tuple(self._ranges):
+            try:
+                found = self._search_range(block, wanted)
+            except SegmentDamaged as error:
+                raise block.fail_as_corrupt(error) from error
+            if found is not None:
+                return block.live_positions(found)
+        return None
+
+    def _search_range(self, block: LiveBlock, wanted: ColumnRange) -> np.ndarray | None:
+        """Return the stored row positions that match one range, or None if there is no selective index.
+
+        May schedule the index.
+        """
+        stored, source = block.stored, wanted.source
+        piece = stored.chunk_metadata(source)
+        # A chunk without min/max contains NaN, so its values cannot be ordered.
+        if piece is None or piece.minimum is None or piece.maximum is None or source not in block.layout.indexed:
+            return None
+        spans: list[tuple[Any, Any]] = [(value, value) for value in wanted.values]
+        if not 0 < len(spans) <= limits.INDEX_VALUES_MAX:
+            low, high = wanted.minimum, wanted.maximum
+            spans = [(piece.minimum if low is None else low, piece.maximum if high is None else high)]
+        read = stored.reader(source, block.layout.type_of(source))
+        key = (block.live.segment.key, source, block.index, "order")
+        indexes = block.cache.indexes
+        self._index_bytes += 2 * (stored.row_count + _ENTRY_OVERHEAD_BYTES)
+        order = indexes.get(key, partial(_build_index, block, source)) if self._is_forced else indexes.find(key)
+        if order is None:
+            if source not in self._selective and _seems_unselective(spans, read, stored.row_count):
+                self._ranges.remove(wanted)
+                return None
+            self._selective.add(source)
+            is_again = indexes.get((*key, "asked by"), lambda: (self._name, _ENTRY_OVERHEAD_BYTES)) is not self._name
+            if is_again and self._index_bytes <= indexes.bytes_max:
+                indexes.schedule_build(key, partial(_build_index, block, source))
+            return None
+        runs = [run for low, high in spans if len(run := _binary_search(order, read, low, high))]
+        if sum(map(len, runs)) * _SELECTIVE > stored.row_count and not self._is_forced:
+            return None
+        return np.sort(np.concatenate(runs)) if runs else _NO_ROWS
+
+
+def _binary_search(order: memoryview, read: CellReader, low: Any, high: Any) -> memoryview:
+    """Return the slice of the sorted positions whose values are between ``low`` and ``high``, inclusive."""
+    first = bisect.bisect_left(order, low, key=read)
+    if first == len(order) or read(order[first]) > high:
+        return order[:0]
+    return order[first : bisect.bisect_right(order, high, first, key=read)]
+
+
+def _seems_unselective(spans: Sequence[tuple[Any, Any]], read: CellReader, rows: int) -> bool:
+    """Return True if a sample of the block suggests that too many rows match for an index to help."""
+    sample = [read(row) for row in range(0, rows, max(1, rows // (2 * _SELECTIVE)))]
+    found = sum(value is not None and low <= value <= high for value in sample for low, high in spans)
+    return found * _SELECTIVE > max(len(sample), 2 * _SELECTIVE)
+
+
+def _build_index(block: LiveBlock, source: str) -> tuple[memoryview, int]:
+    """Return the positions of a column's non-NULL rows in value order, and the size of that index in bytes."""
+    try:
+        column = block.stored.column(source)
+    except SegmentDamaged as error:
+        raise block.fail_as_corrupt(error) from error
+    assert column is not None, "it has bounds"
+    places = pc.array_sort_indices(column)[: len(column) - column.null_count].to_numpy().astype(np.uint16)
+    return memoryview(places), places.nbytes + _ENTRY_OVERHEAD_BYTES

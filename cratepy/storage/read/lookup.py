@@ -1,0 +1,345 @@
+"""Looks up rows by id in real time, first in the write buffers and then in the segments.
+
+The functions only read, take no lock, and see everything written before the shard state was taken. A single get takes
+2–5 µs and is latency-critical.
+
+The readable sources are ``c<oid>``, ``_id`` (or ``_uid``), ``_seq_no``, ``_primary_term``, ``_version``, ``_doc`` (an
+object of the non-NULL columns), ``_raw`` (the same as JSON) and ``_score`` (always NULL, as there is no search).
+"""
+
+from __future__ import annotations
+
+from collections.abc import Sequence
+from typing import Any, Final
+
+import numpy as np
+
+from cratepy.records import dataclass
+from cratepy.storage.buffer.ids import IdArray
+from cratepy.storage.buffer.tuple_rows import TupleBlock
+from cratepy.storage.buffer.write_buffer import UNKNOWN, WriteBuffer
+from cratepy.storage.io.hashing import DROPPED_BITS, hash_id, stored_hashes
+from cratepy.storage.maintenance.merge_policy import LiveSegment
+from cratepy.storage.segment.blocks import ID, PRIMARY_TERM, SEQ_NO, SYSTEM_TYPES, VERSION, Block, Layout, to_raw_json
+from cratepy.storage.segment.cells import CellReader
+from cratepy.storage.segment.numeric_take import BlockPositions
+from cratepy.storage.segment.segment import TAKE_ROWS_MIN, Segment
+from cratepy.storage.segment.shredding import subcolumn_reader
+from cratepy.storage.segment.stored_blocks import StoredBlock
+from cratepy.types.arrow import MS_PER_DAY, stored_type
+
+#: Up to this many ids are looked up one by one; more are looked up as a batch.
+_SINGLE_LOOKUPS_MAX: Final = 128
+#: A block's system column is decoded in full when at least this many of its rows are read.
+_WHOLE_BLOCK_MIN: Final = 256
+
+#: The sources starting with an underscore that are stored as segment columns.
+_STORED: Final = frozenset(SYSTEM_TYPES)
+
+RowHolder = WriteBuffer | LiveSegment
+#: The buffer or segment that holds a row, and the row's number in it.
+RowLocation = tuple[RowHolder, int]
+
+
+@dataclass(frozen=True, slots=True)
+class ShardState:
+    """A snapshot of a shard's write buffers and segments. It is replaced atomically; only ``active`` keeps growing."""
+
+    active: WriteBuffer
+    #: The buffer that is currently being written to a segment. It no longer changes.
+    frozen: WriteBuffer | None
+    #: The segments, oldest rows first.
+    segments: tuple[LiveSegment, ...]
+
+
+def find_row(state: ShardState, id: str) -> RowLocation | None:
+    """Return the location of the live row with this id, or None if there is none."""
+    row = state.active.find(id)
+    if row is not None:
+        return (state.active, row) if row >= 0 else None
+    if state.frozen is not None:
+        row = state.frozen.find(id)
+        if row is not None:
+            return (state.frozen, row) if row >= 0 else None
+    if state.segments:
+        id_hash = hash_id(id) >> DROPPED_BITS
+        for live in reversed(state.segments):
+            row = live.segment.find(id_hash, id)
+            # A match counts only if the row is alive, because replaced versions stay in their segments.
+            if row >= 0 and not live.is_dead(row):
+                return live, row
+    return None
+
+
+def last_buffered_seq_no(state: ShardState, ids: Sequence[str]) -> int:
+    """Return the highest seq_no of any operation on these ids since the last refresh, or -1 if there is none."""
+    newest = -1
+    for row_id in ids:
+        change = state.active.last_seq_no_of(row_id)
+        if change is None and state.frozen is not None:
+            change = state.frozen.last_seq_no_of(row_id)
+        if change is not None and change > newest:
+            newest = change
+    return newest
+
+
+@dataclass(frozen=True, slots=True)
+class RowLocations:
+    """The locations of the live rows of many ids: for each id, an index into ``holders`` (-1 if it has no row) and a
+    row number.
+    """
+
+    holders: tuple[RowHolder, ...]
+    holder_of: np.ndarray
+    rows: np.ndarray
+
+    @property
+    def is_empty(self) -> bool:
+        """Return True if none of the ids has a row."""
+        return not self.holders
+
+    def in_holder(self, holder: int) -> tuple[np.ndarray, np.ndarray]:
+        """Return the positions of the ids found in the ``holder``-th buffer or segment, and their row numbers, sorted
+        by row.
+        """
+        positions = np.flatnonzero(self.holder_of == holder)
+        rows = self.rows[positions]
+        order = np.argsort(rows)
+        return positions[order], rows[order]
+
+    def at(self, position: int) -> RowLocation | None:
+        """Return the location of the id at ``position``, or None if it has no row."""
+        holder = int(self.holder_of[position])
+        return None if holder < 0 else (self.holders[holder], int(self.rows[position]))
+
+
+def find_rows(state: ShardState, ids: IdArray) -> RowLocations:
+    """Return the locations of the live rows of these ids.
+
+    Takes 0.1 µs per missing id and 1 to 2 µs per existing one.
+    """
+    holders: list[RowHolder] = []
+    holder_of: np.ndarray = np.full(len(ids), -1, dtype=np.int16)
+    rows: np.ndarray = np.full(len(ids), -1, dtype=np.int64)
+    #: The positions of the ids that no newer buffer knows.
+    left: np.ndarray = np.arange(len(ids))
+    for buffer in (state.active, state.frozen):
+        if buffer is None or (not buffer.row_count and not buffer.rows_by_id):
+            continue
+        found = buffer.find_many(ids)[left]
+        alive = found >= 0
+        if alive.any():
+            holder_of[left[alive]] = len(holders)
+            rows[left[alive]] = found[alive]
+            holders.append(buffer)
+        left = left[found == UNKNOWN]
+    if not state.segments or not len(left):
+        return RowLocations(tuple(holders), holder_of, rows)
+    hashes = stored_hashes(ids.hashes[left])
+    order = np.argsort(hashes)
+    hashes, order = hashes[order], left[order]
+    for live in reversed(state.segments):
+        places, numbers = live.segment.find_many(hashes, order, ids)
+        if len(numbers) and live.deletes is not None:
+            # An id is alive in at most one segment.
+            alive = np.fromiter((row not in live.deletes for row in numbers.tolist()), dtype=bool, count=len(numbers))
+            places, numbers = places[alive], numbers[alive]
+        if len(numbers):
+            holder_of[places] = len(holders)
+            rows[places] = numbers
+            holders.append(live)
+    return RowLocations(tuple(holders), holder_of, rows)
+
+
+def versions_of(holder: RowHolder, rows: np.ndarray) -> np.ndarray:
+    """Return the versions of the given ascending rows (int64)."""
+    if isinstance(holder, WriteBuffer):
+        return np.array([holder.version_info(row)[2] for row in rows.tolist()], dtype=np.int64)
+    return _read_system_column(holder.segment, VERSION, rows)
+
+
+def seq_nos_of(holder: RowHolder, rows: np.ndarray) -> tuple[np.ndarray, np.ndarray]:
+    """Return the seq_nos and the primary terms of the given ascending rows (int64)."""
+    if isinstance(holder, WriteBuffer):
+        heads = np.array([holder.version_info(row)[:2] for row in rows.tolist()], dtype=np.int64).reshape(-1, 2)
+        return heads[:, 0], heads[:, 1]
+    return _read_system_column(holder.segment, SEQ_NO, rows), _read_system_column(holder.segment, PRIMARY_TERM, rows)
+
+
+def _read_system_column(segment: Segment, source: str, rows: np.ndarray) -> np.ndarray:
+    """Read a numeric system column, which is never NULL, for the given rows (int64)."""
+    located = segment.locate_many(rows)
+    column = segment.number_column(source, located)
+    numbers = None if column is None else column.numbers(located)
+    if numbers is not None:
+        return numbers
+    # The column is compressed. Avoid reading blocks in which all rows have the same value.
+    statistics = segment.statistics(source)
+    assert statistics is not None
+    numbers = np.empty(len(rows), dtype=np.int64)
+    for index, start, end in segment.group_by_block(rows.tolist()):
+        known, block = statistics[index], segment.blocks[index]
+        at: np.ndarray = rows[start:end] - segment.starts[index]
+        if known.minimum == known.maximum:
+            numbers[start:end] = known.minimum
+        elif end - start >= _WHOLE_BLOCK_MIN:
+            whole = block.column(source)
+            assert whole is not None
+            numbers[start:end] = whole.to_numpy(zero_copy_only=False)[at]
+        else:
+            read = block.reader(source, SYSTEM_TYPES[source])
+            numbers[start:end] = [read(row) for row in at.tolist()]
+    return numbers
+
+
+def row_version_info(location: RowLocation) -> tuple[int, int, int]:
+    """Return the (seq_no, primary_term, version) of the row at a location."""
+    holder, row = location
+    if isinstance(holder, WriteBuffer):
+        return holder.version_info(row)
+    block, at = holder.segment.locate(row)
+    reader, types = block.reader, SYSTEM_TYPES
+    return (
+        reader(SEQ_NO, types[SEQ_NO])(at),
+        reader(PRIMARY_TERM, types[PRIMARY_TERM])(at),
+        reader(VERSION, types[VERSION])(at),
+    )
+
+
+def get_rows(
+    state: ShardState, ids: Sequence[str], sources: Sequence[str], layout: Layout
+) -> list[tuple[Any, ...] | None]:
+    """Return a tuple of SQL values for each id, or None where there is no such row.
+
+    Raises StaleRouting for an unknown source.
+    """
+    rows = _stored_rows(state, ids, sources, layout)
+    doubles = layout.guessed_doubles
+    if not doubles or doubles.isdisjoint(sources):
+        return rows
+    # Rows that were written before a column was widened hold integers, and so do the readers that their blocks keep.
+    are_doubles = [source in doubles for source in sources]
+    return [
+        row
+        and tuple(_as_double(value) if is_double else value for value, is_double in zip(row, are_doubles, strict=True))
+        for row in rows
+    ]
+
+
+def _as_double(value: Any) -> Any:
+    if type(value) is list:
+        return [_as_double(item) for item in value]
+    return float(value) if type(value) is int else value
+
+
+def _stored_rows(
+    state: ShardState, ids: Sequence[str], sources: Sequence[str], layout: Layout
+) -> list[tuple[Any, ...] | None]:
+    """Return a tuple of values or None for each id, as stored: integers in widened columns are not converted to
+    doubles.
+    """
+    if len(ids) <= _SINGLE_LOOKUPS_MAX:
+        return [_row_values(find_row(state, row_id), sources, layout) for row_id in ids]
+    places = find_rows(state, IdArray.of(ids))
+    result: list[tuple[Any, ...] | None] = [None] * len(ids)
+    is_stored = bool(sources) and _STORED.issuperset(source for source in sources if source[0] == "_")
+    for number, holder in enumerate(places.holders):
+        positions, rows = places.in_holder(number)
+        if isinstance(holder, LiveSegment) and is_stored:
+            _fill_values(result, holder.segment, positions.tolist(), rows, sources, layout)
+        else:
+            for position, row in zip(positions.tolist(), rows.tolist(), strict=True):
+                result[position] = _row_values((holder, row), sources, layout)
+    return result
+
+
+def _fill_values(
+    result: list[tuple[Any, ...] | None],
+    segment: Segment,
+    positions: list[int],
+    rows: np.ndarray,
+    sources: Sequence[str],
+    layout: Layout,
+) -> None:
+    """Read the given segment rows into ``result`` at ``positions``.
+
+    Reading by column costs a quarter of reading by row.
+    """
+    located = segment.locate_many(rows) if len(rows) >= TAKE_ROWS_MIN else None
+    columns = []
+    for source in sources:
+        values = None if located is None else _take_numbers(segment, source, located, layout)
+        columns.append(_read_cells(segment, source, rows.tolist(), layout) if values is None else values)
+    for position, row in zip(positions, zip(*columns, strict=True), strict=True):
+        result[position] = row
+
+
+def _take_numbers(segment: Segment, source: str, rows: BlockPositions, layout: Layout) -> list[Any] | None:
+    """Return the values of a numeric column for many rows in one take, or None if it cannot be read in place."""
+    if source in layout.subcolumns:
+        return None
+    data_type = layout.type_of(source)
+    column = segment.number_column(source, rows)
+    if column is None or segment.schema.field(source).type != stored_type(data_type):
+        return None
+    return column.values(rows, factor=MS_PER_DAY if data_type.kind == "date" else 1)
+
+
+def _read_cells(segment: Segment, source: str, rows: list[int], layout: Layout) -> list[Any]:
+    """Read a column's values for ascending rows of a segment, one cell at a time."""
+    values: list[Any] = []
+    for block, start, end in segment.group_by_block(rows):
+        read, first = _reader(segment.blocks[block], source, layout), segment.starts[block]
+        values += [read(row - first) for row in rows[start:end]]
+    return values
+
+
+def _row_values(location: RowLocation | None, sources: Sequence[str], layout: Layout) -> tuple[Any, ...] | None:
+    if location is None:
+        return None
+    holder, row = location
+    block: Block | TupleBlock | StoredBlock
+    block, at = holder.locate(row) if isinstance(holder, WriteBuffer) else holder.segment.locate(row)
+    readers = block.readers
+    values = []
+    for source in sources:
+        reader = readers.get(source)
+        if reader is not None:
+            values.append(reader(at))
+        elif source[0] == "_":
+            values.append(_system_value(holder, block, row, at, source, layout))
+        else:
+            values.append(_reader(block, source, layout)(at))
+    return tuple(values)
+
+
+def _reader(block: Block | TupleBlock | StoredBlock, source: str, layout: Layout) -> CellReader:
+    """Return a cell reader for a column or sub-column.
+
+    A sub-column is read from its object, even if it is also stored separately.
+    """
+    leaf = layout.subcolumns.get(source)
+    if leaf is None:
+        return block.reader(source, layout.type_of(source))
+    return subcolumn_reader(leaf, block.reader(leaf.base, layout.types[leaf.base]))
+
+
+def _system_value(
+    holder: WriteBuffer | LiveSegment,
+    block: Block | TupleBlock | StoredBlock,
+    row: int,
+    at: int,
+    source: str,
+    layout: Layout,
+) -> Any:
+    """Return a row's value for a source that starts with an underscore, such as ``_id``, ``_doc`` or ``_score``."""
+    if source == "_doc":
+        return block.document(at, layout)
+    if source == "_raw":
+        return to_raw_json(block.document(at, layout))
+    if source == "_score":
+        return None
+    source = ID if source == "_uid" else source
+    if isinstance(holder, WriteBuffer) and source in SYSTEM_TYPES:
+        return holder.system_value(row, source)
+    return _reader(block, source, layout)(at)

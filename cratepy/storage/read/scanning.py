@@ -1,0 +1,258 @@
+"""Scans the live rows of a shard's segments, as of the last refresh.
+
+Each block gives one batch, with columns named by source and in execution representation. Concurrent writes do not
+affect a scan, because segments are immutable and the refresh fixed which rows are deleted.
+
+Besides the stored sources, a scan provides ``_doc`` and ``_raw`` (built from all columns, which is slow: 0.3 µs per
+cell), ``_uid``, ``_docid`` and ``_score`` (always 1.0, as in CrateDB).
+"""
+
+from __future__ import annotations
+
+from collections.abc import Callable, Iterator, Sequence
+from dataclasses import dataclass
+from itertools import islice
+from typing import Any, Final, TypeVar
+
+import msgspec
+import numpy as np
+import pyarrow as pa
+
+from cratepy.storage.core import ShardCore
+from cratepy.storage.maintenance.merge_policy import LiveSegment
+from cratepy.storage.operations import ColumnRange
+from cratepy.storage.segment.blocks import ID, Layout
+from cratepy.storage.segment.column_cache import ColumnCache, live_rows, take_rows
+from cratepy.storage.segment.dictionary_codes import Codes
+from cratepy.storage.segment.shredding import extract_subcolumn
+from cratepy.storage.segment.stored_blocks import SegmentDamaged, StoredBlock
+from cratepy.types import lazy_compute as pc
+from cratepy.types.arrow import arrow_type, from_arrow, is_text, to_arrow
+from cratepy.types.data_types import innermost
+
+#: The number of documents held in memory as Python objects at a time.
+_DOCUMENTS_AT_ONCE: Final = 4_096
+#: Up to this many values of a block are read one by one instead of decoding the column.
+_CELLS_MAX: Final = 32
+T = TypeVar("T")
+_encode_lines: Final = msgspec.json.Encoder().encode_lines
+
+
+@dataclass(slots=True)
+class LiveBlock:
+    """The live rows of one block as of one refresh.
+
+    Columns are decoded on demand. Row positions count live rows only.
+    """
+
+    live: LiveSegment
+    index: int
+    #: The stored positions of the live rows, or None if all rows are live.
+    selection: np.ndarray | None
+    row_count: int
+    #: The number of the shard's live rows that precede this block.
+    first: int
+    layout: Layout
+    cache: ColumnCache
+    #: Fails the shard copy on corruption and returns the error to raise.
+    fail_as_corrupt: Callable[[SegmentDamaged], Exception]
+
+    @property
+    def stored(self) -> StoredBlock:
+        return self.live.segment.blocks[self.index]
+
+    def column(self, source: str, positions: np.ndarray | None = None) -> pa.Array:
+        """Return a column in execution representation: all live rows, or only those at ``positions``."""
+        if positions is not None:
+            if (codes := self.codes(source)) is not None:
+                return codes.take(positions).decode()
+            if (cells := self.cells(source, positions)) is not None:
+                return to_arrow(cells, self.layout.type_of(source))
+        try:
+            if positions is not None and self._should_copy_strings(source, positions):
+                return self.stored.execution_column(
+                    source, self.layout.type_of(source), self.stored_positions(positions)
+                )[0]
+            whole = _column(self.live, self.index, self.selection, source, self.layout, self.cache, self.first)
+        except SegmentDamaged as error:
+            raise self.fail_as_corrupt(error) from error
+        return whole if positions is None else take_rows(whole, positions)
+
+    def _should_copy_strings(self, source: str, positions: np.ndarray) -> bool:
+        """Return True if the positions select a few uncompressed strings, which are cheaper to copy than decoding the
+        whole column.
+        """
+        chunk = self.stored.chunk_metadata(source)
+        is_few = chunk is not None and not chunk.raw_size and self.stored.is_sparse_selection(chunk, positions)
+        return is_few and is_text(self.layout.type_of(source))
+
+    def codes(self, source: str) -> Codes | None:
+        """Return the dictionary codes of the live rows, or None if the column is not stored as codes."""
+        stored = self.stored
+        if not stored.has(source):
+            return None
+        key = (
+            self.live.segment.key,
+            source,
+            self.index,
+            0 if self.selection is None else self.live.generation,
+            "codes",
+            self.layout.type_of(source).kind,
+        )
+        try:
+            found: Codes | None = self.cache.get(
+                key, lambda: stored.codes(source, self.layout.type_of(source), self.selection)
+            )
+        except SegmentDamaged as error:
+            raise self.fail_as_corrupt(error) from error
+        return found
+
+    def batch(self, sources: Sequence[str], positions: np.ndarray | None = None) -> pa.RecordBatch:
+        columns = [self.column(source, positions) for source in sources]
+        return _batch(columns, sources, self.row_count if positions is None else len(positions))
+
+    def stored_positions(self, positions: np.ndarray) -> np.ndarray:
+        """Convert positions among the live rows to positions among the stored rows."""
+        return positions if self.selection is None else self.selection[positions]
+
+    def live_positions(self, stored: np.ndarray) -> np.ndarray:
+        """Convert stored row positions to positions among the live rows, dropping deleted rows."""
+        if self.selection is None:
+            return stored.astype(np.uint16)
+        positions = self.selection.searchsorted(stored).clip(max=len(self.selection) - 1)
+        return positions[self.selection[positions] == stored].astype(np.uint16)
+
+    def compute_cached(self, source: str, name: str, make: Callable[[pa.Array], tuple[T, int]]) -> T:
+        """Return a value computed from a column, cached under ``name`` in the node's column cache.
+
+        ``make`` returns it and its size.
+        """
+        generation = 0 if self.selection is None else self.live.generation
+        key = (self.live.segment.key, source, self.index, generation, name)
+        found: T = self.cache.get(key, lambda: make(self.column(source)))
+        return found
+
+    def cells(self, source: str, positions: np.ndarray) -> list[Any] | None:
+        """Return the SQL values at ``positions``, read cell by cell, or None if there are too many or the column is not
+        stored.
+        """
+        stored = self.stored
+        if len(positions) > _CELLS_MAX or not stored.has(source):
+            return None
+        try:
+            return list(
+                map(stored.reader(source, self.layout.type_of(source)), self.stored_positions(positions).tolist())
+            )
+        except SegmentDamaged as error:
+            raise self.fail_as_corrupt(error) from error
+
+
+def live_blocks(core: ShardCore, segments: Sequence[LiveSegment], ranges: Sequence[ColumnRange]) -> list[LiveBlock]:
+    """Return the non-empty blocks of the segments, oldest first, skipping those whose statistics rule
+    out ``ranges``.
+    """
+    blocks = []
+    first = 0
+    for live in segments:
+        for index, block in enumerate(live.segment.blocks):
+            selection = _selection(live, index, core.cache)
+            count = block.row_count if selection is None else len(selection)
+            if count and live.segment.may_match(index, ranges):
+                blocks.append(
+                    LiveBlock(live, index, selection, count, first, core.layout, core.cache, core.fail_as_corrupt)
+                )
+            first += count
+    return blocks
+
+
+def _batch(columns: list[pa.Array], sources: Sequence[str], count: int) -> pa.RecordBatch:
+    if columns:
+        return pa.RecordBatch.from_arrays(columns, names=list(sources))
+    # A batch without columns keeps its row count only if it is made by dropping columns.
+    return pa.RecordBatch.from_arrays([pa.nulls(count)], names=["rows"]).select([])
+
+
+def _selection(live: LiveSegment, index: int, cache: ColumnCache) -> np.ndarray | None:
+    """Return the cached positions of a block's live rows, or None if all are live."""
+    deletes = live.deletes
+    if deletes is None:
+        return None
+
+    def make() -> tuple[np.ndarray | None, int]:
+        rows = live_rows(live.segment, index, deletes)
+        return rows, 64 if rows is None else rows.nbytes
+
+    # The cache also stores None, so "all rows are live" is remembered too.
+    selection: np.ndarray | None = cache.get((live.segment.key, "rows", index, live.generation), make)
+    return selection
+
+
+def _column(
+    live: LiveSegment,
+    index: int,
+    selection: np.ndarray | None,
+    source: str,
+    layout: Layout,
+    cache: ColumnCache,
+    first: int,
+) -> pa.Array:
+    """Return a stored or virtual column for a block's live rows in execution representation, using the cache."""
+    source = ID if source == "_uid" else source
+    block = live.segment.blocks[index]
+    count = block.row_count if selection is None else len(selection)
+    if source == "_docid":
+        return pa.array(np.arange(first, first + count, dtype=np.int32))
+    if source == "_score":
+        return pa.array(np.ones(count, dtype=np.float32))
+    if source in ("_doc", "_raw"):
+        return _documents(live, index, selection, layout)
+    data_type = layout.type_of(source)
+    leaf = layout.subcolumns.get(source)
+    generation = 0 if selection is None else live.generation
+    # Scans from before and after a widening read the same stored column as different types.
+    key = (live.segment.key, source, index, generation, innermost(data_type).kind)
+    if leaf is not None and not block.has(source):
+        made: pa.Array = cache.get(key, lambda: extract_subcolumn(block, leaf, selection))
+        return made
+    if not block.has(source):
+        return pa.nulls(count, arrow_type(data_type))
+    column: pa.Array = cache.get(key, lambda: block.execution_column(source, data_type, selection))
+    return column
+
+
+def _documents(live: LiveSegment, index: int, selection: np.ndarray | None, layout: Layout) -> pa.Array:
+    """Return each live row of a block as a JSON string, which is also the execution representation of an object."""
+    block = live.segment.blocks[index]
+    names: list[str] = []
+    columns: list[list[Any]] = []
+    has_nulls = False
+    for name, source in layout.columns:
+        array = block.column(source)
+        if array is not None:
+            array = array if selection is None else array.take(pa.array(selection))
+            has_nulls = has_nulls or array.null_count > 0
+            names.append(name)
+            columns.append(from_arrow(array, layout.types[source]))
+    rows = block.row_count if selection is None else len(selection)
+    cells: Iterator[tuple[Any, ...]] = zip(*columns, strict=True) if columns else iter([()] * rows)
+    parts = []
+    while chunk := list(islice(cells, _DOCUMENTS_AT_ONCE)):
+        if has_nulls:
+            parts.append(
+                _encode_documents([{n: v for n, v in zip(names, row, strict=True) if v is not None} for row in chunk])
+            )
+        else:
+            parts.append(_encode_documents([dict(zip(names, row, strict=True)) for row in chunk]))
+    return pa.concat_arrays(parts)
+
+
+def _encode_documents(documents: list[dict[str, Any]]) -> pa.Array:
+    """Encode each document as a JSON string.
+
+    Encoding all at once and splitting at newlines takes a third of the time.
+    """
+    data = _encode_lines(documents)
+    ends: np.ndarray = np.flatnonzero(np.frombuffer(data, np.uint8) == ord("\n")) + 1
+    offsets = np.concatenate([np.zeros(1, np.int64), ends])
+    texts = pa.Array.from_buffers(pa.large_string(), len(documents), [None, pa.py_buffer(offsets), pa.py_buffer(data)])
+    return pc.utf8_rtrim(texts, characters="\n").cast(pa.string_view())

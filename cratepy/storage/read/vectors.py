@@ -1,0 +1,173 @@
+"""Finds the nearest neighbours of a vector in a shard, using a segment's index if it has one and an exact search
+otherwise.
+
+The index is usearch's HNSW graph (Malkov and Yashunin, 2016), keyed by the segment's row numbers. It is a segment file,
+so it is verified, copied and restored like the others. Building it takes far longer than writing the rows, so only
+background merges and OPTIMIZE do so.
+"""
+
+from __future__ import annotations
+
+import itertools
+from collections.abc import Callable, Sequence
+from typing import Any, Final, NamedTuple
+
+import msgspec
+import numpy as np
+import pyarrow as pa
+
+from cratepy import limits
+from cratepy.storage.core import ShardCore
+from cratepy.storage.io.hashing import checksum_of
+from cratepy.storage.read.scanning import LiveBlock
+from cratepy.storage.segment.blocks import Layout
+from cratepy.storage.segment.segment import VECTORS_PREFIX, Segment, segment_name
+from cratepy.storage.segment.segment_writing import write_file
+from cratepy.storage.segment.stored_blocks import SegmentDamaged
+
+#: The number of candidates that a search keeps while walking the graph. More improve recall but take longer.
+_CANDIDATES: Final = 128
+#: The number of candidates while adding a vector. Doubling it doubles the build time and barely improves searches.
+_BUILD_CANDIDATES: Final = 64
+#: One graph candidate costs as much as this many sequential vector comparisons.
+_CANDIDATE_COST: Final = 32
+#: The number of vectors added between checks for whether the shard is closing.
+_ADDED_AT_ONCE: Final = 512
+
+
+class Neighbour(NamedTuple):
+    squared_distance: float
+    #: The index of the row's block among those searched, and its position in that block.
+    block: int
+    position: int
+
+
+def indexed_sources(layout: Layout) -> list[str]:
+    """Return the sources of the table's vector columns that are not declared INDEX OFF."""
+    columns = layout.definition.columns
+    return [f"c{column.oid}" for column in columns if column.type.kind == "float_vector" and column.index != "off"]
+
+
+def missing_indexes(segment: Segment, layout: Layout) -> list[str]:
+    """Return the sources of the vector columns that should have an index in this segment but do not."""
+    wanted = indexed_sources(layout) if segment.rows >= limits.VECTOR_INDEX_ROWS_MIN else ()
+    return [source for source in wanted if segment.blocks[0].has(source) and source not in segment.vector_files]
+
+
+def add_vector_indexes(core: ShardCore, segment: Segment, check: Callable[[], None]) -> None:
+    """Build and write the missing vector indexes of an unpublished segment.
+
+    ``check`` is called regularly and may raise to abort.
+    """
+    path = core.directory / segment_name(segment.number)
+    for source in missing_indexes(segment, core.layout):
+        length = core.layout.type_of(source).length or 1
+        index = _empty_index(length)
+        for block, first in zip(segment.blocks, segment.starts, strict=False):
+            positions, matrix = _to_matrix(block.column(source), length)
+            for start in range(0, len(positions), _ADDED_AT_ONCE):
+                check()
+                part = slice(start, start + _ADDED_AT_ONCE)
+                index.add(positions[part] + first, matrix[part], threads=1)
+        file = write_file(core.files, path, VECTORS_PREFIX + source, (index.save(),))
+        segment.entry = msgspec.structs.replace(segment.entry, files=(*segment.entry.files, file))
+    segment.map_vector_files(core.files, path)
+
+
+def find_nearest(
+    blocks: Sequence[LiveBlock],
+    allowed: Sequence[np.ndarray | None],
+    source: str,
+    target: np.ndarray,
+    count: int,
+    *,
+    uses_index: bool,
+) -> list[Neighbour]:
+    """Return the ``count`` rows nearest to ``target``, nearest first.
+
+    ``allowed`` has a row mask for each block, or None to allow all rows.
+    """
+    found: list[Neighbour] = []
+    for segment, group in itertools.groupby(range(len(blocks)), lambda number: blocks[number].live.segment):
+        own = {number: (blocks[number], allowed[number]) for number in group}
+        near = _search_index(own, source, target, count) if uses_index and source in segment.vector_files else []
+        if len(near) < count:
+            near = [one for number in own for one in _search_exact(number, *own[number], source, target, count)]
+        found += near
+    return sorted(found)[:count]
+
+
+def _search_exact(
+    number: int, block: LiveBlock, allowed: np.ndarray | None, source: str, target: np.ndarray, count: int
+) -> list[Neighbour]:
+    """Return the ``count`` nearest allowed rows of one block by exact search."""
+    from usearch.index import MetricKind, search
+
+    def make(column: pa.Array) -> tuple[tuple[np.ndarray, np.ndarray], int]:
+        positions, matrix = _to_matrix(column, len(target))
+        is_map = block.selection is None and len(positions) == len(column) and not column.values.buffers()[1].is_mutable
+        return (positions, matrix), positions.nbytes + (0 if is_map else matrix.nbytes)
+
+    positions, matrix = block.compute_cached(source, "matrix", make)
+    if allowed is not None:
+        positions, matrix = positions[allowed[positions]], matrix[allowed[positions]]
+    if not len(positions):
+        return []
+    near = search(matrix, target, min(count, len(positions)), MetricKind.L2sq, exact=True, threads=1)
+    return [Neighbour(distance, number, int(positions[key])) for key, distance in near.to_list()]
+
+
+def _search_index(
+    blocks: dict[int, tuple[LiveBlock, np.ndarray | None]], source: str, target: np.ndarray, count: int
+) -> list[Neighbour]:
+    """Search one segment's vector index, requesting extra candidates because it knows neither filters nor deletes.
+
+    Returns fewer than ``count`` rows if too few candidates qualify or the index would not pay off.
+    """
+    some, _ = next(iter(blocks.values()))
+    segment = some.live.segment
+    counting = sum(
+        block.row_count if flags is None else int(np.count_nonzero(flags)) for block, flags in blocks.values()
+    )
+    asked = 2 * count * segment.rows // max(counting, 1)
+    if asked > limits.NEAREST_ROWS_MAX or asked * _CANDIDATE_COST > counting:
+        return []
+    near = _open_index(some, source, len(target)).search(target, max(asked, _CANDIDATES), threads=1)
+    found = []
+    for number, (block, allowed) in blocks.items():
+        stored = near.keys.astype(np.int64) - segment.starts[block.index]
+        positions = (stored if block.selection is None else block.selection.searchsorted(stored)).clip(
+            0, block.row_count - 1
+        )
+        counts = (block.stored_positions(positions) == stored) & (True if allowed is None else allowed[positions])
+        pairs = zip(near.distances[counts][:count].tolist(), positions[counts].tolist(), strict=False)
+        found += [Neighbour(distance, number, place) for distance, place in pairs]
+    return found
+
+
+def _open_index(block: LiveBlock, source: str, length: int) -> Any:
+    """Return the segment's vector index for a column, verifying and opening it on first use."""
+    segment = block.live.segment
+    if source not in segment.vector_indexes:
+        file, data = segment.vector_files[source]
+        if checksum_of(data) != file.checksum:
+            name = f"{segment_name(segment.number)}/{file.name}"
+            raise block.fail_as_corrupt(SegmentDamaged(f"{name} is damaged: its checksum does not match"))
+        index = _empty_index(length)
+        index.view(memoryview(data).cast("B"))
+        segment.vector_indexes[source] = index
+    return segment.vector_indexes[source]
+
+
+def _empty_index(length: int) -> Any:
+    from usearch.index import Index
+
+    return Index(ndim=length, metric="l2sq", dtype="f32", expansion_add=_BUILD_CANDIDATES, enable_key_lookups=False)
+
+
+def _to_matrix(column: pa.Array, length: int) -> tuple[np.ndarray, np.ndarray]:
+    """Return the positions of the non-NULL vectors with finite components, and those vectors as a matrix."""
+    positions = np.flatnonzero(column.is_valid().to_numpy(zero_copy_only=False))
+    matrix = column.flatten().to_numpy(zero_copy_only=False).reshape(-1, length)
+    is_finite = np.isfinite(matrix).all(axis=1)
+    return (positions, matrix) if is_finite.all() else (positions[is_finite], matrix[is_finite])

@@ -1,0 +1,206 @@
+"""Reads the changes of a shard since a cursor: the newest version of each changed row, and the deleted ids.
+
+Segments keep rows in seq_no order, so the rows after a cursor are a suffix of the shard, and the initial copy is the
+same read from the start. Deletes come from the tombstones. No files or logs are retained for a reader, and a cursor is
+valid on every copy of the shard.
+
+A page holds the current state of its ids, not their history, so rereading from an older cursor is harmless.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Iterator, Sequence
+from typing import Final
+
+import msgspec
+import numpy as np
+import pyarrow as pa
+
+from cratepy import limits
+from cratepy.errors import StaleRouting
+from cratepy.model.catalog.schema import TableDefinition
+from cratepy.model.cluster.mirrors import ChangeCursor, HashRange, LogPoint
+from cratepy.model.cluster.routing import routing_hashes
+from cratepy.records import dataclass
+from cratepy.storage.core import ShardCore
+from cratepy.storage.io.row_routing import routing_texts
+from cratepy.storage.maintenance.maintainer import ShardMaintainer
+from cratepy.storage.maintenance.merge_policy import LiveSegment
+from cratepy.storage.operations import ColumnRange
+from cratepy.storage.replica.log_batches import HistoryTrimmed
+from cratepy.storage.replica.term_history import TermHistory, term_of
+from cratepy.storage.segment.blocks import ID, SEQ_NO, VERSION, Layout, conform_to_schema
+from cratepy.storage.segment.column_cache import live_rows
+from cratepy.storage.segment.stored_blocks import SegmentDamaged, StoredBlock
+from cratepy.types.arrow import stored_type
+
+#: The schema metadata key under which a page lists, as JSON, the sub-columns that may have been widened to double
+#: precision.
+DOUBLE_SUBCOLUMNS: Final = b"double_leaves"
+
+
+@dataclass(frozen=True, slots=True, kw_only=True)
+class ChangePage:
+    """One page of replicated changes. Apply the deletes before the rows."""
+
+    deleted: list[str]
+    #: The table columns in storage representation, followed by ``_id`` and ``_version``.
+    rows: pa.RecordBatch | None
+    cursor: ChangeCursor
+    #: True if the reader now has everything written before this read under ``definition`` or an earlier definition.
+    is_last: bool
+    definition: TableDefinition
+
+
+class ChangeFeed:
+    """Reads the changes of one shard copy page by page. Use it on worker threads."""
+
+    def __init__(self, core: ShardCore, maintainer: ShardMaintainer) -> None:
+        self._core = core
+        self._maintainer = maintainer
+
+    @property
+    def end(self) -> LogPoint:
+        """Return the seq_no and primary term of the copy's last operation. Thread-safe."""
+        seq_no = self._core.max_seq_no
+        return LogPoint(seq_no, term_of(self._core.terms, seq_no))
+
+    def has(self, point: LogPoint) -> bool:
+        """Return True if this copy's history contains the operation. Thread-safe."""
+        return TermHistory(self._core.terms, self._core.max_seq_no).has(point.seq_no, point.primary_term)
+
+    def read(self, cursor: ChangeCursor | None, wanted: HashRange) -> ChangePage:
+        """Return the next page: the changed rows whose routing hash is in ``wanted``, and all deletes.
+
+        Without a cursor, start at the first row of the shard. Raises HistoryTrimmed if the reader must start over,
+        StaleRouting if this copy does not keep tombstones yet, and any error of a refresh.
+        """
+        core = self._core
+        with core.write_lock:
+            core.raise_if_unusable()
+            definition, last = core.layout.definition, core.max_seq_no
+            tombstones = self._tombstones_after(cursor)
+        if core.visible_seq_no < last:
+            self._maintainer.refresh()  # Waits until all of these operations are replicated.
+        with core.write_lock:
+            segments, layout = core.state.segments, core.layout
+            seen = LogPoint(core.visible_seq_no, term_of(core.terms, core.visible_seq_no))
+        deleted = _page_of_deleted_ids(tombstones)
+        deletes_end = last if len(deleted) == len(tombstones) else tombstones[len(deleted) - 1][1]
+        own = HashRange.of_shard(core.shard, shards=definition.shards, routing_shards=definition.routing_shards)
+        try:
+            after = -1 if cursor is None else cursor.rows
+            rows, rows_end = _rows_after(segments, after, layout, None if wanted.covers(own) else wanted)
+        except SegmentDamaged as error:
+            raise core.fail_as_corrupt(error) from error
+        return ChangePage(
+            deleted=deleted,
+            rows=rows,
+            cursor=ChangeCursor(seen.seq_no if rows_end is None else rows_end, deletes_end, seen),
+            is_last=rows_end is None and deletes_end == last,
+            definition=definition,
+        )
+
+    def _tombstones_after(self, cursor: ChangeCursor | None) -> list[tuple[str, int]]:
+        """Return the (id, seq_no) of the deletes after the cursor.
+
+        Raise HistoryTrimmed if the cursor is no longer valid.
+        """
+        core = self._core
+        known_from = core.tombstones.known_from
+        if known_from is None:
+            raise StaleRouting(f"{core} does not keep its deletes yet")
+        if cursor is None:
+            return []
+        if not self.has(cursor.seen):
+            raise HistoryTrimmed(f"{core} has lost operation {cursor.seen.seq_no}")
+        if cursor.deletes + 1 < known_from:
+            raise HistoryTrimmed(f"{core} knows deletes from operation {known_from} on, not from {cursor.deletes + 1}")
+        return core.tombstones.after(cursor.deletes)
+
+    def oldest_ids(self, *, until: int) -> list[str]:
+        """Return up to one block of ids whose last change has a seq_no of at most ``until``, oldest first."""
+        self._maintainer.refresh()
+        try:
+            for block, positions, seq_nos in _blocks_after(self._core.state.segments, -1):
+                ids = block.column(ID)
+                assert ids is not None
+                return ids.take(pa.array(positions[seq_nos <= until])).to_pylist()
+        except SegmentDamaged as error:
+            raise self._core.fail_as_corrupt(error) from error
+        return []
+
+
+def _page_of_deleted_ids(tombstones: Sequence[tuple[str, int]]) -> list[str]:
+    """Return the ids of as many leading tombstones as fit in a page."""
+    ids, size = [], 0
+    for row_id, _ in tombstones[: limits.CHANGE_PAGE_ROWS]:
+        ids.append(row_id)
+        size += len(row_id)
+        if size >= limits.CHANGE_PAGE_BYTES:
+            break
+    return ids
+
+
+def _blocks_after(segments: Sequence[LiveSegment], after: int) -> Iterator[tuple[StoredBlock, np.ndarray, np.ndarray]]:
+    """Yield each block that has live rows with a seq_no above ``after``, with the positions and seq_nos
+    of those rows.
+    """
+    newer = (ColumnRange(SEQ_NO, minimum=after + 1),)
+    for live in segments:
+        for index, block in enumerate(live.segment.blocks):
+            if not live.segment.may_match(index, newer):
+                continue
+            column = block.column(SEQ_NO)
+            assert column is not None
+            seq_nos = column.to_numpy()
+            alive = None if live.deletes is None else live_rows(live.segment, index, live.deletes)
+            positions = np.flatnonzero(seq_nos > after) if alive is None else alive[seq_nos[alive] > after]
+            if len(positions):
+                yield block, positions, seq_nos[positions]
+
+
+def _rows_after(
+    segments: Sequence[LiveSegment], after: int, layout: Layout, wanted: HashRange | None
+) -> tuple[pa.RecordBatch | None, int | None]:
+    """Return a page of the rows with a seq_no above ``after``, and the last seq_no it covers (None if
+    no rows remain).
+    """
+    names = [*(source for _, source in layout.columns), ID, VERSION]
+    schema = pa.schema([pa.field(name, stored_type(layout.types[name])) for name in names])
+    if leaves := sorted(layout.guessed_doubles.difference(names)):
+        schema = schema.with_metadata({DOUBLE_SUBCOLUMNS: msgspec.json.encode(leaves)})
+    batches: list[pa.RecordBatch] = []
+    looked_at = size = 0
+    for block, positions, seq_nos in _blocks_after(segments, after):
+        if looked_at >= limits.CHANGE_PAGE_ROWS or size >= limits.CHANGE_PAGE_BYTES:
+            return _concat_batches(batches), after
+        assert (np.diff(seq_nos, prepend=after) > 0).all(), "rows are in the order in which they were written"
+        looked_at += len(positions)
+        after = int(seq_nos[-1])
+        batch = block.batch_of(pa.schema([block.schema.field(name) for name in names if block.has(name)]))
+        batch = conform_to_schema(batch, schema).replace_schema_metadata(schema.metadata)
+        if wanted is not None:
+            texts = routing_texts(layout.definition, batch.column(ID), batch).take(pa.array(positions))
+            hashes: np.ndarray = routing_hashes(texts) % wanted.modulus
+            is_wanted = (wanted.first <= hashes) & (hashes < wanted.end)
+            positions, seq_nos = positions[is_wanted], seq_nos[is_wanted]
+        if len(positions):
+            batches.append(_take_page(batch, positions))
+            size += batches[-1].nbytes
+            if batches[-1].num_rows < len(positions):
+                return _concat_batches(batches), int(seq_nos[batches[-1].num_rows - 1])
+    return _concat_batches(batches), None
+
+
+def _take_page(batch: pa.RecordBatch, positions: np.ndarray) -> pa.RecordBatch:
+    """Return as many of the rows at ``positions`` as fit in a page, and at least one."""
+    count = max(1, limits.CHANGE_PAGE_BYTES * batch.num_rows // batch.nbytes)
+    taken = batch.take(pa.array(positions[:count]))
+    while taken.num_rows > 1 and taken.nbytes > 2 * limits.CHANGE_PAGE_BYTES:
+        taken = taken.slice(0, taken.num_rows // 2)
+    return taken
+
+
+def _concat_batches(batches: list[pa.RecordBatch]) -> pa.RecordBatch | None:
+    return pa.concat_batches(batches) if batches else None

@@ -1,0 +1,187 @@
+"""Implements the replica side of a shard copy: logs the primary's operations immediately and applies them at the global
+checkpoint.
+
+An operation above the global checkpoint can still be rolled back by a new primary that never saw it. Until then it is
+only in the translog, so no reader, segment or text index ever has to undo anything.
+
+When a replica gets a new primary, it compares its translog with that primary's term history and discards the operations
+that the primary lacks. If one of them was already applied, the copy needs file-based recovery (:class:`Diverged`).
+"""
+
+from __future__ import annotations
+
+from collections import deque
+from collections.abc import Callable
+
+from cratepy.errors import StaleRouting
+from cratepy.records import dataclass
+from cratepy.storage.buffer.writer import ShardWriter
+from cratepy.storage.core import ShardCore
+from cratepy.storage.replica.log_batches import LogBatch, LogBatchDecoder, LoggedOperation
+from cratepy.storage.replica.log_reader import LogCursor
+from cratepy.storage.replica.term_history import TermHistory, term_of
+
+_READ_BYTES = 1 << 20
+
+
+class Diverged(Exception):
+    """The copy has applied operations that its primary does not have, or lacks operations that are no longer in any
+    log.
+    """
+
+
+class OutOfOrder(Exception):
+    """The log batch is not the next one expected. The primary must ask for the replica's local checkpoint again."""
+
+
+@dataclass(frozen=True, slots=True)
+class PrimaryHistory:
+    """What a replica knows about its primary: the primary term history and the global checkpoint."""
+
+    lineage: TermHistory
+    global_checkpoint: int
+
+    def is_replicated(self, seq_no: int, primary_term: int) -> bool:
+        """Return True if the operation is in the primary's history and at or below the global checkpoint, so it is
+        never rolled back.
+        """
+        return seq_no <= self.global_checkpoint and self.lineage.has(seq_no, primary_term)
+
+
+class ShardFollower:
+    """Logs and applies the primary's operations on a replica. Thread-safe."""
+
+    def __init__(self, core: ShardCore, writer: ShardWriter, flush: Callable[[], None]) -> None:
+        self._core = core
+        self._writer = writer
+        self._flush = flush
+        self._decoder = LogBatchDecoder()
+        #: The highest global checkpoint that a primary has reported. File-based recovery can bring operations above it.
+        self._known_global_checkpoint = -1
+        #: The operations that are logged but not yet applied, in order.
+        self._unapplied: deque[LoggedOperation] = deque()
+        core.on_roll = self._relog_unapplied
+
+    @property
+    def last_seq_no(self) -> int:
+        """Return the seq_no of the last operation logged on this copy."""
+        return self._unapplied[-1].last_seq_no if self._unapplied else self._core.max_seq_no
+
+    def load(self, following: PrimaryHistory) -> None:
+        """Queue the logged operations that replay did not apply, and discard those that are not in the primary's
+        history.
+
+        Raises Diverged if an applied operation is not in that history.
+        """
+        core = self._core
+        if not following.lineage.has(core.max_seq_no, term_of(core.terms, core.max_seq_no)):
+            raise Diverged(f"{core} has operation {core.max_seq_no} of another primary")
+        cursor = LogCursor(core.files, core.directory, core.log, after=core.max_seq_no)
+        is_cut = False
+        while not is_cut and (frame := cursor.read(_READ_BYTES)) is not None:
+            for operation in self._decoder.parse(frame):
+                if not following.lineage.has(operation.last_seq_no, operation.header.primary_term):
+                    is_cut = True
+                    break
+                self._unapplied.append(operation)
+        self._record_checkpoint(following.global_checkpoint)
+        if is_cut:
+            self._flush()
+
+    def follow(self, following: PrimaryHistory, *, primary_term: int) -> int:
+        """Start following a primary, new or unchanged, and return the last seq_no that both copies have.
+
+        Raises StaleRouting if a newer primary is known, and Diverged. Call on a worker thread, because discarding
+        operations requires a flush.
+        """
+        core, lineage = self._core, following.lineage
+        with core.write_lock:
+            self._begin_term(primary_term)
+            count = len(self._unapplied)
+            while self._unapplied:
+                last = self._unapplied[-1]
+                if lineage.has(last.last_seq_no, last.header.primary_term):
+                    break
+                self._unapplied.pop()
+            if not lineage.has(core.max_seq_no, term_of(core.terms, core.max_seq_no)):
+                raise Diverged(f"{core} has operation {core.max_seq_no} of another primary")
+            self._apply_up_to(following.global_checkpoint)
+            self._record_checkpoint(following.global_checkpoint)
+            last_seq_no = self.last_seq_no
+        if len(self._unapplied) < count and last_seq_no < core.log.tail[1]:
+            self._flush()
+        return last_seq_no
+
+    def replicate(
+        self, frame: LogBatch | None, *, primary_term: int, global_checkpoint: int, visible_seq_no: int = -1
+    ) -> int:
+        """Log a batch of the primary's operations and apply those up to the global checkpoint.
+
+        Return the translog position that must be durable before acknowledging. ``visible_seq_no`` is the last operation
+        visible to searches on the primary, which searches here must see too.
+
+        Raises StaleRouting if the sender is no longer the primary, or OutOfOrder; in both cases nothing is logged. Also
+        raises ShardFailed and DiskFull.
+        """
+        taken = [] if frame is None else self._decoder.parse(frame)
+        core = self._core
+        with core.write_lock:
+            core.raise_if_unusable()
+            self._begin_term(primary_term)
+            if frame is not None and frame.first_seq_no != self.last_seq_no + 1:
+                raise OutOfOrder(f"{core} waits for operation {self.last_seq_no + 1}, not {frame.first_seq_no}")
+            for operation in taken:
+                self._writer.log_replicated(operation)
+                self._unapplied.append(operation)
+            self._apply_up_to(global_checkpoint)
+            self._record_checkpoint(global_checkpoint)
+            core.required_visible_seq_no = max(core.required_visible_seq_no, visible_seq_no)
+            return core.log.position
+
+    def _begin_term(self, primary_term: int) -> None:
+        """Adopt the sender's primary term. Raise StaleRouting if it is outdated or this copy is the primary."""
+        core = self._core
+        if primary_term < core.primary_term or core.is_primary:
+            raise StaleRouting(f"primary term {primary_term} is over: {core} is at {core.primary_term}")
+        core.primary_term = primary_term
+
+    def _record_checkpoint(self, global_checkpoint: int) -> None:
+        """Record a global checkpoint reported by the primary, and whether it covers all applied operations."""
+        self._known_global_checkpoint = max(self._known_global_checkpoint, global_checkpoint)
+        self._core.is_fully_replicated = self._known_global_checkpoint >= self._core.max_seq_no
+
+    def _relog_unapplied(self) -> None:
+        """Write the unapplied operations to the new translog generation.
+
+        A flush removes older generations and covers only applied operations.
+        """
+        for operation in self._unapplied:
+            self._writer.log_replicated(operation)
+        if self._unapplied:
+            self._core.log.sync()
+
+    def _apply_up_to(self, seq_no: int) -> None:
+        """Apply the logged operations up to ``seq_no`` to the write buffer."""
+        while self._unapplied and self._unapplied[0].last_seq_no <= seq_no:
+            operation = self._unapplied.popleft()
+            ids, rows = operation.decode()
+            self._writer.apply_logged(operation.header, ids, rows, len(operation.body))
+
+    def promote(self, primary_term: int) -> int:
+        """Promote this replica to primary, apply all logged operations, and return the last known global checkpoint.
+
+        The copy is in sync, so no operation beyond its log can have been acknowledged.
+        """
+        core = self._core
+        with core.write_lock:
+            core.raise_if_unusable()
+            if primary_term <= core.primary_term:
+                raise StaleRouting(f"primary term {primary_term} is over: {core} is at {core.primary_term}")
+            global_checkpoint = min(core.max_seq_no, self._known_global_checkpoint)
+            self._apply_up_to(self.last_seq_no)
+            self._writer.index_pending_rows()
+            core.primary_term = primary_term
+            core.record_term(core.max_seq_no + 1, primary_term)
+            core.required_visible_seq_no = core.max_seq_no
+            core.is_primary = True
+            return global_checkpoint

@@ -1,0 +1,132 @@
+"""Reads the operations after a given seq_no from a shard's translog, as log batches for a replica.
+
+Operations that were flushed and trimmed cannot be read; the replica then needs file-based recovery.
+"""
+
+from __future__ import annotations
+
+from pathlib import Path
+
+from cratepy.storage.io.filesystem import FileSystem
+from cratepy.storage.replica.log_batches import HistoryTrimmed, LogBatch
+from cratepy.storage.replica.log_feed import LogFeed
+from cratepy.storage.translog.records import RecordHeader, decode_record, decode_rows, decode_schema
+from cratepy.storage.translog.shard_log import ShardLog
+from cratepy.storage.translog.translog_file import HEADER_BYTES, PREFIX, TranslogReader, translog_name
+
+
+class LogCursor:
+    """A read position in the translog files of an open shard copy. Not thread-safe."""
+
+    def __init__(self, files: FileSystem, directory: Path, log: ShardLog, *, after: int) -> None:
+        """Position the cursor after the seq_no ``after``, the last operation that the reader has."""
+        self._files = files
+        self._directory = directory
+        self._log = log
+        self._after = after
+        names = [name.removeprefix(PREFIX) for name in files.names(directory) if name.startswith(PREFIX)]
+        self._generation = min(map(int, names))
+        self._offset = HEADER_BYTES
+        self._schemas: dict[int, bytes] = {}
+
+    def read(self, bytes_max: int) -> LogBatch | None:
+        """Return the next locally durable operations, or None if there are none yet. Returns at least one record,
+        however large.
+
+        Raises HistoryTrimmed if they are no longer in the translog.
+        """
+        while True:
+            newest, durable = self._log.durable_end()
+            frame = self._read_generation(durable if self._generation == newest else None, bytes_max)
+            if frame is not None or self._generation == newest:
+                return frame
+            self._generation, self._offset, self._schemas = self._generation + 1, HEADER_BYTES, {}
+
+    def _read_generation(self, end: int | None, bytes_max: int) -> LogBatch | None:
+        """Return the next operations from the current translog file, reading no further than offset
+        ``end``, or None.
+        """
+        path = self._directory / translog_name(self._generation)
+        try:
+            data = memoryview(self._files.map(path))
+        except FileNotFoundError:
+            raise HistoryTrimmed(f"{path} is gone") from None
+        reader = TranslogReader(data[:end], path=str(path), generation=self._generation)
+        reader.end = self._offset
+        first_seq_no = self._after + 1
+        ends: list[int] = []
+        records: list[bytes] = []
+        used: dict[int, bytes] = {}
+        size = 0
+        for payload in reader:
+            self._offset = reader.end
+            if size >= bytes_max:
+                break
+            header, body = decode_record(payload)
+            if header.kind == "schema":
+                self._schemas[header.schema] = bytes(payload)
+            elif header.kind not in ("mark", "birth"):
+                last = header.first_seq_no + self._count_operations(header, body) - 1
+                if last <= self._after:
+                    continue
+                if header.first_seq_no != self._after + 1:
+                    raise HistoryTrimmed(f"{path} begins with operation {header.first_seq_no}, not {self._after + 1}")
+                if header.schema >= 0:
+                    used[header.schema] = self._schemas[header.schema]
+                ends.append(last)
+                records.append(bytes(payload))
+                size += len(payload)
+                self._after = last
+        else:
+            self._offset = reader.end
+        return LogBatch(first_seq_no, ends, used, records) if records else None
+
+    def _count_operations(self, header: RecordHeader, body: bytes | memoryview) -> int:
+        """Return the number of operations in a record.
+
+        A record of kind "rows" has its ids in the body, which must be decoded.
+        """
+        if header.kind != "rows":
+            return len(header.ids)
+        return decode_rows(body, decode_schema(decode_record(self._schemas[header.schema])[1])).num_rows
+
+
+class LogReader:
+    """Reads the operations to send to one replica: from memory if it is caught up, otherwise from the
+    translog files.
+    """
+
+    def __init__(self, files: FileSystem, directory: Path, log: ShardLog, feed: LogFeed, *, after: int) -> None:
+        self._files = files
+        self._directory = directory
+        self._log = log
+        self._feed = feed
+        self._cursor: LogCursor | None = None
+        #: The seq_no of the last operation that was read.
+        self.after = after
+
+    def read_nowait(self, bytes_max: int) -> LogBatch | None:
+        """Return the next operations from memory, or None if there are none.
+
+        Raises HistoryTrimmed if they are no longer in memory; call :meth:`read` on a worker thread then.
+        """
+        frame = self._feed.read(self.after, bytes_max)
+        if frame is not None:
+            self._cursor = None
+            self.after = frame.last_seq_no
+        return frame
+
+    def read(self, bytes_max: int) -> LogBatch | None:
+        """Return the next operations from the translog files, or None if there are none.
+
+        Raises HistoryTrimmed if they are gone and the replica needs file-based recovery. May raise OSError.
+        """
+        if self._cursor is None:
+            self._cursor = LogCursor(self._files, self._directory, self._log, after=self.after)
+        frame = self._cursor.read(bytes_max)
+        if frame is None:
+            self._log.sync()
+            frame = self._cursor.read(bytes_max)
+        if frame is not None:
+            self.after = frame.last_seq_no
+        return frame

@@ -1,0 +1,163 @@
+"""Provides the replication interface of a shard copy: following a primary, being promoted, and feeding replicas.
+
+A replica is written only by :mod:`cratepy.storage.replica.follower`.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Iterator
+
+from cratepy.errors import StaleRouting
+from cratepy.storage.core import ShardCore
+from cratepy.storage.maintenance.maintainer import ShardMaintainer
+from cratepy.storage.manifest import Manifest
+from cratepy.storage.replica.follower import PrimaryHistory, ShardFollower
+from cratepy.storage.replica.global_checkpoint import GlobalCheckpoint
+from cratepy.storage.replica.log_batches import LogBatch
+from cratepy.storage.replica.log_feed import LogFeed
+from cratepy.storage.replica.log_reader import LogReader
+from cratepy.storage.replica.term_history import TermHistory
+
+
+class ShardReplication:
+    """The replication operations of one shard copy, as primary or as replica. Thread-safe."""
+
+    def __init__(self, core: ShardCore, maintainer: ShardMaintainer, follower: ShardFollower | None) -> None:
+        self._core = core
+        self._maintainer = maintainer
+        self._follower = follower
+        self._was_promoted = False
+
+    @property
+    def is_replica(self) -> bool:
+        """Return True if the copy is a replica that applies a primary's operations."""
+        return self._follower is not None and not self._was_promoted
+
+    @property
+    def checkpoint_at_open(self) -> int:
+        """Return the last seq_no that was known to be on all in-sync copies when this copy was opened as primary."""
+        return self._core.opened_seq_nos[0]
+
+    def promote(self, primary_term: int) -> int:
+        """Promote this replica to primary, and return the last known global checkpoint.
+
+        Raises StaleRouting and ShardFailed.
+        """
+        assert self._follower is not None
+        global_checkpoint = self._follower.promote(primary_term)
+        self._was_promoted = True
+        return global_checkpoint
+
+    def demote(self) -> None:
+        """Stop acting as the primary, because another copy has taken over.
+
+        The copy must then be closed and reopened as a replica.
+        """
+        self._core.is_primary = False
+
+    def block_writes(self, seconds: float) -> None:
+        """Refuse writes with StaleRouting for ``seconds``, so that none is in flight when another copy becomes the
+        primary.
+        """
+        core = self._core
+        with core.write_lock:
+            core.writes_blocked_until = core.clock.monotonic() + seconds
+
+    def set_global_checkpoint(self, tracker: GlobalCheckpoint | None) -> None:
+        """Install the global checkpoint tracker and the log feed for replicas, or remove both if the
+        argument is None.
+        """
+        core = self._core
+        with core.write_lock:
+            core.is_fully_replicated = False
+            core.global_checkpoint = tracker
+            core.log.feed = None if tracker is None else core.log.feed or LogFeed(after=core.log.tail[1])
+
+    def mark_only_in_sync_copy(self) -> None:
+        """Record that this primary is the only in-sync copy, so all its operations count as replicated."""
+        self._core.is_fully_replicated = True
+
+    def term_history(self) -> TermHistory:
+        """Return this copy's primary term history, which a replica compares its own against."""
+        core = self._core
+        with core.write_lock:
+            return TermHistory(core.terms, core.max_seq_no)
+
+    def log_reader(self, *, after: int) -> LogReader:
+        """Return a reader of the operations after seq_no ``after``, for a replica.
+
+        Raises StaleRouting if replicas are no longer tracked.
+        """
+        core = self._core
+        feed = core.log.feed
+        if feed is None:
+            raise StaleRouting(f"{core} no longer sends operations to replicas")
+        return LogReader(core.files, core.directory, core.log, feed, after=after)
+
+    def trim_feed(self, seq_no: int) -> None:
+        """Drop the operations up to ``seq_no`` from the in-memory log feed, because all caught-up
+        replicas have them.
+        """
+        if self._core.log.feed is not None:
+            self._core.log.feed.trim(seq_no)
+
+    def follow(self, following: PrimaryHistory, *, primary_term: int) -> int:
+        """Start following a primary, and return the last seq_no that both copies have.
+
+        Call on a worker thread. See :meth:`ShardFollower.follow`.
+        """
+        assert self._follower is not None
+        return self._follower.follow(following, primary_term=primary_term)
+
+    def replicate(
+        self, frame: LogBatch | None, *, primary_term: int, global_checkpoint: int, visible_seq_no: int = -1
+    ) -> int:
+        """Log a batch of the primary's operations, and return the translog position to sync before acknowledging.
+
+        See :meth:`ShardFollower.replicate`.
+        """
+        assert self._follower is not None
+        return self._follower.replicate(
+            frame, primary_term=primary_term, global_checkpoint=global_checkpoint, visible_seq_no=visible_seq_no
+        )
+
+    @property
+    def was_fully_replicated(self) -> bool:
+        """Return True if every operation found when the copy was opened was known to be on all in-sync copies."""
+        certain, found = self._core.opened_seq_nos
+        return certain == found
+
+    @property
+    def is_fully_replicated(self) -> bool:
+        """Return True if everything applied on this replica is at or below the global checkpoint.
+
+        Recovered files can be ahead of it.
+        """
+        return self._core.is_fully_replicated
+
+    @property
+    def logged_seq_no(self) -> int:
+        """Return the seq_no of the last operation logged on this copy, whether or not it is applied."""
+        return self._core.max_seq_no if self._follower is None else self._follower.last_seq_no
+
+    def pin_files(self) -> Manifest:
+        """Pin the files of the last flush and all later operations until :meth:`unpin_files`, and return the manifest.
+
+        Call on a worker thread.
+        """
+        return self._maintainer.pin_files()
+
+    def file_chunks(self, name: str, size: int) -> Iterator[bytes]:
+        """Yield a pinned file in chunks of ``size`` bytes. Call on a worker thread."""
+        core = self._core
+        return core.files.chunks(core.directory / name, size)
+
+    def unpin_files(self) -> None:
+        """Release the files that :meth:`pin_files` pinned. Call on a worker thread. Raises OSError."""
+        self._maintainer.unpin_files()
+
+    def may_have_forgotten(self, operation: str, *, since: float) -> bool:
+        """Return True if a write request first sent at ``since`` may have been applied but is no longer in the
+        deduplication table.
+        """
+        return self._core.deduplicator.may_have_forgotten(operation, since=since)

@@ -1,0 +1,209 @@
+"""Defines the system columns, the storage layout of a table, and blocks of rows that can be read cell by cell.
+
+A block wraps a record batch in storage representation. Columns are identified by their *source*, which is their
+physical name: ``c<oid>`` for table columns, and ``_id``, ``_seq_no`` and so on for system columns. The write buffer and
+segments both use blocks to answer ``get``.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Iterable, Mapping
+from typing import Any, Final
+
+import msgspec
+import pyarrow as pa
+
+from cratepy.errors import StaleRouting
+from cratepy.model.catalog.schema import TableDefinition
+from cratepy.model.catalog.subcolumns import Subcolumn, is_subcolumn_source, subcolumns_of
+from cratepy.storage.segment.cells import CellReader, cast_stored_column, cell_reader
+from cratepy.types.arrow import stored_type
+from cratepy.types.data_types import BIGINT, DOUBLE, TEXT, DataType, innermost
+
+ID: Final = "_id"
+SEQ_NO: Final = "_seq_no"
+PRIMARY_TERM: Final = "_primary_term"
+VERSION: Final = "_version"
+
+#: Values of the table setting ``codec``.
+DEFAULT_CODEC: Final = "default"
+BEST_COMPRESSION: Final = "best_compression"
+
+#: The system columns of every stored row, in file order.
+SYSTEM_TYPES: Final[dict[str, DataType]] = {ID: TEXT, SEQ_NO: BIGINT, PRIMARY_TERM: BIGINT, VERSION: BIGINT}
+SYSTEM_FIELDS: Final = (
+    pa.field(ID, pa.string()),
+    pa.field(SEQ_NO, pa.int64()),
+    pa.field(PRIMARY_TERM, pa.int64()),
+    pa.field(VERSION, pa.int64()),
+)
+
+
+def _read_null(row: int) -> None:
+    return None
+
+
+def _find_guessed_doubles(definition: TableDefinition) -> frozenset[str]:
+    """Return the sources of the columns and sub-columns whose inferred type is double precision, or an array of it."""
+    found = set()
+    for column in definition.columns:
+        if column.is_guessed and innermost(column.type) == DOUBLE:
+            found.add(f"c{column.oid}")
+        if guessed := set(column.guessed_keys):
+            leaves = subcolumns_of(column)
+            found.update(leaf.source for leaf in leaves if leaf.path in guessed and innermost(leaf.type) == DOUBLE)
+    return frozenset(found)
+
+
+class Layout:
+    """The storage view of one table definition: the physical name (source) and SQL type of every column."""
+
+    __slots__ = (
+        "columns",
+        "definition",
+        "guessed_doubles",
+        "indexed",
+        "is_sealed",
+        "is_synchronous",
+        "subcolumns",
+        "types",
+    )
+
+    def __init__(self, definition: TableDefinition) -> None:
+        self.definition = definition
+        self.is_sealed = definition.is_sealed
+        #: True if ``translog.durability`` is REQUEST (the default), so writes are acknowledged and visible only once
+        #: they are on disk. ASYNC does not wait.
+        self.is_synchronous = str(definition.settings.get("translog.durability")).upper() != "ASYNC"
+        #: The sub-columns of object columns, by source.
+        self.subcolumns: Mapping[str, Subcolumn] = {
+            leaf.source: leaf for column in definition.columns for leaf in subcolumns_of(column)
+        }
+        #: The SQL type of every table column, sub-column and system column, by source.
+        self.types: Mapping[str, DataType] = {
+            **{f"c{column.oid}": column.type for column in definition.columns},
+            **{source: leaf.type for source, leaf in self.subcolumns.items()},
+            **SYSTEM_TYPES,
+        }
+        #: The double precision columns and sub-columns whose older rows may have been stored as integers.
+        self.guessed_doubles = _find_guessed_doubles(definition)
+        #: The sources for which a column index may be built.
+        self.indexed = frozenset(
+            source
+            for column in definition.columns
+            if column.index != "off"
+            for source in (f"c{column.oid}", *(leaf.source for leaf in subcolumns_of(column)))
+        )
+        #: The (name, source) of each table column, in table order.
+        self.columns: tuple[tuple[str, str], ...] = tuple((c.name, f"c{c.oid}") for c in definition.columns)
+
+    @property
+    def is_compacted(self) -> bool:
+        """Return True if the table is read-only and configured to be compacted into few, highly compressed segments."""
+        settings = self.definition.settings
+        is_read_only = settings.get("blocks.write") is True or settings.get("blocks.read_only") is True
+        return is_read_only and settings.get("merge.compact_read_only") is True
+
+    @property
+    def codec(self) -> str:
+        """Return the codec for new segments: ``default`` or ``best_compression``."""
+        if self.is_compacted:
+            return BEST_COMPRESSION
+        value = self.definition.settings.get("codec", DEFAULT_CODEC)
+        assert isinstance(value, str)
+        return value
+
+    @property
+    def key_source(self) -> str | None:
+        """Return the source of the primary key column if the key has exactly one column.
+
+        ``_id`` is then its value as a string.
+        """
+        key = self.definition.primary_key
+        column = self.definition.column(key[0]) if len(key) == 1 else None
+        return None if column is None else f"c{column.oid}"
+
+    def type_of(self, source: str) -> DataType:
+        """Return the SQL type of a source. Raise StaleRouting if this node does not know the column yet."""
+        found = self.types.get(source)
+        if found is None:
+            # The caller planned with a newer definition than this node has applied.
+            raise StaleRouting(f"table {self.definition.name} has no column {source} on this node")
+        return found
+
+    def stored_schema(self, schemas: Iterable[pa.Schema]) -> pa.Schema:
+        """Return the schema for a segment built from batches with these schemas: the union of their columns, then the
+        system columns.
+
+        Table columns have the order and types of the definition. Dropped columns remain as long as any input has them.
+        Sub-columns are left out; see ``storage.segment.shredding``.
+        """
+        fields: dict[str, pa.Field] = {}
+        for schema in schemas:
+            for field in schema:
+                if not is_subcolumn_source(field.name):
+                    fields.setdefault(field.name, field)
+        for field in SYSTEM_FIELDS:
+            fields.pop(field.name, None)
+        known = []
+        for _, source in self.columns:
+            if fields.pop(source, None) is not None:
+                known.append(pa.field(source, stored_type(self.types[source])))
+        return pa.schema([*known, *fields.values(), *SYSTEM_FIELDS])
+
+
+class Block:
+    """A record batch with cached cell readers. ``reader`` is thread-safe: at worst, a reader is created twice."""
+
+    __slots__ = ("batch", "readers")
+
+    def __init__(self, batch: pa.RecordBatch) -> None:
+        self.batch = batch
+        #: The readers created so far, by source. They can be larger than a one-row block, but the write buffer keeps
+        #: few such blocks.
+        self.readers: dict[str, CellReader] = {}
+
+    def column(self, source: str) -> pa.Array | None:
+        """Return a column in storage representation, or None if it was added later and so is all NULL in this block."""
+        index = self.batch.schema.get_field_index(source)
+        return self.batch.column(index) if index >= 0 else None
+
+    @property
+    def schema(self) -> pa.Schema:
+        return self.batch.schema
+
+    @property
+    def row_count(self) -> int:
+        rows: int = self.batch.num_rows
+        return rows
+
+    def reader(self, source: str, data_type: DataType) -> CellReader:
+        """Return a cached function that maps a row position to the column's SQL value."""
+        reader = self.readers.get(source)
+        if reader is None:
+            array = self.column(source)
+            reader = _read_null if array is None else cell_reader(array, data_type)
+            self.readers[source] = reader
+        return reader
+
+    def document(self, row: int, layout: Layout) -> dict[str, Any]:
+        """Return a row as a dict of its non-NULL columns, which is the value of ``_doc``."""
+        values = ((name, self.reader(source, layout.types[source])(row)) for name, source in layout.columns)
+        return {name: value for name, value in values if value is not None}
+
+
+def to_raw_json(document: dict[str, Any]) -> str:
+    """Serialize a document to JSON, which is the value of ``_raw``."""
+    return msgspec.json.encode(document).decode()
+
+
+def conform_to_schema(batch: pa.RecordBatch, schema: pa.Schema) -> pa.RecordBatch:
+    """Cast a batch to ``schema``, filling missing columns with NULL."""
+    if batch.schema.equals(schema):
+        return batch
+    arrays = []
+    for field in schema:
+        index = batch.schema.get_field_index(field.name)
+        column = batch.column(index) if index >= 0 else pa.nulls(batch.num_rows, field.type)
+        arrays.append(column if column.type == field.type else cast_stored_column(column, field.type))
+    return pa.RecordBatch.from_arrays(arrays, schema=schema)

@@ -1,0 +1,93 @@
+"""Reads single cells of Arrow arrays as SQL values, avoiding pyarrow's cost of 1–2 µs per cell.
+
+A cell reader accesses the array's buffers directly (0.15 µs for a number, 0.3 µs for a string). Creating one takes 2
+µs, so it is cached with its block. Types without a fast path (arrays, intervals, numerics) go through
+:func:`cratepy.types.arrow.from_arrow`, with the same results.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Callable
+from typing import Any, Final
+
+import msgspec
+import pyarrow as pa
+
+from cratepy.types.arrow import JSON_KINDS, MS_PER_DAY, TEXT_KINDS, from_arrow, stored_type
+from cratepy.types.data_types import DataType
+
+CellReader = Callable[[int], Any]
+
+#: The :meth:`memoryview.cast` format and the byte width of each fixed-width type kind.
+_FIXED: Final[dict[str, tuple[str, int]]] = {
+    "byte": ("b", 1),
+    "smallint": ("h", 2),
+    "integer": ("i", 4),
+    "bigint": ("q", 8),
+    "real": ("f", 4),
+    "double precision": ("d", 8),
+    "timestamp with time zone": ("q", 8),
+    "timestamp without time zone": ("q", 8),
+    "date": ("i", 4),
+    "regclass": ("i", 4),
+    "regproc": ("i", 4),
+    "regtype": ("i", 4),
+}
+
+
+def cast_stored_column(column: pa.Array, wanted: pa.DataType) -> pa.Array:
+    """Cast a column that was written with an earlier type. Integers are rounded to the nearest floating-point value."""
+    return column.cast(wanted, safe=not pa.types.is_floating(wanted))
+
+
+def cell_reader(array: pa.Array, data_type: DataType) -> CellReader:
+    """Return a function that maps a row position to its SQL value in the array. It keeps the array's buffers alive."""
+    kind = data_type.kind
+    if kind == "double precision":
+        array = cast_stored_column(array, stored_type(data_type))
+    if array.type != stored_type(data_type):
+        return lambda row: from_arrow(array.slice(row, 1), data_type)[0]
+    fixed = _FIXED.get(kind)
+    if fixed is not None:
+        reader = _fixed_reader(array, fixed[0], fixed[1])
+        if kind == "date":
+            days = reader
+            reader = lambda row: days(row) * MS_PER_DAY  # noqa: E731
+    elif kind in TEXT_KINDS:
+        reader = _text_reader(array, is_json=kind in JSON_KINDS)
+    elif kind == "boolean":
+        reader = bit_reader(array.buffers()[1], array.offset)
+    else:
+        return lambda row: from_arrow(array.slice(row, 1), data_type)[0]
+    if array.null_count == 0:
+        return reader
+    is_valid = bit_reader(array.buffers()[0], array.offset)
+    return lambda row: reader(row) if is_valid(row) else None
+
+
+def _fixed_reader(array: pa.Array, format: Any, width: int) -> CellReader:
+    offset = array.offset * width
+    view = memoryview(array.buffers()[1]).cast("B")[offset : offset + len(array) * width].cast(format)
+    return view.__getitem__
+
+
+def _text_reader(array: pa.Array, *, is_json: bool) -> CellReader:
+    buffers = array.buffers()
+    first = array.offset * 4
+    offsets = memoryview(buffers[1]).cast("B")[first : first + (len(array) + 1) * 4].cast("i")
+    data = memoryview(buffers[2]).cast("B") if buffers[2] is not None else memoryview(b"")
+    if is_json:
+        decode = msgspec.json.decode
+        return lambda row: decode(data[offsets[row] : offsets[row + 1]])
+    return lambda row: str(data[offsets[row] : offsets[row + 1]], "utf-8")
+
+
+def bit_reader(bitmap: pa.Buffer, offset: int) -> CellReader:
+    """Return a function that maps a row position to its bit in an Arrow bitmap."""
+    bits = memoryview(bitmap).cast("B")
+
+    def read(row: int) -> bool:
+        position = row + offset
+        return bits[position >> 3] >> (position & 7) & 1 == 1
+
+    return read

@@ -1,0 +1,67 @@
+"""Exposes a column chunk with few distinct values as dictionary codes: a small integer per row, and the value of each
+code.
+
+A predicate can then be evaluated once per value, and a few rows can be selected without decoding the others (Abadi,
+Madden and Ferreira, "Integrating Compression and Execution in Column-Oriented Database Systems", 2006).
+"""
+
+from __future__ import annotations
+
+import numpy as np
+import pyarrow as pa
+
+from cratepy.records import dataclass
+from cratepy.storage.segment.column_cache import take_rows
+from cratepy.storage.segment.decoding import read_indices_and_values
+from cratepy.storage.segment.encoding import ColumnChunk, Encoding, SectionReader, is_fixed_width
+
+
+@dataclass(frozen=True, slots=True)
+class Codes:
+    """A column of one block as a code per row, with either a dictionary or a frame-of-reference base."""
+
+    #: The unsigned code of each row, always below ``count``.
+    numbers: np.ndarray
+    count: int
+    #: The Arrow type of the values, in execution representation.
+    type: pa.DataType
+    #: The value of each code, including NULL if a row is NULL. None for frame-of-reference encoding, where the value is
+    #: ``base`` + code.
+    dictionary: pa.Array | None = None
+    base: int = 0
+
+    def take(self, positions: np.ndarray) -> Codes:
+        """Return the codes of the rows at the given positions."""
+        return Codes(self.numbers.take(positions), self.count, self.type, self.dictionary, self.base)
+
+    def decode(self) -> pa.Array:
+        """Return the value of every row as an Arrow array."""
+        if self.dictionary is not None:
+            return take_rows(self.dictionary, self.numbers)
+        values: np.ndarray = self.numbers.astype(f"i{self.type.byte_width}")
+        values += values.dtype.type(self.base)
+        return pa.Array.from_buffers(self.type, len(values), [None, pa.py_buffer(values)], 0)
+
+
+def has_codes(chunk: ColumnChunk, storage_type: pa.DataType) -> bool:
+    """Return True if the column chunk can be read as codes: it is a dictionary or a narrow frame-of-reference chunk."""
+    if chunk.encoding is Encoding.FRAME:
+        return is_fixed_width(storage_type) and chunk.width <= 2 and not chunk.step and not chunk.null_count
+    return chunk.encoding is Encoding.DICTIONARY
+
+
+def read_codes(chunk: ColumnChunk, data: pa.Buffer, rows: int, storage_type: pa.DataType) -> Codes:
+    """Read the codes of a column chunk for which :func:`has_codes` is True. They are copied only if there are NULLs."""
+    parts = SectionReader(data)
+    validity = parts.validity(chunk, rows)
+    if chunk.encoding is Encoding.FRAME:
+        numbers = parts.unsigned(rows, chunk.width) if chunk.width else np.zeros(rows, np.uint8)
+        return Codes(numbers, int(numbers.max()) + 1, storage_type, base=chunk.base)
+    numbers, values = read_indices_and_values(chunk, parts, rows, storage_type)
+    values = values.cast(pa.string_view()) if storage_type == pa.string() else values
+    if validity is not None:
+        is_null = np.unpackbits(np.frombuffer(validity, np.uint8), count=rows, bitorder="little") == 0
+        numbers = numbers.astype(np.min_scalar_type(chunk.count))
+        numbers[is_null] = chunk.count
+        values = pa.concat_arrays([values, pa.nulls(1, values.type)])
+    return Codes(numbers, len(values), values.type, values)

@@ -1,0 +1,178 @@
+"""Reads a numeric column for many rows of a segment with one numpy take across all blocks.
+
+A thousand keys of a large table hit only a few rows in each block, where even creating an array per block costs more
+than reading the rows one by one. If a column chunk must be decompressed first, the result is None and the caller reads
+cell by cell. The blocks must verify their checksums before anything is read here. See :mod:`cratepy.storage.segment.encoding`
+for the encodings.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Sequence
+from typing import Any, Final
+
+import numpy as np
+import pyarrow as pa
+
+from cratepy.records import dataclass
+from cratepy.storage.segment.encoding import GROUP_ROWS, ColumnChunk, Encoding, is_fixed_width
+
+#: The methods of computing a row's value. Each is paired with the byte width of a number or a dictionary index.
+_LINEAR, _FRAME, _GROUPS, _VALUES, _DICTIONARY, _BITS = range(6)
+_ReadMethod = tuple[int, int]
+#: Special values for the offset of a validity bitmap.
+_NO_NULLS: Final = -1
+_ALL_NULL: Final = -2
+_UNSIGNED: Final[dict[int, str]] = {1: "u1", 2: "u2", 4: "u4", 8: "u8"}
+
+
+@dataclass(frozen=True, slots=True)
+class BlockPositions:
+    """Rows of a segment in ascending order, as the block index and the position in that block of each (int64)."""
+
+    blocks: np.ndarray
+    at: np.ndarray
+
+    def __len__(self) -> int:
+        return len(self.at)
+
+
+class NumberColumn:
+    """Random access to a segment's column of integers, floats, timestamps, dates or booleans.
+
+    Immutable; pages are read on demand.
+    """
+
+    __slots__ = (
+        "_base",
+        "_bases_at",
+        "_bytes",
+        "_data",
+        "_dtype",
+        "_is_bool",
+        "_method",
+        "_methods",
+        "_step",
+        "_valid_at",
+        "_x_at",
+    )
+
+    def __init__(self, data: pa.Buffer, chunks: Sequence[tuple[ColumnChunk, int]], storage_type: pa.DataType) -> None:
+        """Prepare the column from the mapped file and the (column chunk, row count) of each block."""
+        self._data = data
+        self._bytes = np.frombuffer(data, np.uint8)
+        self._is_bool = pa.types.is_boolean(storage_type)
+        kind = "f" if pa.types.is_floating(storage_type) else "i"
+        self._dtype = np.dtype(np.int64 if self._is_bool else f"{kind}{storage_type.bit_width // 8}")
+        #: Per block: its read method (an index into ``_methods``, or -1 if it has none) and that method's parameters.
+        #: Offsets are in bytes.
+        self._methods: list[_ReadMethod] = []
+        self._method, self._valid_at, self._base, self._step, self._x_at, self._bases_at = (
+            np.array(numbers, dtype=np.int64)
+            for numbers in zip(*(self._read_parameters(chunk, rows) for chunk, rows in chunks), strict=True)
+        )
+
+    @staticmethod
+    def supports(storage_type: pa.DataType) -> bool:
+        """Return True if columns of this Arrow type can be read by this class."""
+        return is_fixed_width(storage_type) or pa.types.is_boolean(storage_type)
+
+    def _read_parameters(self, chunk: ColumnChunk, rows: int) -> tuple[int, int, int, int, int, int]:
+        """Return a chunk's read parameters: method index, validity offset, base, step, data offset, and offset of bases
+        or dictionary.
+        """
+        if chunk.encoding is Encoding.NULL:
+            return self._method_index((_LINEAR, 0)), _ALL_NULL, 0, 0, 0, 0
+        if chunk.raw_size:
+            return -1, _NO_NULLS, 0, 0, 0, 0
+        at, valid_at = chunk.offset, _NO_NULLS
+        if chunk.null_count:
+            at, valid_at = at + _align_to_8((rows + 7) // 8), at
+        method, bases_at = (_LINEAR, 0), 0
+        match chunk.encoding:
+            case Encoding.FRAME if chunk.step == GROUP_ROWS:
+                method, bases_at, at = (_GROUPS, chunk.width), at, at + 8 * -(-rows // GROUP_ROWS)
+            case Encoding.FRAME:
+                method = (_FRAME, chunk.width) if chunk.width else method
+            case Encoding.PLAIN:
+                method = (_BITS, 1) if self._is_bool else (_VALUES, chunk.width)
+            case Encoding.DICTIONARY:
+                method, bases_at = (_DICTIONARY, chunk.width), at + _align_to_8(rows * chunk.width)
+            case _:
+                assert chunk.encoding is Encoding.SEQUENCE
+        return self._method_index(method), valid_at, chunk.base, chunk.step, at, bases_at
+
+    def _method_index(self, method: _ReadMethod) -> int:
+        """Return the index of a read method in ``_methods``, adding it if it is new."""
+        if method not in self._methods:
+            self._methods.append(method)
+        return self._methods.index(method)
+
+    # --- reading -----------------------------------------------------------------------------------------------------
+
+    def numbers(self, rows: BlockPositions) -> np.ndarray | None:
+        """Return the rows' raw values as int64 or float64, ignoring NULLs, or None if a block cannot be
+        read in place.
+        """
+        methods = self._method[rows.blocks]
+        if len(methods) and (methods == methods[0]).all():
+            return None if methods[0] < 0 else self._read(self._methods[methods[0]], rows)
+        result: np.ndarray = np.empty(len(rows), dtype=np.float64 if self._dtype.kind == "f" else np.int64)
+        for number in np.unique(methods).tolist():
+            if number < 0:
+                return None
+            chosen = np.flatnonzero(methods == number)
+            result[chosen] = self._read(self._methods[number], BlockPositions(rows.blocks[chosen], rows.at[chosen]))
+        return result
+
+    def values(self, rows: BlockPositions, *, factor: int) -> list[Any] | None:
+        """Return the rows' SQL values, with numbers multiplied by ``factor``, or None if a block cannot be read in
+        place.
+        """
+        numbers = self.numbers(rows)
+        if numbers is None:
+            return None
+        if factor != 1:
+            numbers = numbers * factor
+        values: list[Any] = (numbers.astype(bool) if self._is_bool else numbers).tolist()
+        valid_at = self._valid_at[rows.blocks]
+        if (valid_at != _NO_NULLS).any():
+            bits = self._bytes[np.maximum(valid_at, 0) + (rows.at >> 3)] >> (rows.at & 7).astype(np.uint8) & 1
+            for row in np.flatnonzero((valid_at == _ALL_NULL) | ((valid_at >= 0) & (bits == 0))).tolist():
+                values[row] = None
+        return values
+
+    def _read(self, method: _ReadMethod, rows: BlockPositions) -> np.ndarray:
+        """Return the raw values of rows whose blocks all use the same read method."""
+        kind, width = method
+        blocks, at = rows.blocks, rows.at
+        if kind == _LINEAR:
+            linear: np.ndarray = self._base[blocks] + self._step[blocks] * at
+            return linear
+        if kind == _BITS:
+            bits: np.ndarray = self._bytes[self._x_at[blocks] + (at >> 3)] >> (at & 7).astype(np.uint8) & 1
+            return bits.astype(np.int64)
+        if kind == _VALUES:
+            return self._read_words(self._dtype, self._x_at[blocks], at)
+        near: Any = self._read_words(_UNSIGNED[width], self._x_at[blocks], at) if width else 0
+        if kind == _FRAME:
+            framed: np.ndarray = self._base[blocks] + near
+            return framed
+        if kind == _GROUPS:
+            return self._read_words("i8", self._bases_at[blocks], at // GROUP_ROWS) + near
+        assert kind == _DICTIONARY
+        return self._read_words(self._dtype, self._bases_at[blocks], near)
+
+    def _read_words(self, dtype: Any, first: np.ndarray, at: Any) -> np.ndarray:
+        """Read element ``at`` of the arrays that start at the 8-aligned byte offsets ``first`` of the file, as int64 or
+        float64.
+        """
+        dtype = np.dtype(dtype)
+        words = np.frombuffer(self._data, dtype, self._data.size // dtype.itemsize)
+        chosen: np.ndarray = words[first // dtype.itemsize + at]
+        return chosen.astype(np.float64 if dtype.kind == "f" else np.int64)
+
+
+def _align_to_8(size: int) -> int:
+    """Round a size up to a multiple of 8."""
+    return size + -size % 8

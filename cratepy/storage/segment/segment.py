@@ -1,0 +1,450 @@
+"""Opens and reads segments. A segment is a set of immutable rows in a directory that is written once and memory-mapped.
+
+  columns        magic (8) | format (u32) | zero (u32) | column chunks, each aligned to 64 bytes: one column
+                 of one block, encoded and, with the codec ``best_compression``, compressed
+  meta           magic (8) | format (u32) | zero (u32) | msgpack: column names and types, rows per block,
+                 and each chunk's offset, checksum, encoding, min/max and NULL count
+  ids            magic (8) | rows (u64) | sorted 32-bit hashes of ``_id`` | the row of each hash (u32)
+  vectors-<col>  the usearch index of a vector column, if there is one
+  deletes-<gen>  roaring bitmap of deleted rows; written by a flush, and only the newest is valid
+
+Other components, such as the text index, are further files in the manifest entry. A segment does not know which rows
+are deleted; that changes, and each reader holds its own version.
+
+Opening checks the sizes of all files and the checksums of ``meta``, ``ids`` and the deletes. A column chunk's checksum
+is checked when it is first read.
+"""
+
+from __future__ import annotations
+
+import bisect
+import math
+import operator
+import re
+import struct
+from collections.abc import Iterable, Iterator, Sequence
+from pathlib import Path
+from typing import Final
+
+import msgspec
+import numpy as np
+import pyarrow as pa
+from pyroaring import BitMap
+
+from cratepy.errors import ShardFailed
+from cratepy.storage.buffer.ids import IdArray
+from cratepy.storage.io.filesystem import FileSystem
+from cratepy.storage.io.hashing import checksum_of
+from cratepy.storage.manifest import FileEntry, SegmentEntry
+from cratepy.storage.operations import ColumnRange
+from cratepy.storage.segment.blocks import ID
+from cratepy.storage.segment.column_cache import ColumnCache
+from cratepy.storage.segment.encoding import Encoding, is_fixed_width
+from cratepy.storage.segment.numeric_take import BlockPositions, NumberColumn
+from cratepy.storage.segment.segment_meta import SegmentMeta, decode_meta
+from cratepy.storage.segment.statistics import BlockStatistics, may_match
+from cratepy.storage.segment.stored_blocks import SegmentDamaged, StoredBlock, StoredColumns
+from cratepy.types.data_types import TEXT
+
+#: The format version, stored in the manifest entry and in the headers of ``columns`` and ``meta``.
+FORMAT: Final = 2
+PREFIX: Final = "seg-"
+COLUMNS: Final = "columns"
+META: Final = "meta"
+IDS: Final = "ids"
+DELETES_PREFIX: Final = "deletes-"
+VECTORS_PREFIX: Final = "vectors-"
+
+COLUMNS_MAGIC: Final = b"CRPYCOLS"
+META_MAGIC: Final = b"CRPYMETA"
+IDS_MAGIC: Final = b"CRPYIDS2"
+HEADER: Final = struct.Struct("<8sII")
+IDS_HEADER: Final = struct.Struct("<8sQ")
+_IS_TABLE_COLUMN: Final = re.compile("c[0-9]+").fullmatch
+
+
+#: From this many rows on, numbers are read with one numpy take instead of cell by cell.
+TAKE_ROWS_MIN: Final = 16
+
+
+def segment_name(number: int) -> str:
+    return f"{PREFIX}{number}"
+
+
+class Segment:
+    """An open segment. Immutable and thread-safe.
+
+    Its memory maps live as long as the object or any array read from it.
+    """
+
+    __slots__ = (
+        "_columns",
+        "_filter",
+        "_filter_shift",
+        "_measured",
+        "_numbers",
+        "_row_of_hash",
+        "_sizes",
+        "_spread",
+        "_starts",
+        "blocks",
+        "codec",
+        "entry",
+        "hashes",
+        "id_bounds",
+        "key",
+        "key_source",
+        "number",
+        "rows",
+        "starts",
+        "vector_files",
+        "vector_indexes",
+    )
+
+    def __init__(
+        self,
+        entry: SegmentEntry,
+        meta: SegmentMeta,
+        *,
+        columns: pa.Buffer,
+        ids: pa.Buffer,
+        path: Path,
+        cache: ColumnCache,
+    ) -> None:
+        self.entry = entry
+        self.number = entry.number
+        self._measured: tuple[SegmentEntry | None, int] = None, 0
+        self.rows = entry.rows
+        #: The codec that the segment was written with.
+        self.codec = meta.codec
+        self._spread = 4 * math.isqrt(entry.rows) + 8
+        #: The path and size of each mapped file, precomputed because building paths is expensive.
+        self._sizes = [(path / file.name, file.size) for file in entry.files if file.name in (COLUMNS, IDS)]
+        #: The mapped vector index files and the opened vector indexes, by source.
+        self.vector_files: dict[str, tuple[FileEntry, pa.Buffer]] = {}
+        self.vector_indexes: dict[str, object] = {}
+        #: The cache key of this segment. Unlike the segment number, it is never reused after a crash.
+        self.key = object()
+        schema = pa.ipc.read_schema(pa.py_buffer(meta.schema))
+        self._columns = StoredColumns(
+            columns,
+            schema,
+            path=str(path / COLUMNS),
+            cache=cache,
+            key=self.key,
+            has_sound_texts=meta.has_sound_texts,
+        )
+        self.blocks = tuple(
+            StoredBlock(self._columns, index, block.rows, block.pieces) for index, block in enumerate(meta.blocks)
+        )
+        starts = [0]
+        for block in self.blocks:
+            starts.append(starts[-1] + block.row_count)
+        #: The first row of each block, followed by the total number of rows.
+        self.starts = starts
+        self._starts: np.ndarray = np.array(starts, dtype=np.int64)
+        #: By source: the numeric column reader and a flag per block for a verified checksum, or None if the column is
+        #: not numeric.
+        self._numbers: dict[str, tuple[NumberColumn, np.ndarray] | None] = {}
+        #: The numeric column whose values, as strings, are the ids of all rows, if there is one.
+        self.key_source = self._key_source()
+        #: A lower and an upper bound of the ids in string order, or None if unknown.
+        self.id_bounds = self._id_bounds()
+        view = memoryview(ids).cast("B")
+        magic, rows = IDS_HEADER.unpack_from(view)
+        middle = IDS_HEADER.size + 4 * rows
+        if magic != IDS_MAGIC or rows != self.rows or starts[-1] != rows or len(view) != middle + 4 * rows:
+            raise ShardFailed(f"{path} is damaged: its files disagree about the number of rows")
+        #: The id hashes in sorted order.
+        self.hashes = view[IDS_HEADER.size : middle].cast("I")
+        self._row_of_hash = view[middle:].cast("I")
+        self._filter_shift, self._filter = _hash_filter(np.frombuffer(self.hashes, dtype=np.uint32))
+
+    @property
+    def size_bytes(self) -> int:
+        if self._measured[0] is not self.entry:
+            self._measured = self.entry, sum(file.size for file in self.entry.files)
+        return self._measured[1]
+
+    @property
+    def schema(self) -> pa.Schema:
+        """Return the names and storage types of the columns."""
+        return self._columns.schema
+
+    def map_vector_files(self, files: FileSystem, path: Path) -> None:
+        """Memory-map the vector index files.
+
+        Call before the segment is published, because a merge may remove them at any time after.
+        """
+        for file in self.entry.files:
+            if file.name.startswith(VECTORS_PREFIX):
+                self.vector_files[file.name.removeprefix(VECTORS_PREFIX)] = (file, files.map(path / file.name))
+                self._sizes.append((path / file.name, file.size))
+
+    def check_sizes(self, files: FileSystem) -> None:
+        """Raise SegmentDamaged if a mapped file was truncated.
+
+        A missing file is fine: it was merged away and its map stays valid.
+        """
+        for path, written in self._sizes:
+            try:
+                size = files.size(path)
+            except FileNotFoundError:
+                continue
+            if size < written:
+                raise SegmentDamaged(f"{path} is damaged: of {written} bytes {size} are left")
+
+    def locate(self, row: int) -> tuple[StoredBlock, int]:
+        """Return the block that holds a row, and the row's position in that block."""
+        index = bisect.bisect_right(self.starts, row) - 1
+        return self.blocks[index], row - self.starts[index]
+
+    # --- statistics --------------------------------------------------------------------------------------------------
+
+    def statistics(self, source: str) -> list[BlockStatistics] | None:
+        """Return a column's min/max and NULL count for each block, or None if they are unknown."""
+        position = self._columns.column_indexes.get(source)
+        if position is not None:
+            chunks = [(block.chunks[position], block.row_count) for block in self.blocks]
+            return [BlockStatistics(p.minimum, p.maximum, p.null_count, rows) for p, rows in chunks]
+        if _IS_TABLE_COLUMN(source):
+            # The column was added later.
+            return [BlockStatistics(None, None, block.row_count, block.row_count) for block in self.blocks]
+        return None
+
+    def may_match(self, index: int, ranges: Iterable[ColumnRange]) -> bool:
+        """Return False if the statistics prove that no row of block ``index`` is in all the ranges, otherwise True."""
+        block = self.blocks[index]
+        for wanted in ranges:
+            position = self._columns.column_indexes.get(wanted.source)
+            if position is not None:
+                chunk = block.chunks[position]
+                known = BlockStatistics(chunk.minimum, chunk.maximum, chunk.null_count, block.row_count)
+            elif _IS_TABLE_COLUMN(wanted.source):
+                known = BlockStatistics(None, None, block.row_count, block.row_count)
+            else:
+                continue
+            if not may_match(known, wanted):
+                return False
+        return True
+
+    # --- rows by id --------------------------------------------------------------------------------------------------
+
+    def find(self, id_hash: int, id: str) -> int:
+        """Return the row with this id, or -1. Takes about 1.5 µs for a million rows."""
+        bucket = id_hash >> self._filter_shift
+        if not self._filter[bucket >> 3] >> (bucket & 7) & 1:
+            return -1
+        hashes = self.hashes
+        # Hashes are uniform, so the position can be predicted to within about the square root of the row count. This
+        # keeps the search within a few pages.
+        guess = id_hash * self.rows >> 32
+        low, high = max(guess - self._spread, 0), min(guess + self._spread, self.rows)
+        if (low > 0 and hashes[low] >= id_hash) or (high < self.rows and hashes[high] < id_hash):
+            low, high = 0, self.rows
+        at = bisect.bisect_left(hashes, id_hash, low, high)
+        while at < self.rows and hashes[at] == id_hash:
+            row = self._row_of_hash[at]
+            block, position = self.locate(row)
+            if block.reader(ID, TEXT)(position) == id:
+                return row
+            at += 1
+        return -1
+
+    def find_many(self, sorted_hashes: np.ndarray, order: np.ndarray, ids: IdArray) -> tuple[np.ndarray, np.ndarray]:
+        """Return the positions in ``ids`` of the ids that exist here, and their rows (both int64, sorted by row).
+
+        ``sorted_hashes`` are the ids' stored hashes and ``order`` their positions in ``ids``. Takes about 0.5 µs per
+        hit and 0.2 µs per miss.
+        """
+        nothing: np.ndarray = np.empty(0, dtype=np.int64)
+        buckets = sorted_hashes >> np.uint32(self._filter_shift)
+        bits = np.frombuffer(self._filter, np.uint8)[buckets >> 3] >> (buckets & 7).astype(np.uint8) & 1
+        maybe = np.flatnonzero(bits)
+        if not len(maybe):
+            return nothing, nothing
+        wanted = sorted_hashes[maybe]
+        hashes = np.frombuffer(self.hashes, dtype=np.uint32)
+        first = hashes.searchsorted(wanted)
+        # A hash usually occurs once. If it repeats, each of its rows is a candidate.
+        candidates: np.ndarray = np.flatnonzero(first < self.rows)
+        candidates = candidates[hashes[first[candidates]] == wanted[candidates]]
+        found, of = [first[candidates]], [candidates]
+        while len(candidates):
+            after = found[-1] + 1
+            is_same = after < self.rows
+            is_same[is_same] = hashes[after[is_same]] == wanted[of[-1][is_same]]
+            candidates = of[-1][is_same]
+            found.append(after[is_same])
+            of.append(candidates)
+        rows = np.frombuffer(self._row_of_hash, dtype=np.uint32)[np.concatenate(found)].astype(np.int64)
+        by_row = np.argsort(rows)
+        rows, positions = rows[by_row], order[maybe[np.concatenate(of)[by_row]]]
+        is_right = self._match_ids(rows, ids, positions)
+        return positions[is_right], rows[is_right]
+
+    def _match_ids(self, rows: np.ndarray, ids: IdArray, positions: np.ndarray) -> np.ndarray:
+        """Return a mask that says whether each of the ascending ``rows`` has the id at the corresponding entry of
+        ``positions``.
+        """
+        if self.key_source is not None and len(rows) >= TAKE_ROWS_MIN and ids.numbers is not None:
+            located = self.locate_many(rows)
+            column = self.number_column(self.key_source, located)
+            keys = None if column is None else column.numbers(located)
+            if keys is not None:
+                same: np.ndarray = keys == ids.numbers[positions]
+                return same
+        texts = ids.texts
+        row_list, wanted = rows.tolist(), [texts[position] for position in positions.tolist()]
+        stored: list[str] = []
+        for block, start, end in self.group_by_block(row_list):
+            read, shift = self.blocks[block].reader(ID, TEXT), self.starts[block]
+            stored += [read(row - shift) for row in row_list[start:end]]
+        if wanted == stored:
+            return np.ones(len(rows), dtype=bool)
+        return np.fromiter(map(operator.eq, wanted, stored), dtype=bool, count=len(rows))
+
+    # --- many rows ---------------------------------------------------------------------------------------------------
+
+    def locate_many(self, rows: np.ndarray) -> BlockPositions:
+        blocks: np.ndarray = np.asarray(self._starts.searchsorted(rows, side="right")) - 1
+        return BlockPositions(blocks, rows - self._starts[blocks])
+
+    def number_column(self, source: str, rows: BlockPositions) -> NumberColumn | None:
+        """Return a reader for a numeric column after verifying the checksums of the blocks in ``rows``, or None if it
+        is absent or not numeric.
+        """
+        known = self._numbers.get(source)
+        if known is None:
+            if source in self._numbers or source not in self._columns.column_indexes:
+                return None
+            known = self._numbers[source] = self._create_number_column(source)
+            if known is None:
+                return None
+        column, is_checked = known
+        if not is_checked[rows.blocks].all():
+            for block in np.unique(rows.blocks).tolist():
+                self.blocks[block].check(source)
+                is_checked[block] = True
+        return column
+
+    def _create_number_column(self, source: str) -> tuple[NumberColumn, np.ndarray] | None:
+        """Create the reader of a numeric column with all blocks marked unverified, or return None if it
+        is not numeric.
+        """
+        position = self._columns.column_indexes[source]
+        storage_type = self.schema.field(position).type
+        if not NumberColumn.supports(storage_type):
+            return None
+        chunks = [(block.chunks[position], block.row_count) for block in self.blocks]
+        return NumberColumn(self._columns.data, chunks, storage_type), np.zeros(len(self.blocks), dtype=bool)
+
+    def _key_source(self) -> str | None:
+        """Return the numeric column that ``_id`` refers to in every block, or None."""
+        position = self._columns.column_indexes[ID]
+        source = self.blocks[0].chunks[position].source
+        chunks = (block.chunks[position] for block in self.blocks)
+        if any(chunk.encoding is not Encoding.SAME or chunk.source != source for chunk in chunks):
+            return None
+        return source if is_fixed_width(self.schema.field(source).type) else None
+
+    def _id_bounds(self) -> tuple[str, str] | None:
+        """Derive bounds of the ids in string order from the key column's min/max, or return None.
+
+        This works for non-negative keys with the same number of digits, whose numeric and string orders agree.
+        """
+        known = None if self.key_source is None else self.statistics(self.key_source)
+        if known is None:
+            return None
+        low, high = known[0].minimum, known[0].maximum
+        for block in known[1:]:
+            if type(low) is int and type(high) is int and type(block.minimum) is int and type(block.maximum) is int:
+                low, high = min(low, block.minimum), max(high, block.maximum)
+            else:
+                return None
+        if type(low) is not int or type(high) is not int or low < 0:
+            return None
+        first, last = str(low), str(high)
+        return (first, last) if len(first) == len(last) else None
+
+    def group_by_block(self, rows: Sequence[int]) -> Iterator[tuple[int, int, int]]:
+        """Group ascending ``rows`` by block, yielding (block index, start, end) for each slice of ``rows``."""
+        start = 0
+        while start < len(rows):
+            block = bisect.bisect_right(self.starts, rows[start]) - 1
+            end = bisect.bisect_left(rows, self.starts[block + 1], start)
+            yield block, start, end
+            start = end
+
+    def hashes_by_row(self) -> np.ndarray:
+        """Return the stored id hash of each row in row order (uint32), so that a merge can write ``ids`` without
+        rehashing.
+        """
+        by_row: np.ndarray = np.empty(self.rows, dtype=np.uint32)
+        by_row[np.frombuffer(self._row_of_hash, dtype=np.uint32)] = np.frombuffer(self.hashes, dtype=np.uint32)
+        return by_row
+
+
+def _hash_filter(hashes: np.ndarray) -> tuple[int, bytes]:
+    """Build a bitmap filter with bit ``hash >> shift`` set for every hash, and return (shift, bitmap).
+
+    It takes 1 to 2 bytes per row and passes at most 1 in 8 unknown ids. That makes a miss five times cheaper than a
+    search, and most lookups in most segments are misses.
+    """
+    width = min(max(3, (8 * len(hashes)).bit_length()), 32)
+    is_set: np.ndarray = np.zeros(1 << width, dtype=bool)
+    is_set[hashes >> np.uint32(32 - width)] = True
+    return 32 - width, np.packbits(is_set, bitorder="little").tobytes()
+
+
+# --- reading ---------------------------------------------------------------------------------------------------------
+
+
+def open_segment(files: FileSystem, directory: Path, entry: SegmentEntry, cache: ColumnCache) -> Segment:
+    """Open the segment of a manifest entry. Raises ShardFailed if it is corrupt or has an unsupported format."""
+    target = directory / segment_name(entry.number)
+    if entry.format != FORMAT:
+        raise ShardFailed(f"{target} has format {entry.format}; this version reads format {FORMAT}")
+    for file in entry.files:
+        path = target / file.name
+        if not files.exists(path) or files.size(path) != file.size:
+            raise ShardFailed(f"{path} is damaged: it is missing or not {file.size} bytes long")
+    by_name = {file.name: file for file in entry.files}
+    columns = files.map(target / COLUMNS)
+    ids = _map_checked(files, target, by_name[IDS])
+    encoded = _map_checked(files, target, by_name[META])
+    for name, data, magic in ((COLUMNS, columns, COLUMNS_MAGIC), (META, encoded, META_MAGIC)):
+        if data.slice(0, HEADER.size).to_pybytes() != HEADER.pack(magic, FORMAT, 0):
+            raise ShardFailed(f"{target / name} is damaged: it does not begin with {magic!r} and format {FORMAT}")
+    try:
+        meta = decode_meta(memoryview(encoded)[HEADER.size :])
+        segment = Segment(entry, meta, columns=columns, ids=ids, path=target, cache=cache)
+        segment.map_vector_files(files, target)
+        return segment
+    except (pa.ArrowException, msgspec.MsgspecError) as error:
+        raise ShardFailed(f"{target} is damaged: {error}") from error
+
+
+def read_deletes(files: FileSystem, directory: Path, entry: SegmentEntry) -> BitMap | None:
+    if entry.deletes is None:
+        return None
+    data = _map_checked(files, directory / segment_name(entry.number), entry.deletes)
+    return BitMap.deserialize(data.to_pybytes())
+
+
+def verify_segment(files: FileSystem, directory: Path, entry: SegmentEntry) -> None:
+    """Verify the checksum of every file of a segment. Raises ShardFailed naming the first file that does not match."""
+    target = directory / segment_name(entry.number)
+    for file in (*entry.files, *(() if entry.deletes is None else (entry.deletes,))):
+        _map_checked(files, target, file)
+
+
+def _map_checked(files: FileSystem, directory: Path, entry: FileEntry) -> pa.Buffer:
+    """Memory-map a file. Raise ShardFailed if it is missing or its size or checksum differs from the entry."""
+    path = directory / entry.name
+    if not files.exists(path):
+        raise ShardFailed(f"{path} is missing")
+    data = files.map(path)
+    if data.size != entry.size or checksum_of(data) != entry.checksum:
+        raise ShardFailed(f"{path} is damaged: its checksum does not match")
+    return data

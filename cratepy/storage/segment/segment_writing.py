@@ -1,0 +1,214 @@
+"""Writes the files of a segment. :mod:`cratepy.storage.segment.segment` and docs/architecture/storage.md describe the format.
+
+Nothing is durable before :func:`sync_segment`, except the deletes files.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Iterable
+from pathlib import Path
+from typing import Final
+
+import msgspec
+import numpy as np
+import pyarrow as pa
+from pyroaring import BitMap
+
+from cratepy import limits
+from cratepy.storage.io.filesystem import AppendFile, FileSystem
+from cratepy.storage.io.hashing import checksum_of
+from cratepy.storage.manifest import FileEntry, SegmentEntry
+from cratepy.storage.segment.blocks import BEST_COMPRESSION, ID, SYSTEM_TYPES, Layout
+from cratepy.storage.segment.encoding import ColumnChunk, Encoding, encode
+from cratepy.storage.segment.segment import (
+    COLUMNS,
+    COLUMNS_MAGIC,
+    DELETES_PREFIX,
+    FORMAT,
+    HEADER,
+    IDS,
+    IDS_HEADER,
+    IDS_MAGIC,
+    META,
+    META_MAGIC,
+    segment_name,
+)
+from cratepy.storage.segment.segment_meta import BlockMeta, SegmentMeta
+from cratepy.storage.segment.sketches import build_sketch
+from cratepy.storage.segment.statistics import value_bounds
+from cratepy.storage.segment.stored_blocks import ZSTD, EncodedBlock
+
+_CHUNK_ALIGNMENT: Final = 64
+#: Small writes are buffered up to this size before a system call.
+_WRITE_BYTES: Final = 256 * limits.KIB
+#: A chunk is stored compressed only if that saves an eighth of its size.
+_COMPRESSED_WORTH: Final = 7 / 8
+
+
+class _ChecksummedFile:
+    """A file writer that buffers small writes and tracks the size and checksum of everything written."""
+
+    def __init__(self, file: AppendFile) -> None:
+        self._file = file
+        self._waiting: list[bytes] = []
+        self._waiting_bytes = 0
+        self.size = 0
+        self._checksum = 0
+
+    def write(self, data: bytes) -> None:
+        if len(data) >= _WRITE_BYTES:
+            # Flush first, because joining with the buffered data would copy it.
+            self.flush()
+        self._waiting.append(data)
+        self._waiting_bytes += len(data)
+        self.size += len(data)
+        if self._waiting_bytes >= _WRITE_BYTES:
+            self.flush()
+
+    def flush(self) -> None:
+        if not self._waiting:
+            return
+        data = self._waiting[0] if len(self._waiting) == 1 else b"".join(self._waiting)
+        self._waiting.clear()
+        self._waiting_bytes = 0
+        self._file.write(data)
+        self._checksum = checksum_of(pa.py_buffer(data), self._checksum)
+
+    def close(self) -> None:
+        self._file.close()
+
+    def entry(self, name: str) -> FileEntry:
+        assert not self._waiting
+        return FileEntry(name, self.size, self._checksum)
+
+
+def write_segment(
+    files: FileSystem,
+    directory: Path,
+    *,
+    number: int,
+    schema: pa.Schema,
+    batches: Iterable[pa.RecordBatch | EncodedBlock],
+    hashes: np.ndarray,
+    layout: Layout,
+) -> SegmentEntry:
+    """Write a segment's files without syncing them, and return its manifest entry.
+
+    Each batch has ``schema`` and at most one block of rows. It may omit ``_id`` if that is the table's numeric key as a
+    string.
+    """
+    target = directory / segment_name(number)
+    files.remove_tree(target)  # Remove leftovers of a failed attempt with the same number.
+    # A flush syncs the shard's directory before its manifest lists the segment, so a refresh need not.
+    files.make_directory(target, is_synced=False)
+    blocks = []
+    rows = 0
+    column_file = _ChecksummedFile(files.create(target / COLUMNS))
+    try:
+        column_file.write(HEADER.pack(COLUMNS_MAGIC, FORMAT, 0))
+        for batch in batches:
+            assert 0 < batch.num_rows <= limits.SEGMENT_BLOCK_ROWS
+            is_kept = isinstance(batch, EncodedBlock)
+            chunks = _copy_block(column_file, batch) if is_kept else _write_block(column_file, batch, schema, layout)
+            blocks.append(BlockMeta(batch.num_rows, chunks))
+            rows += batch.num_rows
+        column_file.flush()
+    finally:
+        column_file.close()
+    assert rows == len(hashes) > 0
+    meta = msgspec.msgpack.encode(SegmentMeta(schema.serialize().to_pybytes(), blocks, layout.codec, True))
+    sorted_hashes, order = _sorted_with_rows(hashes)
+    entries = (
+        column_file.entry(COLUMNS),
+        write_file(files, target, META, (HEADER.pack(META_MAGIC, FORMAT, 0), meta)),
+        write_file(files, target, IDS, (IDS_HEADER.pack(IDS_MAGIC, rows), sorted_hashes.tobytes(), order.tobytes())),
+    )
+    return SegmentEntry(number=number, rows=rows, files=entries, format=FORMAT)
+
+
+def _sorted_with_rows(hashes: np.ndarray) -> tuple[np.ndarray, np.ndarray]:
+    """Return the sorted hashes and the row of each (both uint32).
+
+    Seven times faster than argsort, as numpy sorts u64 with SIMD.
+    """
+    pairs = hashes.astype(np.uint64) << np.uint64(32) | np.arange(len(hashes), dtype=np.uint64)
+    pairs.sort()
+    return (pairs >> np.uint64(32)).astype(np.uint32), pairs.astype(np.uint32)
+
+
+def _write_block(file: _ChecksummedFile, batch: pa.RecordBatch, schema: pa.Schema, layout: Layout) -> list[ColumnChunk]:
+    names = schema.names
+    key = layout.key_source if layout.key_source in names else None
+    has_ids = ID in batch.schema.names
+    chunks = []
+    for name in names:
+        if name == ID and not has_ids:
+            assert key is not None
+            chunks.append(_write_chunk(file, ColumnChunk(Encoding.SAME, 0, None, None, source=key), b""))
+            continue
+        array = batch.column(name)
+        # Ids are looked up by hash. Their min/max would take a seventh of a merge's time and rarely skip a block.
+        minimum, maximum = (None, None) if name == ID else value_bounds(array)
+        of_key = (key, batch.column(key)) if name == ID and key is not None else None
+        chunk, data = encode(array, minimum, maximum, is_id=name == ID, key=of_key)
+        sketch = b"" if name in SYSTEM_TYPES else build_sketch(array, chunk, data)
+        raw_size = 0
+        # Ids are not compressed: they are read one at a time, and rarely compress well enough.
+        if layout.codec == BEST_COMPRESSION and name != ID and data:
+            compressed = ZSTD.compress(data, asbytes=True)
+            if len(compressed) <= len(data) * _COMPRESSED_WORTH:
+                raw_size, data = len(data), compressed
+        checksum = checksum_of(pa.py_buffer(data))
+        chunk = msgspec.structs.replace(chunk, size=len(data), checksum=checksum, raw_size=raw_size, sketch=sketch)
+        chunks.append(_write_chunk(file, chunk, data))
+    return chunks
+
+
+def _copy_block(file: _ChecksummedFile, block: EncodedBlock) -> list[ColumnChunk]:
+    return [_write_chunk(file, chunk, data.to_pybytes()) for chunk, data in block.chunks]
+
+
+def _write_chunk(file: _ChecksummedFile, chunk: ColumnChunk, data: bytes) -> ColumnChunk:
+    """Write a column chunk's bytes at the next aligned offset, and return its metadata with that offset."""
+    if data:
+        file.write(bytes(-file.size % _CHUNK_ALIGNMENT))
+    offset = file.size
+    file.write(data)
+    return msgspec.structs.replace(chunk, offset=offset)
+
+
+def write_file(files: FileSystem, directory: Path, name: str, parts: Iterable[bytes]) -> FileEntry:
+    """Create a file from byte strings without syncing it, and return its manifest entry."""
+    file = _ChecksummedFile(files.create(directory / name))
+    try:
+        for part in parts:
+            file.write(part)
+        file.flush()
+    finally:
+        file.close()
+    return file.entry(name)
+
+
+def write_deletes(files: FileSystem, directory: Path, *, number: int, generation: int, deletes: BitMap) -> FileEntry:
+    """Write and sync one generation of a segment's deletes file. The caller syncs the directory."""
+    target = directory / segment_name(number)
+    name = f"{DELETES_PREFIX}{generation}"
+    entry = write_file(files, target, name, (deletes.serialize(),))
+    sync_file(files, target / name)
+    return entry
+
+
+def sync_file(files: FileSystem, path: Path) -> None:
+    file = files.append(path)
+    try:
+        file.sync()
+    finally:
+        file.close()
+
+
+def sync_segment(files: FileSystem, directory: Path, entry: SegmentEntry) -> None:
+    """Make a segment's files durable. The caller syncs ``directory`` itself."""
+    target = directory / segment_name(entry.number)
+    for file in entry.files:
+        sync_file(files, target / file.name)
+    files.sync_directory(target)

@@ -1,0 +1,117 @@
+"""Estimates the number of distinct values across blocks from a 256-byte HyperLogLog sketch of each.
+
+The standard error is 6.5 %. The hash is part of the on-disk format. For a string it covers only the length and four
+8-byte words, because numpy is slow at hashing all bytes; long strings that differ only elsewhere count as one. Source:
+Flajolet, Fusy, Gandouet and Meunier, 2007.
+"""
+
+from __future__ import annotations
+
+import math
+from collections.abc import Sequence
+from dataclasses import replace
+from typing import Final
+
+import numpy as np
+import pyarrow as pa
+
+from cratepy.storage.io.bulk_hashing import splitmix64
+from cratepy.storage.segment.decoding import read_dictionary
+from cratepy.storage.segment.dictionary_codes import has_codes, read_codes
+from cratepy.storage.segment.encoding import ColumnChunk, Encoding, is_fixed_width
+
+#: Smaller blocks get no sketch: they are merged soon, and a sketch would be a large share of their size.
+_ROWS_MIN: Final = 4_096
+_REGISTERS: Final = 256
+_RANK_BITS: Final = 56
+_RARE_BITS: Final = 5
+_NONE: Final = 1 << _RANK_BITS
+_ODD: Final = np.uint64(0x9E3779B97F4A7C15)
+_WORD: Final = 8
+
+
+def build_sketch(array: pa.Array, chunk: ColumnChunk, data: bytes) -> bytes:
+    """Return the HyperLogLog sketch of a column chunk, given its values and its encoded form.
+
+    The result is empty for small blocks, for types other than numbers, times and strings, and if min/max allow at most
+    256 values.
+    """
+    is_narrow = chunk.encoding is Encoding.FRAME and chunk.width <= 1 and not chunk.step
+    if (
+        len(array) - array.null_count < _ROWS_MIN
+        or is_narrow
+        or not (is_fixed_width(array.type) or array.type == pa.string())
+    ):
+        return b""
+    values = _values_to_hash(array, chunk, pa.py_buffer(data))
+    hashes = splitmix64(_ODD + (_text_words(values) if values.type == pa.string() else _number_words(values)))
+    # One hash in 32 starts with five zeros. With many values these fill every register, so the other hashes cannot
+    # matter.
+    least = _register_minimums(hashes[hashes < 1 << (64 - _RARE_BITS)])
+    if int(least.max()) == _NONE:
+        least = _register_minimums(hashes)
+    return (_RANK_BITS + 1 - np.frexp(least.astype(float))[1]).astype(np.uint8).tobytes()
+
+
+def distinct_count(sketches: Sequence[bytes]) -> float:
+    """Estimate the number of distinct values in the union of the sketches."""
+    ranks = np.frombuffer(b"".join(sketches), np.uint8).reshape(-1, _REGISTERS).max(axis=0)
+    estimate = 0.7213 / (1 + 1.079 / _REGISTERS) * _REGISTERS**2 / float(np.exp2(-ranks.astype(float)).sum())
+    empty = _REGISTERS - int(np.count_nonzero(ranks))
+    return _REGISTERS * math.log(_REGISTERS / empty) if empty and estimate <= 2.5 * _REGISTERS else estimate
+
+
+def _values_to_hash(array: pa.Array, chunk: ColumnChunk, data: pa.Buffer) -> pa.Array:
+    """Return the non-NULL values of a chunk, deduplicated if its encoding makes that cheap."""
+    if chunk.encoding is Encoding.DICTIONARY:
+        return read_dictionary(chunk, data, len(array), array.type)
+    if not has_codes(chunk, array.type):
+        return array.drop_null()
+    codes = read_codes(chunk, data, len(array), array.type)
+    return replace(codes, numbers=np.bincount(codes.numbers).nonzero()[0]).decode()
+
+
+def _register_minimums(hashes: np.ndarray) -> np.ndarray:
+    """Return the minimum of the upper hash bits for each register. The low byte of a hash selects its register."""
+    least: np.ndarray = np.full(_REGISTERS, _NONE, np.uint64)
+    np.minimum.at(least, (hashes & (_REGISTERS - 1)).view(np.int64), hashes >> (64 - _RANK_BITS))
+    return least
+
+
+def _number_words(values: pa.Array) -> np.ndarray:
+    """Return the bits of each fixed-width value as a uint64, ready for hashing."""
+    width = values.type.byte_width
+    return (
+        np.frombuffer(values.buffers()[1], f"i{width}", len(values), values.offset * width)
+        .astype(np.int64)
+        .view(np.uint64)
+    )
+
+
+def _text_words(values: pa.Array) -> np.ndarray:
+    """Reduce each string to a uint64 for hashing, from its length and up to four 8-byte words."""
+    _, ends, characters = values.buffers()
+    offsets = np.frombuffer(ends, np.int32, len(values) + 1, 4 * values.offset).astype(np.int64)
+    starts, lengths = offsets[:-1], np.diff(offsets)
+    words = lengths.astype(np.uint64)
+    if not lengths.any():
+        return words
+    characters = characters if characters.size >= _WORD else characters.to_pybytes() + bytes(_WORD)
+    at = np.ndarray(len(characters) - _WORD + 1, "<u8", characters, strides=(1,))
+    # Shift out the bytes of adjacent strings: a short string's word overlaps the next one or, at the end of the buffer,
+    # the previous one.
+    inside = np.minimum(starts, len(at) - 1)
+    first = (
+        at[inside]
+        >> (8 * (starts - inside)).astype(np.uint64)
+        << (8 * (_WORD - np.minimum(lengths, _WORD))).astype(np.uint64)
+    )
+    words = words * _ODD ^ first
+    longer = np.flatnonzero(lengths > _WORD)
+    starts, rest, own = starts[longer], lengths[longer] - _WORD, words[longer]
+    for places in (starts + rest // 3, starts + 2 * rest // 3, starts + rest):
+        own *= _ODD
+        own ^= own >> 32
+        own += at[places]
+    words[longer] = own
+    return words

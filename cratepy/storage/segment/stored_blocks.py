@@ -1,0 +1,329 @@
+"""Reads the blocks of a segment from its memory-mapped ``columns`` file, as arrays or cell by cell.
+
+A column chunk's checksum is verified before its first use, so corruption raises :class:`SegmentDamaged` and never
+produces a wrong result. Segments from earlier versions may contain invalid UTF-8, which is repaired on read and
+permanently by the next merge. Decompressed data is kept in the node's bounded cache; data that can be read in place is
+not cached.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Mapping, Sequence
+from typing import Any, Final
+
+import numpy as np
+import pyarrow as pa
+
+from cratepy import limits
+from cratepy.errors import ShardFailed
+from cratepy.records import dataclass
+from cratepy.storage.io.hashing import checksum_of
+from cratepy.storage.segment.cells import CellReader, cast_stored_column, cell_reader
+from cratepy.storage.segment.column_cache import VIEW_BYTES, ColumnCache, take_string_views
+from cratepy.storage.segment.decoding import chunk_reader, decode, decode_views
+from cratepy.storage.segment.dictionary_codes import Codes, has_codes, read_codes
+from cratepy.storage.segment.encoding import ColumnChunk, Encoding
+from cratepy.types.arrow import arrow_type, stored_type
+from cratepy.types.data_types import BIGINT, BYTE, INTEGER, SMALLINT, TEXT, TIMESTAMPTZ, DataType
+from cratepy.types.utf8 import escape_invalid_utf8, holds_text, is_utf8
+
+#: Level 3 saves a tenth more than level 1 and takes twice as long (2 µs per row of 31 columns). Higher levels gain
+#: little.
+ZSTD: Final = pa.Codec("zstd", compression_level=3)
+#: If fewer than one row in this many is selected, strings are copied, because building views would read all of them.
+_FEW_ROWS: Final = 16
+#: The overhead of a cache entry in addition to its buffers.
+_ENTRY_BYTES: Final = 512
+_READER_BYTES: Final = 2_048
+#: The SQL type for reading a key column that ``_id`` is derived from, by storage type.
+_KEY_TYPES: Final[dict[pa.DataType, DataType]] = {
+    pa.int8(): BYTE,
+    pa.int16(): SMALLINT,
+    pa.int32(): INTEGER,
+    pa.int64(): BIGINT,
+    pa.timestamp("ms"): TIMESTAMPTZ,
+    pa.string(): TEXT,
+}
+
+
+class SegmentDamaged(ShardFailed):
+    """A segment file is corrupt: the bytes read differ from the bytes written."""
+
+
+class StoredColumns:
+    """The mapped ``columns`` file of a segment and its schema, shared by all its blocks."""
+
+    __slots__ = ("cache", "column_indexes", "data", "has_valid_utf8", "key", "path", "schema")
+
+    def __init__(
+        self,
+        data: pa.Buffer,
+        schema: pa.Schema,
+        *,
+        path: str,
+        cache: ColumnCache,
+        key: object,
+        has_sound_texts: bool,
+    ) -> None:
+        self.data = data
+        self.schema = schema
+        self.path = path
+        self.cache = cache
+        self.key = key
+        self.has_valid_utf8 = has_sound_texts
+        #: The index of each source among a block's column chunks.
+        self.column_indexes: Mapping[str, int] = {name: column_index for column_index, name in enumerate(schema.names)}
+
+
+@dataclass(frozen=True, slots=True)
+class EncodedBlock:
+    """An already encoded block that a merge copies into the new segment unchanged: its column chunks
+    and their bytes.
+    """
+
+    num_rows: int
+    chunks: Sequence[tuple[ColumnChunk, pa.Buffer]]
+
+    @property
+    def nbytes(self) -> int:
+        return sum(chunk.size for chunk, _ in self.chunks)
+
+
+def _read_null(row: int) -> None:
+    return None
+
+
+class StoredBlock:
+    """One block of a segment; the on-disk counterpart of :class:`~cratepy.storage.segment.blocks.Block`. Thread-safe."""
+
+    __slots__ = ("_checked", "_columns", "_valid_utf8", "chunks", "index", "readers", "row_count")
+
+    def __init__(self, columns: StoredColumns, index: int, rows: int, chunks: Sequence[ColumnChunk]) -> None:
+        self._columns = columns
+        self.index = index
+        self.row_count = rows
+        self.chunks = chunks
+        #: The cell readers that read in place, by source. Beyond ``BLOCK_READERS_MAX``, readers go into the node's
+        #: cache.
+        self.readers: dict[str, CellReader] = {}
+        #: 1 for each column chunk whose checksum has been verified.
+        self._checked = bytearray(len(chunks))
+        #: Cached UTF-8 validity by column index. Used only for segments that do not guarantee it.
+        self._valid_utf8: dict[int, bool] = {}
+
+    @property
+    def schema(self) -> pa.Schema:
+        return self._columns.schema
+
+    @property
+    def raw_bytes(self) -> int:
+        """Return the size of the encoded columns before compression."""
+        return sum(chunk.raw_size or chunk.size for chunk in self.chunks)
+
+    @property
+    def batch(self) -> pa.RecordBatch:
+        """Decode all columns in storage representation, without caching."""
+        return self.batch_of(self.schema)
+
+    def batch_of(self, schema: pa.Schema) -> pa.RecordBatch:
+        """Decode the columns of ``schema`` in storage representation, without caching."""
+        arrays = [self._decode_column(self._columns.column_indexes[name]) for name in schema.names]
+        return pa.RecordBatch.from_arrays(arrays, schema=schema)
+
+    def has(self, source: str) -> bool:
+        return source in self._columns.column_indexes
+
+    def chunk_metadata(self, source: str) -> ColumnChunk | None:
+        """Return a column chunk's metadata without reading its bytes, or None if the block lacks the column."""
+        column_index = self._columns.column_indexes.get(source)
+        return None if column_index is None else self.chunks[column_index]
+
+    def column(self, source: str) -> pa.Array | None:
+        """Decode a column in storage representation, without caching.
+
+        Return None if it was added later and so is all NULL.
+        """
+        column_index = self._columns.column_indexes.get(source)
+        return None if column_index is None else self._decode_column(column_index)
+
+    def execution_column(self, source: str, data_type: DataType, live: np.ndarray | None) -> tuple[pa.Array, int]:
+        """Return the rows ``live`` of a column in execution representation, and the memory they use beyond the mapped
+        file.
+        """
+        column_index = self._columns.column_indexes[source]
+        chunk = self._resolve_chunk(column_index)
+        target, storage_type = arrow_type(data_type), self.schema.field(column_index).type
+        is_text = target == pa.string_view() and storage_type == pa.string()
+        is_few = live is not None and self.is_sparse_selection(chunk, live)
+        if chunk.encoding is not Encoding.SAME and is_text and self._is_valid_utf8(column_index) and not is_few:
+            views, made = decode_views(chunk, self._bytes(chunk), self.row_count)
+            if live is not None:
+                views = take_string_views(views, live)
+            return views, made + chunk.raw_size + _ENTRY_BYTES
+        array = self._decode_column(column_index)
+        is_map = (
+            chunk.encoding in (Encoding.PLAIN, Encoding.ARROW)
+            and not chunk.raw_size
+            and self._is_valid_utf8(column_index)
+        )
+        if live is not None:
+            array, is_map = array.take(pa.array(live)), False
+        if array.type != target:
+            array, is_map = cast_stored_column(array, target), False
+        return array, _ENTRY_BYTES + (0 if is_map else array.get_total_buffer_size())
+
+    def is_sparse_selection(self, chunk: ColumnChunk, positions: np.ndarray) -> bool:
+        """Return True if so few rows of a PLAIN string chunk are selected that copying them is cheaper than building
+        views.
+        """
+        return chunk.encoding is Encoding.PLAIN and len(positions) * _FEW_ROWS < self.row_count
+
+    def codes(self, source: str, data_type: DataType, live: np.ndarray | None) -> tuple[Codes | None, int]:
+        """Return the dictionary codes of the rows ``live`` (None if not stored as codes), and the memory they may use
+        beyond the mapped file.
+        """
+        column_index = self._columns.column_indexes[source]
+        chunk, storage_type = self._verified_chunk(column_index), self.schema.field(column_index).type
+        if (
+            not has_codes(chunk, storage_type)
+            or storage_type != stored_type(data_type)
+            or not self._is_valid_utf8(column_index)
+        ):
+            return None, _ENTRY_BYTES
+        codes = read_codes(chunk, self._bytes(chunk), self.row_count, storage_type)
+        codes = codes if live is None else codes.take(live)
+        made = codes.numbers.nbytes if codes.numbers.flags.owndata else 0
+        return codes, made + chunk.raw_size + VIEW_BYTES * chunk.count + _ENTRY_BYTES
+
+    def _resolve_chunk(self, column_index: int) -> ColumnChunk:
+        """Return the verified chunk at a column index, or the key column's chunk if it is a SAME reference to a string
+        column.
+        """
+        chunk = self._verified_chunk(column_index)
+        if chunk.encoding is Encoding.SAME:
+            other = self._columns.column_indexes[chunk.source]
+            if self.schema.field(other).type == pa.string():
+                return self._verified_chunk(other)
+        return chunk
+
+    def _decode_column(self, column_index: int) -> pa.Array:
+        """Decode the column at an index in storage representation, resolving SAME references and repairing invalid
+        UTF-8.
+        """
+        chunk, storage_type = self._verified_chunk(column_index), self.schema.field(column_index).type
+        if chunk.encoding is not Encoding.SAME:
+            array = decode(chunk, self._bytes(chunk), self.row_count, storage_type)
+            return array if self._is_valid_utf8(column_index) else escape_invalid_utf8(array)
+        key = self._decode_column(self._columns.column_indexes[chunk.source])
+        if pa.types.is_timestamp(key.type):
+            key = key.view(pa.int64())
+        return key.cast(pa.string())
+
+    @property
+    def has_valid_utf8(self) -> bool:
+        """Return True if every string in the block is valid UTF-8."""
+        return self._columns.has_valid_utf8 or all(
+            self._is_valid_utf8(column_index) for column_index in range(len(self.chunks))
+        )
+
+    def _is_valid_utf8(self, column_index: int) -> bool:
+        """Return True if the column at this index contains no invalid UTF-8."""
+        if self._columns.has_valid_utf8:
+            return True
+        sound = self._valid_utf8.get(column_index)
+        if sound is None:
+            chunk, storage_type = self._verified_chunk(column_index), self.schema.field(column_index).type
+            if chunk.encoding is Encoding.SAME:
+                sound = self._is_valid_utf8(self._columns.column_indexes[chunk.source])
+            else:
+                sound = not holds_text(storage_type) or is_utf8(
+                    decode(chunk, self._bytes(chunk), self.row_count, storage_type)
+                )
+            self._valid_utf8[column_index] = sound
+        return sound
+
+    # --- bytes -------------------------------------------------------------------------------------------------------
+
+    def _verified_chunk(self, column_index: int) -> ColumnChunk:
+        """Return the column chunk at an index, verifying its checksum on first use. Raises SegmentDamaged."""
+        chunk = self.chunks[column_index]
+        if not self._checked[column_index]:
+            data = self._columns.data.slice(chunk.offset, chunk.size)
+            if checksum_of(data) != chunk.checksum:
+                name = self.schema.names[column_index]
+                raise SegmentDamaged(
+                    f"{self._columns.path} is damaged: the checksum of column {name} of block {self.index} does not match"
+                )
+            self._checked[column_index] = 1
+        return chunk
+
+    def check(self, source: str) -> None:
+        """Verify the checksum of a column that the block has. Raises SegmentDamaged."""
+        self._verified_chunk(self._columns.column_indexes[source])
+
+    def _bytes(self, chunk: ColumnChunk) -> pa.Buffer:
+        """Return a column chunk's encoded bytes, decompressing them if necessary."""
+        data = self._columns.data.slice(chunk.offset, chunk.size)
+        if chunk.raw_size:
+            return ZSTD.decompress(data, decompressed_size=chunk.raw_size)
+        return data
+
+    def as_encoded(self) -> EncodedBlock:
+        """Return the block's verified on-disk bytes, for copying into another segment with the same
+        schema and codec.
+        """
+        chunks = [self._verified_chunk(column_index) for column_index in range(len(self.chunks))]
+        return EncodedBlock(
+            self.row_count, [(chunk, self._columns.data.slice(chunk.offset, chunk.size)) for chunk in chunks]
+        )
+
+    # --- cells -------------------------------------------------------------------------------------------------------
+
+    def reader(self, source: str, data_type: DataType) -> CellReader:
+        """Return a cached function that maps a row position to the column's SQL value."""
+        found = self.readers.get(source)
+        if found is not None:
+            return found
+        column_index = self._columns.column_indexes.get(source)
+        if column_index is None:
+            self.readers[source] = _read_null
+            return _read_null
+        chunk, storage_type = self._verified_chunk(column_index), self.schema.field(column_index).type
+        if chunk.encoding is Encoding.SAME:
+            reader = self.readers[source] = self._key_reader(chunk)
+            return reader
+        is_sound = self._is_valid_utf8(column_index)
+        if is_sound and not chunk.raw_size and len(self.readers) < limits.BLOCK_READERS_MAX:
+            in_place = chunk_reader(chunk, self._bytes(chunk), self.row_count, storage_type, data_type)
+            if in_place is not None:
+                self.readers[source] = in_place
+                return in_place
+
+        def make() -> tuple[CellReader, int]:
+            made = None
+            if is_sound:
+                made = chunk_reader(chunk, self._bytes(chunk), self.row_count, storage_type, data_type)
+            if made is not None:
+                return made, _READER_BYTES + chunk.raw_size
+            array = self._decode_column(column_index)
+            return cell_reader(array, data_type), array.get_total_buffer_size() + _ENTRY_BYTES
+
+        cached: CellReader = self._columns.cache.get((self._columns.key, source, self.index, "cells"), make)
+        return cached
+
+    def _key_reader(self, chunk: ColumnChunk) -> CellReader:
+        """Return a cell reader for ``_id`` that reads the key column and converts the value to a string."""
+        source = chunk.source
+        data_type = _KEY_TYPES[self.schema.field(self._columns.column_indexes[source]).type]
+        read, in_place = self.reader, self.reader(source, data_type)
+        if source in self.readers:
+            # This reader works in place, so capturing it pins no memory that the cache should be able to evict.
+            return in_place if data_type is TEXT else lambda row: str(in_place(row))
+        if data_type is TEXT:
+            return lambda row: read(source, data_type)(row)
+        return lambda row: str(read(source, data_type)(row))
+
+    def document(self, row: int, layout: Any) -> dict[str, Any]:
+        """Return a row as a dict of its non-NULL columns, which is the value of ``_doc``."""
+        values = ((name, self.reader(source, layout.types[source])(row)) for name, source in layout.columns)
+        return {name: value for name, value in values if value is not None}

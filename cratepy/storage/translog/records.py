@@ -1,0 +1,151 @@
+"""Encodes and decodes translog records. A record holds operations on rows, or a schema that later records refer to.
+
+Rows are one Arrow IPC message *without* its schema (4 µs for a row of eight columns, and zero-copy for ten thousand
+rows). Each schema is a separate record, written once per file. Otherwise records are self-contained: applying them in
+order reproduces the shard.
+
+  payload: header length (u32) | header (msgpack array) | body
+
+A large batch stores its ids as the last column of the body instead of in the header (kind ``rows``). The body of a
+single row may be a msgpack array of its SQL values (kind ``row``, see :mod:`cratepy.storage.buffer.tuple_rows`).
+"""
+
+from __future__ import annotations
+
+import struct
+from collections.abc import Sequence
+from typing import Final, Literal
+
+import msgspec
+import pyarrow as pa
+
+from cratepy.storage.buffer.ids import IdArray
+from cratepy.storage.operations import Refusal
+
+_ID: Final = "_id"
+_LENGTH: Final = struct.Struct("<I")
+#: The schema ordinal of a record without rows.
+NO_SCHEMA: Final = -1
+
+
+class RecordHeader(msgspec.Struct, frozen=True, array_like=True):
+    """The header of a translog record. ``schema`` is the schema ordinal that the record defines or refers to."""
+
+    kind: Literal["index", "rows", "row", "delete", "schema", "mark", "birth"]
+    schema: int = NO_SCHEMA
+    first_seq_no: int = -1
+    primary_term: int = 0
+    ids: list[str] = []
+    #: The version of each id. A single number applies to all of them.
+    versions: list[int] | int = 1
+    #: The request id of a retryable write, and its refused rows. Both are omitted if there is no request id.
+    operation: str = ""
+    refused: list[tuple[int, Refusal]] = []
+
+
+_encode = msgspec.msgpack.Encoder().encode
+
+
+def _encode_header(header: RecordHeader) -> bytes:
+    if header.operation:
+        return _encode(header)
+    return _encode((header.kind, header.schema, header.first_seq_no, header.primary_term, header.ids, header.versions))
+
+
+_decode_header = msgspec.msgpack.Decoder(RecordHeader).decode
+
+#: The record that ``close`` writes; see :mod:`cratepy.storage.translog.translog_file`.
+MARK: Final = _LENGTH.pack(len(_encode_header(RecordHeader("mark")))) + _encode_header(RecordHeader("mark"))
+
+
+def encode_schema(ordinal: int, schema: pa.Schema) -> bytes:
+    header = _encode_header(RecordHeader("schema", ordinal))
+    return b"".join((_LENGTH.pack(len(header)), header, schema.serialize()))
+
+
+def encode_creation_record(manifest: bytes) -> bytes:
+    """Encode the creation record of a new shard copy, which holds its manifest until the first flush."""
+    header = _encode_header(RecordHeader("birth"))
+    return b"".join((_LENGTH.pack(len(header)), header, manifest))
+
+
+def encode_operation(
+    kind: Literal["index", "rows", "row", "delete"],
+    *,
+    first_seq_no: int,
+    primary_term: int,
+    ids: Sequence[str],
+    versions: Sequence[int] | int,
+    schema: int,
+    body: pa.Buffer | bytes,
+    operation: str = "",
+    refused: Sequence[tuple[int, Refusal]] = (),
+) -> bytes:
+    """Encode a record of written or deleted rows.
+
+    An insert is recorded as an index operation, since uniqueness was already checked.
+    """
+    header = RecordHeader(
+        kind,
+        schema,
+        first_seq_no,
+        primary_term,
+        ids if isinstance(ids, list) else list(ids),
+        versions if isinstance(versions, int | list) else list(versions),
+        operation,
+        list(refused),
+    )
+    return encode_record(header, body)
+
+
+def encode_record(header: RecordHeader, body: pa.Buffer | bytes | memoryview) -> bytes:
+    encoded = _encode_header(header)
+    return b"".join((_LENGTH.pack(len(encoded)), encoded, body))
+
+
+def encode_row(
+    id: str, body: bytes, *, schema: int, seq_no: int, primary_term: int, version: int, operation: str = ""
+) -> bytes:
+    """Encode a record of one tuple row. A fast path for :func:`encode_operation`."""
+    versions = 1 if version == 1 else (version,)
+    if operation:
+        header = _encode(("row", schema, seq_no, primary_term, (id,), versions, operation, ()))
+    else:
+        header = _encode(("row", schema, seq_no, primary_term, (id,), versions))
+    return b"".join((_LENGTH.pack(len(header)), header, body))
+
+
+def decode_record(payload: bytes | memoryview) -> tuple[RecordHeader, bytes | memoryview]:
+    """Split a record into its header and body. Raises msgspec.MsgspecError or struct.error if it is malformed."""
+    (length,) = _LENGTH.unpack_from(payload)
+    end = _LENGTH.size + length
+    return _decode_header(payload[_LENGTH.size : end]), payload[end:]
+
+
+def decode_rows(body: bytes | memoryview, schema: pa.Schema) -> pa.RecordBatch:
+    """Decode a record body into a batch.
+
+    The bytes are copied, because records in the file are not aligned for Arrow.
+    """
+    return pa.ipc.read_record_batch(pa.py_buffer(bytes(body)), schema)
+
+
+def schema_with_ids(schema: pa.Schema) -> pa.Schema:
+    """Return the schema with an id column appended, as used by ``rows`` records."""
+    return schema.append(pa.field(_ID, pa.string()))
+
+
+def batch_with_ids(rows: pa.RecordBatch, ids: IdArray, schema: pa.Schema) -> pa.RecordBatch:
+    return pa.RecordBatch.from_arrays([*rows.columns, ids.array], schema=schema)
+
+
+def split_ids(batch: pa.RecordBatch) -> tuple[pa.RecordBatch, IdArray]:
+    """Split the batch of a ``rows`` record into its rows and its ids."""
+    last = batch.num_columns - 1
+    if last < 0 or batch.schema.field(last).name != _ID:
+        raise pa.ArrowInvalid("a batch without ids")
+    return batch.select(list(range(last))), IdArray(batch.column(last))
+
+
+def decode_schema(body: bytes | memoryview) -> pa.Schema:
+    return pa.ipc.read_schema(pa.py_buffer(bytes(body)))

@@ -1,0 +1,585 @@
+"""Casts single SQL values from one type to another.
+
+:mod:`cratepy.types.cast_rules` decides whether a cast is allowed. The engine casts natively where its cast has the
+same meaning (see :mod:`cratepy.functions.scalar.engine_casts`). Constants, single rows and all other cases are cast here.
+
+The behaviour follows CrateDB's, except where CrateDB silently returns a wrong value (saturating out-of-range values,
+turning NaN into 0, wrapping wide numerics). Those cases raise "Cannot cast value … to type …" here.
+"""
+
+from __future__ import annotations
+
+import decimal
+import functools
+import ipaddress
+import math
+from collections.abc import Callable
+from typing import Any, Final
+
+import msgspec
+
+from cratepy import limits
+from cratepy.errors import CircuitBreaking, CrateError, RelationUnknown, UnsupportedFeature, ValueConversionError
+from cratepy.functions.catalog.oid_names import format_type, system_relation_name, system_relation_oid, type_oid_of_name
+from cratepy.functions.result_sizes import check_result, nested_too_deeply
+from cratepy.functions.size_prediction import cast_bytes
+from cratepy.model.catalog.oids import procedure_oid
+from cratepy.types import parsing, shapes
+from cratepy.types.arrow import json_text
+from cratepy.types.canonical_strings import jsonb_text, parse_bytea, parse_jsonb, parse_time_of_day, time_text
+from cratepy.types.data_types import JSON, JSON_TEXT_KINDS, NUMERIC, TEXT, DataType
+from cratepy.types.float_format import float_text
+from cratepy.types.parsing import Unparsable
+from cratepy.types.pg_types import is_procedure, procedure_text
+from cratepy.types.time_formatting import interval_text, timetz_text
+from cratepy.types.timestamp_format import date_text, timestamp_text
+from cratepy.types.values import (
+    DATE_DAYS_MAX,
+    DAY_MS,
+    DECIMAL_CONTEXT,
+    INTEGER_RANGES,
+    decimal_of,
+    float32,
+    numeric_text,
+)
+
+_NUMBERS: Final = frozenset({"byte", "smallint", "integer", "bigint", "real", "double precision", "numeric"})
+_FLOATS: Final = frozenset({"real", "double precision"})
+_INTEGERS: Final = frozenset({"byte", "smallint", "integer", "bigint"})
+_TIMES: Final = frozenset({"timestamp with time zone", "timestamp without time zone", "date"})
+_TEXTS: Final = frozenset({"text", "character"})
+_OBJECTS: Final = frozenset({"object", "geo_shape"})
+_MS_PER_S: Final = 1000
+#: A cast to one of these kinds can make a large value of a small one.
+_MAY_PAD: Final = frozenset({"character", "bit", "array"})
+
+
+def convert(value: Any, source: DataType, target: DataType, *, is_implicit: bool = False) -> Any:
+    """Cast a value from ``source`` to ``target``. NULL stays NULL.
+
+    Raises ValueConversionError, or CircuitBreaking if the result is too large. An implicit cast rejects a string that
+    is too long, while an explicit cast truncates it.
+    """
+    if value is None or source == target:
+        return value
+    try:
+        if target.kind in _MAY_PAD or (type(value) is str and len(value) >= limits.LARGE_VALUE_BYTES):
+            _check_size(value, source, target)
+        return _convert(value, source, target, is_implicit=is_implicit)
+    except RecursionError:
+        raise nested_too_deeply(f"a cast to {target.kind}") from None
+    except (
+        ValueError,
+        decimal.InvalidOperation,
+        decimal.Overflow,
+        OverflowError,
+    ) as error:  # Unparsable, or too many digits for a number
+        raise conversion_error(value, source, target) from error
+
+
+def _check_size(value: Any, source: DataType, target: DataType) -> None:
+    """Raise CircuitBreaking if the result of a cast would need too much memory."""
+    size, work = cast_bytes(value, target)
+    if size + work >= limits.LARGE_VALUE_BYTES:
+        given = len(value) if isinstance(value, str) else 0
+        check_result(f"a cast from {source.kind} to {target.name}", size, largest_argument=given, work_bytes=work)
+
+
+def try_convert(value: Any, source: DataType, target: DataType) -> Any:
+    """Cast a value, returning None if the cast fails. The elements of an array are cast one by one in the same way."""
+    if isinstance(value, list) and source.kind == "array" and target.kind == "array":
+        assert source.element is not None
+        assert target.element is not None
+        inner, element = source.element, target.element
+        _check_size(value, source, target)
+        return [try_convert(item, inner, element) for item in value]
+    try:
+        return convert(value, source, target)
+    except CircuitBreaking:
+        raise  # The value is valid, so NULL would be a wrong answer.
+    except CrateError:
+        return None
+
+
+def conversion_error(value: Any, source: DataType, target: DataType) -> ValueConversionError:
+    """Build the "Cannot cast value" error for a value."""
+    shown = str(value) if source.kind in _TIMES else cast_to_text(value, source)
+    return ValueConversionError(f"Cannot cast value `{shown}` to type `{target.name}`")
+
+
+def _convert(value: Any, source: DataType, target: DataType, *, is_implicit: bool) -> Any:
+    """Dispatch the cast of a non-NULL value by the kind of the target type."""
+    kind = target.kind
+    if kind == "array":
+        return _to_array(value, source, target, is_implicit=is_implicit)
+    if kind in _TEXTS:
+        text = cast_to_text(value, source)
+        # The padding of a character(n) is not part of its text.
+        text = text.rstrip(" ") if source.kind == "character" else text
+        return fit_text(text, target, is_implicit=is_implicit)
+    if target.named is not None:
+        from cratepy.types.user_type_values import cast_to_user_type  # a circular import: it casts its components here
+
+        return cast_to_user_type(value, source, target, is_implicit=is_implicit)
+    if kind in JSON_TEXT_KINDS:
+        return _to_json(value, source, target)
+    if source.kind == "jsonb" and kind not in _OBJECTS:
+        return _from_jsonb(value, target)
+    if kind in _OBJECTS:
+        return _to_document(value, source, target, is_implicit=is_implicit)
+    return _SCALAR[kind](value, source, target)
+
+
+def fit_text(text: str, target: DataType, *, is_implicit: bool) -> str:
+    """Fit a string to ``varchar(n)`` or ``char(n)`` by truncating it and, for ``char(n)``, padding it.
+
+    An implicit cast raises ValueConversionError instead of cutting off anything other than spaces.
+    """
+    length = target.length
+    if length is None:
+        return text
+    if len(text) > length:
+        if is_implicit and text[length:].strip(" "):
+            raise ValueConversionError(f"'{text}' is too long for the {target.kind} type of length: {length}")
+        return text[:length]
+    return text.ljust(length) if target.kind == "character" else text
+
+
+# --- to text ---------------------------------------------------------------------------------------------------------
+
+
+def cast_to_text(value: Any, source: DataType) -> str:
+    """Return the value as a cast to text formats it: ``true`` is ``t``, and a timestamp is its date and time in UTC."""
+    kind = source.kind
+    if isinstance(value, str):
+        return value
+    if isinstance(value, bool):
+        return "t" if value else "f"
+    if isinstance(value, float):
+        return float_text(value, is_single=kind == "real")
+    if kind in _TIMES:
+        return date_text(value) if kind == "date" else timestamp_text(value)
+    if kind == "interval":
+        return interval_text(value)
+    if kind == "time with time zone":
+        return timetz_text(value)
+    if kind == "regtype":
+        return str(format_type(value, None))
+    if kind == "regproc":
+        return procedure_text(value)
+    if kind == "regclass":
+        return system_relation_name(value) or str(value)
+    if isinstance(value, dict | list):
+        return json_text(value)
+    return str(value)
+
+
+def format_for_message(value: Any) -> str:
+    """Format a value as CrateDB does in messages: ``null``, ``true``, ``[1, 2]``, ``{a=x}``, and strings unquoted."""
+    match value:
+        case None:
+            return "null"
+        case bool():
+            return "true" if value else "false"
+        case dict():
+            return "{" + ", ".join(f"{key}={format_for_message(part)}" for key, part in value.items()) + "}"
+        case list() | tuple():
+            return "[" + ", ".join(format_for_message(part) for part in value) + "]"
+        case _:
+            return str(value)
+
+
+# --- to scalars ------------------------------------------------------------------------------------------------------
+
+
+def _to_boolean(value: Any, source: DataType, _target: DataType) -> bool:
+    if source.kind in _TEXTS:
+        return parsing.parse_boolean(value)
+    if source.kind in _NUMBERS:
+        return bool(decimal_of(value) > 0) if source.kind == "numeric" else value > 0
+    raise Unparsable(str(value))
+
+
+def _truncate_to_integer(value: Any, source: DataType) -> int:
+    """Truncate a number to an integer. Raise Unparsable for NaN and infinity."""
+    if source.kind in _FLOATS:
+        if math.isnan(value) or math.isinf(value):
+            raise Unparsable(str(value))
+        return math.trunc(value)
+    if source.kind == "numeric":
+        return int(decimal_of(value).to_integral_value(decimal.ROUND_DOWN))
+    return int(value)
+
+
+def _to_integer(value: Any, source: DataType, target: DataType) -> int:
+    if source.kind in _TEXTS:
+        number = parsing.parse_integer(value)
+    elif source.kind in _NUMBERS or source.kind in _TIMES or source.kind.startswith("reg"):
+        number = _truncate_to_integer(value, source)
+    else:
+        raise Unparsable(str(value))
+    low, high = INTEGER_RANGES[target.kind]
+    if not low <= number <= high:
+        raise Unparsable(str(value))
+    return number
+
+
+def _to_float(value: Any, source: DataType, target: DataType) -> float:
+    if source.kind in _TEXTS:
+        number = parsing.parse_float(value)
+    elif source.kind in _NUMBERS or source.kind in _TIMES:
+        number = float(value)
+    else:
+        raise Unparsable(str(value))
+    if target.kind != "real":
+        return number
+    single = float32(number)
+    if math.isinf(single) and not math.isinf(number):
+        raise Unparsable(str(value))
+    return single
+
+
+def _to_numeric(value: Any, source: DataType, target: DataType) -> str:
+    if source.kind in _TEXTS:
+        number = parsing.parse_decimal(value)
+    elif source.kind in _FLOATS:
+        number = decimal.Decimal(float_text(value, is_single=source.kind == "real"))
+    elif source.kind in _NUMBERS:
+        number = decimal_of(value)
+    else:
+        raise Unparsable(str(value))
+    if not number.is_finite():
+        raise Unparsable(str(value))
+    return fit_numeric(number, target)
+
+
+def fit_numeric(number: decimal.Decimal, target: DataType) -> str:
+    """Return a decimal as a value of the numeric type ``target``, rounded half up to its scale.
+
+    Raises Unparsable if it has more digits than the precision allows.
+    """
+    if target.precision is None:
+        # A value outside the type's bounds is reported later, when it is converted to an Arrow decimal.
+        return numeric_text(number)
+    scale = target.scale or 0
+    number = number.quantize(decimal.Decimal(1).scaleb(-scale), rounding=decimal.ROUND_HALF_UP, context=DECIMAL_CONTEXT)
+    if number and number.adjusted() >= target.precision - scale:
+        raise Unparsable(str(number))
+    return numeric_text(number, target if target.scale is not None else None)
+
+
+def _to_timestamp(value: Any, source: DataType, target: DataType) -> int:
+    if source.kind in _TEXTS:
+        return parsing.parse_timestamp(value, keeps_zone=target.kind == "timestamp with time zone")
+    if source.kind in _FLOATS:
+        if math.isnan(value) or math.isinf(value):
+            raise Unparsable(str(value))
+        return _check_int64(math.floor(decimal.Decimal(repr(value)) * _MS_PER_S))
+    if source.kind in _NUMBERS or source.kind in _TIMES:
+        return _check_int64(_truncate_to_integer(value, source))
+    raise Unparsable(str(value))
+
+
+def _check_int64(value: int) -> int:
+    """Return the value, or raise Unparsable if it does not fit in a signed 64-bit integer."""
+    if not -(2**63) <= value < 2**63:
+        raise Unparsable(str(value))
+    return value
+
+
+def _to_date(value: Any, source: DataType, target: DataType) -> int:
+    milliseconds = _to_timestamp(value, source, target)
+    days = milliseconds // DAY_MS
+    if abs(days) > DATE_DAYS_MAX:
+        raise Unparsable(str(value))
+    return days * DAY_MS
+
+
+def _to_time(value: Any, source: DataType, _target: DataType) -> str:
+    if source.kind in _TEXTS:
+        return parse_time_of_day(value)
+    if source.is_timestamp:
+        return time_text(value % DAY_MS * 1000)
+    if source.kind == "time with time zone":
+        return time_text(value[0])
+    raise Unparsable(str(value))
+
+
+def _to_ip(value: Any, source: DataType, _target: DataType) -> str:
+    if source.kind in _NUMBERS:
+        number = _truncate_to_integer(value, source)
+        if not 0 <= number < 2**32:
+            raise Unparsable(str(value))
+        return str(ipaddress.IPv4Address(number))
+    return parsing.parse_ip(value)
+
+
+def _to_bit(value: Any, source: DataType, target: DataType) -> str:
+    text = str(value)
+    if source.kind != "bit":
+        if not text or set(text) - {"0", "1"}:
+            raise Unparsable(text)
+    length = target.length
+    if length is None:
+        return text
+    return text[:length].ljust(length, "0")
+
+
+def _to_point(value: Any, source: DataType, _target: DataType) -> list[float]:
+    if source.kind in _TEXTS:
+        return parsing.parse_point(value)
+    return parsing.validate_point(value, value)
+
+
+def _to_vector(value: Any, source: DataType, target: DataType) -> list[float]:
+    if not isinstance(value, list):
+        raise Unparsable(str(value))
+    if any(item is None for item in value):
+        raise UnsupportedFeature("null values are not allowed for float_vector")
+    if target.length is not None and len(value) != target.length:
+        raise ValueConversionError(
+            f"The number of vector dimensions does not match the field type. Expected: {target.length} Got: {len(value)}"
+        )
+    return [float32(parsing.parse_float(str(item))) for item in value]
+
+
+def _to_catalog_id(value: Any, source: DataType, target: DataType) -> Any:
+    """Cast a value to regclass, regproc or regtype. A number is taken as the oid, and a name is looked up.
+
+    The oids of user tables are in the cluster state, which is not available here, so the analyzer casts their names.
+    """
+    if source.kind not in _TEXTS:
+        return _to_integer(value, source, DataType("integer"))
+    if value.lstrip("-").isdigit():
+        return _to_integer(value, source, DataType("integer"))
+    if target.kind == "regtype":
+        oid = type_oid_of_name(value)
+        if oid is None:
+            raise Unparsable(value)
+        return oid
+    if target.kind == "regproc":
+        return _lookup_procedure_oid(value)
+    oid = system_relation_oid(value)
+    if oid is None:
+        raise RelationUnknown(f"Relation '{value}' unknown")
+    return oid
+
+
+def _lookup_procedure_oid(text: str) -> int:
+    """Return the oid of the function with this name, or 0 for ``-``. Raise Unparsable if there is no such function."""
+    if text == "-":
+        return 0
+    oid = procedure_oid(text.strip().lower().removeprefix("pg_catalog.").strip('"'))
+    if not is_procedure(oid):
+        raise Unparsable(text)
+    return oid
+
+
+def _cast_from_parser(parse: Callable[[str], Any]) -> Callable[[Any, DataType, DataType], Any]:
+    """Wrap a string parser as a cast function that rejects anything but strings."""
+
+    def to_value(value: Any, _source: DataType, _target: DataType) -> Any:
+        if not isinstance(value, str):
+            raise Unparsable(str(value))
+        return parse(value)
+
+    return to_value
+
+
+_SCALAR: Final[dict[str, Callable[[Any, DataType, DataType], Any]]] = {
+    "boolean": _to_boolean,
+    **dict.fromkeys(_INTEGERS, _to_integer),
+    **dict.fromkeys(_FLOATS, _to_float),
+    "numeric": _to_numeric,
+    "timestamp with time zone": _to_timestamp,
+    "timestamp without time zone": _to_timestamp,
+    "date": _to_date,
+    "time with time zone": _cast_from_parser(parsing.parse_time),
+    "interval": _cast_from_parser(parsing.parse_interval),
+    "ip": _to_ip,
+    "bytea": _cast_from_parser(parse_bytea),
+    "time without time zone": _to_time,
+    "uuid": _cast_from_parser(parsing.parse_uuid),
+    "bit": _to_bit,
+    "geo_point": _to_point,
+    "float_vector": _to_vector,
+    "regclass": _to_catalog_id,
+    "regproc": _to_catalog_id,
+    "regtype": _to_catalog_id,
+    "oidvector": lambda value, _source, _target: value,
+    "undefined": lambda value, _source, _target: value,
+    "record": lambda value, _source, _target: value,
+}
+
+
+# --- to arrays, objects, json ----------------------------------------------------------------------------------------
+
+
+def _to_array(value: Any, source: DataType, target: DataType, *, is_implicit: bool) -> list[Any]:
+    assert target.element is not None
+    element = target.element
+    if source.kind == "array":
+        assert source.element is not None
+        inner = source.element
+        return [convert(item, inner, element, is_implicit=is_implicit) for item in value]
+    if source.kind == "oidvector":
+        return [convert(item, DataType("integer"), element, is_implicit=is_implicit) for item in value]
+    if not isinstance(value, str):
+        raise Unparsable(str(value))
+    value = parsing.strip_array_bounds(value)
+    if value.lstrip().startswith("["):
+        items = _decode_json(value)
+        if not isinstance(items, list):
+            raise Unparsable(value)
+        return [cast_json_value(item, element, is_implicit=is_implicit) for item in items]
+    return [_cast_array_item(item, element, is_implicit=is_implicit) for item in parsing.parse_array(value)]
+
+
+def _cast_array_item(item: Any, element: DataType, *, is_implicit: bool) -> Any:
+    """Cast one element of a parsed array literal, which may be a nested list, to the element type."""
+    if isinstance(item, list) and element.kind == "array":
+        assert element.element is not None
+        return [_cast_array_item(inner, element.element, is_implicit=is_implicit) for inner in item]
+    if isinstance(item, list):
+        raise Unparsable(str(item))
+    return convert(item, TEXT, element, is_implicit=is_implicit)
+
+
+def _decode_json(text: str) -> Any:
+    try:
+        return msgspec.json.decode(text)
+    except (msgspec.DecodeError, UnicodeEncodeError, RecursionError) as error:
+        raise Unparsable(text) from error
+
+
+def _to_json(value: Any, source: DataType, target: DataType) -> str:
+    """Cast a value to ``json`` or ``jsonb``.
+
+    As in CrateDB, a cast to ``json`` accepts any string. It is validated when it is stored.
+    """
+    text = value if isinstance(value, str) and source.kind != "object" else json_text(value)
+    return parse_jsonb(text) if target.kind == "jsonb" else text
+
+
+def _from_jsonb(text: str, target: DataType) -> Any:
+    """Cast a jsonb number or boolean to a scalar type."""
+    if text in ("true", "false") and target.kind == "boolean":
+        return text == "true"
+    if target.kind == "boolean":
+        raise Unparsable(text)
+    return _SCALAR[target.kind](_to_numeric(text, TEXT, NUMERIC), NUMERIC, target)
+
+
+def _to_document(value: Any, source: DataType, target: DataType, *, is_implicit: bool) -> Any:
+    """Cast a value to ``object`` or ``geo_shape``, both of which are represented as dicts."""
+    if source.kind == "jsonb" and not value.startswith("{"):
+        raise Unparsable(value)
+    if isinstance(value, str) and target.kind == "geo_shape" and not value.lstrip().startswith("{"):
+        return shapes.parse_wkt(value)
+    document = _decode_json(value) if isinstance(value, str) and value.strip() else value
+    if isinstance(document, str):
+        document = {}
+    if not isinstance(document, dict):
+        raise Unparsable(str(value))
+    if target.kind == "geo_shape":
+        return shapes.validate_shape(document)
+    known = {field.name: field.type for field in target.fields}
+    old = {field.name: field.type for field in source.fields}
+    return {
+        name: _cast_object_field(part, old.get(name), known[name], is_implicit=is_implicit) if name in known else part
+        for name, part in document.items()
+    }
+
+
+def _cast_object_field(part: Any, source: DataType | None, target: DataType, *, is_implicit: bool) -> Any:
+    """Cast the value of one object key to its target type, in the form in which an object holds it."""
+    if source is not None and source.kind != "undefined" and (source == target or not _is_conflict(part, source)):
+        return to_json_value(convert(part, source, target, is_implicit=is_implicit), target)
+    return to_json_value(cast_json_value(part, target, is_implicit=is_implicit), target)
+
+
+def _is_conflict(part: Any, declared: DataType) -> bool:
+    """Return True if an object key's value does not have the key's declared type.
+
+    This can happen in a table that keeps conflicting values.
+    """
+    if part is None:
+        return False
+    if declared.element is not None:
+        return not isinstance(part, list) or any(_is_conflict(item, declared.element) for item in part)
+    if declared.kind in _TEXTS:
+        return not isinstance(part, str)
+    if declared.kind == "boolean":
+        return not isinstance(part, bool)
+    if declared.kind in _INTEGERS or declared.kind in _TIMES:
+        return type(part) is not int
+    return declared.kind in _NUMBERS and isinstance(part, bool | list | dict)
+
+
+def to_json_value(value: Any, data_type: DataType) -> Any:
+    """Convert a SQL value to the form it has inside an object: an interval becomes text, and JSON text is decoded.
+
+    A numeric stays a decimal string.
+    """
+    if value is None or not _has_other_form(data_type):
+        return value
+    if data_type.element is not None:
+        return [to_json_value(item, data_type.element) for item in value]
+    if data_type.kind == "interval":
+        return interval_text(value)
+    try:
+        return _decode_json(value)
+    except Unparsable as error:
+        raise conversion_error(value, TEXT, data_type) from error
+
+
+@functools.cache
+def _has_other_form(data_type: DataType) -> bool:
+    """Return True if values of this type are represented differently inside an object."""
+    return data_type.kind in ("interval", "json", "jsonb") or (
+        data_type.element is not None and _has_other_form(data_type.element)
+    )
+
+
+def cast_json_value(value: Any, target: DataType, *, is_implicit: bool = False) -> Any:
+    """Cast a decoded JSON value to the SQL type ``target``, or raise ValueConversionError.
+
+    ``is_implicit`` has the same meaning as for :func:`convert`.
+    """
+    if value is None:
+        return None
+    if target.kind in JSON_TEXT_KINDS:
+        return json_text(value) if target.kind == "json" else jsonb_text(value)
+    if target.kind == "undefined" or (target.policy in ("ignored", "any") and not target.fields):
+        # The type is unknown, so the value is kept as it is.
+        return value
+    source = _json_type(value)
+    if target.kind == "array":
+        assert target.element is not None
+        if not isinstance(value, list):
+            raise conversion_error(value, source, target)
+        return [cast_json_value(item, target.element, is_implicit=is_implicit) for item in value]
+    if target.kind == "interval" and isinstance(value, list):
+        return value
+    if isinstance(value, dict) and target.kind not in _OBJECTS and target.kind not in _TEXTS:
+        raise conversion_error(value, source, target)
+    if isinstance(value, bool) and target.kind not in _TEXTS and target.kind != "boolean":
+        raise conversion_error(value, source, target)
+    if isinstance(value, int) and target.kind in _TIMES:
+        return convert(value, DataType("bigint"), target, is_implicit=is_implicit)
+    return convert(value, source, target, is_implicit=is_implicit)
+
+
+def _json_type(value: Any) -> DataType:
+    """Return the SQL type that corresponds to a decoded JSON value."""
+    if isinstance(value, bool):
+        return DataType("boolean")
+    if isinstance(value, int):
+        return DataType("bigint")
+    if isinstance(value, float):
+        return DataType("double precision")
+    if isinstance(value, str):
+        return TEXT
+    if isinstance(value, list):
+        return DataType("array", element=JSON)
+    return DataType("object")

@@ -1,0 +1,58 @@
+"""Formats SQL values as CrateDB's Literal.toString does in error messages and EXPLAIN.
+
+Examples: ``'abc'``, ``2147483648::bigint``, ``[1, NULL]``.
+"""
+
+from __future__ import annotations
+
+from typing import Any
+
+from cratepy.types.data_types import DataType
+from cratepy.types.float_format import float_text
+from cratepy.types.time_formatting import interval_text
+
+
+def type_text(data_type: DataType) -> str:
+    """Return a type's name for messages. As in CrateDB, a string type with a length is called ``text(n)``."""
+    if data_type.kind in ("text", "character") and data_type.length is not None:
+        return f"text({data_type.length})"
+    return data_type.name
+
+
+def literal_text(value: Any, data_type: DataType) -> str:
+    """Format a value as a literal, the way CrateDB prints it."""
+    if value is None:
+        return "NULL"
+    kind = data_type.kind
+    if isinstance(value, bool):
+        return "true" if value else "false"
+    if kind == "array":
+        assert data_type.element is not None
+        element = data_type.element
+        return "[" + ", ".join(literal_text(item, element) for item in value) + "]"
+    if kind == "bigint":
+        return f"{value}::bigint"
+    if kind == "interval":
+        return f"cast('{interval_text(value)}' AS interval)"
+    if kind == "numeric" or isinstance(value, int):
+        return str(value)
+    if isinstance(value, float):
+        return float_text(value, is_single=kind == "real")
+    if kind == "bit":
+        return f"B'{value}'"
+    if isinstance(value, dict):
+        return "{" + ", ".join(f'"{name}"={_format_nested_value(part)}' for name, part in value.items()) + "}"
+    if isinstance(value, list):
+        return "[" + ", ".join(_format_nested_value(part) for part in value) + "]"
+    return "'" + str(value).replace("'", "''") + "'"
+
+
+def _format_nested_value(value: Any) -> str:
+    """Format an untyped value inside an object or a list as a literal."""
+    if isinstance(value, dict):
+        return literal_text(value, DataType("object"))
+    if isinstance(value, list):
+        return "[" + ", ".join(_format_nested_value(part) for part in value) + "]"
+    if isinstance(value, str):
+        return "'" + value.replace("'", "''") + "'"
+    return literal_text(value, DataType("double precision" if isinstance(value, float) else "integer"))

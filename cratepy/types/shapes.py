@@ -1,0 +1,162 @@
+"""Parses well-known text (WKT) into GeoJSON, and validates GeoJSON shapes.
+
+A shape is a dict such as ``{"coordinates": …, "type": …}``. The structure and range of coordinates are checked, but not
+the topology of polygons. Sources: RFC 7946, OGC's WKT and CrateDB's GeoJSONUtils.
+"""
+
+from __future__ import annotations
+
+import re
+from typing import Any, Final
+
+from cratepy import limits
+from cratepy.errors import StatementTooComplex
+from cratepy.types.parsing import Unparsable
+
+#: WKT word → (GeoJSON type, nesting of coordinates below the list of the word's own parentheses).
+_TYPES: Final = {
+    "POINT": ("Point", 0),
+    "LINESTRING": ("LineString", 1),
+    "POLYGON": ("Polygon", 2),
+    "MULTIPOINT": ("MultiPoint", 1),
+    "MULTILINESTRING": ("MultiLineString", 2),
+    "MULTIPOLYGON": ("MultiPolygon", 3),
+}
+_DEPTHS: Final[dict[str, int]] = dict(_TYPES.values())
+_RING_POINTS_MIN: Final = 4
+_TOKEN: Final = re.compile(r"\s*([A-Za-z]+|[(),]|[+-]?(?:\d+\.?\d*|\.\d+)(?:[eE][+-]?\d+)?)")
+
+
+def parse_wkt(text: str) -> dict[str, Any]:
+    tokens = _tokenize(text)
+    shape, rest = _parse_shape(tokens, 0, text, 0)
+    if rest != len(tokens):
+        raise Unparsable(text)
+    return shape
+
+
+def validate_shape(value: Any, depth: int = 0) -> dict[str, Any]:
+    """Return a GeoJSON shape with its coordinates as floats, or raise Unparsable if it is invalid.
+
+    ``depth`` is the number of enclosing geometry collections.
+    """
+    _check_depth(depth)
+    if not isinstance(value, dict) or not isinstance(value.get("type"), str):
+        raise Unparsable(str(value))
+    kind = value["type"]
+    if kind.lower() == "geometrycollection" and isinstance(value.get("geometries"), list):
+        return {**value, "geometries": [validate_shape(part, depth + 1) for part in value["geometries"]]}
+    names = {name.lower(): name for name in _DEPTHS}
+    name = names.get(kind.lower())
+    if name is None:
+        raise Unparsable(kind)
+    return _check_coordinates(
+        {**value, "coordinates": _to_float_coordinates(value.get("coordinates"), _DEPTHS[name])}, name
+    )
+
+
+def _check_depth(depth: int) -> None:
+    if depth > limits.OBJECT_DEPTH_MAX:
+        raise StatementTooComplex(f"A shape has more than {limits.OBJECT_DEPTH_MAX} collections inside of each other")
+
+
+def _check_coordinates(shape: dict[str, Any], name: str) -> dict[str, Any]:
+    """Return the shape, or raise Unparsable if a polygon ring is not closed or a coordinate is out of range."""
+    polygons = {"Polygon": [shape["coordinates"]], "MultiPolygon": shape["coordinates"]}.get(name, [])
+    for ring in (ring for polygon in polygons for ring in polygon):
+        if len(ring) < _RING_POINTS_MIN or ring[0] != ring[-1]:
+            raise Unparsable("a ring must be closed")
+    for longitude, latitude in _flatten_points(shape["coordinates"]):
+        if not -180 <= longitude <= 180 or not -90 <= latitude <= 90:
+            raise Unparsable("a point must be on the earth")
+    return shape
+
+
+def _flatten_points(coordinates: Any) -> list[list[float]]:
+    if coordinates and isinstance(coordinates[0], float):
+        return [coordinates]
+    return [point for part in coordinates for point in _flatten_points(part)]
+
+
+def _to_float_coordinates(value: Any, depth: int) -> Any:
+    """Convert coordinate pairs nested ``depth`` lists deep to floats. Raise Unparsable for any other structure."""
+    if not isinstance(value, list):
+        raise Unparsable(str(value))
+    if depth:
+        return [_to_float_coordinates(item, depth - 1) for item in value]
+    if len(value) != 2 or not all(isinstance(part, int | float) and not isinstance(part, bool) for part in value):
+        raise Unparsable(str(value))
+    return [float(part) for part in value]
+
+
+def _tokenize(text: str) -> list[str]:
+    tokens, position = [], 0
+    stripped = text.rstrip()
+    while position < len(stripped):
+        match = _TOKEN.match(stripped, position)
+        if match is None:
+            raise Unparsable(text)
+        tokens.append(match[1])
+        position = match.end()
+    return tokens
+
+
+def _parse_shape(tokens: list[str], position: int, text: str, collections: int) -> tuple[dict[str, Any], int]:
+    _check_depth(collections)
+    word = tokens[position].upper() if position < len(tokens) else ""
+    if word == "GEOMETRYCOLLECTION":
+        return _parse_collection(tokens, position + 1, text, collections + 1)
+    if word not in _TYPES:
+        raise Unparsable(text)
+    name, depth = _TYPES[word]
+    if depth == 0:
+        position = _expect(tokens, position + 1, "(", text)
+        point, position = _parse_point(tokens, position, text)
+        return {"coordinates": point, "type": name}, _expect(tokens, position, ")", text)
+    coordinates, position = _parse_coordinate_list(tokens, position + 1, depth, text)
+    return _check_coordinates({"coordinates": coordinates, "type": name}, name), position
+
+
+def _parse_collection(tokens: list[str], position: int, text: str, collections: int) -> tuple[dict[str, Any], int]:
+    position = _expect(tokens, position, "(", text)
+    parts = []
+    while True:
+        part, position = _parse_shape(tokens, position, text, collections)
+        parts.append(part)
+        if position < len(tokens) and tokens[position] == ",":
+            position += 1
+            continue
+        return {"geometries": parts, "type": "GeometryCollection"}, _expect(tokens, position, ")", text)
+
+
+def _parse_coordinate_list(tokens: list[str], position: int, depth: int, text: str) -> tuple[list[Any], int]:
+    position = _expect(tokens, position, "(", text)
+    items: list[Any] = []
+    while True:
+        item: Any
+        if depth > 1:
+            item, position = _parse_coordinate_list(tokens, position, depth - 1, text)
+        elif position < len(tokens) and tokens[position] == "(":
+            item, position = _parse_point(tokens, position + 1, text)
+            position = _expect(tokens, position, ")", text)
+        else:
+            item, position = _parse_point(tokens, position, text)
+        items.append(item)
+        if position < len(tokens) and tokens[position] == ",":
+            position += 1
+            continue
+        return items, _expect(tokens, position, ")", text)
+
+
+def _parse_point(tokens: list[str], position: int, text: str) -> tuple[list[float], int]:
+    try:
+        return [float(tokens[position]), float(tokens[position + 1])], position + 2
+    except (ValueError, IndexError) as error:
+        raise Unparsable(text) from error
+
+
+def _expect(tokens: list[str], position: int, wanted: str, text: str) -> int:
+    """Return the position after the token ``wanted``, or raise Unparsable if another token is there."""
+    if position >= len(tokens) or tokens[position] != wanted:
+        raise Unparsable(text)
+    return position + 1

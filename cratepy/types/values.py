@@ -1,0 +1,160 @@
+"""Defines the ordering, equality, ranges and decimal arithmetic of SQL values in Python.
+
+The representations are listed in :mod:`cratepy.types.data_types`. Operators, aggregates, casts and tests all use the one
+order defined here: numbers by value, with NaN largest and equal to itself; strings by UTF-8 bytes, which is code point
+order; false before true; intervals by length, with a month of 30 days; arrays element by element, with NULL elements
+last.
+"""
+
+from __future__ import annotations
+
+import decimal
+import functools
+import math
+from collections.abc import Iterable
+from typing import Any, Final
+
+from cratepy.errors import RowOverflow
+from cratepy.types.arrow import spell_non_finite
+from cratepy.types.canonical_strings import json_document
+from cratepy.types.data_types import DOUBLE, DataType
+from cratepy.types.ip_addresses import address_sort_key
+from cratepy.types.sortable_numbers import FRACTION_DIGITS_MAX, WHOLE_DIGITS_MAX, out_of_range
+
+INTEGER_RANGES: Final[dict[str, tuple[int, int]]] = {
+    "byte": (-(2**7), 2**7 - 1),
+    "smallint": (-(2**15), 2**15 - 1),
+    "integer": (-(2**31), 2**31 - 1),
+    "regclass": (-(2**31), 2**31 - 1),
+    "bigint": (-(2**63), 2**63 - 1),
+    "timestamp with time zone": (-(2**63), 2**63 - 1),
+    "timestamp without time zone": (-(2**63), 2**63 - 1),
+    "date": (-(2**63), 2**63 - 1),
+}
+DAY_MS: Final = 86_400_000
+MONTH_MS: Final = 30 * DAY_MS
+#: A date is a 32-bit number of days.
+DATE_DAYS_MAX: Final = 2**31 - 1
+FLOAT32_MAX: Final = 3.4028234663852886e38
+#: The context for results with a bounded number of digits, such as column values and means.
+DECIMAL_CONTEXT: Final = decimal.Context(prec=76, rounding=decimal.ROUND_HALF_UP, Emax=400_000, Emin=-400_000)
+#: The context for exact sums and products of numerics of any size.
+EXACT_CONTEXT: Final = decimal.Context(
+    prec=2 * (WHOLE_DIGITS_MAX + FRACTION_DIGITS_MAX), rounding=decimal.ROUND_HALF_UP, Emax=400_000, Emin=-400_000
+)
+_SMALLEST: Final = decimal.Decimal(1).scaleb(-FRACTION_DIGITS_MAX)
+
+
+def overflow_message(kind: str) -> str:
+    """Return Java's overflow message for an integer type: ``integer overflow`` or ``long overflow``."""
+    return "integer overflow" if kind in ("byte", "smallint", "integer") else "long overflow"
+
+
+def checked_integer(value: int, kind: str) -> int:
+    """Return the value, or raise RowOverflow if it does not fit the integer type ``kind``."""
+    low, high = INTEGER_RANGES[kind]
+    if low <= value <= high:
+        return value
+    raise RowOverflow(overflow_message(kind))
+
+
+def checked_date(midnight_ms: int) -> int:
+    """Return the value, or raise RowOverflow if it is outside the range of the date type."""
+    if abs(midnight_ms // DAY_MS) > DATE_DAYS_MAX:
+        raise RowOverflow("date out of range")
+    return midnight_ms
+
+
+def decimal_of(value: str | int | float) -> decimal.Decimal:
+    return decimal.Decimal(value) if not isinstance(value, float) else decimal.Decimal(repr(value))
+
+
+def exact_sum(numbers: Iterable[str | int | float]) -> decimal.Decimal:
+    return functools.reduce(EXACT_CONTEXT.add, map(decimal_of, numbers), decimal.Decimal(0))
+
+
+def numeric_text(value: decimal.Decimal, data_type: DataType | None = None) -> str:
+    """Format a decimal as a canonical numeric string: with the type's scale if it has one, else without trailing zeros.
+
+    For an unconstrained numeric, excess digits after the point are rounded, and too many before it raise RowOverflow.
+    """
+    if data_type is not None and data_type.scale is not None:
+        value = value.quantize(decimal.Decimal(1).scaleb(-data_type.scale), context=DECIMAL_CONTEXT)
+        return format(value if value else value.copy_abs(), "f")
+    power = value.adjusted()
+    if power >= WHOLE_DIGITS_MAX and value:
+        raise RowOverflow(out_of_range().message)
+    if power < -FRACTION_DIGITS_MAX - 1 or not value:
+        return "0"
+    text = format(value, "f")
+    if "." in text:
+        if len(text) - text.index(".") - 1 > FRACTION_DIGITS_MAX:
+            text = format(value.quantize(_SMALLEST, context=EXACT_CONTEXT), "f")
+        text = text.rstrip("0").rstrip(".")
+    return "0" if text in ("-0", "") else text
+
+
+def float32(value: float) -> float:
+    """Round a float to the nearest single-precision value, which is infinite beyond that type's range."""
+    if math.isnan(value) or math.isinf(value):
+        return value
+    if abs(value) > FLOAT32_MAX:
+        return (
+            math.copysign(math.inf, value) if abs(value) > 3.4028235677973366e38 else math.copysign(FLOAT32_MAX, value)
+        )
+    return float(_pack_float32(value))
+
+
+def _pack_float32(value: float) -> float:
+    import struct
+
+    result: float = struct.unpack("<f", struct.pack("<f", value))[0]
+    return result
+
+
+def order_key(value: Any, data_type: DataType) -> Any:
+    """Return a key that Python compares as SQL compares the value. The value itself must not be NULL.
+
+    The keys of equal floats also have the same ``repr``, by which callers hash keys.
+    """
+    kind = data_type.kind
+    if kind in ("real", "double precision"):
+        return (1, 0.0) if math.isnan(value) else (0, value + 0.0)
+    if kind in ("geo_point", "float_vector"):
+        return [order_key(number, DOUBLE) for number in value]
+    if kind == "numeric":
+        return decimal.Decimal(value)
+    if kind == "interval":
+        return value[0] * MONTH_MS + value[1] * DAY_MS + value[2]
+    if kind == "ip":
+        return address_sort_key(value)
+    if kind == "array":
+        assert data_type.element is not None
+        element = data_type.element
+        return [(1, 0) if item is None else (0, order_key(item, element)) for item in value]
+    if data_type.named is not None:
+        from cratepy.types.user_type_values import (
+            user_type_order_key,  # a circular import: it orders its components here
+        )
+
+        return user_type_order_key(value, data_type)
+    if kind == "jsonb":
+        return _json_key(json_document(value))
+    if kind in ("object", "geo_shape", "record"):
+        return _json_key(value)
+    return value
+
+
+def _json_key(value: Any) -> Any:
+    """Return a comparable key for a decoded JSON value, which ignores the order of object keys."""
+    if isinstance(value, dict):
+        return ("object", sorted((name, _json_key(item)) for name, item in value.items()))
+    if isinstance(value, list):
+        return ("array", [_json_key(item) for item in value])
+    if isinstance(value, bool):
+        return ("boolean", value)
+    if isinstance(value, float):
+        return ("number", value + 0.0) if math.isfinite(value) else ("text", spell_non_finite(value))
+    if isinstance(value, int | decimal.Decimal):
+        return ("number", value)
+    return ("null", 0) if value is None else ("text", value)

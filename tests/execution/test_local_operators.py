@@ -1,0 +1,91 @@
+"""Tests the choice between Python, a single engine call and an engine stream, and work on compute threads."""
+
+from __future__ import annotations
+
+import math
+import threading
+import time
+
+import pytest
+import trio
+
+from cratepy import limits
+from cratepy.execution.local_operators import fits_single_engine_call, row_count_upper_bound
+from cratepy.execution.rows.constant_rows import constant_row
+from cratepy.model.plan.expressions import Call, Literal, Parameter
+from cratepy.model.plan.relations import Item, Join, Project, Relation, SetOperation, TableFunction, Values
+from cratepy.shards.lifecycle.workers import Workers
+from cratepy.types.data_types import BIGINT, BOOLEAN, DOUBLE, INTEGER, REAL, TEXT, DataType, array_of
+from tests.execution.fakes import COLUMN, scan, statement
+
+SERIES = TableFunction(function="generate_series", arguments=(), columns=(COLUMN,))
+SLEEP = Call("pg_sleep", (Literal(100, BIGINT),), BOOLEAN)
+
+
+@pytest.mark.parametrize(
+    ("relation", "inputs", "rows"),
+    [
+        (scan(), [5], 5),
+        (Join("inner", scan(), scan(), None), [5, 7], 35),
+        (SetOperation(kind="union_all", children=(scan(), scan()), columns=(COLUMN,)), [5, 7], 12),
+        (SERIES, [], math.inf),
+        (Join("cross", SERIES, scan(), None), [3], math.inf),
+        (Values(rows=((),), columns=()), [], 1),
+    ],
+)
+def test_each_operator_has_an_upper_bound_on_its_rows(relation: Relation, inputs: list[int], rows: float) -> None:
+    assert row_count_upper_bound(relation, iter(inputs)) == rows
+
+
+def test_many_rows_or_a_large_join_do_not_fit_a_single_engine_call() -> None:
+    assert fits_single_engine_call(scan(), [limits.SMALL_FRAGMENT_ROWS_MAX], statement("n1"))
+    assert not fits_single_engine_call(scan(), [limits.SMALL_FRAGMENT_ROWS_MAX + 1], statement("n1"))
+    assert not fits_single_engine_call(Join("inner", scan(), scan(), None), [1_000, 1_000], statement("n1"))
+
+
+def test_a_row_of_constants_needs_no_engine() -> None:
+    one = Values(rows=((),), columns=())
+    context = statement("n1", parameters=("x",))
+    items = (Item(3, "a", Literal(1, BIGINT)), Item(4, "b", Parameter(0, TEXT)))
+    assert constant_row(Project(one, items), context) == (1, "x")
+    assert constant_row(Project(one, (Item(3, "s", SLEEP),)), context) is None
+    assert constant_row(Project(scan(), items), context) is None
+    assert constant_row(one, context) is None
+
+
+def test_constants_have_the_values_that_a_column_of_their_type_would_return() -> None:
+    one = Values(rows=((),), columns=())
+    given: list[tuple[object, DataType]] = [
+        (0.1, REAL), (7, DOUBLE), (None, BIGINT), (True, BOOLEAN), ([1, None], array_of(INTEGER)), (2**31 - 1, INTEGER),
+    ]  # fmt: skip
+    items = tuple(Item(i, "x", Literal(value, data_type)) for i, (value, data_type) in enumerate(given))
+    row = constant_row(Project(one, items), statement("n1"))
+    assert row == (0.10000000149011612, 7.0, None, True, [1, None], 2**31 - 1)
+    assert row is not None
+    assert [type(value) for value in row[:2]] == [float, float]
+
+
+def test_compute_each_yields_its_thread_between_items_and_stops_when_cancelled():
+    trio.run(work_on_many_items)
+
+
+async def work_on_many_items():
+    workers, done = Workers(compute_threads=1), []
+    has_begun = threading.Event()
+
+    def slowly(item):
+        has_begun.set()
+        time.sleep(0.005)
+        done.append(item)
+        return -item
+
+    assert await workers.compute_each(slowly, range(3)) == [0, -1, -2]
+    has_begun.clear()
+    async with trio.open_nursery() as nursery:
+        nursery.start_soon(workers.compute_each, slowly, range(100_000))
+        await trio.to_thread.run_sync(has_begun.wait)
+        await workers.compute(done.append, "other")
+        nursery.cancel_scope.cancel()
+    before = await workers.compute(len, done)
+    await trio.sleep(0.05)
+    assert len(done) == before < 100_000

@@ -1,0 +1,198 @@
+"""Tests when background work is due, and that the refresh loop performs it."""
+
+from __future__ import annotations
+
+import dataclasses
+from dataclasses import dataclass, field
+from pathlib import Path
+from typing import Any
+
+import msgspec
+import pyarrow as pa
+import pytest
+import trio
+
+from cratepy import limits
+from cratepy.clock import FakeClock, SystemClock
+from cratepy.model.catalog.schema import SettingValue, TableDefinition
+from cratepy.shards.lifecycle.refresh import DueWork, Refresher, Schedule, prepare_for_search, refresh_interval_ms
+from cratepy.shards.lifecycle.workers import Workers
+from cratepy.storage.operations import WriteBatch
+from cratepy.storage.store import ShardStore
+from tests.execution.fakes import table_definition
+
+
+@dataclass(eq=False)
+class Shard:
+    settings: dict[str, SettingValue] = field(default_factory=dict)
+    buffered_bytes: int = 1
+    translog_bytes: int = 0
+    flush_bytes: int = 100
+    failure: str | None = None
+    is_closed: bool = False
+    is_maintenance_deferred: bool = False
+    is_search_idle: bool = False
+    needs_refresh: bool = False
+    was_searched_recently: bool = True
+    is_replica: bool = False
+    is_unflushed: bool = True
+    wants_merge: bool = False
+    wants_space: bool = False
+    position: int = 10
+    synced_position: int = 10
+
+    @property
+    def definition(self) -> TableDefinition:
+        return msgspec.structs.replace(table_definition(), settings=self.settings)
+
+
+@pytest.mark.parametrize(
+    ("value", "milliseconds"),
+    [(None, 1000), (500, 500), ("500ms", 500), ("2s", 2000), ("1.5s", 1500), ("-1", -1), (0, 0), ("1m", 60_000)],
+)
+def test_the_interval_is_the_tables_setting(value: SettingValue, milliseconds: float) -> None:
+    assert refresh_interval_ms({} if value is None else {"refresh_interval": value}) == milliseconds
+
+
+def rounds(what: str, shard: Shard, times: list[float]) -> list[float]:
+    """Return those of the given times at which the shard was due for this kind of work."""
+    schedule = Schedule()
+    shards: list[Any] = [shard]
+    return [now for now in times if getattr(schedule.find_due_work(shards, now)[0], what)]
+
+
+def test_a_written_shard_is_refreshed_every_interval() -> None:
+    assert rounds("refresh", Shard(), [0.0, 0.5, 1.0, 1.5, 2.1, 3.0]) == [1.0, 2.1]
+    assert rounds("refresh", Shard({"refresh_interval": 200}), [0.0, 0.1, 0.2, 0.3, 0.4]) == [0.2, 0.4]
+
+
+def test_a_shard_without_writes_is_never_due() -> None:
+    shard = Shard(buffered_bytes=0, is_unflushed=False)
+    for field_ in dataclasses.fields(DueWork):
+        assert rounds(field_.name, shard, [0.0, 1.0, 2.0, 1_000.0]) == []
+
+
+def test_disabling_refresh_still_flushes_a_large_translog() -> None:
+    for off in (-1, 0):
+        settings: dict[str, SettingValue] = {"refresh_interval": off}
+        assert rounds("refresh", Shard(settings), [0.0, 1.0, 2.0]) == []
+        assert rounds("flush", Shard(settings, translog_bytes=101), [0.0, 1.0]) == [0.0, 1.0]
+
+
+def test_a_search_idle_shard_is_not_refreshed() -> None:
+    assert rounds("refresh", Shard(is_search_idle=True), [0.0, 1.0, 2.0]) == []
+
+
+def test_an_inactive_shard_is_flushed() -> None:
+    shard = Shard()
+    schedule = Schedule()
+    shards: list[Any] = [shard]
+    quiet = limits.SHARD_INACTIVE_S
+    assert not schedule.find_due_work(shards, 0.0)[0].flush
+    assert not schedule.find_due_work(shards, quiet - 1)[0].flush
+    shard.position += 1
+    assert not schedule.find_due_work(shards, quiet)[0].flush
+    assert not schedule.find_due_work(shards, 2 * quiet - 1)[0].flush
+    assert schedule.find_due_work(shards, 2 * quiet)[0].flush
+    shard.is_unflushed = False
+    assert not schedule.find_due_work(shards, 2 * quiet + 1)[0].flush
+
+
+def test_asynchronous_writes_are_synced_every_sync_interval() -> None:
+    unsynced = Shard(synced_position=5)
+    assert rounds("sync", unsynced, [0.0, 4.9, 5.0, 6.0, 9.9, 10.0]) == [5.0, 10.0]
+    unsynced.settings = {"translog.sync_interval": 200}
+    assert rounds("sync", unsynced, [0.0, 0.1, 0.2]) == [0.2]
+    assert rounds("sync", Shard(), [0.0, 10.0]) == []
+
+
+def test_nothing_but_syncing_is_done_while_the_disk_is_full() -> None:
+    full = Shard(is_maintenance_deferred=True, translog_bytes=101, wants_merge=True, synced_position=0)
+    times = [0.0, 5.0]
+    assert [rounds(what, full, times) for what in ("refresh", "flush", "merge", "sync")] == [[], [], [], [5.0]]
+
+
+def test_an_idle_shard_is_skipped_until_the_next_write() -> None:
+    shard = Shard(buffered_bytes=0, is_unflushed=False)
+    schedule = Schedule()
+    shards: list[Any] = [shard]
+    schedule.find_due_work(shards, 0.0)
+    shard.buffered_bytes, shard.is_unflushed = 1, True
+    assert not schedule.find_due_work(shards, 5.0)[0].refresh, "nobody looks"
+    shard.position = shard.synced_position = 11
+    assert schedule.find_due_work(shards, 6.0)[0].refresh
+    shard.position = 12
+    assert schedule.find_due_work(shards, 12.0)[0].sync
+
+
+def test_a_write_that_hit_a_full_disk_triggers_a_flush() -> None:
+    assert rounds("flush", Shard(wants_space=True), [0.0]) == [0.0]
+    assert rounds("flush", Shard(wants_space=True, is_maintenance_deferred=True), [0.0]) == []
+
+
+def test_failed_and_closed_shards_are_left_alone() -> None:
+    assert rounds("refresh", Shard(failure="broken"), [0.0, 2.0]) == []
+    assert rounds("refresh", Shard(is_closed=True), [0.0, 2.0]) == []
+
+
+def test_the_loop_sleeps_until_the_next_shard_but_at_most_a_second() -> None:
+    schedule = Schedule()
+    fast: Any = Shard({"refresh_interval": 200})
+    slow: Any = Shard({"refresh_interval": "1h"})
+    assert schedule.find_due_work([slow], 0.0)[1] == 1.0
+    assert schedule.find_due_work([fast, slow], 0.1)[1] == pytest.approx(0.2)
+    assert schedule.find_due_work([], 0.2)[1] == 1.0
+
+
+def rows(first: int, count: int) -> WriteBatch:
+    ids = [f"k{number}" for number in range(first, first + count)]
+    values = pa.RecordBatch.from_arrays([pa.array(range(first, first + count), pa.int64())], names=["c1"])
+    return WriteBatch(kind="insert", ids=ids, rows=values, primary_term=1)
+
+
+def test_the_loop_refreshes_syncs_and_merges(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
+    monkeypatch.setattr(limits, "MERGE_SMALL_BYTES_MAX", 1)  # every merge counts as large
+    definition = msgspec.structs.replace(
+        table_definition(), settings={"refresh_interval": 50, "translog.sync_interval": 100}
+    )
+
+    async def main() -> None:
+        store = ShardStore(tmp_path, clock=SystemClock())
+        shard = store.open_shard(definition, 0, "a", primary_term=1, create=True)
+        refresher = Refresher(store=store, workers=Workers(), clock=SystemClock(), on_failed=lambda shard: None)
+        async with trio.open_nursery() as nursery:
+            nursery.start_soon(refresher.run)
+            with trio.fail_after(20):
+                for number in range(3 * limits.MERGE_SEGMENTS):
+                    shard.write(rows(10 * number, 10))
+                    while shard.row_count() < 10 * (number + 1):  # noqa: ASYNC110
+                        await trio.sleep(0.005)
+                while shard.segment_count >= limits.MERGE_SEGMENTS or shard.synced_position < shard.position:  # noqa: ASYNC110
+                    await trio.sleep(0.01)
+            nursery.cancel_scope.cancel()
+        assert shard.stats().merge_count > 0
+        assert shard.row_count() == 30 * limits.MERGE_SEGMENTS
+        await trio.to_thread.run_sync(store.close)
+
+    trio.run(main)
+
+
+def test_a_search_refreshes_a_search_idle_shard(tmp_path: Path) -> None:
+    clock = FakeClock()
+    store = ShardStore(tmp_path, clock=clock)
+    shard = store.open_shard(table_definition(), 0, "a", primary_term=1, create=True)
+    shard.write(rows(0, 3))
+    assert shard.scan(["c1"]) == []
+    clock.advance(limits.SEARCH_IDLE_S + 1)
+    assert shard.is_search_idle
+    trio.run(prepare_for_search, shard)
+    assert shard.row_count() == 3
+    assert not shard.is_search_idle
+    shard.write(rows(3, 1))
+    assert sum(batch.num_rows for batch in shard.scan(["c1"])) == 3
+    clock.advance(limits.SEARCH_IDLE_S + 1)
+    assert sum(batch.num_rows for batch in shard.scan(["c1"])) == 4
+    clock.advance(limits.SEARCH_IDLE_S + 1)
+    shard.update_definition(msgspec.structs.replace(table_definition(), settings={"refresh_interval": 1000}))
+    assert not shard.is_search_idle, "the interval was asked for"
+    store.close()

@@ -1,0 +1,83 @@
+"""Tests that a waiting writer learns either that its write is durable or that the outcome is unknown."""
+
+from __future__ import annotations
+
+from pathlib import Path
+from unittest import mock
+
+import pytest
+import trio
+
+from cratepy.clock import FakeClock
+from cratepy.errors import OutcomeUnknown, ShardFailed
+from cratepy.shards.primary.durability import Durability
+from cratepy.storage.shard import Shard
+from cratepy.storage.store import ShardStore
+from tests.storage.shards import insert, table
+
+
+class _Outcome:
+    def __init__(self) -> None:
+        self.failures: list[BaseException | None] = []
+
+    def complete(self, failure: BaseException | None) -> None:
+        self.failures.append(failure)
+
+
+def _written(store: ShardStore) -> tuple[Shard, int]:
+    copy = store.open_shard(table(), 0, "a", primary_term=1, create=True)
+    return copy, copy.write(insert({"a": (1, "x")})).position
+
+
+def test_the_wait_returns_once_the_write_is_on_disk(tmp_path: Path) -> None:
+    store = ShardStore(tmp_path, clock=FakeClock())
+    trio.run(Durability(store).wait, [_written(store)])
+    store.close()
+
+
+@pytest.mark.parametrize("is_synced", [True, False])
+def test_a_demoted_primary_acknowledges_nothing(tmp_path: Path, is_synced: bool) -> None:
+    """Its translog may be truncated to match the new primary's, no matter when the wait begins."""
+    store = ShardStore(tmp_path, clock=FakeClock())
+    durability = Durability(store)
+    copy, position = _written(store)
+    if is_synced:
+        copy.sync()
+    copy.replication.demote()
+    with pytest.raises(OutcomeUnknown):
+        trio.run(durability.wait, [(copy, position)])
+    outcome = _Outcome()
+    durability.when_durable(copy, position, outcome)
+    assert isinstance(outcome.failures[0], OutcomeUnknown)
+    store.close()
+
+
+def test_the_event_loop_is_woken_once_for_all_shards_of_a_write(tmp_path: Path) -> None:
+    store = ShardStore(tmp_path, clock=FakeClock())
+    durability = Durability(store)
+    written = []
+    for shard in range(3):
+        copy = store.open_shard(table(), shard, "a", primary_term=1, create=True)
+        written.append((copy, copy.write(insert({"a": (1, "x")})).position))
+    calls = []
+
+    async def wait() -> None:
+        token = trio.lowlevel.current_trio_token()
+        real = token.run_sync_soon
+        with mock.patch.object(type(token), "run_sync_soon", lambda _, *call: (calls.append(call), real(*call))):
+            await durability.wait(written)
+
+    trio.run(wait)
+    assert all(copy.synced_position >= position for copy, position in written)
+    assert len(calls) == 1
+    store.close()
+
+
+def test_the_failure_of_one_of_several_shards_is_reported(tmp_path: Path) -> None:
+    store = ShardStore(tmp_path, clock=FakeClock())
+    copies = [store.open_shard(table(), shard, "a", primary_term=1, create=True) for shard in range(2)]
+    written = [(copy, copy.write(insert({"a": (1, "x")})).position) for copy in copies]
+    copies[1].fail("a test")
+    with pytest.raises(ShardFailed):
+        trio.run(Durability(store).wait, written)
+    store.close()

@@ -1,0 +1,80 @@
+"""Tests that a primary's link to a replica survives any failure of the other node."""
+
+from __future__ import annotations
+
+from contextlib import asynccontextmanager
+from pathlib import Path
+from typing import Any
+
+import trio
+
+from cratepy.errors import PeerUnavailable
+from cratepy.shards.lifecycle.workers import Workers
+from cratepy.shards.replication.group import ReplicationGroup
+from cratepy.shards.replication.link import ReplicaLink
+from cratepy.shards.replication.replica_messages import START_FILE_TRANSFER, START_RECOVERY, Reply
+from cratepy.storage.replica.incoming import files_of
+from tests.storage.shards import insert, open_shard
+
+
+class _DiesWhileItGetsFiles:
+    """A replica's node that asks for all files and becomes unreachable when they are sent."""
+
+    async def request(self, node_id: str, action: str, request: Any, **_: Any) -> Reply:
+        if action == START_RECOVERY:
+            return Reply("files")
+        if action == START_FILE_TRANSFER:
+            return Reply("done", wanted=[name for name, _ in files_of(request.manifest)])
+        raise PeerUnavailable(node_id, sent=True)
+
+
+class _NoThrottle:
+    """A recovery throttle without limits."""
+
+    @asynccontextmanager
+    async def acquire_slot(self) -> Any:
+        yield
+
+    async def pace(self, size: int) -> None:
+        assert size >= 0
+
+
+def _link(group: ReplicationGroup) -> ReplicaLink:
+    return ReplicaLink(
+        group,
+        "b",
+        "n2",
+        transport=_DiesWhileItGetsFiles(),
+        workers=Workers(),
+        recoveries=_NoThrottle(),
+        on_complete=lambda link: None,
+        on_failed=lambda link: None,
+    )
+
+
+def test_recovery_is_retried_when_a_node_dies_during_the_file_transfer(tmp_path: Path) -> None:
+    async def main() -> None:
+        shard = open_shard(tmp_path)
+        shard.write(insert({f"r{n}": (n, "x" * 50) for n in range(300)}))
+        shard.flush()
+        link = _link(ReplicationGroup(shard, 1, confirmed=-1, on_wanted=lambda: None))
+        with trio.move_on_after(0.3):
+            await link.run()
+        assert link.problem == str(PeerUnavailable("n2", sent=True))
+
+    trio.run(main)
+
+
+def test_closing_a_demoted_primary_ends_only_the_current_attempt(tmp_path: Path) -> None:
+    """An error that escaped from the link would stop the node."""
+
+    async def main() -> None:
+        shard = open_shard(tmp_path)
+        link = _link(ReplicationGroup(shard, 1, confirmed=-1, on_wanted=lambda: None))
+        shard.replication.demote()
+        shard.close()
+        with trio.move_on_after(0.3):
+            await link.run()
+        assert "is no longer the primary" in link.problem
+
+    trio.run(main)
