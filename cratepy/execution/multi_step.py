@@ -26,7 +26,7 @@ from cratepy.model.plan.plans import (
     UpdatePlan,
 )
 from cratepy.model.plan.relations import OutputColumn
-from cratepy.types.data_types import DataType, Field, array_of
+from cratepy.types.data_types import DataType, Field, TypeKind, array_of
 
 RunStep = Callable[[Plan, StatementContext], Awaitable[Result]]
 
@@ -57,7 +57,9 @@ async def run_multi_step(plan: MultiStepPlan, context: StatementContext, run: Ru
             ids = [row[0] for row in rows if row[0] is not None]
             if len(set(ids)) < len(ids):
                 raise CardinalityViolation("MERGE command cannot affect row a second time")
-        record = DataType("record", fields=tuple(Field(column.name, column.type) for column in result.columns or ()))
+        record = DataType(
+            TypeKind.RECORD, fields=tuple(Field(column.name, column.type) for column in result.columns or ())
+        )
         values, types = (*values, rows), (*types, array_of(record))
     if plan.merge is not None:
         return Result(rowcount=sum(counts[plan.merge :]), warnings=warnings)

@@ -26,7 +26,7 @@ from cratepy.model.plan.expressions import (
     OuterColumn,
     Window,
 )
-from cratepy.types.data_types import CONSTRUCTED_KINDS, ORDERED_AS_TEXT, DataType
+from cratepy.types.data_types import CONSTRUCTED_KINDS, ORDERED_AS_TEXT, DataType, TypeKind
 
 _COMPARISONS: Final = ("=", "<>", "<", "<=", ">", ">=")
 #: Functions that never raise, whatever the types and values of their arguments.
@@ -45,14 +45,24 @@ TOTAL_FUNCTIONS: Final = frozenset(
 )
 #: Functions that never raise if all arguments are floats.
 _TOTAL_OF_FLOATS: Final = frozenset({"op_+", "op_-", "op_*", "op_/", "op_%", "mod", "op_negate", "op_^", "abs"})
-_FLOATS: Final = frozenset({"real", "double precision"})
-_INTEGER_RANK: Final = {"byte": 0, "smallint": 1, "integer": 2, "bigint": 3}
+_FLOATS: Final = frozenset({TypeKind.REAL, TypeKind.DOUBLE})
+_INTEGER_RANK: Final = {TypeKind.BYTE: 0, TypeKind.SMALLINT: 1, TypeKind.INTEGER: 2, TypeKind.BIGINT: 3}
 #: The type kinds whose cast to text never fails.
 _ALWAYS_CASTABLE_TO_TEXT: Final = frozenset(
-    {*_INTEGER_RANK, *_FLOATS, "boolean", "numeric", "text", "ip", *ORDERED_AS_TEXT, *CONSTRUCTED_KINDS, "date"}
+    {
+        *_INTEGER_RANK,
+        *_FLOATS,
+        TypeKind.BOOLEAN,
+        TypeKind.NUMERIC,
+        TypeKind.TEXT,
+        TypeKind.IP,
+        *ORDERED_AS_TEXT,
+        *CONSTRUCTED_KINDS,
+        TypeKind.DATE,
+    }
 ) | {
-    "timestamp with time zone",
-    "timestamp without time zone",
+    TypeKind.TIMESTAMPTZ,
+    TypeKind.TIMESTAMP,
 }
 _TRUNCATIONS: Final = frozenset({"second", "minute", "hour", "day", "week", "month", "quarter", "year"})
 
@@ -99,18 +109,18 @@ def _node_can_raise(expression: Expression) -> bool:
 
 def _is_total_cast(source: DataType, target: DataType) -> bool:
     """Return True if the cast succeeds for every value of ``source``."""
-    if source == target or source.kind == "undefined":
+    if source == target or source.kind == TypeKind.UNDEFINED:
         return True
-    if target.kind == "text":
+    if target.kind == TypeKind.TEXT:
         return target.length is None and source.kind in _ALWAYS_CASTABLE_TO_TEXT
     if source.kind in _INTEGER_RANK:
         is_wider = _INTEGER_RANK.get(target.kind, -1) > _INTEGER_RANK[source.kind]
-        return is_wider or target.kind in _FLOATS or (target.kind == "numeric" and target.precision is None)
-    if source.kind == "numeric":
-        return target.kind == "numeric" and target.precision is None
-    if source.kind in ("date", "timestamp with time zone", "timestamp without time zone"):
+        return is_wider or target.kind in _FLOATS or (target.kind == TypeKind.NUMERIC and target.precision is None)
+    if source.kind == TypeKind.NUMERIC:
+        return target.kind == TypeKind.NUMERIC and target.precision is None
+    if source.kind in (TypeKind.DATE, TypeKind.TIMESTAMPTZ, TypeKind.TIMESTAMP):
         return target.is_timestamp
-    return source.kind == "real" and target.kind == "double precision"
+    return source.kind == TypeKind.REAL and target.kind == TypeKind.DOUBLE
 
 
 def _is_total_call(call: Call) -> bool:

@@ -22,7 +22,7 @@ from cratepy.model.catalog.full_text import subcolumn_path
 from cratepy.types import lazy_compute as pc
 from cratepy.types import parsing
 from cratepy.types.casts import cast_json_value, convert, format_for_message
-from cratepy.types.data_types import BIGINT, NUMERIC, TEXT, DataType, innermost
+from cratepy.types.data_types import BIGINT, NUMERIC, TEXT, DataType, TypeKind, innermost
 from cratepy.types.float_format import float_text
 from cratepy.types.values import DAY_MS, INTEGER_RANGES, float32
 
@@ -72,22 +72,22 @@ def keep_value(value: Any, data_type: DataType) -> Any:
     try:
         if data_type.is_integer:
             return _keep_integer(value, kind)
-        if kind in ("double precision", "real"):
-            return _keep_float(value, is_single=kind == "real")
-        if kind == "numeric":
+        if kind in (TypeKind.DOUBLE, TypeKind.REAL):
+            return _keep_float(value, is_single=kind == TypeKind.REAL)
+        if kind == TypeKind.NUMERIC:
             return _keep_numeric(value, data_type)
-        if kind == "date" or data_type.is_timestamp:
+        if kind == TypeKind.DATE or data_type.is_timestamp:
             return _keep_time(value, data_type)
         if data_type.element is not None:
             _require(value, list)
             return [keep_value(item, data_type.element) for item in value]
-        if kind == "boolean":
+        if kind == TypeKind.BOOLEAN:
             _require(value, bool)
             return value
-        if kind in ("text", "character"):
+        if kind in (TypeKind.TEXT, TypeKind.CHARACTER):
             _require(value, str)
             return value
-        if kind == "interval" and type(value) is list:
+        if kind == TypeKind.INTERVAL and type(value) is list:
             return value
         _require(value, str, list, dict)
         return cast_json_value(value, data_type, is_implicit=True)
@@ -107,7 +107,7 @@ def read_text(text: str, data_type: DataType) -> Any:
         if match[3] is not None and format(number := float(text), _NUMPY_FORMAT) == text:
             return number
         return int(text) if match.lastindex is None else Decimal(text)
-    if data_type.kind == "boolean":
+    if data_type.kind == TypeKind.BOOLEAN:
         return _BOOLEANS.get(text.strip().lower(), text)
     if data_type.element is not None and text.startswith("{"):
         try:
@@ -129,7 +129,7 @@ def read_string(text: str, data_type: DataType) -> Any:
     The string counts as a number or a boolean only if it is that value's exact spelling: ``'21'``, but not ``'1.10'``.
     """
     value = read_text(text, data_type)
-    if type(value) is list or (type(value) is Decimal and data_type.kind == "numeric"):
+    if type(value) is list or (type(value) is Decimal and data_type.kind == TypeKind.NUMERIC):
         return value
     written = repr(float(value)) if type(value) is Decimal else format_for_message(value)
     return value if written == text else text
@@ -137,9 +137,9 @@ def read_string(text: str, data_type: DataType) -> Any:
 
 def raw_value(value: Any, data_type: DataType) -> Any:
     """Return a SQL value of the type as a raw value. They differ for numerics only, whose SQL values are strings."""
-    if data_type.element is not None and type(value) is list and innermost(data_type).kind == "numeric":
+    if data_type.element is not None and type(value) is list and innermost(data_type).kind == TypeKind.NUMERIC:
         return [raw_value(item, data_type.element) for item in value]
-    return read_text(value, data_type) if data_type.kind == "numeric" and type(value) is str else value
+    return read_text(value, data_type) if data_type.kind == TypeKind.NUMERIC and type(value) is str else value
 
 
 def has_large_integer(value: Any) -> bool:
@@ -244,9 +244,9 @@ def _keep_time(value: Any, data_type: DataType) -> int:
         if _FINER_THAN_MS.search(value):
             raise ValueChanged("the value is more precise than milliseconds")
         text, value = value, parsing.parse_timestamp(value, keeps_zone=True)
-        if data_type.kind != "timestamp with time zone" and value != parsing.parse_timestamp(text, keeps_zone=False):
+        if data_type.kind != TypeKind.TIMESTAMPTZ and value != parsing.parse_timestamp(text, keeps_zone=False):
             raise ValueChanged("the value has an offset from UTC")
-    if data_type.kind == "date" and value % DAY_MS:
+    if data_type.kind == TypeKind.DATE and value % DAY_MS:
         raise ValueChanged("the value has a time of day")
     kept: int = convert(value, BIGINT, data_type)
     return kept

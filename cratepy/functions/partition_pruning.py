@@ -35,17 +35,17 @@ from cratepy.model.cluster.state import ClusterState
 from cratepy.model.plan.expressions import Call, Cast, Column, Expression, InList, Literal, Parameter, SubqueryValue
 from cratepy.model.plan.plans import StatementContext
 from cratepy.model.plan.relations import PartitionColumn, Scan
-from cratepy.types.data_types import BOOLEAN
+from cratepy.types.data_types import BOOLEAN, TypeKind
 
 #: A partition: its SQL values in the order of the PARTITIONED BY columns, followed by its uuid.
 PartitionEntry = tuple[Any, ...]
 #: A function that returns the partitions which may hold matching rows, in their original order.
 Pruner = Callable[[Sequence[PartitionEntry]], Sequence[PartitionEntry]]
 
-_INTEGERS: Final = frozenset({"byte", "smallint", "integer", "bigint"})
-_TIMES: Final = frozenset({"timestamp with time zone", "timestamp without time zone", "date"})
+_INTEGERS: Final = frozenset({TypeKind.BYTE, TypeKind.SMALLINT, TypeKind.INTEGER, TypeKind.BIGINT})
+_TIMES: Final = frozenset({TypeKind.TIMESTAMPTZ, TypeKind.TIMESTAMP, TypeKind.DATE})
 #: The type kinds that Python compares as SQL does, and whose equal values behave alike in every function.
-_PLAIN: Final = _INTEGERS | _TIMES | {"text", "boolean"}
+_PLAIN: Final = _INTEGERS | _TIMES | {TypeKind.TEXT, TypeKind.BOOLEAN}
 _COMPARISONS: Final[dict[str, Callable[[Any, Any], bool]]] = {
     "op_=": operator.eq,
     "op_<": operator.lt,
@@ -374,7 +374,7 @@ def _unwrap_column(expression: Expression) -> Column | None:
     """Return the column inside any casts that keep its numeric value, or None if the expression is something else."""
     while isinstance(expression, Cast) and not expression.is_try:
         kinds = {expression.type.kind, expression.argument.type.kind}
-        if not (kinds <= _INTEGERS or kinds <= _TIMES - {"date"}):
+        if not (kinds <= _INTEGERS or kinds <= _TIMES - {TypeKind.DATE}):
             return None
         expression = expression.argument
     return expression if isinstance(expression, Column) else None

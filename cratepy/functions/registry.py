@@ -38,7 +38,7 @@ from cratepy.functions.scalar.text import date_format, patterns, strings, urls
 from cratepy.functions.signatures import CONSTRUCTED, Binding, Declaration, Signature, bind
 from cratepy.functions.user_functions import USER_FUNCTION, user_declaration
 from cratepy.types.cast_rules import can_cast
-from cratepy.types.data_types import DataType, array_of
+from cratepy.types.data_types import DataType, TypeKind, array_of
 from cratepy.types.numeric_bounds import bounded_result
 
 __all__ = [
@@ -134,12 +134,12 @@ CATALOG_READERS: Final = frozenset(declaration.name for declaration in SCALARS i
 
 
 _OVERLOADING: Final = {
-    "bytea": "_bytea_",
-    "jsonb": "_jsonb_",
-    "time without time zone": "_time_",
-    "array": "_array_",
-    "range": "_range_",
-    "enum": "_enum_",
+    TypeKind.BYTEA: "_bytea_",
+    TypeKind.JSONB: "_jsonb_",
+    TypeKind.TIME: "_time_",
+    TypeKind.ARRAY: "_array_",
+    TypeKind.RANGE: "_range_",
+    TypeKind.ENUM: "_enum_",
 }
 
 
@@ -266,7 +266,7 @@ def _resolve_set(
     """Resolve a table function in the select list. Its result is its only column's type, or else a record."""
     binding = _table_binding(declaration, argument_types, shown)
     columns = declaration.columns(binding.parameters, binding.result)
-    result = columns[0][1] if len(columns) == 1 else DataType("record")
+    result = columns[0][1] if len(columns) == 1 else DataType(TypeKind.RECORD)
     return Resolution(declaration.name, binding.parameters, result, True, True)
 
 
@@ -275,7 +275,7 @@ def _table_binding(
 ) -> Binding:
     if declaration.takes_arrays:
         _require_arrays(declaration, argument_types, shown)
-        return Binding(tuple(_null_as_array(t) for t in argument_types), DataType("record"))
+        return Binding(tuple(_null_as_array(t) for t in argument_types), DataType(TypeKind.RECORD))
     return _bind_or_raise(declaration.name, declaration.signatures, tuple(argument_types), shown)
 
 
@@ -283,13 +283,13 @@ def _require_arrays(
     declaration: table_functions.TableFunctionDeclaration, argument_types: Sequence[DataType], shown: str | None
 ) -> None:
     for argument in argument_types:
-        if argument.kind not in ("array", "undefined"):
+        if argument.kind not in (TypeKind.ARRAY, TypeKind.UNDEFINED):
             raise _invalid_arguments_error(declaration.name, declaration.signatures, argument_types, shown)
 
 
 def _null_as_array(data_type: DataType) -> DataType:
     """Return ``array(undefined)`` for the type of a NULL literal, and any other type unchanged."""
-    return array_of(data_type) if data_type.kind == "undefined" else data_type
+    return array_of(data_type) if data_type.kind == TypeKind.UNDEFINED else data_type
 
 
 @functools.lru_cache(maxsize=4096)

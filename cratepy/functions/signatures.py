@@ -18,11 +18,20 @@ from __future__ import annotations
 
 import functools
 from collections.abc import Callable, Sequence
-from typing import Any, Final
+from typing import Any, Final, cast
 
 from cratepy.records import dataclass
 from cratepy.types.cast_rules import can_cast
-from cratepy.types.data_types import INT2VECTOR, TYPE_FACTS, TYPE_NAMES, DataType, array_of, common_type, innermost
+from cratepy.types.data_types import (
+    INT2VECTOR,
+    TYPE_FACTS,
+    TYPE_NAMES,
+    DataType,
+    TypeKind,
+    array_of,
+    common_type,
+    innermost,
+)
 from cratepy.types.numeric_bounds import bounded_argument
 
 #: Chooses a SQL template by the argument and result types, or returns None if there is none for them.
@@ -99,24 +108,29 @@ def _parse_signature(text: str, is_strict: bool) -> Signature:
     return Signature(parameters, _parse_type(right.strip()), variadic, is_strict)
 
 
+def _type_variable(letter: str) -> DataType:
+    """Return the placeholder that stands for any type in a signature. It never reaches a plan."""
+    return DataType(cast(TypeKind, f"${letter}"))
+
+
 def _parse_type(text: str) -> DataType:
     if text.endswith("[]"):
         return array_of(_parse_type(text[:-2]))
     if len(text) == 1 and text.isupper():
-        return DataType(f"${text}")
-    return TYPE_NAMES[text] if text != "record" else DataType("record")
+        return _type_variable(text)
+    return TYPE_NAMES[text] if text != "record" else DataType(TypeKind.RECORD)
 
 
 def _format_parameter(parameter: DataType) -> str:
-    if parameter.kind == "array":
+    if parameter.kind == TypeKind.ARRAY:
         assert parameter.element is not None
         return f"array({_format_parameter(parameter.element)})"
     return parameter.name if parameter.named else parameter.kind.removeprefix("$")
 
 
 #: The type variable that binds to each argument's own type.
-_EACH: Final = DataType("$V")
-CONSTRUCTED: Final = DataType("$C")
+_EACH: Final = _type_variable("V")
+CONSTRUCTED: Final = _type_variable("C")
 #: The coercion levels, strictest first. ``exact``: no casts; ``precedence``: casts to higher types; ``any``: all
 #: implicit casts.
 COERCIONS: Final = ("exact", "precedence", "any")
@@ -128,7 +142,7 @@ def bind(candidates: Sequence[Signature], arguments: Sequence[DataType]) -> Bind
     If one of two arguments is a NULL literal, overloads with two equal parameter types are tried first.
     """
     preferred: Sequence[Signature] = ()
-    if len(arguments) == 2 and any(argument.kind == "undefined" for argument in arguments):
+    if len(arguments) == 2 and any(argument.kind == TypeKind.UNDEFINED for argument in arguments):
         preferred = [s for s in candidates if len(s.parameters) == 2 and s.parameters[0] == s.parameters[1]]
     for choice in (preferred, candidates):
         for coercion in COERCIONS:
@@ -145,13 +159,13 @@ def _specificity(binding: Binding, arguments: Sequence[DataType]) -> tuple[int, 
 
 
 def _precedence(data_type: DataType) -> int:
-    if data_type.kind == "array":
+    if data_type.kind == TypeKind.ARRAY:
         assert data_type.element is not None
-        return TYPE_FACTS["array"].precedence + _precedence(data_type.element)
+        return TYPE_FACTS[TypeKind.ARRAY].precedence + _precedence(data_type.element)
     return TYPE_FACTS[data_type.kind].precedence
 
 
-_TIMES: Final = frozenset({"timestamp with time zone", "timestamp without time zone", "date"})
+_TIMES: Final = frozenset({TypeKind.TIMESTAMPTZ, TypeKind.TIMESTAMP, TypeKind.DATE})
 
 
 def _needs_surprising_cast(parameters: Sequence[DataType], arguments: Sequence[DataType], coercion: str) -> bool:
@@ -160,13 +174,13 @@ def _needs_surprising_cast(parameters: Sequence[DataType], arguments: Sequence[D
     These are: a non-temporal value to a timestamp next to an interval, other types to ``character``, and a value that
     may have a time of day to a date.
     """
-    if len(parameters) == 1 and parameters[0].kind == "date":
-        return arguments[0].kind not in ("date", "undefined")
-    if len(parameters) == 2 and any(parameter.kind == "interval" for parameter in parameters):
+    if len(parameters) == 1 and parameters[0].kind == TypeKind.DATE:
+        return arguments[0].kind not in (TypeKind.DATE, TypeKind.UNDEFINED)
+    if len(parameters) == 2 and any(parameter.kind == TypeKind.INTERVAL for parameter in parameters):
         pairs = zip(parameters, arguments, strict=True)
-        return any(p.kind in _TIMES and a.kind not in _TIMES and a.kind != "undefined" for p, a in pairs)
-    if coercion == "any" and any(parameter.kind == "character" for parameter in parameters):
-        return not any(argument.kind in ("character", "undefined") for argument in arguments)
+        return any(p.kind in _TIMES and a.kind not in _TIMES and a.kind != TypeKind.UNDEFINED for p, a in pairs)
+    if coercion == "any" and any(parameter.kind == TypeKind.CHARACTER for parameter in parameters):
+        return not any(argument.kind in (TypeKind.CHARACTER, TypeKind.UNDEFINED) for argument in arguments)
     return False
 
 
@@ -189,7 +203,7 @@ def _bind_one(signature: Signature, arguments: Sequence[DataType], coercion: str
     if parameters is None or _needs_surprising_cast(parameters, arguments, coercion):
         return None
     if signature.is_strict and any(
-        p.kind != a.kind and a.kind != "undefined" for p, a in zip(parameters, arguments, strict=True)
+        p.kind != a.kind and a.kind != TypeKind.UNDEFINED for p, a in zip(parameters, arguments, strict=True)
     ):
         return None
     variables: dict[str, DataType] = {}
@@ -231,12 +245,12 @@ def _is_same_kind(parameter: DataType, argument: DataType) -> bool:
     Among arrays this applies only to numeric ones.
     """
     if parameter.element is not None and argument.element is not None:
-        return _is_same_kind(parameter.element, argument.element) and innermost(argument).kind == "numeric"
-    return parameter.kind == argument.kind and parameter.kind != "array" and parameter.named == argument.named
+        return _is_same_kind(parameter.element, argument.element) and innermost(argument).kind == TypeKind.NUMERIC
+    return parameter.kind == argument.kind and parameter.kind != TypeKind.ARRAY and parameter.named == argument.named
 
 
 def _has_variable(data_type: DataType) -> bool:
-    if data_type.kind == "array":
+    if data_type.kind == TypeKind.ARRAY:
         assert data_type.element is not None
         return _has_variable(data_type.element)
     return data_type.kind.startswith("$")
@@ -247,11 +261,11 @@ def _unify(parameter: DataType, argument: DataType, variables: dict[str, DataTyp
 
     Return False on a conflict.
     """
-    if parameter.kind == "array" and _has_variable(parameter):
+    if parameter.kind == TypeKind.ARRAY and _has_variable(parameter):
         assert parameter.element is not None
-        if argument.kind == "undefined":
+        if argument.kind == TypeKind.UNDEFINED:
             return coercion != "exact"
-        if argument.kind != "array":
+        if argument.kind != TypeKind.ARRAY:
             return False
         assert argument.element is not None
         return _unify(parameter.element, argument.element, variables, coercion)
@@ -285,7 +299,7 @@ def _find_common_type(left: DataType, right: DataType, coercion: str) -> DataTyp
 
 def _substitute(data_type: DataType, variables: dict[str, DataType]) -> DataType:
     """Replace the type variables in a type by their bindings."""
-    if data_type.kind == "array":
+    if data_type.kind == TypeKind.ARRAY:
         assert data_type.element is not None
         return array_of(_substitute(data_type.element, variables)) if _has_variable(data_type) else data_type
     if data_type.kind.startswith("$"):
@@ -295,7 +309,7 @@ def _substitute(data_type: DataType, variables: dict[str, DataType]) -> DataType
 
 def _accepts(parameter: DataType, argument: DataType, coercion: str, *, is_variable: bool) -> bool:
     """Return True if an argument of this type can be passed for the bound parameter at this coercion level."""
-    if parameter == argument or (is_variable and argument.kind == "undefined" and coercion != "exact"):
+    if parameter == argument or (is_variable and argument.kind == TypeKind.UNDEFINED and coercion != "exact"):
         return True
     if coercion == "exact":
         return _is_same_kind(parameter, argument) and not is_variable

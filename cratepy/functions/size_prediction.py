@@ -17,7 +17,7 @@ import msgspec
 from cratepy import limits
 from cratepy.errors import SQLParseError, StatementTooComplex
 from cratepy.types.arrow import is_text
-from cratepy.types.data_types import DataType, innermost
+from cratepy.types.data_types import DataType, TypeKind, innermost
 
 #: An element of an array in Arrow: a number or the view of a text.
 _ELEMENT_BYTES: Final = 16
@@ -30,14 +30,16 @@ _WIDE_CHARACTER_BYTES: Final = 3
 #: A number, a time or an interval as text.
 _SCALAR_TEXT_BYTES: Final = 24
 _FIXED_SIZE: Final = frozenset({int, float, bool, NoneType})
-_DOCUMENT_KINDS: Final = frozenset({"json", "jsonb", "object", "geo_shape", "record"})
+_DOCUMENT_KINDS: Final = frozenset(
+    {TypeKind.JSON, TypeKind.JSONB, TypeKind.OBJECT, TypeKind.GEO_SHAPE, TypeKind.RECORD}
+)
 #: The width and the precision of a specifier of ``format``.
 _FORMAT_SIZES: Final = re.compile(r"%(?:\d+\$)?[-#+ 0,(<]*+(\d{0,9})(?:\.(\d{1,9}))?")
 
 
 def has_variable_size(data_type: DataType) -> bool:
     """Return True if values of the type can be of any size."""
-    return data_type.kind in ("array", "undefined", "float_vector") or is_text(data_type)
+    return data_type.kind in (TypeKind.ARRAY, TypeKind.UNDEFINED, TypeKind.FLOAT_VECTOR) or is_text(data_type)
 
 
 def value_bytes(value: Any) -> int:
@@ -67,7 +69,9 @@ def value_bytes(value: Any) -> int:
 def parses_json(name: str, arguments: tuple[DataType, ...]) -> bool:
     """Return True if the function may decode a text argument as JSON."""
     is_json_function = "json" in name or name.startswith("op_") or name in ("_map", "_whole_row")
-    return is_json_function and any(innermost(argument).kind in ("json", "jsonb") for argument in arguments)
+    return is_json_function and any(
+        innermost(argument).kind in (TypeKind.JSON, TypeKind.JSONB) for argument in arguments
+    )
 
 
 def parsed_bytes(value: Any) -> int:
@@ -94,12 +98,12 @@ def aggregate_growth_bytes(name: str, constants: tuple[Any, ...], *, groups: int
 def cast_bytes(value: Any, target: DataType) -> tuple[int, int]:
     """Predict the bytes of the result of a cast, and the bytes of the objects that parsing its source needs."""
     leaf = innermost(target)
-    is_parsed = target.element is not None or leaf.named is not None or leaf.kind in _DOCUMENT_KINDS - {"json"}
-    is_parsed = is_parsed or leaf.kind in ("geo_point", "interval")
+    is_parsed = target.element is not None or leaf.named is not None or leaf.kind in _DOCUMENT_KINDS - {TypeKind.JSON}
+    is_parsed = is_parsed or leaf.kind in (TypeKind.GEO_POINT, TypeKind.INTERVAL)
     work = parsed_bytes(value) if is_parsed and isinstance(value, str) else 0
-    if leaf.kind not in ("character", "bit") or leaf.length is None:
+    if leaf.kind not in (TypeKind.CHARACTER, TypeKind.BIT) or leaf.length is None:
         size = len(value) if isinstance(value, str) and has_variable_size(target) else 0
-        is_escaped_bytea = target.kind == "bytea" and size and not value.startswith("\\x")
+        is_escaped_bytea = target.kind == TypeKind.BYTEA and size and not value.startswith("\\x")
         return 2 * size if is_escaped_bytea else size, work
     if target.element is None:
         return leaf.length, work

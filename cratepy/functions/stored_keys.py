@@ -11,17 +11,22 @@ from typing import Any, Final
 
 from cratepy.errors import CrateError
 from cratepy.types.casts import cast_json_value
-from cratepy.types.data_types import DataType
+from cratepy.types.data_types import DataType, TypeKind
 
 #: The only Python type that decoded JSON has for a value of these kinds.
-_JSON_TYPES: Final[dict[str, type]] = {"text": str, "boolean": bool, "object": dict, "array": list}
+_JSON_TYPES: Final[dict[TypeKind, type]] = {
+    TypeKind.TEXT: str,
+    TypeKind.BOOLEAN: bool,
+    TypeKind.OBJECT: dict,
+    TypeKind.ARRAY: list,
+}
 #: The Python types that are SQL values of these kinds as they are.
-_PLAIN: Final[dict[str, type]] = {
-    "bigint": int,
-    "double precision": float,
-    "text": str,
-    "boolean": bool,
-    "object": dict,
+_PLAIN: Final[dict[TypeKind, type]] = {
+    TypeKind.BIGINT: int,
+    TypeKind.DOUBLE: float,
+    TypeKind.TEXT: str,
+    TypeKind.BOOLEAN: bool,
+    TypeKind.OBJECT: dict,
 }
 _NON_FINITE: Final = ("NaN", "Infinity", "-Infinity")
 _BIGINT_LIMIT: Final = 2**63
@@ -62,7 +67,7 @@ def find_stored_value(value: Any, path: Sequence[str], arrays_at: int | None, de
 def _is_of_type(value: Any, data_type: DataType) -> bool:
     """Return True if the value has the JSON type that a write stores for this SQL type. Casts check the other types."""
     kind = type(value)
-    if data_type.kind == "double precision":
+    if data_type.kind == TypeKind.DOUBLE:
         return (kind is int and abs(value) < _BIGINT_LIMIT**2 and float(value) == value) or value in _NON_FINITE
     if data_type.is_integer:
         return kind is int and -_BIGINT_LIMIT <= value < _BIGINT_LIMIT

@@ -20,7 +20,7 @@ from cratepy.functions.signatures import Signature, signatures
 from cratepy.model.plan.expressions import Call, Cast, Literal
 from cratepy.records import dataclass
 from cratepy.types import intervals
-from cratepy.types.data_types import BIGINT, INT2VECTOR, INTEGER, TEXT, DataType, innermost
+from cratepy.types.data_types import BIGINT, INT2VECTOR, INTEGER, TEXT, DataType, TypeKind, innermost
 from cratepy.types.values import INTEGER_RANGES
 
 Columns = tuple[tuple[str, DataType], ...]
@@ -87,7 +87,7 @@ def _generate_series(values: Sequence[Any], types: tuple[DataType, ...]) -> Iter
     if any(value is None for value in values):
         return
     start, stop = values[0], values[1]
-    if types[0].kind != "bigint" and types[0].kind != "integer":
+    if types[0].kind != TypeKind.BIGINT and types[0].kind != TypeKind.INTEGER:
         if len(values) < 3:
             raise SQLParseError(
                 "generate_series(start, stop) has type `timestamp` for start, but requires long/int values for start and stop, or if used with timestamps, it requires a third argument for the step (interval)"

@@ -19,7 +19,7 @@ import pyarrow as pa
 
 from cratepy.errors import NumericOverflow
 from cratepy.model.plan.relations import OutputColumn
-from cratepy.types.data_types import CONSTRUCTED_KINDS, ORDERED_AS_TEXT, DataType, decimal_digits
+from cratepy.types.data_types import CONSTRUCTED_KINDS, ORDERED_AS_TEXT, DataType, TypeKind, decimal_digits
 from cratepy.types.sortable_numbers import decode_sortable, encode_sortable
 
 MS_PER_DAY: Final = 86_400_000
@@ -28,45 +28,45 @@ DECIMAL128_DIGITS_MAX: Final = 38
 DECIMAL256_DIGITS_MAX: Final = 76
 _WIDE_CONTEXT: Final = decimal.Context(prec=200)
 
-_ARROW_TYPE_BY_KIND: Final[dict[str, pa.DataType]] = {
-    "undefined": pa.null(),
-    "boolean": pa.bool_(),
-    "byte": pa.int8(),
-    "smallint": pa.int16(),
-    "integer": pa.int32(),
-    "bigint": pa.int64(),
-    "real": pa.float32(),
-    "double precision": pa.float64(),
-    "timestamp with time zone": pa.timestamp("ms"),
-    "timestamp without time zone": pa.timestamp("ms"),
-    "date": pa.date32(),
-    "interval": pa.month_day_nano_interval(),
-    "regclass": pa.int32(),
-    "regproc": pa.int32(),
-    "regtype": pa.int32(),
-    "geo_point": pa.list_(pa.float64()),
-    "float_vector": pa.list_(pa.float32()),
-    "oidvector": pa.list_(pa.int32()),
+_ARROW_TYPE_BY_KIND: Final[dict[TypeKind, pa.DataType]] = {
+    TypeKind.UNDEFINED: pa.null(),
+    TypeKind.BOOLEAN: pa.bool_(),
+    TypeKind.BYTE: pa.int8(),
+    TypeKind.SMALLINT: pa.int16(),
+    TypeKind.INTEGER: pa.int32(),
+    TypeKind.BIGINT: pa.int64(),
+    TypeKind.REAL: pa.float32(),
+    TypeKind.DOUBLE: pa.float64(),
+    TypeKind.TIMESTAMPTZ: pa.timestamp("ms"),
+    TypeKind.TIMESTAMP: pa.timestamp("ms"),
+    TypeKind.DATE: pa.date32(),
+    TypeKind.INTERVAL: pa.month_day_nano_interval(),
+    TypeKind.REGCLASS: pa.int32(),
+    TypeKind.REGPROC: pa.int32(),
+    TypeKind.REGTYPE: pa.int32(),
+    TypeKind.GEO_POINT: pa.list_(pa.float64()),
+    TypeKind.FLOAT_VECTOR: pa.list_(pa.float32()),
+    TypeKind.OIDVECTOR: pa.list_(pa.int32()),
 }
 #: The kinds that are represented as strings in Arrow.
 TEXT_KINDS: Final = frozenset(
     {
-        "text",
-        "character",
-        "ip",
+        TypeKind.TEXT,
+        TypeKind.CHARACTER,
+        TypeKind.IP,
         *ORDERED_AS_TEXT,
         *CONSTRUCTED_KINDS,
-        "bit",
-        "json",
-        "jsonb",
-        "object",
-        "geo_shape",
-        "record",
-        "time with time zone",
+        TypeKind.BIT,
+        TypeKind.JSON,
+        TypeKind.JSONB,
+        TypeKind.OBJECT,
+        TypeKind.GEO_SHAPE,
+        TypeKind.RECORD,
+        TypeKind.TIMETZ,
     }
 )
 #: The string kinds whose string is the JSON encoding of the SQL value.
-JSON_KINDS: Final = frozenset({"object", "geo_shape", "record", "time with time zone"})
+JSON_KINDS: Final = frozenset({TypeKind.OBJECT, TypeKind.GEO_SHAPE, TypeKind.RECORD, TypeKind.TIMETZ})
 
 
 def arrow_type(data_type: DataType) -> pa.DataType:
@@ -84,10 +84,10 @@ def _arrow_type(data_type: DataType, text: pa.DataType) -> pa.DataType:
     kind = data_type.kind
     if kind in TEXT_KINDS:
         return text
-    if kind == "numeric":
+    if kind == TypeKind.NUMERIC:
         digits = decimal_digits(data_type)
         return text if digits is None else decimal_type(*digits)
-    if kind == "array":
+    if kind == TypeKind.ARRAY:
         assert data_type.element is not None
         return pa.list_(_arrow_type(data_type.element, text))
     return _ARROW_TYPE_BY_KIND[kind]
@@ -104,7 +104,7 @@ def decimal_name(digits: int, scale: int) -> str:
 
 def is_text(data_type: DataType) -> bool:
     """Return True if values of the type are represented as strings in Arrow."""
-    return data_type.kind in TEXT_KINDS or (data_type.kind == "numeric" and decimal_digits(data_type) is None)
+    return data_type.kind in TEXT_KINDS or (data_type.kind == TypeKind.NUMERIC and decimal_digits(data_type) is None)
 
 
 def arrow_schema(columns: tuple[OutputColumn, ...]) -> pa.Schema:
@@ -131,7 +131,7 @@ def to_arrow(values: list[Any], data_type: DataType, *, for_storage: bool = Fals
 
 
 def _holds_decimals(data_type: DataType) -> bool:
-    return data_type.kind == "numeric" or (data_type.element is not None and _holds_decimals(data_type.element))
+    return data_type.kind == TypeKind.NUMERIC or (data_type.element is not None and _holds_decimals(data_type.element))
 
 
 def _round_decimals(values: list[Any], data_type: DataType) -> list[Any]:
@@ -165,17 +165,22 @@ def _encode_values(values: list[Any], data_type: DataType) -> list[Any]:
     kind = data_type.kind
     if kind in JSON_KINDS:
         return [None if value is None else json_text(value) for value in values]
-    if kind == "numeric":
+    if kind == TypeKind.NUMERIC:
         encode: Callable[[str], Any] = encode_sortable if decimal_digits(data_type) is None else decimal.Decimal
         return [None if value is None else encode(value) for value in values]
-    if kind == "date":
+    if kind == TypeKind.DATE:
         return [None if value is None else value // MS_PER_DAY for value in values]
-    if kind == "interval":
+    if kind == TypeKind.INTERVAL:
         return [None if v is None else pa.MonthDayNano([v[0], v[1], v[2] * 1_000_000]) for v in values]
-    if kind == "array":
+    if kind == TypeKind.ARRAY:
         assert data_type.element is not None
         element = data_type.element
-        if element.kind in JSON_KINDS or element.kind in ("numeric", "date", "interval", "array"):
+        if element.kind in JSON_KINDS or element.kind in (
+            TypeKind.NUMERIC,
+            TypeKind.DATE,
+            TypeKind.INTERVAL,
+            TypeKind.ARRAY,
+        ):
             return [None if value is None else _encode_values(value, element) for value in values]
     return values
 
@@ -204,11 +209,11 @@ def from_arrow(array: pa.Array | pa.ChunkedArray, data_type: DataType) -> list[A
     if data_type.is_timestamp:
         result: list[Any] = array.cast(pa.int64()).to_pylist()
         return result
-    if kind == "date":
+    if kind == TypeKind.DATE:
         return [None if days is None else days * MS_PER_DAY for days in array.cast(pa.int32()).to_pylist()]
-    if kind == "array" and isinstance(array, pa.ChunkedArray):
+    if kind == TypeKind.ARRAY and isinstance(array, pa.ChunkedArray):
         return [value for chunk in array.chunks for value in from_arrow(chunk, data_type)]
-    if kind == "array":
+    if kind == TypeKind.ARRAY:
         assert data_type.element is not None
         if isinstance(array, pa.NullArray):
             return [None] * len(array)
@@ -229,11 +234,11 @@ def _decode_values(values: list[Any], data_type: DataType) -> list[Any]:
     if kind in JSON_KINDS:
         decode = msgspec.json.decode
         return [None if value is None else decode(value) for value in values]
-    if kind == "numeric" and decimal_digits(data_type) is None:
+    if kind == TypeKind.NUMERIC and decimal_digits(data_type) is None:
         return [None if value is None else decode_sortable(value) for value in values]
-    if kind == "numeric":
+    if kind == TypeKind.NUMERIC:
         return [None if value is None else decimal_text(value, data_type) for value in values]
-    if kind == "interval":
+    if kind == TypeKind.INTERVAL:
         return [None if v is None else [v.months, v.days, v.nanoseconds // 1_000_000] for v in values]
     return values
 

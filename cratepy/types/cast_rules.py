@@ -9,79 +9,89 @@ from __future__ import annotations
 
 from typing import Final
 
-from cratepy.types.data_types import CONSTRUCTED_KINDS, ORDERED_AS_TEXT, DataType, is_anonymous
+from cratepy.types.data_types import CONSTRUCTED_KINDS, ORDERED_AS_TEXT, DataType, TypeKind, is_anonymous
 
-_NUMBERS: Final = frozenset({"byte", "smallint", "integer", "bigint", "real", "double precision", "numeric"})
-_TEXTS: Final = frozenset({"text", "character"})
-_TIMES: Final = frozenset({"timestamp with time zone", "timestamp without time zone", "date"})
-_CATALOG: Final = frozenset({"regclass", "regproc", "regtype"})
+_NUMBERS: Final = frozenset(
+    {
+        TypeKind.BYTE,
+        TypeKind.SMALLINT,
+        TypeKind.INTEGER,
+        TypeKind.BIGINT,
+        TypeKind.REAL,
+        TypeKind.DOUBLE,
+        TypeKind.NUMERIC,
+    }
+)
+_TEXTS: Final = frozenset({TypeKind.TEXT, TypeKind.CHARACTER})
+_TIMES: Final = frozenset({TypeKind.TIMESTAMPTZ, TypeKind.TIMESTAMP, TypeKind.DATE})
+_CATALOG: Final = frozenset({TypeKind.REGCLASS, TypeKind.REGPROC, TypeKind.REGTYPE})
 
 _FROM_TEXT: Final = (
     _NUMBERS
     | _TEXTS
     | _TIMES
     | {
-        "boolean",
-        "ip",
+        TypeKind.BOOLEAN,
+        TypeKind.IP,
         *ORDERED_AS_TEXT,
         *CONSTRUCTED_KINDS,
-        "json",
-        "jsonb",
-        "object",
-        "geo_point",
-        "geo_shape",
-        "bit",
-        "regclass",
-        "regproc",
-        "regtype",
+        TypeKind.JSON,
+        TypeKind.JSONB,
+        TypeKind.OBJECT,
+        TypeKind.GEO_POINT,
+        TypeKind.GEO_SHAPE,
+        TypeKind.BIT,
+        TypeKind.REGCLASS,
+        TypeKind.REGPROC,
+        TypeKind.REGTYPE,
     }
-    | {"time with time zone"}
+    | {TypeKind.TIMETZ}
 )
 
-_IMPLICIT: Final[dict[str, frozenset[str]]] = {
-    **{kind: _NUMBERS | _TEXTS | _TIMES | {"boolean", "ip"} for kind in _NUMBERS},
-    "byte": _NUMBERS | _TEXTS | _TIMES | _CATALOG | {"boolean", "ip"},
-    "smallint": _NUMBERS | _TEXTS | _TIMES | _CATALOG | {"boolean", "ip"},
+_IMPLICIT: Final[dict[TypeKind, frozenset[TypeKind]]] = {
+    **{kind: _NUMBERS | _TEXTS | _TIMES | {TypeKind.BOOLEAN, TypeKind.IP} for kind in _NUMBERS},
+    TypeKind.BYTE: _NUMBERS | _TEXTS | _TIMES | _CATALOG | {TypeKind.BOOLEAN, TypeKind.IP},
+    TypeKind.SMALLINT: _NUMBERS | _TEXTS | _TIMES | _CATALOG | {TypeKind.BOOLEAN, TypeKind.IP},
     **dict.fromkeys(_TEXTS, _FROM_TEXT),
-    **{kind: _TIMES | _TEXTS | {"bigint", "double precision"} for kind in _TIMES},
-    "boolean": _TEXTS,
-    "ip": _TEXTS,
-    "integer": _NUMBERS | _TEXTS | _TIMES | _CATALOG | {"boolean", "ip"},
-    "bigint": _NUMBERS | _TEXTS | _TIMES | _CATALOG | {"boolean", "ip"},
-    "regclass": _TEXTS | {"integer", "bigint"},
-    "regproc": _TEXTS | {"integer", "bigint"},
-    "regtype": _TEXTS | {"integer", "bigint"},
-    "geo_shape": frozenset({"object"}),
-    "object": frozenset({"json", "jsonb", "geo_shape"}),
-    "json": frozenset({"object", "jsonb"}),
-    "jsonb": frozenset({"object", "json"}),
-    "time without time zone": frozenset({"time with time zone"}),
+    **{kind: _TIMES | _TEXTS | {TypeKind.BIGINT, TypeKind.DOUBLE} for kind in _TIMES},
+    TypeKind.BOOLEAN: _TEXTS,
+    TypeKind.IP: _TEXTS,
+    TypeKind.INTEGER: _NUMBERS | _TEXTS | _TIMES | _CATALOG | {TypeKind.BOOLEAN, TypeKind.IP},
+    TypeKind.BIGINT: _NUMBERS | _TEXTS | _TIMES | _CATALOG | {TypeKind.BOOLEAN, TypeKind.IP},
+    TypeKind.REGCLASS: _TEXTS | {TypeKind.INTEGER, TypeKind.BIGINT},
+    TypeKind.REGPROC: _TEXTS | {TypeKind.INTEGER, TypeKind.BIGINT},
+    TypeKind.REGTYPE: _TEXTS | {TypeKind.INTEGER, TypeKind.BIGINT},
+    TypeKind.GEO_SHAPE: frozenset({TypeKind.OBJECT}),
+    TypeKind.OBJECT: frozenset({TypeKind.JSON, TypeKind.JSONB, TypeKind.GEO_SHAPE}),
+    TypeKind.JSON: frozenset({TypeKind.OBJECT, TypeKind.JSONB}),
+    TypeKind.JSONB: frozenset({TypeKind.OBJECT, TypeKind.JSON}),
+    TypeKind.TIME: frozenset({TypeKind.TIMETZ}),
 }
 
-_EXPLICIT: Final[dict[str, frozenset[str]]] = {
-    "text": frozenset({"interval", "float_vector"}),
-    "character": frozenset({"interval"}),
-    "object": _TEXTS,
-    "json": _TEXTS,
-    "jsonb": _TEXTS | _NUMBERS | {"boolean"},
+_EXPLICIT: Final[dict[TypeKind, frozenset[TypeKind]]] = {
+    TypeKind.TEXT: frozenset({TypeKind.INTERVAL, TypeKind.FLOAT_VECTOR}),
+    TypeKind.CHARACTER: frozenset({TypeKind.INTERVAL}),
+    TypeKind.OBJECT: _TEXTS,
+    TypeKind.JSON: _TEXTS,
+    TypeKind.JSONB: _TEXTS | _NUMBERS | {TypeKind.BOOLEAN},
     **dict.fromkeys(ORDERED_AS_TEXT | CONSTRUCTED_KINDS, _TEXTS),
-    **dict.fromkeys(_TIMES - {"date"}, frozenset({"time without time zone"})),
-    "interval": _TEXTS,
-    "time with time zone": _TEXTS | {"time without time zone"},
-    "record": _TEXTS,
+    **dict.fromkeys(_TIMES - {TypeKind.DATE}, frozenset({TypeKind.TIME})),
+    TypeKind.INTERVAL: _TEXTS,
+    TypeKind.TIMETZ: _TEXTS | {TypeKind.TIME},
+    TypeKind.RECORD: _TEXTS,
 }
 
 
 def can_cast(source: DataType, target: DataType, *, explicit: bool) -> bool:
     """Return True if ``source`` may be cast to ``target``. The cast can still fail for a particular value."""
-    if source == target or source.kind == "undefined" or target.kind == "undefined":
+    if source == target or source.kind == TypeKind.UNDEFINED or target.kind == TypeKind.UNDEFINED:
         return True
-    if source.kind == "array":
+    if source.kind == TypeKind.ARRAY:
         return _can_cast_array(source, target, explicit=explicit)
-    if target.kind == "array":
+    if target.kind == TypeKind.ARRAY:
         assert target.element is not None
-        return explicit and (source.kind in _TEXTS or source.kind == "oidvector")
-    if is_anonymous(source) and target.kind == "composite":
+        return explicit and (source.kind in _TEXTS or source.kind == TypeKind.OIDVECTOR)
+    if is_anonymous(source) and target.kind == TypeKind.COMPOSITE:
         pairs = zip(source.attributes, target.attributes, strict=False)
         fit = all(can_cast(a.type, b.type, explicit=explicit or a.type.kind in _TEXTS) for a, b in pairs)
         return fit and len(source.attributes) == len(target.attributes)
@@ -97,13 +107,13 @@ def can_cast(source: DataType, target: DataType, *, explicit: bool) -> bool:
 def _can_cast_array(source: DataType, target: DataType, *, explicit: bool) -> bool:
     assert source.element is not None
     element = source.element
-    if target.kind == "array":
+    if target.kind == TypeKind.ARRAY:
         assert target.element is not None
         return can_cast(element, target.element, explicit=explicit)
-    if target.kind in ("geo_point", "float_vector", "oidvector"):
+    if target.kind in (TypeKind.GEO_POINT, TypeKind.FLOAT_VECTOR, TypeKind.OIDVECTOR):
         return (
             element.kind in _NUMBERS
-            or element.kind == "undefined"
-            or (element.kind == "text" and target.kind != "oidvector")
+            or element.kind == TypeKind.UNDEFINED
+            or (element.kind == TypeKind.TEXT and target.kind != TypeKind.OIDVECTOR)
         )
     return False

@@ -27,7 +27,7 @@ from cratepy.model.catalog.oids import procedure_oid
 from cratepy.types import parsing, shapes
 from cratepy.types.arrow import json_text
 from cratepy.types.canonical_strings import jsonb_text, parse_bytea, parse_jsonb, parse_time_of_day, time_text
-from cratepy.types.data_types import JSON, JSON_TEXT_KINDS, NUMERIC, TEXT, DataType
+from cratepy.types.data_types import JSON, JSON_TEXT_KINDS, NUMERIC, TEXT, DataType, TypeKind
 from cratepy.types.float_format import float_text
 from cratepy.types.parsing import Unparsable
 from cratepy.types.pg_types import is_procedure, procedure_text
@@ -43,15 +43,25 @@ from cratepy.types.values import (
     numeric_text,
 )
 
-_NUMBERS: Final = frozenset({"byte", "smallint", "integer", "bigint", "real", "double precision", "numeric"})
-_FLOATS: Final = frozenset({"real", "double precision"})
-_INTEGERS: Final = frozenset({"byte", "smallint", "integer", "bigint"})
-_TIMES: Final = frozenset({"timestamp with time zone", "timestamp without time zone", "date"})
-_TEXTS: Final = frozenset({"text", "character"})
-_OBJECTS: Final = frozenset({"object", "geo_shape"})
+_NUMBERS: Final = frozenset(
+    {
+        TypeKind.BYTE,
+        TypeKind.SMALLINT,
+        TypeKind.INTEGER,
+        TypeKind.BIGINT,
+        TypeKind.REAL,
+        TypeKind.DOUBLE,
+        TypeKind.NUMERIC,
+    }
+)
+_FLOATS: Final = frozenset({TypeKind.REAL, TypeKind.DOUBLE})
+_INTEGERS: Final = frozenset({TypeKind.BYTE, TypeKind.SMALLINT, TypeKind.INTEGER, TypeKind.BIGINT})
+_TIMES: Final = frozenset({TypeKind.TIMESTAMPTZ, TypeKind.TIMESTAMP, TypeKind.DATE})
+_TEXTS: Final = frozenset({TypeKind.TEXT, TypeKind.CHARACTER})
+_OBJECTS: Final = frozenset({TypeKind.OBJECT, TypeKind.GEO_SHAPE})
 _MS_PER_S: Final = 1000
 #: A cast to one of these kinds can make a large value of a small one.
-_MAY_PAD: Final = frozenset({"character", "bit", "array"})
+_MAY_PAD: Final = frozenset({TypeKind.CHARACTER, TypeKind.BIT, TypeKind.ARRAY})
 
 
 def convert(value: Any, source: DataType, target: DataType, *, is_implicit: bool = False) -> Any:
@@ -87,7 +97,7 @@ def _check_size(value: Any, source: DataType, target: DataType) -> None:
 
 def try_convert(value: Any, source: DataType, target: DataType) -> Any:
     """Cast a value, returning None if the cast fails. The elements of an array are cast one by one in the same way."""
-    if isinstance(value, list) and source.kind == "array" and target.kind == "array":
+    if isinstance(value, list) and source.kind == TypeKind.ARRAY and target.kind == TypeKind.ARRAY:
         assert source.element is not None
         assert target.element is not None
         inner, element = source.element, target.element
@@ -110,12 +120,12 @@ def conversion_error(value: Any, source: DataType, target: DataType) -> ValueCon
 def _convert(value: Any, source: DataType, target: DataType, *, is_implicit: bool) -> Any:
     """Dispatch the cast of a non-NULL value by the kind of the target type."""
     kind = target.kind
-    if kind == "array":
+    if kind == TypeKind.ARRAY:
         return _to_array(value, source, target, is_implicit=is_implicit)
     if kind in _TEXTS:
         text = cast_to_text(value, source)
         # The padding of a character(n) is not part of its text.
-        text = text.rstrip(" ") if source.kind == "character" else text
+        text = text.rstrip(" ") if source.kind == TypeKind.CHARACTER else text
         return fit_text(text, target, is_implicit=is_implicit)
     if target.named is not None:
         from cratepy.types.user_type_values import cast_to_user_type  # a circular import: it casts its components here
@@ -123,7 +133,7 @@ def _convert(value: Any, source: DataType, target: DataType, *, is_implicit: boo
         return cast_to_user_type(value, source, target, is_implicit=is_implicit)
     if kind in JSON_TEXT_KINDS:
         return _to_json(value, source, target)
-    if source.kind == "jsonb" and kind not in _OBJECTS:
+    if source.kind == TypeKind.JSONB and kind not in _OBJECTS:
         return _from_jsonb(value, target)
     if kind in _OBJECTS:
         return _to_document(value, source, target, is_implicit=is_implicit)
@@ -142,7 +152,7 @@ def fit_text(text: str, target: DataType, *, is_implicit: bool) -> str:
         if is_implicit and text[length:].strip(" "):
             raise ValueConversionError(f"'{text}' is too long for the {target.kind} type of length: {length}")
         return text[:length]
-    return text.ljust(length) if target.kind == "character" else text
+    return text.ljust(length) if target.kind == TypeKind.CHARACTER else text
 
 
 # --- to text ---------------------------------------------------------------------------------------------------------
@@ -156,18 +166,18 @@ def cast_to_text(value: Any, source: DataType) -> str:
     if isinstance(value, bool):
         return "t" if value else "f"
     if isinstance(value, float):
-        return float_text(value, is_single=kind == "real")
+        return float_text(value, is_single=kind == TypeKind.REAL)
     if kind in _TIMES:
-        return date_text(value) if kind == "date" else timestamp_text(value)
-    if kind == "interval":
+        return date_text(value) if kind == TypeKind.DATE else timestamp_text(value)
+    if kind == TypeKind.INTERVAL:
         return interval_text(value)
-    if kind == "time with time zone":
+    if kind == TypeKind.TIMETZ:
         return timetz_text(value)
-    if kind == "regtype":
+    if kind == TypeKind.REGTYPE:
         return str(format_type(value, None))
-    if kind == "regproc":
+    if kind == TypeKind.REGPROC:
         return procedure_text(value)
-    if kind == "regclass":
+    if kind == TypeKind.REGCLASS:
         return system_relation_name(value) or str(value)
     if isinstance(value, dict | list):
         return json_text(value)
@@ -196,7 +206,7 @@ def _to_boolean(value: Any, source: DataType, _target: DataType) -> bool:
     if source.kind in _TEXTS:
         return parsing.parse_boolean(value)
     if source.kind in _NUMBERS:
-        return bool(decimal_of(value) > 0) if source.kind == "numeric" else value > 0
+        return bool(decimal_of(value) > 0) if source.kind == TypeKind.NUMERIC else value > 0
     raise Unparsable(str(value))
 
 
@@ -206,7 +216,7 @@ def _truncate_to_integer(value: Any, source: DataType) -> int:
         if math.isnan(value) or math.isinf(value):
             raise Unparsable(str(value))
         return math.trunc(value)
-    if source.kind == "numeric":
+    if source.kind == TypeKind.NUMERIC:
         return int(decimal_of(value).to_integral_value(decimal.ROUND_DOWN))
     return int(value)
 
@@ -231,7 +241,7 @@ def _to_float(value: Any, source: DataType, target: DataType) -> float:
         number = float(value)
     else:
         raise Unparsable(str(value))
-    if target.kind != "real":
+    if target.kind != TypeKind.REAL:
         return number
     single = float32(number)
     if math.isinf(single) and not math.isinf(number):
@@ -243,7 +253,7 @@ def _to_numeric(value: Any, source: DataType, target: DataType) -> str:
     if source.kind in _TEXTS:
         number = parsing.parse_decimal(value)
     elif source.kind in _FLOATS:
-        number = decimal.Decimal(float_text(value, is_single=source.kind == "real"))
+        number = decimal.Decimal(float_text(value, is_single=source.kind == TypeKind.REAL))
     elif source.kind in _NUMBERS:
         number = decimal_of(value)
     else:
@@ -270,7 +280,7 @@ def fit_numeric(number: decimal.Decimal, target: DataType) -> str:
 
 def _to_timestamp(value: Any, source: DataType, target: DataType) -> int:
     if source.kind in _TEXTS:
-        return parsing.parse_timestamp(value, keeps_zone=target.kind == "timestamp with time zone")
+        return parsing.parse_timestamp(value, keeps_zone=target.kind == TypeKind.TIMESTAMPTZ)
     if source.kind in _FLOATS:
         if math.isnan(value) or math.isinf(value):
             raise Unparsable(str(value))
@@ -300,7 +310,7 @@ def _to_time(value: Any, source: DataType, _target: DataType) -> str:
         return parse_time_of_day(value)
     if source.is_timestamp:
         return time_text(value % DAY_MS * 1000)
-    if source.kind == "time with time zone":
+    if source.kind == TypeKind.TIMETZ:
         return time_text(value[0])
     raise Unparsable(str(value))
 
@@ -316,7 +326,7 @@ def _to_ip(value: Any, source: DataType, _target: DataType) -> str:
 
 def _to_bit(value: Any, source: DataType, target: DataType) -> str:
     text = str(value)
-    if source.kind != "bit":
+    if source.kind != TypeKind.BIT:
         if not text or set(text) - {"0", "1"}:
             raise Unparsable(text)
     length = target.length
@@ -349,15 +359,15 @@ def _to_catalog_id(value: Any, source: DataType, target: DataType) -> Any:
     The oids of user tables are in the cluster state, which is not available here, so the analyzer casts their names.
     """
     if source.kind not in _TEXTS:
-        return _to_integer(value, source, DataType("integer"))
+        return _to_integer(value, source, DataType(TypeKind.INTEGER))
     if value.lstrip("-").isdigit():
-        return _to_integer(value, source, DataType("integer"))
-    if target.kind == "regtype":
+        return _to_integer(value, source, DataType(TypeKind.INTEGER))
+    if target.kind == TypeKind.REGTYPE:
         oid = type_oid_of_name(value)
         if oid is None:
             raise Unparsable(value)
         return oid
-    if target.kind == "regproc":
+    if target.kind == TypeKind.REGPROC:
         return _lookup_procedure_oid(value)
     oid = system_relation_oid(value)
     if oid is None:
@@ -386,29 +396,29 @@ def _cast_from_parser(parse: Callable[[str], Any]) -> Callable[[Any, DataType, D
     return to_value
 
 
-_SCALAR: Final[dict[str, Callable[[Any, DataType, DataType], Any]]] = {
-    "boolean": _to_boolean,
+_SCALAR: Final[dict[TypeKind, Callable[[Any, DataType, DataType], Any]]] = {
+    TypeKind.BOOLEAN: _to_boolean,
     **dict.fromkeys(_INTEGERS, _to_integer),
     **dict.fromkeys(_FLOATS, _to_float),
-    "numeric": _to_numeric,
-    "timestamp with time zone": _to_timestamp,
-    "timestamp without time zone": _to_timestamp,
-    "date": _to_date,
-    "time with time zone": _cast_from_parser(parsing.parse_time),
-    "interval": _cast_from_parser(parsing.parse_interval),
-    "ip": _to_ip,
-    "bytea": _cast_from_parser(parse_bytea),
-    "time without time zone": _to_time,
-    "uuid": _cast_from_parser(parsing.parse_uuid),
-    "bit": _to_bit,
-    "geo_point": _to_point,
-    "float_vector": _to_vector,
-    "regclass": _to_catalog_id,
-    "regproc": _to_catalog_id,
-    "regtype": _to_catalog_id,
-    "oidvector": lambda value, _source, _target: value,
-    "undefined": lambda value, _source, _target: value,
-    "record": lambda value, _source, _target: value,
+    TypeKind.NUMERIC: _to_numeric,
+    TypeKind.TIMESTAMPTZ: _to_timestamp,
+    TypeKind.TIMESTAMP: _to_timestamp,
+    TypeKind.DATE: _to_date,
+    TypeKind.TIMETZ: _cast_from_parser(parsing.parse_time),
+    TypeKind.INTERVAL: _cast_from_parser(parsing.parse_interval),
+    TypeKind.IP: _to_ip,
+    TypeKind.BYTEA: _cast_from_parser(parse_bytea),
+    TypeKind.TIME: _to_time,
+    TypeKind.UUID: _cast_from_parser(parsing.parse_uuid),
+    TypeKind.BIT: _to_bit,
+    TypeKind.GEO_POINT: _to_point,
+    TypeKind.FLOAT_VECTOR: _to_vector,
+    TypeKind.REGCLASS: _to_catalog_id,
+    TypeKind.REGPROC: _to_catalog_id,
+    TypeKind.REGTYPE: _to_catalog_id,
+    TypeKind.OIDVECTOR: lambda value, _source, _target: value,
+    TypeKind.UNDEFINED: lambda value, _source, _target: value,
+    TypeKind.RECORD: lambda value, _source, _target: value,
 }
 
 
@@ -418,12 +428,12 @@ _SCALAR: Final[dict[str, Callable[[Any, DataType, DataType], Any]]] = {
 def _to_array(value: Any, source: DataType, target: DataType, *, is_implicit: bool) -> list[Any]:
     assert target.element is not None
     element = target.element
-    if source.kind == "array":
+    if source.kind == TypeKind.ARRAY:
         assert source.element is not None
         inner = source.element
         return [convert(item, inner, element, is_implicit=is_implicit) for item in value]
-    if source.kind == "oidvector":
-        return [convert(item, DataType("integer"), element, is_implicit=is_implicit) for item in value]
+    if source.kind == TypeKind.OIDVECTOR:
+        return [convert(item, DataType(TypeKind.INTEGER), element, is_implicit=is_implicit) for item in value]
     if not isinstance(value, str):
         raise Unparsable(str(value))
     value = parsing.strip_array_bounds(value)
@@ -437,7 +447,7 @@ def _to_array(value: Any, source: DataType, target: DataType, *, is_implicit: bo
 
 def _cast_array_item(item: Any, element: DataType, *, is_implicit: bool) -> Any:
     """Cast one element of a parsed array literal, which may be a nested list, to the element type."""
-    if isinstance(item, list) and element.kind == "array":
+    if isinstance(item, list) and element.kind == TypeKind.ARRAY:
         assert element.element is not None
         return [_cast_array_item(inner, element.element, is_implicit=is_implicit) for inner in item]
     if isinstance(item, list):
@@ -457,31 +467,31 @@ def _to_json(value: Any, source: DataType, target: DataType) -> str:
 
     As in CrateDB, a cast to ``json`` accepts any string. It is validated when it is stored.
     """
-    text = value if isinstance(value, str) and source.kind != "object" else json_text(value)
-    return parse_jsonb(text) if target.kind == "jsonb" else text
+    text = value if isinstance(value, str) and source.kind != TypeKind.OBJECT else json_text(value)
+    return parse_jsonb(text) if target.kind == TypeKind.JSONB else text
 
 
 def _from_jsonb(text: str, target: DataType) -> Any:
     """Cast a jsonb number or boolean to a scalar type."""
-    if text in ("true", "false") and target.kind == "boolean":
+    if text in ("true", "false") and target.kind == TypeKind.BOOLEAN:
         return text == "true"
-    if target.kind == "boolean":
+    if target.kind == TypeKind.BOOLEAN:
         raise Unparsable(text)
     return _SCALAR[target.kind](_to_numeric(text, TEXT, NUMERIC), NUMERIC, target)
 
 
 def _to_document(value: Any, source: DataType, target: DataType, *, is_implicit: bool) -> Any:
     """Cast a value to ``object`` or ``geo_shape``, both of which are represented as dicts."""
-    if source.kind == "jsonb" and not value.startswith("{"):
+    if source.kind == TypeKind.JSONB and not value.startswith("{"):
         raise Unparsable(value)
-    if isinstance(value, str) and target.kind == "geo_shape" and not value.lstrip().startswith("{"):
+    if isinstance(value, str) and target.kind == TypeKind.GEO_SHAPE and not value.lstrip().startswith("{"):
         return shapes.parse_wkt(value)
     document = _decode_json(value) if isinstance(value, str) and value.strip() else value
     if isinstance(document, str):
         document = {}
     if not isinstance(document, dict):
         raise Unparsable(str(value))
-    if target.kind == "geo_shape":
+    if target.kind == TypeKind.GEO_SHAPE:
         return shapes.validate_shape(document)
     known = {field.name: field.type for field in target.fields}
     old = {field.name: field.type for field in source.fields}
@@ -493,7 +503,11 @@ def _to_document(value: Any, source: DataType, target: DataType, *, is_implicit:
 
 def _cast_object_field(part: Any, source: DataType | None, target: DataType, *, is_implicit: bool) -> Any:
     """Cast the value of one object key to its target type, in the form in which an object holds it."""
-    if source is not None and source.kind != "undefined" and (source == target or not _is_conflict(part, source)):
+    if (
+        source is not None
+        and source.kind != TypeKind.UNDEFINED
+        and (source == target or not _is_conflict(part, source))
+    ):
         return to_json_value(convert(part, source, target, is_implicit=is_implicit), target)
     return to_json_value(cast_json_value(part, target, is_implicit=is_implicit), target)
 
@@ -509,7 +523,7 @@ def _is_conflict(part: Any, declared: DataType) -> bool:
         return not isinstance(part, list) or any(_is_conflict(item, declared.element) for item in part)
     if declared.kind in _TEXTS:
         return not isinstance(part, str)
-    if declared.kind == "boolean":
+    if declared.kind == TypeKind.BOOLEAN:
         return not isinstance(part, bool)
     if declared.kind in _INTEGERS or declared.kind in _TIMES:
         return type(part) is not int
@@ -525,7 +539,7 @@ def to_json_value(value: Any, data_type: DataType) -> Any:
         return value
     if data_type.element is not None:
         return [to_json_value(item, data_type.element) for item in value]
-    if data_type.kind == "interval":
+    if data_type.kind == TypeKind.INTERVAL:
         return interval_text(value)
     try:
         return _decode_json(value)
@@ -536,7 +550,7 @@ def to_json_value(value: Any, data_type: DataType) -> Any:
 @functools.cache
 def _has_other_form(data_type: DataType) -> bool:
     """Return True if values of this type are represented differently inside an object."""
-    return data_type.kind in ("interval", "json", "jsonb") or (
+    return data_type.kind in (TypeKind.INTERVAL, TypeKind.JSON, TypeKind.JSONB) or (
         data_type.element is not None and _has_other_form(data_type.element)
     )
 
@@ -549,37 +563,37 @@ def cast_json_value(value: Any, target: DataType, *, is_implicit: bool = False) 
     if value is None:
         return None
     if target.kind in JSON_TEXT_KINDS:
-        return json_text(value) if target.kind == "json" else jsonb_text(value)
-    if target.kind == "undefined" or (target.policy in ("ignored", "any") and not target.fields):
+        return json_text(value) if target.kind == TypeKind.JSON else jsonb_text(value)
+    if target.kind == TypeKind.UNDEFINED or (target.policy in ("ignored", "any") and not target.fields):
         # The type is unknown, so the value is kept as it is.
         return value
     source = _json_type(value)
-    if target.kind == "array":
+    if target.kind == TypeKind.ARRAY:
         assert target.element is not None
         if not isinstance(value, list):
             raise conversion_error(value, source, target)
         return [cast_json_value(item, target.element, is_implicit=is_implicit) for item in value]
-    if target.kind == "interval" and isinstance(value, list):
+    if target.kind == TypeKind.INTERVAL and isinstance(value, list):
         return value
     if isinstance(value, dict) and target.kind not in _OBJECTS and target.kind not in _TEXTS:
         raise conversion_error(value, source, target)
-    if isinstance(value, bool) and target.kind not in _TEXTS and target.kind != "boolean":
+    if isinstance(value, bool) and target.kind not in _TEXTS and target.kind != TypeKind.BOOLEAN:
         raise conversion_error(value, source, target)
     if isinstance(value, int) and target.kind in _TIMES:
-        return convert(value, DataType("bigint"), target, is_implicit=is_implicit)
+        return convert(value, DataType(TypeKind.BIGINT), target, is_implicit=is_implicit)
     return convert(value, source, target, is_implicit=is_implicit)
 
 
 def _json_type(value: Any) -> DataType:
     """Return the SQL type that corresponds to a decoded JSON value."""
     if isinstance(value, bool):
-        return DataType("boolean")
+        return DataType(TypeKind.BOOLEAN)
     if isinstance(value, int):
-        return DataType("bigint")
+        return DataType(TypeKind.BIGINT)
     if isinstance(value, float):
-        return DataType("double precision")
+        return DataType(TypeKind.DOUBLE)
     if isinstance(value, str):
         return TEXT
     if isinstance(value, list):
-        return DataType("array", element=JSON)
-    return DataType("object")
+        return DataType(TypeKind.ARRAY, element=JSON)
+    return DataType(TypeKind.OBJECT)

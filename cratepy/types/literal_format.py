@@ -7,14 +7,14 @@ from __future__ import annotations
 
 from typing import Any
 
-from cratepy.types.data_types import DataType
+from cratepy.types.data_types import DataType, TypeKind
 from cratepy.types.float_format import float_text
 from cratepy.types.time_formatting import interval_text
 
 
 def type_text(data_type: DataType) -> str:
     """Return a type's name for messages. As in CrateDB, a string type with a length is called ``text(n)``."""
-    if data_type.kind in ("text", "character") and data_type.length is not None:
+    if data_type.kind in (TypeKind.TEXT, TypeKind.CHARACTER) and data_type.length is not None:
         return f"text({data_type.length})"
     return data_type.name
 
@@ -26,19 +26,19 @@ def literal_text(value: Any, data_type: DataType) -> str:
     kind = data_type.kind
     if isinstance(value, bool):
         return "true" if value else "false"
-    if kind == "array":
+    if kind == TypeKind.ARRAY:
         assert data_type.element is not None
         element = data_type.element
         return "[" + ", ".join(literal_text(item, element) for item in value) + "]"
-    if kind == "bigint":
+    if kind == TypeKind.BIGINT:
         return f"{value}::bigint"
-    if kind == "interval":
+    if kind == TypeKind.INTERVAL:
         return f"cast('{interval_text(value)}' AS interval)"
-    if kind == "numeric" or isinstance(value, int):
+    if kind == TypeKind.NUMERIC or isinstance(value, int):
         return str(value)
     if isinstance(value, float):
-        return float_text(value, is_single=kind == "real")
-    if kind == "bit":
+        return float_text(value, is_single=kind == TypeKind.REAL)
+    if kind == TypeKind.BIT:
         return f"B'{value}'"
     if isinstance(value, dict):
         return "{" + ", ".join(f'"{name}"={_format_nested_value(part)}' for name, part in value.items()) + "}"
@@ -50,9 +50,9 @@ def literal_text(value: Any, data_type: DataType) -> str:
 def _format_nested_value(value: Any) -> str:
     """Format an untyped value inside an object or a list as a literal."""
     if isinstance(value, dict):
-        return literal_text(value, DataType("object"))
+        return literal_text(value, DataType(TypeKind.OBJECT))
     if isinstance(value, list):
         return "[" + ", ".join(_format_nested_value(part) for part in value) + "]"
     if isinstance(value, str):
         return "'" + value.replace("'", "''") + "'"
-    return literal_text(value, DataType("double precision" if isinstance(value, float) else "integer"))
+    return literal_text(value, DataType(TypeKind.DOUBLE if isinstance(value, float) else TypeKind.INTEGER))

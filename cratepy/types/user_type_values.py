@@ -13,7 +13,7 @@ from typing import Any, Final, NamedTuple
 
 from cratepy.errors import BadRequest
 from cratepy.types.casts import cast_json_value, cast_to_text, convert
-from cratepy.types.data_types import BIGINT, TEXT, TIMESTAMPTZ, DataType
+from cratepy.types.data_types import BIGINT, TEXT, TIMESTAMPTZ, DataType, TypeKind
 from cratepy.types.values import DAY_MS, order_key
 
 EMPTY: Final = "empty"
@@ -23,7 +23,7 @@ _ESCAPED: Final = re.compile(r'[\\"](.)', re.DOTALL)
 _BARE_PART: Final = re.compile(r'[^\s",()\\]+')
 _BARE_ITEM: Final = re.compile(r'(?!null\Z)[^\s",{}\\]+', re.IGNORECASE)
 #: The step between consecutive values of a discrete range, whose canonical form is ``[lower,upper)``.
-_STEPS: Final = {"integer": 1, "bigint": 1, "date": DAY_MS}
+_STEPS: Final = {TypeKind.INTEGER: 1, TypeKind.BIGINT: 1, TypeKind.DATE: DAY_MS}
 
 #: A boundary between two values of a range's element type. Boundaries compare as tuples.
 Boundary = tuple[int, Any, bool]
@@ -41,18 +41,22 @@ class Bounds(NamedTuple):
 def cast_to_user_type(value: Any, source: DataType, target: DataType, *, is_implicit: bool) -> str:
     """Cast a string, a row or a JSON object to the canonical text of an enum, composite or range type."""
     assert target.named is not None
-    if target.kind == "composite" and isinstance(value, dict) and value.keys() <= {f.name for f in target.attributes}:
+    if (
+        target.kind == TypeKind.COMPOSITE
+        and isinstance(value, dict)
+        and value.keys() <= {f.name for f in target.attributes}
+    ):
         parts = [
             cast_json_value(value.get(field.name), field.type, is_implicit=is_implicit) for field in target.attributes
         ]
         return format_composite(parts, target)
-    if not isinstance(value, str) or (target.kind == "enum" and value not in target.named.labels):
+    if not isinstance(value, str) or (target.kind == TypeKind.ENUM and value not in target.named.labels):
         raise ValueError(value)
-    if target.kind == "enum":
+    if target.kind == TypeKind.ENUM:
         return value
-    if target.kind == "range":
+    if target.kind == TypeKind.RANGE:
         return format_range(parse_range(value, target), target)
-    if source.kind != "composite":
+    if source.kind != TypeKind.COMPOSITE:
         return format_composite(parse_composite(value, target), target)
     triples = zip(parse_composite(value, source), source.attributes, target.attributes, strict=True)
     return format_composite([convert(part, a.type, b.type, is_implicit=is_implicit) for part, a, b in triples], target)
@@ -61,11 +65,11 @@ def cast_to_user_type(value: Any, source: DataType, target: DataType, *, is_impl
 def user_type_order_key(value: str, data_type: DataType) -> Any:
     """Return the sort key of an enum, composite or range value, for :func:`order_key`."""
     assert data_type.named is not None
-    if data_type.kind == "enum":
+    if data_type.kind == TypeKind.ENUM:
         labels = data_type.named.labels
         # A label that was added while the statement runs sorts last.
         return (labels.index(value), "") if value in labels else (len(labels), value)
-    if data_type.kind == "range":
+    if data_type.kind == TypeKind.RANGE:
         bounds = parse_range(value, data_type)
         return () if bounds is None else range_boundaries(bounds, data_type)
     pairs = zip(parse_composite(value, data_type), data_type.attributes, strict=True)
@@ -142,7 +146,7 @@ def _parse_fields(text: str, data_type: DataType) -> list[Any]:
             raise ValueError(text)
         position = found.end()
         plain = _QUOTING.sub(lambda piece: piece[2] or _ESCAPED.sub(r"\1", piece[1]), found[1])
-        plain = plain.strip() if field.type.is_numeric or data_type.kind == "range" else plain
+        plain = plain.strip() if field.type.is_numeric or data_type.kind == TypeKind.RANGE else plain
         parts.append(convert(plain, TEXT, field.type, is_implicit=True) if found[1] else None)
     if position != len(text):
         raise ValueError(text)

@@ -17,19 +17,19 @@ from typing import Any, Final
 from cratepy.errors import RowOverflow
 from cratepy.types.arrow import spell_non_finite
 from cratepy.types.canonical_strings import json_document
-from cratepy.types.data_types import DOUBLE, DataType
+from cratepy.types.data_types import DOUBLE, DataType, TypeKind
 from cratepy.types.ip_addresses import address_sort_key
 from cratepy.types.sortable_numbers import FRACTION_DIGITS_MAX, WHOLE_DIGITS_MAX, out_of_range
 
-INTEGER_RANGES: Final[dict[str, tuple[int, int]]] = {
-    "byte": (-(2**7), 2**7 - 1),
-    "smallint": (-(2**15), 2**15 - 1),
-    "integer": (-(2**31), 2**31 - 1),
-    "regclass": (-(2**31), 2**31 - 1),
-    "bigint": (-(2**63), 2**63 - 1),
-    "timestamp with time zone": (-(2**63), 2**63 - 1),
-    "timestamp without time zone": (-(2**63), 2**63 - 1),
-    "date": (-(2**63), 2**63 - 1),
+INTEGER_RANGES: Final[dict[TypeKind, tuple[int, int]]] = {
+    TypeKind.BYTE: (-(2**7), 2**7 - 1),
+    TypeKind.SMALLINT: (-(2**15), 2**15 - 1),
+    TypeKind.INTEGER: (-(2**31), 2**31 - 1),
+    TypeKind.REGCLASS: (-(2**31), 2**31 - 1),
+    TypeKind.BIGINT: (-(2**63), 2**63 - 1),
+    TypeKind.TIMESTAMPTZ: (-(2**63), 2**63 - 1),
+    TypeKind.TIMESTAMP: (-(2**63), 2**63 - 1),
+    TypeKind.DATE: (-(2**63), 2**63 - 1),
 }
 DAY_MS: Final = 86_400_000
 MONTH_MS: Final = 30 * DAY_MS
@@ -118,17 +118,17 @@ def order_key(value: Any, data_type: DataType) -> Any:
     The keys of equal floats also have the same ``repr``, by which callers hash keys.
     """
     kind = data_type.kind
-    if kind in ("real", "double precision"):
+    if kind in (TypeKind.REAL, TypeKind.DOUBLE):
         return (1, 0.0) if math.isnan(value) else (0, value + 0.0)
-    if kind in ("geo_point", "float_vector"):
+    if kind in (TypeKind.GEO_POINT, TypeKind.FLOAT_VECTOR):
         return [order_key(number, DOUBLE) for number in value]
-    if kind == "numeric":
+    if kind == TypeKind.NUMERIC:
         return decimal.Decimal(value)
-    if kind == "interval":
+    if kind == TypeKind.INTERVAL:
         return value[0] * MONTH_MS + value[1] * DAY_MS + value[2]
-    if kind == "ip":
+    if kind == TypeKind.IP:
         return address_sort_key(value)
-    if kind == "array":
+    if kind == TypeKind.ARRAY:
         assert data_type.element is not None
         element = data_type.element
         return [(1, 0) if item is None else (0, order_key(item, element)) for item in value]
@@ -138,9 +138,9 @@ def order_key(value: Any, data_type: DataType) -> Any:
         )
 
         return user_type_order_key(value, data_type)
-    if kind == "jsonb":
+    if kind == TypeKind.JSONB:
         return _json_key(json_document(value))
-    if kind in ("object", "geo_shape", "record"):
+    if kind in (TypeKind.OBJECT, TypeKind.GEO_SHAPE, TypeKind.RECORD):
         return _json_key(value)
     return value
 

@@ -17,7 +17,7 @@ from cratepy.model.catalog.schema import ColumnDefinition, Keys, TableDefinition
 from cratepy.model.catalog.subcolumns import split_path
 from cratepy.model.cluster.routing import clustered_position, routing_column
 from cratepy.storage.text.fields import text_fields
-from cratepy.types.data_types import DataType
+from cratepy.types.data_types import DataType, TypeKind
 
 
 def check_partition_fits(saved: TableDefinition, existing: TableDefinition, *, is_same_table: bool) -> None:
@@ -113,17 +113,19 @@ def _find_index_differences(saved: TableDefinition, existing: TableDefinition) -
 
 def _can_read_as(current: DataType, saved: DataType, column: ColumnDefinition, keys: Keys) -> bool:
     """Return True if every value of the ``saved`` type, at ``keys`` of the saved column, can be read as ``current``."""
-    if current == saved or saved.kind == "undefined":
+    if current == saved or saved.kind == TypeKind.UNDEFINED:
         return True
     if is_widening(saved, current):
         return is_guessed_at(column, keys) and keys not in column.large_integers
-    if current.element is not None and saved.element is not None and current.kind == saved.kind == "array":
+    if current.element is not None and saved.element is not None and current.kind == saved.kind == TypeKind.ARRAY:
         return _can_read_as(current.element, saved.element, column, keys)
-    if current.kind == saved.kind == "object" and current.policy == saved.policy:
+    if current.kind == saved.kind == TypeKind.OBJECT and current.policy == saved.policy:
         fields = {field.name: field.type for field in current.fields}
         return all(
             field.name in fields and _can_read_as(fields[field.name], field.type, column, (*keys, field.name))
             for field in saved.fields
         )
     is_longer = current.length is None or (saved.length is not None and saved.length <= current.length)
-    return saved.kind == "text" and is_longer and msgspec.structs.replace(saved, length=current.length) == current
+    return (
+        saved.kind == TypeKind.TEXT and is_longer and msgspec.structs.replace(saved, length=current.length) == current
+    )

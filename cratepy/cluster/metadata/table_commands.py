@@ -59,7 +59,7 @@ from cratepy.model.cluster.commands import (
 from cratepy.model.cluster.partitions import partitions_of, tables_with_shards
 from cratepy.model.cluster.routing import routing_shards_of
 from cratepy.model.cluster.state import ClusterState, TableState
-from cratepy.types.data_types import DataType, Field, array_of, innermost, is_undetermined
+from cratepy.types.data_types import DataType, Field, TypeKind, array_of, innermost, is_undetermined
 
 replace = msgspec.structs.replace
 Numbered = TypeVar("Numbered", ColumnDefinition, IndexDefinition)
@@ -229,18 +229,18 @@ def _merge_types(column: ColumnDefinition, keys: Keys, known: DataType, new: Dat
     The sub-columns of objects are united. Other types must agree or be listed in ``widened``, or ColumnValidation is
     raised. An undefined type (of a key that was only NULL, or of the elements of ``[]``) yields to the other type.
     """
-    if known == new or new.kind == "undefined":
+    if known == new or new.kind == TypeKind.UNDEFINED:
         return known
-    if known.kind == "undefined" or (keys in widened and is_widening(known, new)):
+    if known.kind == TypeKind.UNDEFINED or (keys in widened and is_widening(known, new)):
         return new
     if is_widening(new, known) and is_guessed_at(column, keys):
         # The writer has not seen the widening yet. It converts its rows again to the type that it gets back.
         return known
-    if known.kind == "array" and new.kind == "array":
+    if known.kind == TypeKind.ARRAY and new.kind == TypeKind.ARRAY:
         assert known.element is not None
         assert new.element is not None
         return array_of(_merge_types(column, keys, known.element, new.element, widened))
-    if known.kind != "object" or new.kind != "object":
+    if known.kind != TypeKind.OBJECT or new.kind != TypeKind.OBJECT:
         raise ColumnValidation(
             f"Validation failed for {subcolumn_path(column.name, *keys)}: column exists with type {known.name} and cannot "
             f"become {new.name}"

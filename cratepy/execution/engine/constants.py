@@ -31,7 +31,7 @@ from cratepy.model.plan.expressions import Call, Case, Cast, Expression, Literal
 from cratepy.model.plan.plans import StatementContext
 from cratepy.types.arrow import is_text
 from cratepy.types.casts import convert
-from cratepy.types.data_types import DataType, innermost
+from cratepy.types.data_types import DataType, TypeKind, innermost
 from cratepy.types.literal_format import literal_text, type_text
 
 #: An empty context for folding. Expressions that depend on the statement are not folded.
@@ -113,13 +113,13 @@ def _fold_expression(expression: Expression, large: _LargeValues) -> Expression:
 
 
 def _may_be_large(data_type: DataType) -> bool:
-    return data_type.kind in ("array", "numeric") or is_text(data_type)
+    return data_type.kind in (TypeKind.ARRAY, TypeKind.NUMERIC) or is_text(data_type)
 
 
 def _has_large_padding(data_type: DataType) -> bool:
     """Return True if a cast to this type pads its value beyond the size limit for folded constants."""
     leaf = innermost(data_type)
-    return leaf.kind in ("character", "bit") and (leaf.length or 0) > limits.FOLDED_BYTES_MAX
+    return leaf.kind in (TypeKind.CHARACTER, TypeKind.BIT) and (leaf.length or 0) > limits.FOLDED_BYTES_MAX
 
 
 def _try_fold(expression: Expression, large: _LargeValues) -> Expression:
@@ -139,7 +139,7 @@ def _cast_literal(expression: Cast, argument: Literal) -> Any:
     try:
         return convert(argument.value, argument.type, expression.type, is_implicit=expression.is_implicit)
     except ValueConversionError as error:
-        if not error.message.startswith("Cannot cast value") or expression.type.kind == "object":
+        if not error.message.startswith("Cannot cast value") or expression.type.kind == TypeKind.OBJECT:
             raise
         shown = literal_text(argument.value, argument.type)
         source = type_text(argument.type)

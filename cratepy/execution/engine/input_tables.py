@@ -14,6 +14,7 @@ from cratepy.execution.engine.parquet import register_parquet
 from cratepy.execution.engine.rendering.expressions import opaque
 from cratepy.execution.engine.sessions import ExecutionMode, SessionOptions
 from cratepy.types.arrow import arrow_schema
+from cratepy.types.data_types import TypeKind
 
 if TYPE_CHECKING:
     from datafusion import SessionContext
@@ -100,7 +101,7 @@ def _series_sql(series: Series, check: str) -> str:
     largest integer.
     """
     column = series.columns[0]
-    kind = "Int32" if column.type.kind == "integer" else "Int64"
+    kind = "Int32" if column.type.kind == TypeKind.INTEGER else "Int64"
     is_safe = max(abs(series.first), abs(series.last)) + abs(series.step) < 2**63
     last = series.last if is_safe else series.last - series.step
     rows = f"SELECT value FROM generate_series({series.first}, {last}, {series.step}) AS s(value)"

@@ -43,7 +43,7 @@ from cratepy.model.plan.relations import (
 from cratepy.records import dataclass
 from cratepy.storage.operations import ColumnRange
 from cratepy.types.arrow import arrow_schema
-from cratepy.types.data_types import BIGINT
+from cratepy.types.data_types import BIGINT, TypeKind
 
 #: The name of the dummy column in an input without columns. A batch without columns loses its row count.
 ROW_MARKER: Final = "none"
@@ -301,7 +301,7 @@ def _long_series(columns: tuple[OutputColumn, ...], values: list[Any]) -> Series
     """Return the ``generate_series`` arguments as a Series if they describe too many integers to materialize, or else
     None.
     """
-    if not isinstance(values[0], int) or columns[0].type.kind not in ("integer", "bigint"):
+    if not isinstance(values[0], int) or columns[0].type.kind not in (TypeKind.INTEGER, TypeKind.BIGINT):
         return None
     first, last = values[0], values[1]
     step = values[2] if len(values) > 2 else 1

@@ -25,7 +25,7 @@ from cratepy.functions.result_sizes import batch_bytes_max
 from cratepy.functions.size_prediction import value_bytes
 from cratepy.model.catalog.catalog_objects import UserFunction
 from cratepy.types.arrow import arrow_type, from_arrow, is_text, to_arrow
-from cratepy.types.data_types import DataType, decimal_digits
+from cratepy.types.data_types import DataType, TypeKind, decimal_digits
 
 if TYPE_CHECKING:
     from datafusion import ScalarUDF
@@ -80,7 +80,7 @@ class Stopped(Exception):
 
 def collect_within_limit(values: Iterable[Any], data_type: DataType) -> list[Any]:
     """Collect a batch's values into a list. Raise BatchTooLarge as soon as their total size exceeds the limit."""
-    if data_type.kind != "array" and not is_text(data_type):
+    if data_type.kind != TypeKind.ARRAY and not is_text(data_type):
         return list(values)
     found: list[Any] = []
     taken, taken_max = 0, batch_bytes_max()
@@ -106,8 +106,8 @@ def encode_values(values: list[Any], data_type: DataType, *, at_rest: bool = Fal
 
 
 def _has_numeric(data_type: DataType) -> bool:
-    return data_type.kind == "numeric" or (
-        data_type.kind == "array" and data_type.element is not None and _has_numeric(data_type.element)
+    return data_type.kind == TypeKind.NUMERIC or (
+        data_type.kind == TypeKind.ARRAY and data_type.element is not None and _has_numeric(data_type.element)
     )
 
 
@@ -115,7 +115,7 @@ def _round_to_scale(value: Any, data_type: DataType) -> Any:
     """Round a numeric, or each numeric in an array, to the scale of the type."""
     if value is None:
         return None
-    if data_type.kind == "array":
+    if data_type.kind == TypeKind.ARRAY:
         assert data_type.element is not None
         return [_round_to_scale(item, data_type.element) for item in value]
     digits = decimal_digits(data_type)

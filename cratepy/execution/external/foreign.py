@@ -45,6 +45,7 @@ from cratepy.types.data_types import (
     TYPE_NAMES,
     DataType,
     Field,
+    TypeKind,
     array_of,
     numeric,
     object_of,
@@ -61,7 +62,7 @@ _IMPORTED: Final = (
     | TIMESTAMP_KINDS
     | JSON_TEXT_KINDS
     | ORDERED_AS_TEXT
-    | {"boolean", "date", "range", "geo_point", "interval"}
+    | {TypeKind.BOOLEAN, TypeKind.DATE, TypeKind.RANGE, TypeKind.GEO_POINT, TypeKind.INTERVAL}
 )
 
 

@@ -22,12 +22,31 @@ from cratepy.protocols.postgres.binary import binary_encoder
 from cratepy.protocols.postgres.oids import CHAR_OID, OID_OID, PARAMETER_TYPES
 from cratepy.protocols.postgres.parameters import ARRAY_DIMENSIONS_MAX, Decoder, column_decoder, parameter_decoder
 from cratepy.types.arrow import arrow_type
-from cratepy.types.data_types import JSON_TEXT_KINDS, NUMERIC_KINDS, TEXT, TIMESTAMP_KINDS, DataType, Field, array_of
+from cratepy.types.data_types import (
+    JSON_TEXT_KINDS,
+    NUMERIC_KINDS,
+    TEXT,
+    TIMESTAMP_KINDS,
+    DataType,
+    Field,
+    TypeKind,
+    array_of,
+)
 
-_TIMES: Final = TIMESTAMP_KINDS | {"date"}
+_TIMES: Final = TIMESTAMP_KINDS | {TypeKind.DATE}
 #: Read in binary, because CrateDB's text of an array or an interval is ambiguous. Other types are read as text.
 _BINARY_KINDS: Final = (
-    NUMERIC_KINDS | _TIMES | {"boolean", "text", "bytea", "array", "interval", "geo_point", "time with time zone"}
+    NUMERIC_KINDS
+    | _TIMES
+    | {
+        TypeKind.BOOLEAN,
+        TypeKind.TEXT,
+        TypeKind.BYTEA,
+        TypeKind.ARRAY,
+        TypeKind.INTERVAL,
+        TypeKind.GEO_POINT,
+        TypeKind.TIMETZ,
+    }
 )
 #: PostgreSQL's ``-infinity`` and ``infinity`` are read as the first and last instants of the years 1 to 9999.
 _FIRST_MS: Final = -62_135_596_800_000
@@ -56,7 +75,7 @@ def adapt_sql(query: ForeignQuery, remote: Sequence[int], values: Sequence[Any],
         sql = _convert_remotely(column, oid, is_compared=is_compared)
         is_affected = column.name in query.keys or (is_compared and reaches_infinity)
         if column.type.kind in _TIMES and is_affected and not is_crate:
-            last = "9999-12-31" if column.type.kind == "date" else "9999-12-31 23:59:59.999"
+            last = "9999-12-31" if column.type.kind == TypeKind.DATE else "9999-12-31 23:59:59.999"
             sql = f"CASE {sql} WHEN 'infinity' THEN '{last}' WHEN '-infinity' THEN '0001-01-01' ELSE {sql} END"
         items[quoted_name(column.name)] = sql
     if all(name == sql for name, sql in items.items()):
@@ -69,7 +88,7 @@ def adapt_sql(query: ForeignQuery, remote: Sequence[int], values: Sequence[Any],
 def _convert_remotely(column: Field, oid: int, *, is_compared: bool) -> str:
     """Return the SQL for a remote column: its name, or a cast to the declared type if the server has to convert it."""
     name, declared, remote = quoted_name(column.name), column.type, PARAMETER_TYPES.get(oid, TEXT)
-    if declared.kind == "text" or declared.named or _is_exact(declared, remote):
+    if declared.kind == TypeKind.TEXT or declared.named or _is_exact(declared, remote):
         return name  # The planner casts text itself.
     # These conversions may round, so the server applies them in every query, not only in those that compare the column.
     is_rounded = any({declared.kind, remote.kind} <= kinds for kinds in (NUMERIC_KINDS - {"byte"}, _TIMES))
@@ -77,7 +96,7 @@ def _convert_remotely(column: Field, oid: int, *, is_compared: bool) -> str:
         return name
     if declared.is_integer and remote.is_numeric:
         name = f"trunc({name})"
-    if declared.kind == "numeric" and declared.precision is not None:
+    if declared.kind == TypeKind.NUMERIC and declared.precision is not None:
         return f"CAST({name} AS numeric({declared.precision}, {declared.scale or 0}))"
     return f"CAST({name} AS {declared.kind})"
 
@@ -87,7 +106,7 @@ def _is_exact(declared: DataType, remote: DataType) -> bool:
 
     The connection's time zone is UTC.
     """
-    if declared.kind == "numeric" == remote.kind:
+    if declared.kind == TypeKind.NUMERIC == remote.kind:
         return declared.precision is None  # The remote scale is unknown. PostgreSQL drops a no-op cast.
     return (
         declared.kind == remote.kind
@@ -106,10 +125,10 @@ def decode_column(cells: list[bytes | None], oid: int, declared: DataType) -> pa
     values: Any
     remote = PARAMETER_TYPES.get(oid, TEXT)
     if not is_read_in_binary(oid):
-        values = column_decoder(declared if declared.kind == "array" else TEXT, 0, is_binary=False)(cells)
+        values = column_decoder(declared if declared.kind == TypeKind.ARRAY else TEXT, 0, is_binary=False)(cells)
     elif remote.element is not None:
         is_json = declared.element is not None and declared.element.kind in JSON_TEXT_KINDS
-        element = declared.element if is_json and remote.element.kind == "object" else remote.element
+        element = declared.element if is_json and remote.element.kind == TypeKind.OBJECT else remote.element
         for infinite, moment in _infinity_replacements(remote.element).items() if remote.element.kind in _TIMES else ():
             size = struct.pack(">i", len(moment))  # The length prefix of each element.
             cells = [cell and cell.replace(size + infinite, size + moment) for cell in cells]
@@ -138,6 +157,6 @@ def _array_decoder(element: DataType, oid: int, dimensions: int) -> Decoder:
 
 def _infinity_replacements(remote: DataType) -> dict[bytes, bytes]:
     """Return a map from the binary encodings of the two infinities to the finite values that replace them."""
-    code, bits, last = (">i", 31, _LAST_DAY_MS) if remote.kind == "date" else (">q", 63, _LAST_MS)
+    code, bits, last = (">i", 31, _LAST_DAY_MS) if remote.kind == TypeKind.DATE else (">q", 63, _LAST_MS)
     encode = binary_encoder(remote)
     return {struct.pack(code, -(2**bits)): encode(_FIRST_MS), struct.pack(code, 2**bits - 1): encode(last)}

@@ -46,7 +46,7 @@ from cratepy.model.plan.relations import (
 from cratepy.model.settings.access_paths import AccessPath, is_open
 from cratepy.records import dataclass
 from cratepy.types.arrow import from_arrow
-from cratepy.types.data_types import BIGINT, DataType
+from cratepy.types.data_types import BIGINT, DataType, TypeKind
 from cratepy.types.values import INTEGER_RANGES
 
 Row = tuple[Any, ...]
@@ -60,8 +60,8 @@ _NODES_PER_VALUE: Final = 32
 #: Kinds whose SQL values sort the same way in Python as in the engine.
 _SORTED_KINDS: Final = frozenset(
     {
-        "byte", "smallint", "integer", "bigint", "boolean", "text", "date",
-        "timestamp with time zone", "timestamp without time zone",
+        TypeKind.BYTE, TypeKind.SMALLINT, TypeKind.INTEGER, TypeKind.BIGINT, TypeKind.BOOLEAN, TypeKind.TEXT, TypeKind.DATE,
+        TypeKind.TIMESTAMPTZ, TypeKind.TIMESTAMP,
     }
 )  # fmt: skip
 

@@ -20,7 +20,7 @@ from cratepy.model.plan.relations import Item, Project, ProjectSet, Relation, Ta
 from cratepy.model.settings.access_paths import AccessPath, is_open
 from cratepy.records import dataclass
 from cratepy.types.arrow import arrow_schema
-from cratepy.types.data_types import DataType
+from cratepy.types.data_types import DataType, TypeKind
 from cratepy.types.values import INTEGER_RANGES
 
 #: The number of rows per batch, the same as the engine's.
@@ -125,7 +125,7 @@ def _is_constant_array(expression: Expression) -> bool:
     element = expression.type.element
     while isinstance(expression, Cast):
         expression = expression.argument
-    return element is not None and element.kind != "array" and isinstance(expression, Literal | Parameter)
+    return element is not None and element.kind != TypeKind.ARRAY and isinstance(expression, Literal | Parameter)
 
 
 def _is_lossless_widening(wider: DataType, narrower: DataType) -> bool:

@@ -25,14 +25,14 @@ from cratepy.model.plan.relations import ExchangeInput, Filter, Relation
 from cratepy.storage.operations import ColumnRange
 from cratepy.storage.segment.encoding import is_fixed_width
 from cratepy.types.arrow import MS_PER_DAY
-from cratepy.types.data_types import DataType
+from cratepy.types.data_types import DataType, TypeKind
 
 #: The most intervals of passing codes that are tested by comparison, which is twenty times as fast as a table lookup.
 _INTERVALS_MAX: Final = 8
 #: The least condition cost for which filtering here pays. If the columns fit in the cache, the engine evaluates simpler
 #: conditions faster, because it uses all threads.
 _COST_MIN: Final = 5
-_COMPARISON_COSTS: Final = {"text": 3, "real": 2, "double precision": 2}
+_COMPARISON_COSTS: Final = {TypeKind.TEXT: 3, TypeKind.REAL: 2, TypeKind.DOUBLE: 2}
 _COMPARISONS: Final = frozenset(f"op_{symbol}" for symbol in ("=", "<>", "<", "<=", ">", ">="))
 _CONNECTIVES: Final = frozenset({"op_and", "op_or", "op_not", "op_isnull"})
 
@@ -96,7 +96,11 @@ async def apply_row_tests(number: int, tests: Sequence[RowTest], steps: PreExecu
 
 def may_have_dictionary(kind: DataType) -> bool:
     """Return True if columns of this type may be stored as dictionary codes."""
-    return kind.is_integer or kind.is_timestamp or kind.kind in ("text", "date", "real", "double precision")
+    return (
+        kind.is_integer
+        or kind.is_timestamp
+        or kind.kind in (TypeKind.TEXT, TypeKind.DATE, TypeKind.REAL, TypeKind.DOUBLE)
+    )
 
 
 def mask_by_codes(dictionary: ScanDictionary, passing: np.ndarray, block_index: int) -> np.ndarray | None:

@@ -32,6 +32,7 @@ from cratepy.records import dataclass
 from cratepy.storage.operations import ColumnRange, SearchRequest
 from cratepy.types import lazy_compute as pc
 from cratepy.types.arrow import arrow_type, from_arrow
+from cratepy.types.data_types import TypeKind
 
 if TYPE_CHECKING:
     from cratepy.storage.shard import Shard
@@ -292,7 +293,9 @@ def _exact_index_queries(scan: Scan, context: StatementContext) -> list[TextQuer
     if not scan.exact_indexes or scan.filter is None or not is_open(AccessPath.TEXT_INDEX, context.settings):
         return []
     by_source = dict(scan.exact_indexes)
-    indexes = {c.id: by_source[c.source] for c in scan.columns if c.source in by_source and c.type.kind == "text"}
+    indexes = {
+        c.id: by_source[c.source] for c in scan.columns if c.source in by_source and c.type.kind == TypeKind.TEXT
+    }
     found: list[TextQuery] = []
     query: TextQuery | None
     for predicate in conjuncts(scan.filter):

@@ -34,12 +34,14 @@ from cratepy.model.plan.relations import ExternalScan, Scan
 from cratepy.model.settings.access_paths import AccessPath, is_open
 from cratepy.records import dataclass
 from cratepy.storage.operations import ColumnRange, Scalar
-from cratepy.types.data_types import DataType
+from cratepy.types.data_types import DataType, TypeKind
 
-_INTEGERS: Final = ("byte", "smallint", "integer", "bigint")
+_INTEGERS: Final = (TypeKind.BYTE, TypeKind.SMALLINT, TypeKind.INTEGER, TypeKind.BIGINT)
 _TIMESTAMPS: Final = ("timestamp with time zone", "timestamp without time zone")
 #: Column kinds whose statistics compare the same way as values do in the engine.
-_COMPARABLE: Final = frozenset({*_INTEGERS, *_TIMESTAMPS, "date", "real", "double precision", "boolean", "text"})
+_COMPARABLE: Final = frozenset(
+    {*_INTEGERS, *_TIMESTAMPS, TypeKind.DATE, TypeKind.REAL, TypeKind.DOUBLE, TypeKind.BOOLEAN, TypeKind.TEXT}
+)
 _SYSTEM: Final = frozenset({"_id", "_uid", "_seq_no", "_primary_term", "_version"})
 #: The magnitude below which the float type represents every integer exactly, so that the cast strictly preserves order.
 _EXACT_BELOW: Final = {"real": 2**24, "double precision": 2**53}
@@ -142,8 +144,8 @@ class _Operand:
     """
 
     source: str
-    kind: str
-    compared: str
+    kind: TypeKind
+    compared: TypeKind
 
 
 class _ConstraintBuilder:
@@ -185,7 +187,7 @@ class _ConstraintBuilder:
                 return self._from_in_list(operand, self._elements(array), is_negated=is_negated)
             case InList(operand=operand, items=items):
                 return self._from_in_list(operand, self._try_evaluate(items), is_negated=is_negated)
-            case Column(id=key, type=DataType(kind="boolean")) if key in self._sources:
+            case Column(id=key, type=DataType(kind=TypeKind.BOOLEAN)) if key in self._sources:
                 return {self._sources[key]: _Interval(not is_negated, not is_negated)}
             case Literal(value=value):
                 return {} if value is (not is_negated) else None
@@ -230,7 +232,7 @@ class _ConstraintBuilder:
         """Return the constraints implied by the fixed prefix of a LIKE pattern."""
         operand = self._operand(column)
         values = self._try_evaluate([pattern, *escape])
-        if operand is None or operand.kind != "text" or values is None:
+        if operand is None or operand.kind != TypeKind.TEXT or values is None:
             return {}
         if None in values:
             return None
@@ -271,7 +273,7 @@ class _ConstraintBuilder:
     def _elements(self, array: Expression) -> list[Any] | None:
         """Evaluate a constant one-dimensional array and return its elements, or None if that is not possible."""
         values = self._try_evaluate([array])
-        if values is None or array.type.element is None or array.type.element.kind == "array":
+        if values is None or array.type.element is None or array.type.element.kind == TypeKind.ARRAY:
             return None
         elements = values[0]
         return elements if isinstance(elements, list) else None
@@ -320,9 +322,9 @@ def _to_bounds(value: Any, operand: _Operand, value_type: DataType) -> tuple[Sca
     kind = operand.kind
     if value_type.kind != operand.compared:
         return None
-    if kind == "text":
+    if kind == TypeKind.TEXT:
         return (value, value) if type(value) is str else None
-    if kind == "boolean":
+    if kind == TypeKind.BOOLEAN:
         return (value, value) if type(value) is bool else None
     if isinstance(value, Decimal) and kind in _INTEGERS and value.is_finite():
         return math.floor(value), math.ceil(value)

@@ -12,13 +12,14 @@ from typing import Any
 from cratepy.execution.scan.block_rows import BlockRows
 from cratepy.model.plan.expressions import Aggregate, Column, SortKey
 from cratepy.model.plan.relations import Aggregation
+from cratepy.types.data_types import TypeKind
 
 
 def can_rank_blocks(key: SortKey) -> bool:
     """Return True if the sort key is a column whose min/max statistics can be used to rank blocks."""
     kind = key.expression.type
     return isinstance(key.expression, Column) and (
-        kind.is_integer or kind.is_timestamp or kind.kind in ("date", "real", "double precision")
+        kind.is_integer or kind.is_timestamp or kind.kind in (TypeKind.DATE, TypeKind.REAL, TypeKind.DOUBLE)
     )
 
 

@@ -26,10 +26,17 @@ from cratepy.model.catalog.system_tables import required_system_columns, system_
 from cratepy.model.catalog.temporary_schemas import is_temporary
 from cratepy.model.cluster.partitions import partition_ident, typed_values
 from cratepy.model.cluster.state import ClusterState
-from cratepy.types.data_types import DataType
+from cratepy.types.data_types import DataType, TypeKind
 
 #: The precision of numeric types in bits, as CrateDB reports it.
-_NUMERIC_PRECISION: Final = {"byte": 8, "smallint": 16, "integer": 32, "bigint": 64, "real": 24, "double precision": 53}
+_NUMERIC_PRECISION: Final = {
+    TypeKind.BYTE: 8,
+    TypeKind.SMALLINT: 16,
+    TypeKind.INTEGER: 32,
+    TypeKind.BIGINT: 64,
+    TypeKind.REAL: 24,
+    TypeKind.DOUBLE: 53,
+}
 
 
 def user_tables(state: ClusterState) -> list[TableDefinition]:
@@ -69,10 +76,10 @@ def flatten_columns(
     def parts(name: str, path: tuple[str, ...], data_type: DataType) -> Iterator[tuple[str, tuple[str, ...], DataType]]:
         yield name, path, data_type
         inner = data_type if data_type.element is None else data_type.element
-        if inner.kind == "object":
+        if inner.kind == TypeKind.OBJECT:
             for field in inner.fields:
                 is_array = wraps and data_type.element is not None
-                part = DataType("array", element=field.type) if is_array else field.type
+                part = DataType(TypeKind.ARRAY, element=field.type) if is_array else field.type
                 yield from parts(subcolumn_path(name, field.name), (*path, field.name), part)
 
     for name, data_type in columns:
@@ -229,14 +236,14 @@ def _column_row(
     )
     is_generated = column is not None and column.generated_sql is not None
     identity = column.identity.kind.upper() if column and column.identity and column.identity.kind != "serial" else None
-    digits = data_type.precision if data_type.kind == "numeric" else _NUMERIC_PRECISION.get(data_type.kind)
+    digits = data_type.precision if data_type.kind == TypeKind.NUMERIC else _NUMERIC_PRECISION.get(data_type.kind)
     return {
         "table_catalog": CATALOG_NAME,
         "table_schema": table.schema,
         "table_name": table.name,
         "column_name": printed,
         "ordinal_position": ordinal,
-        "data_type": "USER-DEFINED" if data_type.kind in ("enum", "composite") else type_name(data_type),
+        "data_type": "USER-DEFINED" if data_type.kind in (TypeKind.ENUM, TypeKind.COMPOSITE) else type_name(data_type),
         "is_nullable": "YES" if is_nullable else "NO",
         "is_generated": "ALWAYS" if is_generated else "NEVER",
         "generation_expression": column.generated_shown or column.generated_sql if column is not None else None,
@@ -245,8 +252,8 @@ def _column_row(
         else _sub_column_default(definition, printed),
         "character_maximum_length": data_type.length,
         "numeric_precision": digits,
-        "numeric_precision_radix": None if digits is None else (10 if data_type.kind == "numeric" else 2),
-        "numeric_scale": data_type.scale if data_type.kind == "numeric" else None,
+        "numeric_precision_radix": None if digits is None else (10 if data_type.kind == TypeKind.NUMERIC else 2),
+        "numeric_scale": data_type.scale if data_type.kind == TypeKind.NUMERIC else None,
         "datetime_precision": 3 if data_type.is_timestamp else None,
         "is_identity": identity is not None,
         "identity_generation": identity,
@@ -266,9 +273,9 @@ def type_name(data_type: DataType) -> str:
     """Return a type's name for the ``resolve_type_name`` column: ``varchar(3)`` is ``character varying``, and arrays end in
     ``_array``.
     """
-    if data_type.kind == "text" and data_type.length is not None:
+    if data_type.kind == TypeKind.TEXT and data_type.length is not None:
         return "character varying"
-    if data_type.kind == "array":
+    if data_type.kind == TypeKind.ARRAY:
         assert data_type.element is not None
         return f"{type_name(data_type.element)}_array"
     return data_type.name if data_type.named else data_type.kind

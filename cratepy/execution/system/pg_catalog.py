@@ -35,7 +35,7 @@ from cratepy.model.catalog.sql_text import show_view_query
 from cratepy.model.catalog.subcolumns import get_key_column, split_path
 from cratepy.model.catalog.system_tables import required_system_columns, system_tables
 from cratepy.model.catalog.temporary_schemas import is_temporary
-from cratepy.types.data_types import DataType, type_facts, type_oid
+from cratepy.types.data_types import DataType, TypeKind, type_facts, type_oid
 
 _IDENTITIES: Final = {"serial": "", "by default": "d", "always": "a"}
 _INTERNAL_LANGUAGE: Final = 12
@@ -74,7 +74,7 @@ def _relations(view: SystemView) -> Iterator[tuple[int, RelationName, str, tuple
     for found in sorted(view.state.views.values(), key=lambda found: found.name):
         yield found.oid, found.name, "v", described.get(found.name, ())
     for of in view.state.user_types():
-        if of.kind == "composite":
+        if of.kind == TypeKind.COMPOSITE:
             yield (
                 composite_relation_oid(of),
                 user_type(of).name,
@@ -186,7 +186,7 @@ def _attribute_row(
     is_generated: bool,
     identity: str = "",
 ) -> Row:
-    is_array = data_type.kind == "array"
+    is_array = data_type.kind == TypeKind.ARRAY
     return {
         "attrelid": oid,
         "attname": name,
@@ -217,11 +217,11 @@ def type_modifier(data_type: DataType) -> int:
     """Return PostgreSQL's typmod: length + 4 for varchar, ``(precision << 16 | scale) + 4`` for numeric, the length for
     bit, or -1.
     """
-    if data_type.kind in ("text", "character") and data_type.length is not None:
+    if data_type.kind in (TypeKind.TEXT, TypeKind.CHARACTER) and data_type.length is not None:
         return data_type.length + 4
-    if data_type.kind == "bit" and data_type.length is not None:
+    if data_type.kind == TypeKind.BIT and data_type.length is not None:
         return data_type.length
-    if data_type.kind == "numeric" and data_type.precision is not None:
+    if data_type.kind == TypeKind.NUMERIC and data_type.precision is not None:
         return (data_type.precision << 16 | (data_type.scale or 0)) + 4
     return -1
 

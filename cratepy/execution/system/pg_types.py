@@ -9,7 +9,7 @@ from typing import Any, Final
 
 from cratepy.execution.system.view import Provider, Row, SystemView
 from cratepy.model.catalog.oids import SUPERUSER_OID, procedure_oid, schema_oid
-from cratepy.types.data_types import RANGES, DataType, type_oid
+from cratepy.types.data_types import RANGES, DataType, TypeKind, type_oid
 from cratepy.types.pg_types import pg_type_facts
 
 #: Types that have a collation, and the preferred types of their categories.
@@ -52,7 +52,7 @@ def _pg_type(view: SystemView) -> Iterator[Row]:
     like = {row["typname"]: row for row in pg_types()}
     for kind in view.state.user_types():
         assert kind.named is not None
-        oid, schema, is_enum = kind.named.oid, schema_oid(kind.named.schema), kind.kind == "enum"
+        oid, schema, is_enum = kind.named.oid, schema_oid(kind.named.schema), kind.kind == TypeKind.ENUM
         yield {
             **like["anyenum" if is_enum else "record"],
             "oid": oid,

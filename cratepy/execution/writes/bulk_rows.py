@@ -34,7 +34,7 @@ from cratepy.model.plan.plans import InsertPlan, StatementContext
 from cratepy.model.plan.relations import Item
 from cratepy.records import dataclass
 from cratepy.types.arrow import from_arrow
-from cratepy.types.data_types import UNDEFINED, DataType, innermost
+from cratepy.types.data_types import UNDEFINED, DataType, TypeKind, innermost
 
 
 def bulk_columns(
@@ -168,13 +168,13 @@ class _BulkEvaluator:
             case Parameter():
                 given = self.given[expression.index]
                 if isinstance(given, np.ndarray) and (
-                    expression.type.is_integer or expression.type.kind == "double precision"
+                    expression.type.is_integer or expression.type.kind == TypeKind.DOUBLE
                 ):
                     return pa.array(given)
                 values = list(values_of_column(given))
             case _:
                 values = from_arrow(self._evaluate(expression), expression.type)
-        is_numeric = innermost(expression.type).kind == "numeric"
+        is_numeric = innermost(expression.type).kind == TypeKind.NUMERIC
         return [raw_value(value, expression.type) for value in values] if is_numeric else values
 
     def _cast_is_conversion(self, parameter: Parameter, data_type: DataType) -> bool:
@@ -183,7 +183,7 @@ class _BulkEvaluator:
 
         Such casts are common because JSON has only one number type and no timestamps.
         """
-        if parameter.type.kind == "text" and data_type.is_timestamp:
+        if parameter.type.kind == TypeKind.TEXT and data_type.is_timestamp:
             return all_exact(values_of_column(self.given[parameter.index]), "text")
         return _is_number_or_timestamp(parameter.type) and _is_number_or_timestamp(data_type)
 
@@ -206,7 +206,7 @@ class _BulkEvaluator:
 
 
 def _is_number_or_timestamp(data_type: DataType) -> bool:
-    return data_type.is_integer or data_type.is_timestamp or data_type.kind in ("real", "double precision")
+    return data_type.is_integer or data_type.is_timestamp or data_type.kind in (TypeKind.REAL, TypeKind.DOUBLE)
 
 
 def _check_parameters(expressions: Sequence[Expression], given: int) -> None:

@@ -15,7 +15,7 @@ from typing import Final
 
 from cratepy.functions.signatures import Declaration, TemplateChooser, signatures
 from cratepy.types.arrow import DECIMAL128_DIGITS_MAX, DECIMAL256_DIGITS_MAX, JSON_KINDS, decimal_name
-from cratepy.types.data_types import CONSTRUCTED_KINDS, ORDERED_AS_TEXT, DataType, decimal_digits
+from cratepy.types.data_types import CONSTRUCTED_KINDS, ORDERED_AS_TEXT, DataType, TypeKind, decimal_digits
 
 _INTEGERS: Final = ("byte", "smallint", "integer", "bigint")
 _PRIMITIVES: Final = (
@@ -25,27 +25,38 @@ _PRIMITIVES: Final = (
 _MEASURED: Final = ("double", "real", "byte", "smallint", "integer", "bigint", "timestamptz")
 #: The type kinds that the engine's built-in min and max order as SQL does.
 NATIVE_ORDER: Final = frozenset(
-    {"byte", "smallint", "integer", "bigint", "text", "character", *ORDERED_AS_TEXT, "numeric", "date", "boolean"}
-    | {"timestamp with time zone", "timestamp without time zone", "double precision", "real"}
+    {
+        TypeKind.BYTE,
+        TypeKind.SMALLINT,
+        TypeKind.INTEGER,
+        TypeKind.BIGINT,
+        TypeKind.TEXT,
+        TypeKind.CHARACTER,
+        *ORDERED_AS_TEXT,
+        TypeKind.NUMERIC,
+        TypeKind.DATE,
+        TypeKind.BOOLEAN,
+    }
+    | {TypeKind.TIMESTAMPTZ, TypeKind.TIMESTAMP, TypeKind.DOUBLE, TypeKind.REAL}
 )
 #: The type kinds whose equality in the engine matches SQL's. IP addresses are strings there, so only their order
 #: differs.
-NATIVE_EQUALITY: Final = NATIVE_ORDER | {"ip"} | CONSTRUCTED_KINDS
+NATIVE_EQUALITY: Final = NATIVE_ORDER | {TypeKind.IP} | CONSTRUCTED_KINDS
 
 
 def _sum_sql(arguments: tuple[DataType, ...], result: DataType) -> str | None:
     """Return the engine SQL template for ``sum`` of this argument type, or None if the engine cannot compute it."""
     kind = arguments[0].kind
-    if kind in ("byte", "smallint", "integer"):
+    if kind in (TypeKind.BYTE, TypeKind.SMALLINT, TypeKind.INTEGER):
         # 2^31 rows of 32-bit numbers fit 64 bits; no node holds more rows of one group.
         return "sum({distinct}CAST({0} AS BIGINT){order}){filter}"
-    if kind == "bigint":
+    if kind == TypeKind.BIGINT:
         return SUM_OF_HALVES
-    if kind == "double precision":
+    if kind == TypeKind.DOUBLE:
         return "sum({distinct}{0}{order}){filter}"
-    if kind == "real":
+    if kind == TypeKind.REAL:
         return "arrow_cast(sum({distinct}CAST({0} AS DOUBLE){order}){filter}, 'Float32')"
-    if kind == "numeric":
+    if kind == TypeKind.NUMERIC:
         return _decimal_sum_sql(arguments[0], result)
     return None
 
@@ -85,9 +96,9 @@ def _decimal_sum_sql(argument: DataType, result: DataType) -> str | None:
 def _average_sql(arguments: tuple[DataType, ...], _result: DataType) -> str | None:
     """Return the engine SQL template for ``avg`` of this argument type, or None if the engine cannot compute it."""
     kind = arguments[0].kind
-    if kind in ("byte", "smallint", "integer", "bigint", "real", "double precision"):
+    if kind in (TypeKind.BYTE, TypeKind.SMALLINT, TypeKind.INTEGER, TypeKind.BIGINT, TypeKind.REAL, TypeKind.DOUBLE):
         return "avg({distinct}CAST({0} AS DOUBLE){order}){filter}"
-    if kind == "timestamp with time zone":
+    if kind == TypeKind.TIMESTAMPTZ:
         return "avg({distinct}CAST(CAST({0} AS BIGINT) AS DOUBLE){order}){filter}"
     return None
 
@@ -108,7 +119,7 @@ def _dispersion_sql(name: str) -> TemplateChooser:
 
     def choose(arguments: tuple[DataType, ...], _result: DataType) -> str | None:
         kind = arguments[0].kind
-        if kind == "numeric" or kind.startswith("timestamp"):
+        if kind == TypeKind.NUMERIC or kind.startswith("timestamp"):
             return None
         return f"{name}({{distinct}}CAST({{0}} AS DOUBLE){{order}}){{filter}}"
 

@@ -23,17 +23,19 @@ from cratepy.functions.scalar.comparison_keys import comparison_keys_of_array
 from cratepy.records import dataclass
 from cratepy.types import lazy_compute as pc
 from cratepy.types.arrow import arrow_type, from_arrow, to_arrow
-from cratepy.types.data_types import CONSTRUCTED_KINDS, DOUBLE, ORDERED_AS_TEXT, DataType
+from cratepy.types.data_types import CONSTRUCTED_KINDS, DOUBLE, ORDERED_AS_TEXT, DataType, TypeKind
 
 #: A function from a list array, with one list per group, to an array with one result per group.
 ArrayCollector = Callable[[Any], Any]
 Types = tuple[DataType, ...]
 Constants = tuple[Any, ...]
 
-_NUMBERS: Final = frozenset({"byte", "smallint", "integer", "bigint", "real", "double precision"})
+_NUMBERS: Final = frozenset(
+    {TypeKind.BYTE, TypeKind.SMALLINT, TypeKind.INTEGER, TypeKind.BIGINT, TypeKind.REAL, TypeKind.DOUBLE}
+)
 #: The type kinds whose values are equal exactly when their Arrow values are (for floats, their comparison keys).
-_HASHED: Final = _NUMBERS | {"boolean", "text", "ip", *ORDERED_AS_TEXT, *CONSTRUCTED_KINDS, "numeric", "date"} | {
-    "timestamp with time zone", "timestamp without time zone"
+_HASHED: Final = _NUMBERS | {TypeKind.BOOLEAN, TypeKind.TEXT, TypeKind.IP, *ORDERED_AS_TEXT, *CONSTRUCTED_KINDS, TypeKind.NUMERIC, TypeKind.DATE} | {
+    TypeKind.TIMESTAMPTZ, TypeKind.TIMESTAMP
 }  # fmt: skip
 
 
@@ -138,7 +140,7 @@ def _make_percentile(wanted: Any, result: DataType) -> ArrayCollector:
         # Positions of empty groups lie anywhere in the values; they are masked below.
         places = [np.minimum((fraction * sizes).astype(np.int64), sizes - 1) for fraction in fractions]
         picked = [ordered[np.clip(starts + place, 0, len(ordered) - 1)].astype(np.float64) for place in places]
-        if result.kind != "array":
+        if result.kind != TypeKind.ARRAY:
             return pa.array(picked[0], mask=is_empty)
         rows = np.stack(picked, axis=1)[~is_empty].ravel()
         ends = np.concatenate(([0], np.cumsum(np.where(is_empty, 0, len(fractions)))))

@@ -17,7 +17,7 @@ from cratepy.errors import CardinalityViolation, SQLParseError
 from cratepy.functions.scalar.arithmetic import decimal_quotient
 from cratepy.types import intervals
 from cratepy.types.casts import cast_to_text
-from cratepy.types.data_types import DataType
+from cratepy.types.data_types import DataType, TypeKind
 from cratepy.types.intervals import DAY_MS
 from cratepy.types.values import DECIMAL_CONTEXT, decimal_of, exact_sum, numeric_text, order_key
 
@@ -138,9 +138,9 @@ def _sum(_types: Types, result: DataType) -> Collector:
         present = _drop_nulls(values)
         return numeric_text(exact_sum(present)) if present else None
 
-    if result.kind == "numeric":
+    if result.kind == TypeKind.NUMERIC:
         return sum_numerics
-    assert result.kind == "interval"
+    assert result.kind == TypeKind.INTERVAL
     return sum_intervals
 
 
@@ -151,9 +151,9 @@ def _average(types: Types, result: DataType) -> Collector:
         present = _drop_nulls(values)
         if not present:
             return None
-        if result.kind == "numeric":
+        if result.kind == TypeKind.NUMERIC:
             return numeric_text(decimal_quotient(exact_sum(present), decimal_of(len(present))))
-        assert result.kind == "interval"
+        assert result.kind == TypeKind.INTERVAL
         return intervals.make_interval(0, 0, int(sum(map(_interval_ms, present)) / len(present)))
 
     return average
@@ -177,7 +177,7 @@ def _dispersion(*, is_sample: bool, is_root: bool) -> Callable[[Types, DataType]
                 mean = sum(present, decimal.Decimal(0)) / len(present)
                 variance = sum(((value - mean) ** 2 for value in present), decimal.Decimal(0)) / divisor
                 answer = variance.sqrt() if is_root else variance
-            if result.kind == "numeric":
+            if result.kind == TypeKind.NUMERIC:
                 return numeric_text(decimal.Context(prec=34).plus(answer))
             return float(answer)
 
@@ -262,8 +262,8 @@ def _nan_last(number: float) -> tuple[bool, float]:
 
 
 def _percentile(types: Types, _result: DataType) -> Collector:
-    order = _interval_ms if types[0].kind == "interval" else _nan_last
-    present: Callable[[list[Any]], list[Any]] = _as_floats if types[0].kind == "numeric" else _drop_nulls
+    order = _interval_ms if types[0].kind == TypeKind.INTERVAL else _nan_last
+    present: Callable[[list[Any]], list[Any]] = _as_floats if types[0].kind == TypeKind.NUMERIC else _drop_nulls
 
     def percentile(values: list[Any], fractions: list[Any], _compression: list[Any] | None = None) -> Any:
         ordered = sorted(present(values), key=order)
@@ -277,7 +277,7 @@ def _percentile(types: Types, _result: DataType) -> Collector:
 
 
 def _median(types: Types, _result: DataType) -> Collector:
-    present: Callable[[list[Any]], list[Any]] = _as_floats if types[0].kind == "numeric" else _drop_nulls
+    present: Callable[[list[Any]], list[Any]] = _as_floats if types[0].kind == TypeKind.NUMERIC else _drop_nulls
 
     def median(values: list[Any]) -> float | None:
         ordered = sorted(present(values), key=_nan_last)
@@ -333,9 +333,9 @@ def _topk(types: Types, _result: DataType) -> Collector:
 
 def format_topk_item(value: Any, data_type: DataType) -> Any:
     """Convert a value to its form in the result of ``topk``: a numeric becomes a float, an interval text."""
-    if data_type.kind == "numeric":
+    if data_type.kind == TypeKind.NUMERIC:
         return float(value)
-    return cast_to_text(value, data_type) if data_type.kind == "interval" else value
+    return cast_to_text(value, data_type) if data_type.kind == TypeKind.INTERVAL else value
 
 
 def _lttb(_types: Types, _result: DataType) -> Collector:

@@ -11,7 +11,7 @@ import msgspec
 from cratepy.functions.aggregate.aggregates import NATIVE_EQUALITY
 from cratepy.functions.aggregate.collectors import PRECISIONS
 from cratepy.model.plan.expressions import Aggregate, Call, Expression, Literal
-from cratepy.types.data_types import BIGINT
+from cratepy.types.data_types import BIGINT, TypeKind
 
 
 def rewrite_as_count_distinct(aggregate: Aggregate) -> Aggregate:
@@ -28,7 +28,7 @@ def rewrite_as_count_distinct(aggregate: Aggregate) -> Aggregate:
     distinct: Expression | None = None
     if value.type.kind in NATIVE_EQUALITY:
         distinct = value
-    elif value.type.kind == "interval":
+    elif value.type.kind == TypeKind.INTERVAL:
         distinct = Call("_interval_length", (value,), BIGINT)
     if distinct is None:
         return aggregate

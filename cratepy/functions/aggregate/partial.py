@@ -20,7 +20,7 @@ from typing import Final
 from cratepy.model.plan.expressions import Aggregate, Call, Cast, Column, Expression, Literal
 from cratepy.model.plan.relations import Item
 from cratepy.records import dataclass
-from cratepy.types.data_types import BIGINT, DOUBLE, NUMERIC, DataType, numeric
+from cratepy.types.data_types import BIGINT, DOUBLE, NUMERIC, DataType, TypeKind, numeric
 from cratepy.types.numeric_bounds import bounded_argument, bounded_result
 
 #: A type that holds the sum of as many 64-bit integers as a cluster can store.
@@ -101,11 +101,11 @@ def _split_count(aggregate: Aggregate, new_id: Callable[[], int]) -> SplitAggreg
 def _split_sum(aggregate: Aggregate, new_id: Callable[[], int]) -> SplitAggregate | None:
     (argument,) = aggregate.arguments
     kind = argument.type.kind
-    if kind in ("byte", "smallint", "integer", "real", "double precision", "numeric"):
-        if kind == "real":
+    if kind in (TypeKind.BYTE, TypeKind.SMALLINT, TypeKind.INTEGER, TypeKind.REAL, TypeKind.DOUBLE, TypeKind.NUMERIC):
+        if kind == TypeKind.REAL:
             return _split_real_sum(aggregate, new_id)
         return _split_simple(aggregate, "sum", aggregate.type, new_id)
-    if kind == "bigint":
+    if kind == TypeKind.BIGINT:
         partial = _item(new_id, "sum", _partial(aggregate, "_sum_exact", (argument,), EXACT_SUM))
         merged = _item(new_id, "sum", Aggregate("_sum_exact", (_column(partial),), EXACT_SUM))
         return SplitAggregate((partial,), (merged,), Call("_narrowed_sum", (_column(merged),), BIGINT))
@@ -123,9 +123,9 @@ def _split_real_sum(aggregate: Aggregate, new_id: Callable[[], int]) -> SplitAgg
 def _split_average(aggregate: Aggregate, new_id: Callable[[], int]) -> SplitAggregate | None:
     (argument,) = aggregate.arguments
     kind = argument.type.kind
-    if kind == "interval":
+    if kind == TypeKind.INTERVAL:
         return None
-    unit = bounded_result("sum", (argument.type,), NUMERIC) if kind == "numeric" else DOUBLE
+    unit = bounded_result("sum", (argument.type,), NUMERIC) if kind == TypeKind.NUMERIC else DOUBLE
     value = argument if kind == unit.kind else Cast(argument, unit, is_implicit=True)
     total = _item(new_id, "sum", _partial(aggregate, "sum", (value,), unit))
     count = _item(new_id, "count", _partial(aggregate, "count", (argument,), BIGINT))
@@ -133,7 +133,7 @@ def _split_average(aggregate: Aggregate, new_id: Callable[[], int]) -> SplitAggr
     merged_count = _item(new_id, "count", Aggregate("sum", (_column(count),), BIGINT))
     # Without rows the sum is NULL, and so is the quotient. nullif avoids dividing by a count of zero.
     divisor = Call("nullif", (_column(merged_count), Literal(0, BIGINT)), BIGINT)
-    divisor_type = bounded_argument(NUMERIC, BIGINT) if kind == "numeric" else DOUBLE
+    divisor_type = bounded_argument(NUMERIC, BIGINT) if kind == TypeKind.NUMERIC else DOUBLE
     quotient = (_column(merged_total), Cast(divisor, divisor_type, is_implicit=True))
     final = Call("op_/", quotient, aggregate.type)
     return SplitAggregate((total, count), (merged_total, merged_count), final)
@@ -170,7 +170,7 @@ def _split_dispersion(aggregate: Aggregate, new_id: Callable[[], int]) -> SplitA
     They are merged with Chan's formula, which loses no digits when the mean is large.
     """
     (argument,) = aggregate.arguments
-    if argument.type.kind == "numeric":
+    if argument.type.kind == TypeKind.NUMERIC:
         return None
     value = argument if argument.type == DOUBLE else Cast(argument, DOUBLE, is_implicit=True)
     count = _item(new_id, "count", _partial(aggregate, "count", (argument,), BIGINT))

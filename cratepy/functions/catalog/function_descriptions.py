@@ -15,7 +15,7 @@ from cratepy.functions.signatures import Declaration, Signature
 from cratepy.model.catalog.catalog_objects import UserFunction
 from cratepy.model.catalog.oids import procedure_oid
 from cratepy.model.plan.plans import StatementContext
-from cratepy.types.data_types import DataType, type_oid
+from cratepy.types.data_types import DataType, TypeKind, type_oid
 
 #: The oids of PostgreSQL's polymorphic pseudo-types.
 _ANY_ELEMENT: Final = 2283
@@ -26,9 +26,9 @@ _PSEUDO_TYPE_NAMES: Final = {_ANY_ELEMENT: "anyelement", _ANY_ARRAY: "anyarray",
 
 def pseudo_type_oid(data_type: DataType) -> int:
     """Return the oid of a parameter or result type. A type variable maps to anyelement or anyarray."""
-    element = data_type.element if data_type.kind == "array" else data_type
+    element = data_type.element if data_type.kind == TypeKind.ARRAY else data_type
     if element is not None and element.kind.startswith("$"):
-        return _ANY_ELEMENT if data_type.kind != "array" else _ANY_ARRAY
+        return _ANY_ELEMENT if data_type.kind != TypeKind.ARRAY else _ANY_ARRAY
     return type_oid(data_type)
 
 
@@ -55,9 +55,9 @@ def _find_user_function(context: StatementContext, oid: int) -> UserFunction | N
 
 
 def _type_text(data_type: DataType) -> str:
-    if data_type.kind == "text":
+    if data_type.kind == TypeKind.TEXT:
         return "text"  # as the documentation writes it; its oid is that of varchar
-    if data_type.element is not None and data_type.element.kind == "text":
+    if data_type.element is not None and data_type.element.kind == TypeKind.TEXT:
         return "text[]"
     oid = pseudo_type_oid(data_type)
     return _PSEUDO_TYPE_NAMES.get(oid) or str(format_type(oid, None))

@@ -10,7 +10,7 @@ from typing import Final
 
 from cratepy.model.catalog.names import RelationName
 from cratepy.model.catalog.oids import system_relation_oids
-from cratepy.types.data_types import TYPE_FACTS, TYPE_NAMES, DataType, array_of, type_oid
+from cratepy.types.data_types import TYPE_FACTS, TYPE_NAMES, DataType, TypeKind, array_of, type_oid
 from cratepy.types.pg_types import pg_type_facts
 
 #: oid → PostgreSQL's name, for the types whose name there is not CrateDB's.
@@ -136,4 +136,8 @@ def system_relation_name(oid: int) -> str | None:
 
 def type_name(data_type: DataType) -> str:
     """Return the name that ``pg_typeof`` prints for a type."""
-    return data_type.name if data_type.kind not in ("text", "character", "numeric", "bit") else data_type.kind
+    return (
+        data_type.name
+        if data_type.kind not in (TypeKind.TEXT, TypeKind.CHARACTER, TypeKind.NUMERIC, TypeKind.BIT)
+        else data_type.kind
+    )

@@ -27,6 +27,7 @@ from cratepy.model.cluster.state import ClusterState
 from cratepy.model.cluster.visibility import filter_visible
 from cratepy.model.plan.plans import StatementContext
 from cratepy.records import dataclass
+from cratepy.types.data_types import TypeKind
 
 # --- definitions as text ---------------------------------------------------------------------------------------------
 
@@ -352,7 +353,7 @@ DECLARATIONS: Final[tuple[Declaration, ...]] = (
             "text -> text",
             "text,boolean -> text",
         ),
-        row_of=lambda arguments, _result: _get_viewdef_by_name if arguments[0].kind == "text" else _get_viewdef,
+        row_of=lambda arguments, _result: _get_viewdef_by_name if arguments[0].kind == TypeKind.TEXT else _get_viewdef,
         takes_context=True,
         is_deterministic=False,
         reads_catalog=True,

@@ -19,11 +19,11 @@ from cratepy.functions.user_functions import argument_types
 from cratepy.model.catalog.catalog_objects import UserFunction
 from cratepy.types.arrow import arrow_type, from_arrow, stored_type, to_arrow
 from cratepy.types.casts import cast_json_value
-from cratepy.types.data_types import NUMERIC_KINDS, TIMESTAMP_KINDS, DataType, innermost
+from cratepy.types.data_types import NUMERIC_KINDS, TIMESTAMP_KINDS, DataType, TypeKind, innermost
 
 _PROCESSES: Final = ProcessPool()
 #: The type kinds for which every Arrow value is a valid SQL value. Other results are returned as JSON and cast.
-_PLAIN: Final = NUMERIC_KINDS - {"numeric"} | TIMESTAMP_KINDS | {"boolean", "text", "date"}
+_PLAIN: Final = NUMERIC_KINDS - {TypeKind.NUMERIC} | TIMESTAMP_KINDS | {TypeKind.BOOLEAN, TypeKind.TEXT, TypeKind.DATE}
 
 
 def check_function(function: UserFunction) -> None:
@@ -69,7 +69,11 @@ def call_function(function: UserFunction, arrays: Sequence[pa.Array], count: int
 def _to_javascript_values(array: pa.Array, kind: DataType) -> list[Any]:
     """Convert a column to values for a JavaScript function, which gets numerics as numbers and JSON already parsed."""
     values = from_arrow(array, kind)
-    return [value and msgspec.Raw(value) for value in values] if kind.kind in ("numeric", "json", "jsonb") else values
+    return (
+        [value and msgspec.Raw(value) for value in values]
+        if kind.kind in (TypeKind.NUMERIC, TypeKind.JSON, TypeKind.JSONB)
+        else values
+    )
 
 
 def _returns_json(function: UserFunction) -> bool:

@@ -19,7 +19,7 @@ from cratepy.functions.scalar.numeric_kernels import checked_arithmetic, float_p
 from cratepy.functions.signatures import ArrowMaker, Declaration, Signature, signatures
 from cratepy.types import intervals
 from cratepy.types.arrow import DECIMAL128_DIGITS_MAX, decimal_name
-from cratepy.types.data_types import INTEGER_DIGITS, DataType, decimal_digits
+from cratepy.types.data_types import INTEGER_DIGITS, DataType, TypeKind, decimal_digits
 from cratepy.types.sortable_numbers import WHOLE_DIGITS_MAX, out_of_range
 from cratepy.types.values import (
     DAY_MS,
@@ -66,7 +66,7 @@ _MINUS: Final = (
     "interval,interval -> interval",
 )
 _QUOTIENT: Final = decimal.Context(prec=38, rounding=decimal.ROUND_HALF_UP)
-_FLOATS: Final = frozenset({"real", "double precision"})
+_FLOATS: Final = frozenset({TypeKind.REAL, TypeKind.DOUBLE})
 
 
 def truncated_division(left: int, right: int) -> int:
@@ -177,16 +177,16 @@ def _arithmetic_row(symbol: str) -> Callable[[tuple[DataType, ...], DataType], C
     """Return a factory that picks the row function of the operator ``symbol`` by argument and result types."""
 
     def make(arguments: tuple[DataType, ...], result: DataType) -> Callable[..., Any]:
-        left, right = (argument.kind == "interval" for argument in arguments)
-        if left or right or result.kind == "interval":
+        left, right = (argument.kind == TypeKind.INTERVAL for argument in arguments)
+        if left or right or result.kind == TypeKind.INTERVAL:
             return _INTERVAL[symbol, left, right]
-        if result.kind == "date":
+        if result.kind == TypeKind.DATE:
             return _date_and_days_row(symbol, arguments)
-        if result.kind == "numeric":
+        if result.kind == TypeKind.NUMERIC:
             return _numeric_row(symbol)
         if result.kind in _FLOATS:
             floating = _FLOAT[symbol]
-            return floating if result.kind != "real" else lambda a, b: float32(floating(a, b))
+            return floating if result.kind != TypeKind.REAL else lambda a, b: float32(floating(a, b))
         exact, kind = _INTEGER[symbol], result.kind
         return lambda a, b: checked_integer(exact(a, b), kind)
 
@@ -201,7 +201,7 @@ def _date_and_days_row(symbol: str, arguments: tuple[DataType, ...]) -> Callable
 
     if symbol == "-":
         return lambda date, days: moved(date, -days)
-    return moved if arguments[0].kind == "date" else lambda days, date: moved(date, days)
+    return moved if arguments[0].kind == TypeKind.DATE else lambda days, date: moved(date, days)
 
 
 def _arithmetic_sql(symbol: str) -> Callable[[tuple[DataType, ...], DataType], str | None]:
@@ -211,16 +211,16 @@ def _arithmetic_sql(symbol: str) -> Callable[[tuple[DataType, ...], DataType], s
         kinds = [argument.kind for argument in arguments]
         if result.kind in _FLOATS:
             return f"({{0}} {symbol} {{1}})"
-        if result.kind == "integer" and kinds == ["integer", "integer"]:
+        if result.kind == TypeKind.INTEGER and kinds == ["integer", "integer"]:
             if symbol in "+-*":
                 return f"arrow_cast(CAST({{0}} AS BIGINT) {symbol} CAST({{1}} AS BIGINT), 'Int32')"
             return f"({{0}} {symbol} {{1}})"
-        if result.kind == "bigint" and kinds == ["bigint", "bigint"] and symbol in "/%":
+        if result.kind == TypeKind.BIGINT and kinds == ["bigint", "bigint"] and symbol in "/%":
             # The engine's operators raise on zero and on overflow, and the smallest bigint modulo -1 is 0.
             return f"({{0}} {symbol} {{1}})"
         if result.is_timestamp and symbol in "+-" and kinds[0] == result.kind and kinds[1] == "interval":
             return f"({{0}} {symbol} {{1}})"
-        if result.kind == "numeric" and symbol in "+-*":
+        if result.kind == TypeKind.NUMERIC and symbol in "+-*":
             return _decimal_sql(symbol, arguments, result)
         return None
 
@@ -231,7 +231,7 @@ def _arithmetic_arrow(symbol: str) -> ArrowMaker:
     """Return a factory of the Arrow kernel for the operator ``symbol``."""
 
     def choose(arguments: tuple[DataType, ...], result: DataType) -> Callable[..., Any] | None:
-        if result.kind == "interval" and all(argument.is_timestamp for argument in arguments):
+        if result.kind == TypeKind.INTERVAL and all(argument.is_timestamp for argument in arguments):
             return subtract_timestamps
         return checked_arithmetic(symbol)(arguments, result)
 
@@ -250,11 +250,11 @@ def _decimal_sql(symbol: str, arguments: tuple[DataType, ...], result: DataType)
 
 
 def _negate_row(_arguments: tuple[DataType, ...], result: DataType) -> Callable[[Any], Any]:
-    if result.kind == "numeric":
+    if result.kind == TypeKind.NUMERIC:
         return lambda value: numeric_text(decimal_of(value).copy_negate(), result)
     if result.kind in _FLOATS:
         return operator.neg
-    if result.kind == "interval":
+    if result.kind == TypeKind.INTERVAL:
         return intervals.negate
     return lambda value: checked_integer(-value, result.kind)
 
@@ -277,7 +277,7 @@ def _power(left: float, right: float) -> float:
 
 
 def _power_row(_arguments: tuple[DataType, ...], result: DataType) -> Callable[..., Any]:
-    if result.kind != "numeric":
+    if result.kind != TypeKind.NUMERIC:
         return _power
 
     return _numeric_power
@@ -338,7 +338,7 @@ DECLARATIONS: Final[tuple[Declaration, ...]] = (
         aliases=("power", "pow"),
         signatures=signatures("double,double -> double", "numeric,numeric -> numeric"),
         row_of=_power_row,
-        arrow=lambda _arguments, result: float_power if result.kind != "numeric" else None,
+        arrow=lambda _arguments, result: float_power if result.kind != TypeKind.NUMERIC else None,
         doc="a to the power of b",
     ),
     Declaration(

@@ -15,7 +15,7 @@ from cratepy.functions.kernel_utils import PartialResult, as_large_string, is_re
 from cratepy.functions.result_sizes import batch_bytes_max
 from cratepy.functions.signatures import ArrowMaker
 from cratepy.types import lazy_compute as pc
-from cratepy.types.data_types import IDENTICAL_KINDS, DataType
+from cratepy.types.data_types import IDENTICAL_KINDS, DataType, TypeKind
 
 #: Arrow's names of the comparisons.
 COMPARISONS: Final = {
@@ -117,7 +117,7 @@ def min_max_kernel(*, is_largest: bool) -> ArrowMaker:
         return PartialResult(pa.array(found, mask=~has_some), is_left)
 
     return lambda _arguments, result: (
-        kernel if result.is_integer or result.is_timestamp or result.kind in ("real", "double precision") else None
+        kernel if result.is_integer or result.is_timestamp or result.kind in (TypeKind.REAL, TypeKind.DOUBLE) else None
     )
 
 

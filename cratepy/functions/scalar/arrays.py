@@ -15,7 +15,7 @@ from cratepy.functions.scalar.arithmetic import decimal_quotient
 from cratepy.functions.scalar.array_kernels import array_length_kernel, lengths, min_max_kernel, overlaps
 from cratepy.functions.scalar.operators import array_depth
 from cratepy.functions.signatures import Declaration, signatures
-from cratepy.types.data_types import DataType
+from cratepy.types.data_types import DataType, TypeKind
 from cratepy.types.values import checked_integer, decimal_of, exact_sum, numeric_text, order_key
 
 _INDEX_MAX: Final = 2_147_483_647
@@ -172,7 +172,7 @@ def _sum_row(_arguments: tuple[DataType, ...], result: DataType) -> Callable[...
         items = _drop_nulls(array)
         if not items:
             return None
-        if result.kind == "numeric":
+        if result.kind == TypeKind.NUMERIC:
             return numeric_text(exact_sum(items))
         total = sum(items)
         return checked_integer(total, "bigint") if result.is_integer else float(total)
@@ -185,7 +185,7 @@ def _average_row(arguments: tuple[DataType, ...], result: DataType) -> Callable[
         items = _drop_nulls(array)
         if not items:
             return None
-        if result.kind == "numeric":
+        if result.kind == TypeKind.NUMERIC:
             return numeric_text(decimal_quotient(exact_sum(items), decimal_of(len(items))))
         return sum(items) / len(items)
 

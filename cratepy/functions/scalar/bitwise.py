@@ -12,7 +12,7 @@ from typing import Any, Final
 from cratepy.errors import BadRequest
 from cratepy.functions.signatures import Declaration, signatures
 from cratepy.types import lazy_compute as pc
-from cratepy.types.data_types import DataType
+from cratepy.types.data_types import DataType, TypeKind
 
 _COMPUTE: Final[dict[str, Callable[[int, int], int]]] = {"&": operator.and_, "|": operator.or_, "#": operator.xor}
 _NAMES: Final = {"&": "AND", "|": "OR", "#": "XOR"}
@@ -27,7 +27,7 @@ def _bitwise_row(symbol: str) -> Callable[[tuple[DataType, ...], DataType], Call
             raise BadRequest(f"Cannot {_NAMES[symbol]} bit strings of different sizes")
         return format(compute(int(left, 2), int(right, 2)), f"0{len(left)}b") if left else ""
 
-    return lambda arguments, _result: bit_strings if arguments[0].kind == "bit" else compute
+    return lambda arguments, _result: bit_strings if arguments[0].kind == TypeKind.BIT else compute
 
 
 def _bitwise_arrow(symbol: str) -> Callable[[tuple[DataType, ...], DataType], Callable[..., Any] | None]:

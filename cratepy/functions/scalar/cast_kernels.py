@@ -23,7 +23,7 @@ from cratepy.functions.kernel_utils import (
 )
 from cratepy.types import lazy_compute as pc
 from cratepy.types.arrow import arrow_type
-from cratepy.types.data_types import DATE, DOUBLE, REAL, TEXT, DataType
+from cratepy.types.data_types import DATE, DOUBLE, REAL, TEXT, DataType, TypeKind
 from cratepy.types.timestamp_format import timestamp_texts
 from cratepy.types.values import DATE_DAYS_MAX, DAY_MS, INTEGER_RANGES
 
@@ -37,9 +37,9 @@ _SCALED_MAX: Final = 1e12
 
 def find_cast_kernel(source: DataType, target: DataType, *, is_implicit: bool = False) -> Callable[[Any], Any] | None:
     """Return the kernel that casts an array from ``source`` to ``target``, or None if there is none."""
-    if source.kind == target.kind == "text" and target.length is not None:
+    if source.kind == target.kind == TypeKind.TEXT and target.length is not None:
         return partial(_check_string_lengths if is_implicit else _truncate_strings, length=target.length)
-    if source.kind == "text":
+    if source.kind == TypeKind.TEXT:
         return _find_parsing_kernel(target)
     if source.is_timestamp or source == DATE:
         return timestamp_texts if target == TEXT else _to_dates if target == DATE else None
@@ -48,7 +48,7 @@ def find_cast_kernel(source: DataType, target: DataType, *, is_implicit: bool = 
     if source != DOUBLE:
         return None
     if (
-        target.kind == "numeric"
+        target.kind == TypeKind.NUMERIC
         and target.precision is not None
         and target.scale is not None
         and target.precision <= 38
@@ -73,7 +73,7 @@ def _find_parsing_kernel(target: DataType) -> Callable[[Any], Any] | None:
             else _compose(_make_parsing_kernel(_FLOAT, pa.float64()), _to_reals)
         )
     if target.is_timestamp or target == DATE:
-        times = partial(_parse_timestamps, keeps_zone=target.kind == "timestamp with time zone")
+        times = partial(_parse_timestamps, keeps_zone=target.kind == TypeKind.TIMESTAMPTZ)
         return _compose(times, _to_dates) if target == DATE else times
     return None
 

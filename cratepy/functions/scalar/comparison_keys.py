@@ -24,11 +24,17 @@ from cratepy.functions.scalar.engine_casts import arrow_cast
 from cratepy.functions.signatures import Declaration, signatures
 from cratepy.model.plan.expressions import Call, Cast, Expression, Literal
 from cratepy.types import lazy_compute as pc
-from cratepy.types.data_types import DataType
+from cratepy.types.data_types import DataType, TypeKind
 from cratepy.types.user_type_values import format_composite, parse_composite
 
-FLOAT_KINDS: Final = frozenset({"real", "double precision"})
-_KINDS_WITH_FLOATS: Final = FLOAT_KINDS | {"geo_point", "float_vector", "geo_shape", "object", "record"}
+FLOAT_KINDS: Final = frozenset({TypeKind.REAL, TypeKind.DOUBLE})
+_KINDS_WITH_FLOATS: Final = FLOAT_KINDS | {
+    TypeKind.GEO_POINT,
+    TypeKind.FLOAT_VECTOR,
+    TypeKind.GEO_SHAPE,
+    TypeKind.OBJECT,
+    TypeKind.RECORD,
+}
 #: Matches text that may differ from its key: it has a number that ends in ".0", or an object with several keys.
 _MAY_DIFFER_FROM_KEY: Final = r'\.0(\D|$)|,\s*"'
 _JSON_DECODER: Final = msgspec.json.Decoder(float_hook=lambda text: msgspec.Raw(_key_of_json_number(text)))
@@ -38,7 +44,7 @@ def may_hold_floats(data_type: DataType) -> bool:
     """Return whether values of the type are floats or may contain some."""
     if data_type.element is not None:
         return may_hold_floats(data_type.element)
-    if data_type.kind == "composite":
+    if data_type.kind == TypeKind.COMPOSITE:
         return any(may_hold_floats(field.type) for field in data_type.attributes)
     return data_type.kind in _KINDS_WITH_FLOATS
 
@@ -76,7 +82,7 @@ def _key_of_value(value: Any, data_type: DataType) -> Any:
         return [_key_of_value(item, data_type.element or data_type) for item in value]
     if isinstance(value, dict):
         return {name: _key_of_value(item, data_type) for name, item in sorted(value.items())}
-    if value is not None and data_type.kind == "composite":
+    if value is not None and data_type.kind == TypeKind.COMPOSITE:
         parts = zip(parse_composite(value, data_type), data_type.attributes, strict=True)
         return format_composite([_key_of_value(part, field.type) for part, field in parts], data_type)
     return value
@@ -97,7 +103,7 @@ def comparison_keys_of_array(array: pa.Array, data_type: DataType) -> pa.Array:
         return array
     suspects = pc.dictionary_encode(strings.filter(is_suspect))
     keys = [
-        _key_of_value(string, data_type) if data_type.kind == "composite" else _key_of_json(string)
+        _key_of_value(string, data_type) if data_type.kind == TypeKind.COMPOSITE else _key_of_json(string)
         for string in suspects.dictionary.to_pylist()
     ]
     replacements = pa.array(keys, strings.type).take(suspects.indices)

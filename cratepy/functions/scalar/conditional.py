@@ -12,7 +12,7 @@ from typing import Any, Final
 from cratepy.functions.scalar.operators import make_comparator
 from cratepy.functions.signatures import Declaration, signatures
 from cratepy.model.plan.expressions import BIND, BOUND_OPERAND
-from cratepy.types.data_types import DataType
+from cratepy.types.data_types import DataType, TypeKind
 from cratepy.types.values import order_key
 
 
@@ -67,7 +67,7 @@ DECLARATIONS: Final[tuple[Declaration, ...]] = (
         signatures=signatures("E,E -> E"),
         row_of=_nullif_row,
         sql=lambda arguments, _result: (
-            "nullif({0}, {1})" if arguments[0].kind in ("integer", "bigint", "text") else None
+            "nullif({0}, {1})" if arguments[0].kind in (TypeKind.INTEGER, TypeKind.BIGINT, TypeKind.TEXT) else None
         ),
         takes_null=True,
         doc="NULL if both arguments are equal, else the first",

@@ -24,7 +24,7 @@ from cratepy.functions.kernel_utils import (
 from cratepy.functions.signatures import ArrowMaker
 from cratepy.types import lazy_compute as pc
 from cratepy.types.arrow import arrow_type, from_arrow
-from cratepy.types.data_types import DataType
+from cratepy.types.data_types import DataType, TypeKind
 from cratepy.types.intervals import DAY_MS
 
 #: Above this, sums of milliseconds could overflow.
@@ -74,7 +74,7 @@ def time_kernel(compute: Callable[..., Any], place: int) -> ArrowMaker:
                 arrow_type(result)
             )
 
-        return None if types[place].kind == "interval" else kernel
+        return None if types[place].kind == TypeKind.INTERVAL else kernel
 
     return make
 

@@ -23,7 +23,7 @@ from cratepy.functions.scalar.datetime_kernels import interval_seconds, map_by_d
 from cratepy.functions.scalar.numeric_kernels import truncate_timestamps
 from cratepy.functions.signatures import Declaration, signatures
 from cratepy.types import intervals
-from cratepy.types.data_types import DataType
+from cratepy.types.data_types import DataType, TypeKind
 from cratepy.types.intervals import DAY_MS, civil_from_days, days_from_civil
 from cratepy.types.values import checked_integer
 
@@ -112,7 +112,7 @@ _ALIASES: Final = {
 
 def _extract_row(field: str) -> Callable[[tuple[DataType, ...], DataType], Callable[..., Any]]:
     return lambda arguments, _result: (
-        _FROM_INTERVAL[field] if arguments[0].kind == "interval" else _FROM_TIMESTAMP[field]
+        _FROM_INTERVAL[field] if arguments[0].kind == TypeKind.INTERVAL else _FROM_TIMESTAMP[field]
     )
 
 
@@ -120,7 +120,7 @@ def _extract_sql(field: str) -> Callable[[tuple[DataType, ...], DataType], str |
     part = _NATIVE_PARTS.get(field)
 
     def choose(arguments: tuple[DataType, ...], _result: DataType) -> str | None:
-        if part is None or arguments[0].kind == "interval":
+        if part is None or arguments[0].kind == TypeKind.INTERVAL:
             return None
         return f"arrow_cast(date_part('{part}', {{0}}), 'Int32')"
 
@@ -131,7 +131,7 @@ _NOT_OF_INTERVALS: Final = frozenset({"century", "week", "day_of_week", "day_of_
 
 
 def _epoch_row(arguments: tuple[DataType, ...], _result: DataType) -> Callable[..., Any]:
-    if arguments[0].kind == "interval":
+    if arguments[0].kind == TypeKind.INTERVAL:
         return lambda value: (
             _divide_truncating(value[0], 12) * _YEAR_S
             + _signed_component(value[0], 1, 12) * _MONTH_S
@@ -142,7 +142,7 @@ def _epoch_row(arguments: tuple[DataType, ...], _result: DataType) -> Callable[.
 
 
 def _epoch_arrow(arguments: tuple[DataType, ...], result: DataType) -> Callable[..., Any] | None:
-    if arguments[0].kind == "interval":
+    if arguments[0].kind == TypeKind.INTERVAL:
         return interval_seconds
     return time_kernel(lambda values: values / 1000, 0)(arguments, result)
 
@@ -307,7 +307,7 @@ def _time_of_float(number: Any) -> Any:
 
 def _timezone_row(arguments: tuple[DataType, ...], _result: DataType) -> Callable[[str, int], int]:
     message = 'time zone "{}" not recognized'
-    if arguments[1].kind == "timestamp with time zone":
+    if arguments[1].kind == TypeKind.TIMESTAMPTZ:
         return lambda zone, timestamp: to_local(timestamp, time_zone(zone, message))
     return lambda zone, timestamp: from_local(timestamp, time_zone(zone, message))
 

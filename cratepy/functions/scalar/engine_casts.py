@@ -11,9 +11,9 @@ from typing import Any, Final
 import pyarrow as pa
 
 from cratepy.types.arrow import TEXT_KINDS, arrow_type, decimal_name
-from cratepy.types.data_types import DataType, common_type, decimal_digits
+from cratepy.types.data_types import DataType, TypeKind, common_type, decimal_digits
 
-_INTEGER_RANK: Final = {"byte": 0, "smallint": 1, "integer": 2, "bigint": 3}
+_INTEGER_RANK: Final = {TypeKind.BYTE: 0, TypeKind.SMALLINT: 1, TypeKind.INTEGER: 2, TypeKind.BIGINT: 3}
 _TIMESTAMP: Final = "Timestamp(Millisecond, None)"
 _NAMES: Final[dict[Any, str]] = {
     pa.null(): "Null",
@@ -54,28 +54,28 @@ def native_cast(sql: str, source: DataType, target: DataType) -> str | None:
     """Return engine SQL that casts the expression ``sql``, or None if the cast needs a kernel."""
     if source == target:
         return sql
-    if source.kind == "undefined":
+    if source.kind == TypeKind.UNDEFINED:
         return arrow_cast(sql, target)
     if source.kind in _INTEGER_RANK:
         return _from_integer(sql, source, target)
-    if source.kind in ("timestamp with time zone", "timestamp without time zone", "date"):
+    if source.kind in (TypeKind.TIMESTAMPTZ, TypeKind.TIMESTAMP, TypeKind.DATE):
         return _from_time(sql, source, target)
-    if source.kind == "real" and target.kind == "double precision":
+    if source.kind == TypeKind.REAL and target.kind == TypeKind.DOUBLE:
         return arrow_cast(sql, target)
-    if source.kind == "boolean" and target.kind == "text" and target.length is None:
+    if source.kind == TypeKind.BOOLEAN and target.kind == TypeKind.TEXT and target.length is None:
         return arrow_cast(f"CASE WHEN {sql} THEN 't' WHEN NOT {sql} THEN 'f' END", target)
-    if source.kind == "numeric" and target.kind == "numeric":
+    if source.kind == TypeKind.NUMERIC and target.kind == TypeKind.NUMERIC:
         return arrow_cast(sql, target) if _holds_all_values(target, source) else None
-    if source.kind == "numeric" and target.kind == "double precision":
+    if source.kind == TypeKind.NUMERIC and target.kind == TypeKind.DOUBLE:
         return arrow_cast(sql, target) if decimal_digits(source) is not None else None
-    if source.kind == target.kind == "bit" and target.length is None:
+    if source.kind == target.kind == TypeKind.BIT and target.length is None:
         return sql
-    if source.kind == target.kind == "ip":
+    if source.kind == target.kind == TypeKind.IP:
         return sql
-    if source.kind in TEXT_KINDS and target.kind in ("text", "json") and target.length is None:
-        if source.kind == "character":
+    if source.kind in TEXT_KINDS and target.kind in (TypeKind.TEXT, TypeKind.JSON) and target.length is None:
+        if source.kind == TypeKind.CHARACTER:
             return f"rtrim({sql}, ' ')"
-        is_same_text = source.kind not in ("record", "time with time zone")
+        is_same_text = source.kind not in (TypeKind.RECORD, TypeKind.TIMETZ)
         return sql if is_same_text else None
     return None
 
@@ -85,13 +85,13 @@ def _from_integer(sql: str, source: DataType, target: DataType) -> str | None:
     kind = target.kind
     if kind in _INTEGER_RANK:
         return arrow_cast(sql, target) if _INTEGER_RANK[kind] > _INTEGER_RANK[source.kind] else None
-    if kind in ("real", "double precision"):
+    if kind in (TypeKind.REAL, TypeKind.DOUBLE):
         return arrow_cast(sql, target)
-    if kind == "numeric":
+    if kind == TypeKind.NUMERIC:
         return arrow_cast(sql, target) if _holds_all_values(target, source) else None
-    if kind == "text" and target.length is None:
+    if kind == TypeKind.TEXT and target.length is None:
         return arrow_cast(sql, target)
-    if kind == "boolean":
+    if kind == TypeKind.BOOLEAN:
         return f"({sql} > 0)"
     if target.is_timestamp:
         return f"arrow_cast(CAST({sql} AS BIGINT), '{_TIMESTAMP}')"
@@ -102,10 +102,10 @@ def _from_time(sql: str, source: DataType, target: DataType) -> str | None:
     """Return engine SQL that casts a timestamp or date expression, or None if the cast needs a kernel."""
     if source.is_timestamp and target.is_timestamp:
         return sql
-    if source.kind == "date" and target.is_timestamp:
+    if source.kind == TypeKind.DATE and target.is_timestamp:
         return f"arrow_cast({sql}, '{_TIMESTAMP}')"
     milliseconds = f"arrow_cast(arrow_cast({sql}, '{_TIMESTAMP}'), 'Int64')"
-    if target.kind in ("bigint", "double precision"):
+    if target.kind in (TypeKind.BIGINT, TypeKind.DOUBLE):
         return arrow_cast(milliseconds, target)
     return None
 

@@ -11,7 +11,7 @@ import pyarrow as pa
 
 from cratepy.errors import FunctionUnknown
 from cratepy.functions.signatures import Declaration, signatures
-from cratepy.types.data_types import DataType
+from cratepy.types.data_types import DataType, TypeKind
 from cratepy.types.user_type_values import format_composite, parse_composite, user_type_order_key
 
 _COMPLEMENT: Final = str.maketrans("0123456789", "9876543210")
@@ -57,7 +57,7 @@ def _declare_enum_function(name: str, types: str, compute: Callable[..., Any]) -
 
     def row_of(arguments: tuple[DataType, ...], _result: DataType) -> Callable[..., Any]:
         named = arguments[0].named
-        if named is None or arguments[0].kind != "enum":
+        if named is None or arguments[0].kind != TypeKind.ENUM:
             raise FunctionUnknown(f"{name} takes an enum, not {arguments[0].name}")
         return lambda *values: compute(list(named.labels), *values)
 

@@ -24,7 +24,7 @@ from cratepy.functions.kernel_utils import (
 )
 from cratepy.functions.signatures import Declaration, signatures
 from cratepy.types import lazy_compute as pc
-from cratepy.types.data_types import DataType
+from cratepy.types.data_types import DataType, TypeKind
 from cratepy.types.ip_addresses import address_sort_key
 
 
@@ -86,7 +86,7 @@ def make_address_comparison(comparison: str) -> Callable[[tuple[DataType, ...], 
         return compare(pa.array(first.astype(np.uint32), mask=null_mask(left, right)), second.astype(np.uint32))
 
     def choose(arguments: tuple[DataType, ...], _result: DataType) -> Callable[..., Any] | None:
-        if arguments[0].kind != "ip":
+        if arguments[0].kind != TypeKind.IP:
             return None
         return kernel
 

@@ -10,7 +10,7 @@ from typing import Any, Final
 from cratepy.errors import BadRequest, ConversionError
 from cratepy.types.canonical_strings import document_text, json_document, jsonb_text
 from cratepy.types.casts import cast_to_text
-from cratepy.types.data_types import JSON_TEXT_KINDS, DataType
+from cratepy.types.data_types import JSON_TEXT_KINDS, DataType, TypeKind
 from cratepy.types.user_type_values import parse_composite
 
 #: The result of looking up a key or index that does not exist. It becomes SQL's NULL.
@@ -32,19 +32,19 @@ def to_document(value: Any, data_type: DataType) -> Any:
             raise ConversionError(f"Cannot cast value `{value[:200]}` to type `json`") from error
     if data_type.element is not None:
         return [to_document(item, data_type.element) for item in value]
-    if kind == "composite":
+    if kind == TypeKind.COMPOSITE:
         pairs = zip(data_type.attributes, parse_composite(value, data_type), strict=True)
         return {field.name: to_document(part, field.type) for field, part in pairs}
-    if kind == "record":
+    if kind == TypeKind.RECORD:
         return {field.name: to_document(part, field.type) for field, part in zip(data_type.fields, value, strict=True)}
     if data_type.is_numeric and not data_type.is_integer:
-        number = Decimal(cast_to_text(value, data_type).removesuffix("" if kind == "numeric" else ".0"))
+        number = Decimal(cast_to_text(value, data_type).removesuffix("" if kind == TypeKind.NUMERIC else ".0"))
         return number if number.is_finite() else str(number)
     if data_type.is_timestamp:
         text = cast_to_text(value, data_type).replace(" ", "T", 1)
         text = text.rstrip("0").rstrip(".") if "." in text else text
-        return text + "+00:00" if kind == "timestamp with time zone" else text
-    return cast_to_text(value, data_type) if kind in ("date", "interval", "time with time zone") else value
+        return text + "+00:00" if kind == TypeKind.TIMESTAMPTZ else text
+    return cast_to_text(value, data_type) if kind in (TypeKind.DATE, TypeKind.INTERVAL, TypeKind.TIMETZ) else value
 
 
 def document_to_sql_value(document: Any, result: DataType, *, is_jsonb: bool) -> Any:
@@ -53,7 +53,9 @@ def document_to_sql_value(document: Any, result: DataType, *, is_jsonb: bool) ->
     """
     if document is MISSING:
         return None
-    if result.kind not in JSON_TEXT_KINDS and (result.kind != "text" or document is None or isinstance(document, str)):
+    if result.kind not in JSON_TEXT_KINDS and (
+        result.kind != TypeKind.TEXT or document is None or isinstance(document, str)
+    ):
         return document
     return jsonb_text(document) if is_jsonb else document_text(document)
 

@@ -18,12 +18,12 @@ from cratepy.functions.scalar.decimal_math import DECIMAL_FUNCTIONS
 from cratepy.functions.scalar.numeric_kernels import checked_arithmetic, double_kernel, make_rounding_kernel
 from cratepy.functions.signatures import Declaration, signatures
 from cratepy.types import lazy_compute as pc
-from cratepy.types.data_types import DataType, decimal_digits
+from cratepy.types.data_types import DataType, TypeKind, decimal_digits
 from cratepy.types.float_format import float_text
 from cratepy.types.sortable_numbers import FRACTION_DIGITS_MAX, WHOLE_DIGITS_MAX
 from cratepy.types.values import EXACT_CONTEXT, checked_integer, decimal_of, numeric_text
 
-_FLOATS: Final = frozenset({"real", "double precision"})
+_FLOATS: Final = frozenset({TypeKind.REAL, TypeKind.DOUBLE})
 _SAME: Final = ("double", "real", "byte", "smallint", "integer", "bigint", "numeric")
 _ROUNDED: Final = (
     "double -> bigint",
@@ -58,8 +58,8 @@ def _rounding_row(
 
     def make(arguments: tuple[DataType, ...], result: DataType) -> Callable[..., Any]:
         if len(arguments) == 2:
-            return partial(_round_numeric, mode=mode) if result.kind == "numeric" else _trunc_digits
-        if result.kind == "numeric":
+            return partial(_round_numeric, mode=mode) if result.kind == TypeKind.NUMERIC else _trunc_digits
+        if result.kind == TypeKind.NUMERIC:
             return lambda value: numeric_text(decimal_of(value).to_integral_value(mode, EXACT_CONTEXT))
         if arguments[0].kind in _FLOATS:
             return lambda value: _round_to_integer(value, how, result.kind)
@@ -76,7 +76,7 @@ def _rounding_sql(name: str) -> Callable[[tuple[DataType, ...], DataType], str |
             return (
                 "{0}"
                 if arguments[0] == result
-                else f"arrow_cast({{0}}, '{'Int32' if result.kind == 'integer' else 'Int64'}')"
+                else f"arrow_cast({{0}}, '{'Int32' if result.kind == TypeKind.INTEGER else 'Int64'}')"
             )
         return None
 
@@ -119,7 +119,7 @@ def _trunc_digits(value: float, digits: int) -> float:
 
 
 def _abs_row(_arguments: tuple[DataType, ...], result: DataType) -> Callable[..., Any]:
-    if result.kind == "numeric":
+    if result.kind == TypeKind.NUMERIC:
         return lambda value: numeric_text(decimal_of(value).copy_abs(), result)
     if result.kind in _FLOATS:
         return math.fabs
@@ -221,7 +221,7 @@ def _real_or_numeric(name: str, function: Callable[..., float]) -> Callable[...,
     quiet = _without_exceptions(function)
 
     def make(_arguments: tuple[DataType, ...], result: DataType) -> Callable[..., Any]:
-        if result.kind == "numeric":
+        if result.kind == TypeKind.NUMERIC:
             exact = DECIMAL_FUNCTIONS[name]
             return lambda *values: numeric_text(exact(*map(decimal_of, values)))
         return quiet
@@ -238,7 +238,7 @@ def _declare_math_function(
     """
 
     def template(_arguments: tuple[DataType, ...], result: DataType) -> str | None:
-        return sql if result.kind != "numeric" else None
+        return sql if result.kind != TypeKind.NUMERIC else None
 
     return Declaration(
         name=name,
@@ -266,7 +266,7 @@ DECLARATIONS: Final[tuple[Declaration, ...]] = (
         signatures=signatures("numeric -> numeric", "double -> double"),
         row_of=lambda _arguments, result: (
             (lambda value: str((decimal_of(value) > 0) - (decimal_of(value) < 0)))
-            if result.kind == "numeric"
+            if result.kind == TypeKind.NUMERIC
             else _sign
         ),
         arrow=double_kernel(lambda x: pc.if_else(pc.equal(x, 0), x, pc.sign(x))),
@@ -311,7 +311,7 @@ DECLARATIONS: Final[tuple[Declaration, ...]] = (
         signatures=signatures("double -> double", "numeric -> numeric"),
         row_of=lambda _arguments, result: (
             (lambda value: numeric_text(DECIMAL_FUNCTIONS["sqrt"](decimal_of(value))))
-            if result.kind == "numeric"
+            if result.kind == TypeKind.NUMERIC
             else _sqrt
         ),
     ),
@@ -321,7 +321,7 @@ DECLARATIONS: Final[tuple[Declaration, ...]] = (
         signatures=signatures("double -> double", "numeric -> numeric"),
         row_of=lambda _arguments, result: (
             (lambda value: numeric_text(DECIMAL_FUNCTIONS["ln"](decimal_of(value))))
-            if result.kind == "numeric"
+            if result.kind == TypeKind.NUMERIC
             else _ln
         ),
     ),
@@ -331,7 +331,7 @@ DECLARATIONS: Final[tuple[Declaration, ...]] = (
         signatures=signatures("double,double -> double", "double -> double", "numeric -> numeric"),
         row_of=lambda _arguments, result: (
             (lambda value: numeric_text(DECIMAL_FUNCTIONS["log"](decimal_of(value))))
-            if result.kind == "numeric"
+            if result.kind == TypeKind.NUMERIC
             else _logarithm
         ),
         doc="the logarithm to base 10 or to the base given second",

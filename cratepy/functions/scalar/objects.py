@@ -17,7 +17,7 @@ from cratepy.functions.scalar.operators import array_depth
 from cratepy.functions.signatures import Declaration, signatures
 from cratepy.functions.stored_keys import find_stored_value, read_stored_value
 from cratepy.types.casts import cast_json_value, to_json_value
-from cratepy.types.data_types import JSON_TEXT_KINDS, DataType
+from cratepy.types.data_types import JSON_TEXT_KINDS, DataType, TypeKind
 
 
 def _map_row(arguments: tuple[DataType, ...], _result: DataType) -> Callable[..., Any]:
@@ -44,9 +44,9 @@ def _subscript_row(arguments: tuple[DataType, ...], result: DataType) -> Callabl
         return lambda value, name, _: read_stored_value(
             find_stored_value(value, (name,), 0 if depth else None, depth), result
         )
-    if arguments[0].kind == "array" and arguments[1].kind != "text":
+    if arguments[0].kind == TypeKind.ARRAY and arguments[1].kind != TypeKind.TEXT:
         return element_at
-    if arguments[0].kind == "record":
+    if arguments[0].kind == TypeKind.RECORD:
         places = {field.name: place for place, field in enumerate(arguments[0].fields)}
         return lambda row, name: (
             row[places[name]] if result.kind in JSON_TEXT_KINDS else cast_json_value(row[places[name]], result)
@@ -57,7 +57,10 @@ def _subscript_row(arguments: tuple[DataType, ...], result: DataType) -> Callabl
 def _subscript_arrow(arguments: tuple[DataType, ...], result: DataType) -> Callable[..., Any] | None:
     is_element = arguments[0].element == result and arguments[1].is_integer
     return (
-        elements_at if is_element and result.kind not in ("array", "undefined", "geo_point", "float_vector") else None
+        elements_at
+        if is_element
+        and result.kind not in (TypeKind.ARRAY, TypeKind.UNDEFINED, TypeKind.GEO_POINT, TypeKind.FLOAT_VECTOR)
+        else None
     )
 
 

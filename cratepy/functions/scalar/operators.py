@@ -20,7 +20,7 @@ from typing import Any, Final
 from cratepy.functions.scalar.array_kernels import COMPARISONS, quantified_kernel
 from cratepy.functions.scalar.ip_addresses import in_network, in_network_kernel, make_address_comparison
 from cratepy.functions.signatures import Declaration, Signature, signatures
-from cratepy.types.data_types import CONSTRUCTED_KINDS, ORDERED_AS_TEXT, DataType
+from cratepy.types.data_types import CONSTRUCTED_KINDS, ORDERED_AS_TEXT, DataType, TypeKind
 from cratepy.types.values import (
     order_key,
 )
@@ -45,23 +45,23 @@ PRIMITIVES: Final = (
 #: Kinds that the engine's own comparison orders as SQL does.
 _NATIVE_COMPARISON: Final = frozenset(
     {
-        "boolean",
-        "byte",
-        "smallint",
-        "integer",
-        "bigint",
-        "text",
-        "ip",
+        TypeKind.BOOLEAN,
+        TypeKind.BYTE,
+        TypeKind.SMALLINT,
+        TypeKind.INTEGER,
+        TypeKind.BIGINT,
+        TypeKind.TEXT,
+        TypeKind.IP,
         *ORDERED_AS_TEXT,
         *CONSTRUCTED_KINDS,
-        "numeric",
-        "date",
-        "regclass",
-        "bit",
+        TypeKind.NUMERIC,
+        TypeKind.DATE,
+        TypeKind.REGCLASS,
+        TypeKind.BIT,
     }
-    | {"character"}
-    | {"real", "double precision"}
-    | {"timestamp with time zone", "timestamp without time zone", "regproc", "regtype", "undefined"}
+    | {TypeKind.CHARACTER}
+    | {TypeKind.REAL, TypeKind.DOUBLE}
+    | {TypeKind.TIMESTAMPTZ, TypeKind.TIMESTAMP, TypeKind.REGPROC, TypeKind.REGTYPE, TypeKind.UNDEFINED}
 )
 _FLOATS: Final = frozenset({"real", "double precision"})
 
@@ -90,7 +90,7 @@ def _comparison_row(symbol: str) -> Callable[[tuple[DataType, ...], DataType], C
 
 def _comparison_sql(symbol: str) -> Callable[[tuple[DataType, ...], DataType], str | None]:
     def choose(arguments: tuple[DataType, ...], _result: DataType) -> str | None:
-        if symbol not in ("=", "<>") and arguments[0].kind in ("ip", *CONSTRUCTED_KINDS):
+        if symbol not in ("=", "<>") and arguments[0].kind in (TypeKind.IP, *CONSTRUCTED_KINDS):
             return None  # The engine holds these as strings, whose order differs.
         if all(argument.kind in _NATIVE_COMPARISON for argument in arguments):
             return f"({{0}} {symbol} {{1}})"
@@ -134,13 +134,13 @@ def sql_or(left: bool | None, right: bool | None) -> bool | None:
 
 
 def _concat_row(arguments: tuple[DataType, ...], result: DataType) -> Callable[[Any, Any], Any]:
-    if result.kind == "array":
+    if result.kind == TypeKind.ARRAY:
         left_is_array, right_is_array = (argument == result for argument in arguments)
         return lambda left, right: (
             _as_list(left, is_array=left_is_array or (left is None and right_is_array is False))
             + _as_list(right, is_array=right_is_array)
         )
-    if result.kind == "object":
+    if result.kind == TypeKind.OBJECT:
         return lambda left, right: None if left is None and right is None else {**(left or {}), **(right or {})}
     return lambda left, right: None if left is None or right is None else left + right
 
@@ -153,7 +153,7 @@ def _as_list(value: Any, *, is_array: bool) -> list[Any]:
 
 
 def _concat_sql(_arguments: tuple[DataType, ...], result: DataType) -> str | None:
-    return "({0} || {1})" if result.kind == "text" else None
+    return "({0} || {1})" if result.kind == TypeKind.TEXT else None
 
 
 def flatten_levels(array: list[Any], depth: int) -> list[Any]:
@@ -206,7 +206,7 @@ def quantified_row(
 def array_depth(data_type: DataType) -> int:
     """Return the number of array dimensions of a type, which is 0 for a scalar."""
     depth = 0
-    while data_type.kind == "array":
+    while data_type.kind == TypeKind.ARRAY:
         assert data_type.element is not None
         data_type, depth = data_type.element, depth + 1
     return depth

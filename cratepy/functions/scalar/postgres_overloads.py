@@ -16,7 +16,7 @@ from cratepy.functions.scalar.text.strings import ENCODERS
 from cratepy.functions.signatures import Declaration, signatures
 from cratepy.functions.table_functions import flatten_array
 from cratepy.types.canonical_strings import DAY_MICROS, bytea_bytes, bytea_text, time_micros, time_text
-from cratepy.types.data_types import BYTEA, TIME, DataType, innermost
+from cratepy.types.data_types import BYTEA, TIME, DataType, TypeKind, innermost
 from cratepy.types.values import order_key
 
 _READ: Final[dict[DataType, Callable[[str], Any]]] = {BYTEA: bytea_bytes, TIME: time_micros}
@@ -84,7 +84,7 @@ def _contains_row(arguments: tuple[DataType, ...], _result: DataType) -> Callabl
     def key(item: Any) -> Any:
         return (
             repr(order_key(item, leaf))
-            if isinstance(item, dict | list) or leaf.kind == "jsonb"
+            if isinstance(item, dict | list) or leaf.kind == TypeKind.JSONB
             else order_key(item, leaf)
         )
 

@@ -7,7 +7,7 @@ from typing import Any, Final, NamedTuple
 
 from cratepy.errors import BadRequest
 from cratepy.functions.signatures import Declaration, signatures
-from cratepy.types.data_types import RANGES, DataType
+from cratepy.types.data_types import RANGES, DataType, TypeKind
 from cratepy.types.user_type_values import Boundary, Bounds, format_range, parse_range, range_boundaries
 
 
@@ -26,7 +26,7 @@ def _declare(name: str, types: str, compute: Callable[..., Any]) -> Declaration:
     """
 
     def row_of(arguments: tuple[DataType, ...], result: DataType) -> Callable[..., Any]:
-        of = next(kind for kind in arguments if kind.kind == "range")
+        of = next(kind for kind in arguments if kind.kind == TypeKind.RANGE)
 
         def span(value: Any, kind: DataType) -> _Span | None:
             bounds = parse_range(value, of) if kind == of else Bounds(value, value, True, True)

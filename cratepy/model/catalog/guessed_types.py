@@ -12,7 +12,7 @@ from collections.abc import Iterator
 import msgspec
 
 from cratepy.model.catalog.schema import ColumnDefinition, Keys, TableDefinition
-from cratepy.types.data_types import DOUBLE, DataType, Field, array_of, innermost, is_undetermined
+from cratepy.types.data_types import DOUBLE, DataType, Field, TypeKind, array_of, innermost, is_undetermined
 
 replace = msgspec.structs.replace
 
@@ -31,7 +31,7 @@ def takes_raw_values(column: ColumnDefinition | None) -> bool:
     return (
         column is None
         or is_undetermined(column.type)
-        or (column.is_guessed and innermost(column.type).kind != "object")
+        or (column.is_guessed and innermost(column.type).kind != TypeKind.OBJECT)
     )
 
 

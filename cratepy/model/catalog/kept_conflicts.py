@@ -5,7 +5,7 @@ from __future__ import annotations
 from typing import Final
 
 from cratepy.model.catalog.schema import TableDefinition
-from cratepy.types.data_types import DataType, array_of, object_of
+from cratepy.types.data_types import DataType, TypeKind, array_of, object_of
 
 KEEP_CONFLICTS: Final = "mapping.keep_conflicts"
 
@@ -29,4 +29,4 @@ def without_keys(data_type: DataType) -> DataType:
     """Return the type without the keys of its objects. A cast to it leaves their values to the writer."""
     if data_type.element is not None:
         return array_of(without_keys(data_type.element))
-    return object_of((), data_type.policy or "dynamic") if data_type.kind == "object" else data_type
+    return object_of((), data_type.policy or "dynamic") if data_type.kind == TypeKind.OBJECT else data_type

@@ -17,7 +17,7 @@ from cratepy.model.catalog.names import RelationName
 from cratepy.model.catalog.temporary_schemas import is_temporary
 from cratepy.model.cluster.mirrors import FormerIdentity, MirrorSource, Resize
 from cratepy.model.cluster.snapshots import RestoreSource
-from cratepy.types.data_types import BIGINT, OBJECT, REAL, TEXT, DataType
+from cratepy.types.data_types import BIGINT, OBJECT, REAL, TEXT, DataType, TypeKind
 
 #: Values a table setting can have.
 SettingValue = bool | int | float | str | None
@@ -290,7 +290,7 @@ SYSTEM_COLUMNS: Final[dict[str, DataType]] = {
     "_version": BIGINT,
     "_seq_no": BIGINT,
     "_primary_term": BIGINT,
-    "_docid": DataType("integer"),
+    "_docid": DataType(TypeKind.INTEGER),
 }
 
 #: Column ids of system columns in the expressions of a write, where a table column's id is its oid. Far above any oid.

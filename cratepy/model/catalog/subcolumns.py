@@ -18,13 +18,13 @@ import msgspec
 
 from cratepy.model.catalog.full_text import subcolumn_path
 from cratepy.model.catalog.schema import ColumnDefinition, TableDefinition
-from cratepy.types.data_types import DataType, array_of
+from cratepy.types.data_types import DataType, TypeKind, array_of
 
 #: The scalar kinds that are worth storing as separate columns.
 _KINDS: Final = frozenset(
     {
-        "boolean", "byte", "smallint", "integer", "bigint", "real", "double precision", "numeric",
-        "text", "character", "ip", "uuid", "timestamp with time zone", "timestamp without time zone", "date",
+        TypeKind.BOOLEAN, TypeKind.BYTE, TypeKind.SMALLINT, TypeKind.INTEGER, TypeKind.BIGINT, TypeKind.REAL, TypeKind.DOUBLE, TypeKind.NUMERIC,
+        TypeKind.TEXT, TypeKind.CHARACTER, TypeKind.IP, TypeKind.UUID, TypeKind.TIMESTAMPTZ, TypeKind.TIMESTAMP, TypeKind.DATE,
     }
 )  # fmt: skip
 
@@ -51,9 +51,9 @@ def subcolumns_of(column: ColumnDefinition) -> Iterator[Subcolumn]:
     """Yield the sub-columns of a column in field order. A column that holds no objects has none."""
     base = f"c{column.oid}"
     data_type = column.type
-    if data_type.kind == "object":
+    if data_type.kind == TypeKind.OBJECT:
         yield from _walk_subcolumns(base, (), data_type, None)
-    elif data_type.element is not None and data_type.element.kind == "object":
+    elif data_type.element is not None and data_type.element.kind == TypeKind.OBJECT:
         yield from _walk_subcolumns(base, (), data_type.element, 0)
 
 
@@ -65,9 +65,9 @@ def _walk_subcolumns(
         return
     for part in data_type.fields:
         inner = (*path, part.name)
-        if part.type.kind == "object":
+        if part.type.kind == TypeKind.OBJECT:
             yield from _walk_subcolumns(base, inner, part.type, array_at)
-        elif part.type.element is not None and part.type.element.kind == "object":
+        elif part.type.element is not None and part.type.element.kind == TypeKind.OBJECT:
             if array_at is None:
                 yield from _walk_subcolumns(base, inner, part.type.element, len(inner))
         elif _is_subcolumn_type(part.type):
@@ -78,7 +78,7 @@ def _is_subcolumn_type(data_type: DataType) -> bool:
     """Return True if a field of this type, a supported scalar or an array of one, is stored as a sub-column."""
     if data_type.element is not None:
         data_type = data_type.element
-    if data_type.kind == "numeric" and data_type.precision is None:
+    if data_type.kind == TypeKind.NUMERIC and data_type.precision is None:
         return False
     return data_type.kind in _KINDS
 
@@ -89,7 +89,7 @@ def subcolumn_at(base: str, data_type: DataType, path: tuple[str, ...]) -> Subco
     for depth, key in enumerate(path):
         if data_type.element is not None and array_at is None:
             data_type, array_at = data_type.element, depth
-        part = data_type.field(key) if data_type.kind == "object" and data_type.policy != "ignored" else None
+        part = data_type.field(key) if data_type.kind == TypeKind.OBJECT and data_type.policy != "ignored" else None
         if part is None:
             return None
         data_type = part

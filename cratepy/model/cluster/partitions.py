@@ -27,7 +27,7 @@ from cratepy.model.catalog.subcolumns import KeyColumn, get_key_column
 from cratepy.model.cluster.routing import decode_document_id, shard_of, vint
 from cratepy.model.cluster.state import ClusterState, TableState
 from cratepy.records import dataclass
-from cratepy.types.data_types import DataType
+from cratepy.types.data_types import DataType, TypeKind
 
 replace = msgspec.structs.replace
 
@@ -269,15 +269,15 @@ def parse_key_string(text: str | None, data_type: DataType) -> Any:
     """Convert a key string back to the SQL value of the given type."""
     if text is None:
         return None
-    if data_type.is_integer or data_type.is_timestamp or data_type.kind == "date":
+    if data_type.is_integer or data_type.is_timestamp or data_type.kind == TypeKind.DATE:
         return int(text)
     match data_type.kind:
-        case "boolean":
+        case TypeKind.BOOLEAN:
             return text == "t"
-        case "real":
+        case TypeKind.REAL:
             single: float = _SINGLE.unpack(_SINGLE.pack(float(text)))[0]
             return single
-        case "double precision":
+        case TypeKind.DOUBLE:
             return float(text)
         case _:
             return text

@@ -27,7 +27,7 @@ from cratepy.model.catalog.schema import TableDefinition
 from cratepy.model.catalog.subcolumns import KeyColumn, get_key_column
 from cratepy.model.cluster.bulk_routing import hash_routing_values
 from cratepy.types.arrow import from_arrow
-from cratepy.types.data_types import DataType
+from cratepy.types.data_types import DataType, TypeKind
 
 #: Below this many rows a Python loop is faster than the array operations.
 _VECTOR_ROWS_MIN: Final = 256
@@ -43,7 +43,7 @@ def key_text(value: Any, data_type: DataType) -> str:
     if isinstance(value, bool):
         return "t" if value else "f"
     if isinstance(value, float):
-        return _float_text(value, single=data_type.kind == "real")
+        return _float_text(value, single=data_type.kind == TypeKind.REAL)
     return str(value)
 
 
@@ -77,7 +77,7 @@ def key_array(array: pa.Array, data_type: DataType) -> pa.StringArray:
         return array.cast(pa.string())
     if data_type.is_timestamp:
         return array.cast(pa.int64()).cast(pa.string())
-    if data_type.kind == "text" and array.type == pa.string():
+    if data_type.kind == TypeKind.TEXT and array.type == pa.string():
         return array
     values = from_arrow(array, data_type)
     return pa.array([None if value is None else key_text(value, data_type) for value in values], pa.string())

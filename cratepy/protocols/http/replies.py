@@ -20,7 +20,7 @@ from cratepy.model.plan.relations import OutputColumn
 from cratepy.protocols.postgres.oids import TYPE_NAMES_BY_OID
 from cratepy.types.arrow import from_arrow
 from cratepy.types.client_format import double_text, real_text
-from cratepy.types.data_types import DataType, http_type_id
+from cratepy.types.data_types import DataType, TypeKind, http_type_id
 from cratepy.types.pg_types import procedure_text
 from cratepy.types.time_formatting import interval_text
 
@@ -199,7 +199,7 @@ class JsonLines:
         self._omitted_nulls = omitted_nulls
         self._types = [column.type for column in columns]
         # Bit strings are written as bare digits, which a cast to bit can read back.
-        self._converts = [None if kind.kind == "bit" else _converter(kind) for kind in self._types]
+        self._converts = [None if kind.kind == TypeKind.BIT else _converter(kind) for kind in self._types]
         self._names = names
 
     def encode(self, batch: pa.RecordBatch) -> list[bytes]:
@@ -224,7 +224,7 @@ class JsonLines:
 
 def _json_column(array: pa.Array, data_type: DataType, convert: Convert | None) -> list[Any]:
     """Convert an Arrow column to a list of values that orjson serializes correctly."""
-    if data_type.kind in ("object", "geo_shape"):
+    if data_type.kind in (TypeKind.OBJECT, TypeKind.GEO_SHAPE):
         # Already JSON text, which orjson copies.
         return [None if text is None else orjson.Fragment(text) for text in array.cast(pa.string()).to_pylist()]
     values = from_arrow(array, data_type)
@@ -248,28 +248,28 @@ def _real(value: float) -> Any:
     return text if text[-1] in "Ny" else orjson.Fragment(text)
 
 
-_CONVERTS: Final[dict[str, Convert]] = {
-    "real": _real,
-    "double precision": _double,
-    "numeric": orjson.Fragment,
+_CONVERTS: Final[dict[TypeKind, Convert]] = {
+    TypeKind.REAL: _real,
+    TypeKind.DOUBLE: _double,
+    TypeKind.NUMERIC: orjson.Fragment,
     # Their numbers may have more than 64 bits, and they may be nested deeper than the 255 levels that orjson writes.
-    **dict.fromkeys(("object", "geo_shape"), lambda value: orjson.Fragment(msgspec.json.encode(value))),
-    "interval": interval_text,
-    "bit": lambda value: f"B'{value}'",
-    "geo_point": lambda value: [_double(item) for item in value],
-    "float_vector": lambda value: [_real(item) for item in value],
-    "regproc": procedure_text,
-    "regtype": lambda value: TYPE_NAMES_BY_OID.get(value, str(value)),
+    **dict.fromkeys((TypeKind.OBJECT, TypeKind.GEO_SHAPE), lambda value: orjson.Fragment(msgspec.json.encode(value))),
+    TypeKind.INTERVAL: interval_text,
+    TypeKind.BIT: lambda value: f"B'{value}'",
+    TypeKind.GEO_POINT: lambda value: [_double(item) for item in value],
+    TypeKind.FLOAT_VECTOR: lambda value: [_real(item) for item in value],
+    TypeKind.REGPROC: procedure_text,
+    TypeKind.REGTYPE: lambda value: TYPE_NAMES_BY_OID.get(value, str(value)),
 }
 
 
 def _converter(data_type: DataType) -> Convert | None:
     """Return the function that prepares values of the type for orjson, or None if they need no conversion."""
-    if data_type.kind == "array":
+    if data_type.kind == TypeKind.ARRAY:
         assert data_type.element is not None
         convert = _converter(data_type.element)
         return None if convert is None else lambda value: [None if v is None else convert(v) for v in value]
-    if data_type.kind == "record":
+    if data_type.kind == TypeKind.RECORD:
         converts = [_converter(field.type) for field in data_type.fields]
         if not any(converts):
             return None

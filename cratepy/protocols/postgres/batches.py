@@ -29,27 +29,29 @@ from cratepy.protocols.postgres.text import text_encoder
 from cratepy.types import lazy_compute as pc
 from cratepy.types.arrow import MS_PER_DAY, from_arrow, is_text
 from cratepy.types.client_format import YEAR_1_MS, YEAR_10000_MS
-from cratepy.types.data_types import ANY_JSON, INET, ORDERED_AS_TEXT, DataType
+from cratepy.types.data_types import ANY_JSON, INET, ORDERED_AS_TEXT, DataType, TypeKind
 
 #: The big-endian NumPy type of each kind whose binary format has a fixed width.
 _FIXED: Final = {
-    "byte": ">i2",
-    "smallint": ">i2",
-    "integer": ">i4",
-    "bigint": ">i8",
-    "real": ">f4",
-    "double precision": ">f8",
-    "regclass": ">i4",
-    "regproc": ">i4",
-    "regtype": ">i4",
-    "boolean": "u1",
-    "date": ">i4",
-    "timestamp with time zone": ">i8",
-    "timestamp without time zone": ">i8",
+    TypeKind.BYTE: ">i2",
+    TypeKind.SMALLINT: ">i2",
+    TypeKind.INTEGER: ">i4",
+    TypeKind.BIGINT: ">i8",
+    TypeKind.REAL: ">f4",
+    TypeKind.DOUBLE: ">f8",
+    TypeKind.REGCLASS: ">i4",
+    TypeKind.REGPROC: ">i4",
+    TypeKind.REGTYPE: ">i4",
+    TypeKind.BOOLEAN: "u1",
+    TypeKind.DATE: ">i4",
+    TypeKind.TIMESTAMPTZ: ">i8",
+    TypeKind.TIMESTAMP: ">i8",
 }
 #: The kinds whose wire bytes, in both formats, are their string in Arrow.
-_PLAIN_TEXT: Final = frozenset({"text", "character", "ip", "json", "object", "geo_shape", "enum"})
-_INTEGERS: Final = frozenset({"byte", "smallint", "integer", "bigint", "regclass"})
+_PLAIN_TEXT: Final = frozenset(
+    {TypeKind.TEXT, TypeKind.CHARACTER, TypeKind.IP, TypeKind.JSON, TypeKind.OBJECT, TypeKind.GEO_SHAPE, TypeKind.ENUM}
+)
+_INTEGERS: Final = frozenset({TypeKind.BYTE, TypeKind.SMALLINT, TypeKind.INTEGER, TypeKind.BIGINT, TypeKind.REGCLASS})
 
 
 def encode_batch(encoder: RowEncoder, batch: pa.RecordBatch, *, kind: bytes = b"D") -> bytes | memoryview:
@@ -122,7 +124,7 @@ def _fixed_values(array: pa.Array, data_type: DataType) -> Any:
 
     Values at NULL positions are placeholders.
     """
-    if data_type.kind == "boolean":
+    if data_type.kind == TypeKind.BOOLEAN:
         return pc.fill_null(array, False).to_numpy(zero_copy_only=False)
     if data_type.is_timestamp:
         ms = pc.fill_null(array.cast(pa.int64()), 0).to_numpy(zero_copy_only=False)
@@ -131,7 +133,7 @@ def _fixed_values(array: pa.Array, data_type: DataType) -> Any:
                 if not TIMESTAMP_MS_MIN <= bound <= TIMESTAMP_MS_MAX:
                     raise out_of_range(bound)
         return (ms - POSTGRES_EPOCH_MS) * 1000
-    if data_type.kind == "date":
+    if data_type.kind == TypeKind.DATE:
         days = pc.fill_null(array.cast(pa.int32()), 0).to_numpy(zero_copy_only=False)
         return days - POSTGRES_EPOCH_MS // MS_PER_DAY
     return pc.fill_null(array, 0).to_numpy(zero_copy_only=False)
@@ -170,15 +172,15 @@ def _text_column(array: pa.Array, data_type: DataType) -> pa.Array | None:
     kind = data_type.kind
     if kind in _INTEGERS:
         return array.cast(pa.string())
-    if kind == "boolean":
+    if kind == TypeKind.BOOLEAN:
         return pc.if_else(array, "t", "f")
-    if kind in ORDERED_AS_TEXT or kind in ("bit", "jsonb", "ip"):
+    if kind in ORDERED_AS_TEXT or kind in (TypeKind.BIT, TypeKind.JSONB, TypeKind.IP):
         return array.cast(pa.string())
-    if kind in ("real", "double precision"):
+    if kind in (TypeKind.REAL, TypeKind.DOUBLE):
         return _float_text(array)
-    if data_type.is_timestamp or kind == "date":
+    if data_type.is_timestamp or kind == TypeKind.DATE:
         return _temporal_text(array, data_type)
-    if kind == "numeric":
+    if kind == TypeKind.NUMERIC:
         return _numeric_text(array, data_type)
     return None
 
@@ -209,7 +211,7 @@ def _temporal_text(array: pa.Array, data_type: DataType) -> pa.Array | None:
     if bounds["min"] is not None and not (bounds["min"] >= YEAR_1_MS and bounds["max"] < YEAR_10000_MS):
         return None
     text = array.cast(pa.string())
-    if data_type.kind != "timestamp with time zone":
+    if data_type.kind != TypeKind.TIMESTAMPTZ:
         return text
     return pc.binary_join_element_wise(text, "+00", "")
 

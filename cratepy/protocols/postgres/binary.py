@@ -16,7 +16,7 @@ from cratepy.errors import ConversionError
 from cratepy.protocols.postgres.oids import OID_OID
 from cratepy.protocols.postgres.text import json_bytes
 from cratepy.types.canonical_strings import bytea_bytes, time_micros
-from cratepy.types.data_types import INET, TEXT, DataType, type_oid
+from cratepy.types.data_types import INET, TEXT, DataType, TypeKind, type_oid
 from cratepy.types.user_type_values import Bounds, parse_composite, parse_range
 
 BinaryEncoder = Callable[[Any], bytes]
@@ -99,59 +99,59 @@ def numeric_bytes(text: str) -> bytes:
     return struct.pack(f">hhHH{len(digits)}H", len(digits), weight, sign, scale, *digits)
 
 
-_ENCODERS: Final[dict[str, BinaryEncoder]] = {
-    "undefined": json_bytes,
-    "boolean": lambda value: b"\x01" if value else b"\x00",
-    "byte": _INT2,
-    "smallint": _INT2,
-    "integer": _INT4,
-    "bigint": _INT8,
-    "real": _FLOAT4,
-    "double precision": _FLOAT8,
-    "numeric": numeric_bytes,
-    "text": str.encode,
-    "character": str.encode,
-    "ip": str.encode,
-    "uuid": lambda value: UUID(value).bytes,
-    "bit": _encode_bit,
-    "json": str.encode,
-    "enum": str.encode,
-    "jsonb": lambda value: JSONB_VERSION + value.encode(),
-    "bytea": bytea_bytes,
-    "time without time zone": lambda value: _INT8(time_micros(value)),
-    "timestamp with time zone": _encode_timestamp,
-    "timestamp without time zone": _encode_timestamp,
-    "date": lambda value: _INT4((value - POSTGRES_EPOCH_MS) // _DAY_MS),
-    "interval": lambda value: _INTERVAL(value[2] * 1000, value[1], value[0]),
-    "time with time zone": _encode_timetz,
-    "object": json_bytes,
-    "geo_shape": json_bytes,
-    "geo_point": lambda value: _POINT(*value),
-    "regclass": _INT4,
-    "regproc": _INT4,
-    "regtype": _INT4,
-    "oidvector": lambda value: array_bytes(value, _INT4, OID_OID, lower_bound=0),
-    "float_vector": lambda value: array_bytes(value, _FLOAT4, 700),
+_ENCODERS: Final[dict[TypeKind, BinaryEncoder]] = {
+    TypeKind.UNDEFINED: json_bytes,
+    TypeKind.BOOLEAN: lambda value: b"\x01" if value else b"\x00",
+    TypeKind.BYTE: _INT2,
+    TypeKind.SMALLINT: _INT2,
+    TypeKind.INTEGER: _INT4,
+    TypeKind.BIGINT: _INT8,
+    TypeKind.REAL: _FLOAT4,
+    TypeKind.DOUBLE: _FLOAT8,
+    TypeKind.NUMERIC: numeric_bytes,
+    TypeKind.TEXT: str.encode,
+    TypeKind.CHARACTER: str.encode,
+    TypeKind.IP: str.encode,
+    TypeKind.UUID: lambda value: UUID(value).bytes,
+    TypeKind.BIT: _encode_bit,
+    TypeKind.JSON: str.encode,
+    TypeKind.ENUM: str.encode,
+    TypeKind.JSONB: lambda value: JSONB_VERSION + value.encode(),
+    TypeKind.BYTEA: bytea_bytes,
+    TypeKind.TIME: lambda value: _INT8(time_micros(value)),
+    TypeKind.TIMESTAMPTZ: _encode_timestamp,
+    TypeKind.TIMESTAMP: _encode_timestamp,
+    TypeKind.DATE: lambda value: _INT4((value - POSTGRES_EPOCH_MS) // _DAY_MS),
+    TypeKind.INTERVAL: lambda value: _INTERVAL(value[2] * 1000, value[1], value[0]),
+    TypeKind.TIMETZ: _encode_timetz,
+    TypeKind.OBJECT: json_bytes,
+    TypeKind.GEO_SHAPE: json_bytes,
+    TypeKind.GEO_POINT: lambda value: _POINT(*value),
+    TypeKind.REGCLASS: _INT4,
+    TypeKind.REGPROC: _INT4,
+    TypeKind.REGTYPE: _INT4,
+    TypeKind.OIDVECTOR: lambda value: array_bytes(value, _INT4, OID_OID, lower_bound=0),
+    TypeKind.FLOAT_VECTOR: lambda value: array_bytes(value, _FLOAT4, 700),
 }
 
 
 def binary_encoder(data_type: DataType) -> BinaryEncoder:
     """Return the function that encodes a non-NULL value of the type in binary format."""
-    if data_type.kind == "array":
+    if data_type.kind == TypeKind.ARRAY:
         element = data_type.element
         assert element is not None
-        if element.kind in ("array", "geo_shape"):
+        if element.kind in (TypeKind.ARRAY, TypeKind.GEO_SHAPE):
             return json_bytes
         encode = binary_encoder(element)
         oid = _TEXT_OID if element == TEXT else type_oid(element)
         return lambda value: array_bytes(value, encode, oid)
-    if data_type.kind == "record":
+    if data_type.kind == TypeKind.RECORD:
         fields = [(type_oid(field.type), binary_encoder(field.type)) for field in data_type.fields]
         return lambda value: _encode_record(value, fields)
-    if data_type.kind == "composite":
+    if data_type.kind == TypeKind.COMPOSITE:
         fields = [(type_oid(field.type), binary_encoder(field.type)) for field in data_type.attributes]
         return lambda value: _encode_record(parse_composite(value, data_type), fields)
-    if data_type.kind == "range":
+    if data_type.kind == TypeKind.RANGE:
         encode = binary_encoder(data_type.attributes[0].type)
         return lambda value: _encode_range(parse_range(value, data_type), encode)
     return _encode_inet if data_type == INET else _ENCODERS[data_type.kind]

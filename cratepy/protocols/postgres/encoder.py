@@ -12,7 +12,7 @@ from typing import Final
 
 from cratepy.errors import CrateError
 from cratepy.model.plan.relations import OutputColumn
-from cratepy.types.data_types import DataType, type_facts, type_oid
+from cratepy.types.data_types import DataType, TypeKind, type_facts, type_oid
 
 AUTHENTICATION_OK: Final = b"R\0\0\0\x08\0\0\0\0"
 PARSE_COMPLETE: Final = b"1\0\0\0\x04"
@@ -95,11 +95,11 @@ def column_formats(formats: Sequence[int], count: int) -> tuple[int, ...]:
 
 
 def _type_length(data_type: DataType) -> int:
-    return -1 if data_type.kind == "array" else type_facts(data_type).pg_length
+    return -1 if data_type.kind == TypeKind.ARRAY else type_facts(data_type).pg_length
 
 
 def _type_modifier(data_type: DataType) -> int:
-    return data_type.length if data_type.kind == "bit" and data_type.length is not None else -1
+    return data_type.length if data_type.kind == TypeKind.BIT and data_type.length is not None else -1
 
 
 def copy_response(kind: bytes, formats: Sequence[int]) -> bytes:

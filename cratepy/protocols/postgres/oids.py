@@ -19,6 +19,7 @@ from cratepy.types.data_types import (
     TEXT,
     TYPE_FACTS,
     DataType,
+    TypeKind,
     array_of,
     type_oid,
 )
@@ -31,10 +32,28 @@ JSONB_OID: Final = 3802
 OID_OID: Final = 26
 
 _CANONICAL: Final = (
-    "boolean", "smallint", "integer", "bigint", "real", "double precision", "numeric", "text", "timestamp with time zone",
-    "timestamp without time zone", "date", "time with time zone", "interval", "uuid", "regclass", "regproc", "regtype",
-    "oidvector", "geo_point", "bytea", "time without time zone",
-)  # fmt: skip
+    TypeKind.BOOLEAN,
+    TypeKind.SMALLINT,
+    TypeKind.INTEGER,
+    TypeKind.BIGINT,
+    TypeKind.REAL,
+    TypeKind.DOUBLE,
+    TypeKind.NUMERIC,
+    TypeKind.TEXT,
+    TypeKind.TIMESTAMPTZ,
+    TypeKind.TIMESTAMP,
+    TypeKind.DATE,
+    TypeKind.TIMETZ,
+    TypeKind.INTERVAL,
+    TypeKind.UUID,
+    TypeKind.REGCLASS,
+    TypeKind.REGPROC,
+    TypeKind.REGTYPE,
+    TypeKind.OIDVECTOR,
+    TypeKind.GEO_POINT,
+    TypeKind.BYTEA,
+    TypeKind.TIME,
+)
 
 
 def _types_by_oid() -> dict[int, DataType]:
@@ -48,7 +67,7 @@ def _types_by_oid() -> dict[int, DataType]:
     for oid, array_oid in ((25, 1009), (19, 1003), (18, 1002), (1042, 1014)):
         found[oid] = TEXT
         found[array_oid] = array_of(TEXT)
-    found.update({1560: DataType("bit"), 1561: array_of(DataType("bit")), 1562: DataType("bit")})
+    found.update({1560: DataType(TypeKind.BIT), 1561: array_of(DataType(TypeKind.BIT)), 1562: DataType(TypeKind.BIT)})
     found.update({26: INTEGER, 1028: array_of(INTEGER)})
     found.update({869: INET, 1041: array_of(INET)})
     found.update({114: OBJECT, 199: array_of(OBJECT), 3802: OBJECT, 3807: array_of(OBJECT)})

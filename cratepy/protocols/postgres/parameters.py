@@ -36,7 +36,7 @@ from cratepy.protocols.postgres.oids import BYTEA_OID, JSONB_OID, PARAMETER_TYPE
 from cratepy.protocols.postgres.repeated_binds import RepeatedColumn
 from cratepy.protocols.postgres.text_columns import text_column_reader
 from cratepy.types.canonical_strings import PARSERS, bytea_text, time_text
-from cratepy.types.data_types import JSON_TEXT_KINDS, TEXT, DataType, type_oid
+from cratepy.types.data_types import JSON_TEXT_KINDS, TEXT, DataType, TypeKind, type_oid
 from cratepy.types.parameter_parsing import date_ms, interval_value, ip_text, timestamp_ms, timetz_value
 from cratepy.types.parsing import ARRAY_PADDING, strip_array_bounds, unescape_array_item
 from cratepy.types.user_type_values import EMPTY, Bounds, cast_to_user_type, format_composite, format_range
@@ -48,13 +48,13 @@ _DAY_MS: Final = 86_400_000
 #: PostgreSQL's limit on the dimensions of an array.
 ARRAY_DIMENSIONS_MAX: Final = 6
 _INT_RANGES: Final = {
-    "byte": (-128, 127),
-    "smallint": (-(2**15), 2**15 - 1),
-    "integer": (-(2**31), 2**31 - 1),
-    "bigint": (-(2**63), 2**63 - 1),
-    "regclass": (-(2**31), 2**32 - 1),
-    "regproc": (-(2**31), 2**32 - 1),
-    "regtype": (-(2**31), 2**32 - 1),
+    TypeKind.BYTE: (-128, 127),
+    TypeKind.SMALLINT: (-(2**15), 2**15 - 1),
+    TypeKind.INTEGER: (-(2**31), 2**31 - 1),
+    TypeKind.BIGINT: (-(2**63), 2**63 - 1),
+    TypeKind.REGCLASS: (-(2**31), 2**32 - 1),
+    TypeKind.REGPROC: (-(2**31), 2**32 - 1),
+    TypeKind.REGTYPE: (-(2**31), 2**32 - 1),
 }
 #: Printable ASCII without quotes, commas, backslashes and braces. Spaces may occur only inside.
 _BARE_ITEM: Final = rb"[!#-+\--\[\]-z|~]++(?: ++[!#-+\--\[\]-z|~]++)*+"
@@ -69,7 +69,12 @@ def parameter_decoder(data_type: DataType, declared_oid: int, *, is_binary: bool
     """Return the function that decodes the bytes of one non-NULL parameter into a SQL value."""
     decode = _binary_decoder(data_type, declared_oid) if is_binary else _text_decoder(data_type, declared_oid)
 
-    is_nested = data_type.element is not None or data_type.kind in ("object", "geo_shape", "json", "jsonb")
+    is_nested = data_type.element is not None or data_type.kind in (
+        TypeKind.OBJECT,
+        TypeKind.GEO_SHAPE,
+        TypeKind.JSON,
+        TypeKind.JSONB,
+    )
 
     def checked(data: bytes) -> Any:
         if is_nested:
@@ -95,7 +100,7 @@ def column_decoder(data_type: DataType, declared_oid: int, *, is_binary: bool) -
     decode = _items_decoder(data_type, declared_oid, is_binary=is_binary)
     kind = data_type.kind
     dtype = _COLUMN_DTYPES.get(kind) if is_binary else None
-    is_text = kind == "text" and declared_oid not in (BYTEA_OID, JSONB_OID)
+    is_text = kind == TypeKind.TEXT and declared_oid not in (BYTEA_OID, JSONB_OID)
 
     def decode_column(column: Sequence[bytes | None] | RepeatedColumn) -> ParameterColumn:
         if not isinstance(column, RepeatedColumn):
@@ -107,7 +112,7 @@ def column_decoder(data_type: DataType, declared_oid: int, *, is_binary: bool) -
         if numbers is None or (numbers := _sql_numbers(numbers, data_type)) is None:
             return decode(column.items())
         # A real is represented by the equal double, which the conversion to Python floats provides.
-        return numbers.tolist() if kind == "real" else numbers
+        return numbers.tolist() if kind == TypeKind.REAL else numbers
 
     return decode_column
 
@@ -116,7 +121,7 @@ def is_vectorized_column(data_type: DataType, declared_oid: int, column: Repeate
     """Return True if :func:`column_decoder` decodes this column vectorized, at nanoseconds per value instead of
     microseconds.
     """
-    if data_type.kind == "text":
+    if data_type.kind == TypeKind.TEXT:
         return declared_oid not in (BYTEA_OID, JSONB_OID)
     return is_binary and data_type.kind in _COLUMN_DTYPES and not column.has_null
 
@@ -132,7 +137,7 @@ def _items_decoder(
         if quick is not None:
             read = quick
             return lambda column: read(column) or [None if item is None else one(item) for item in column]
-        if data_type.kind == "text" and declared_oid not in (BYTEA_OID, JSONB_OID):
+        if data_type.kind == TypeKind.TEXT and declared_oid not in (BYTEA_OID, JSONB_OID):
             return lambda column: _text_column(column, one)
         return lambda column: [None if item is None else one(item) for item in column]
     width = struct.calcsize(f">{code}")
@@ -147,12 +152,18 @@ def _items_decoder(
     return decode
 
 
-_COLUMN_CODES: Final = {"smallint": "h", "integer": "i", "bigint": "q", "real": "f", "double precision": "d"}
+_COLUMN_CODES: Final = {
+    TypeKind.SMALLINT: "h",
+    TypeKind.INTEGER: "i",
+    TypeKind.BIGINT: "q",
+    TypeKind.REAL: "f",
+    TypeKind.DOUBLE: "d",
+}
 _COLUMN_DTYPES: Final = {
     **{kind: f">{code}" for kind, code in _COLUMN_CODES.items()},
-    "boolean": ">u1",
-    "timestamp with time zone": ">i8",
-    "timestamp without time zone": ">i8",
+    TypeKind.BOOLEAN: ">u1",
+    TypeKind.TIMESTAMPTZ: ">i8",
+    TypeKind.TIMESTAMP: ">i8",
 }
 _INFINITIES: Final = (2**63 - 1, -(2**63))
 
@@ -169,10 +180,10 @@ def _text_column(column: Sequence[bytes | None], one: Decoder) -> list[Any]:
 
 def _text_decoder(data_type: DataType, declared_oid: int) -> Decoder:
     decode = _text_parser(data_type)
-    if declared_oid == BYTEA_OID and data_type.kind == "text":
+    if declared_oid == BYTEA_OID and data_type.kind == TypeKind.TEXT:
         return lambda data: bytes.fromhex(data[2:].decode()).decode() if data[:2] == b"\\x" else data.decode()
     element = data_type.element
-    if element is not None and element.kind != "array":
+    if element is not None and element.kind != TypeKind.ARRAY:
         read_items = _items_decoder(element, 0, is_binary=False)
         return lambda data: _plain_array(data, read_items) or decode(data.decode())
     if data_type.is_integer:
@@ -210,7 +221,7 @@ def _plain_array(data: bytes, read_items: Callable[[Sequence[bytes | None]], lis
 def _text_parser(data_type: DataType) -> Callable[[str], Any]:
     """Return the function that parses a string into a SQL value of the type."""
     kind = data_type.kind
-    if kind == "array":
+    if kind == TypeKind.ARRAY:
         leaf, depth = _leaf_and_depth(data_type)
         decode = _text_parser(leaf)
         return lambda text: _text_array(text, decode, depth, leaf.kind)
@@ -224,7 +235,7 @@ def _text_parser(data_type: DataType) -> Callable[[str], Any]:
 def _leaf_and_depth(data_type: DataType) -> tuple[DataType, int]:
     """Return the innermost element type of an array type and its number of dimensions."""
     depth = 0
-    while data_type.kind == "array":
+    while data_type.kind == TypeKind.ARRAY:
         assert data_type.element is not None
         data_type, depth = data_type.element, depth + 1
     return data_type, depth
@@ -234,7 +245,7 @@ def _same(text: str) -> str:
     return text
 
 
-def _check_range(value: int, kind: str) -> int:
+def _check_range(value: int, kind: TypeKind) -> int:
     """Return an integer, or raise ConversionError if it does not fit the type. Unsigned oids become signed."""
     low, high = _INT_RANGES[kind]
     if not low <= value <= high:
@@ -292,25 +303,25 @@ def _parse_vector(text: str) -> list[float]:
     return [float(item.strip(' "')) for item in text.strip().strip("{}[]").split(",") if item.strip(' "')]
 
 
-_TEXT: Final[dict[str, Callable[[str], Any]]] = {
-    "boolean": _parse_boolean,
-    "real": float,
-    "double precision": float,
-    "numeric": _parse_numeric,
-    "timestamp with time zone": lambda text: timestamp_ms(text, with_zone=True),
-    "timestamp without time zone": lambda text: timestamp_ms(text, with_zone=False),
-    "date": date_ms,
-    "time with time zone": timetz_value,
-    "interval": interval_value,
-    "uuid": lambda text: str(UUID(text.strip())),
-    "ip": ip_text,
+_TEXT: Final[dict[TypeKind, Callable[[str], Any]]] = {
+    TypeKind.BOOLEAN: _parse_boolean,
+    TypeKind.REAL: float,
+    TypeKind.DOUBLE: float,
+    TypeKind.NUMERIC: _parse_numeric,
+    TypeKind.TIMESTAMPTZ: lambda text: timestamp_ms(text, with_zone=True),
+    TypeKind.TIMESTAMP: lambda text: timestamp_ms(text, with_zone=False),
+    TypeKind.DATE: date_ms,
+    TypeKind.TIMETZ: timetz_value,
+    TypeKind.INTERVAL: interval_value,
+    TypeKind.UUID: lambda text: str(UUID(text.strip())),
+    TypeKind.IP: ip_text,
     **PARSERS,
-    "object": _parse_json,
-    "geo_shape": _parse_shape,
-    "geo_point": _parse_point,
-    "bit": _parse_bit,
-    "oidvector": lambda text: [int(item) for item in text.replace(",", " ").strip("{}").split()],
-    "float_vector": _parse_vector,
+    TypeKind.OBJECT: _parse_json,
+    TypeKind.GEO_SHAPE: _parse_shape,
+    TypeKind.GEO_POINT: _parse_point,
+    TypeKind.BIT: _parse_bit,
+    TypeKind.OIDVECTOR: lambda text: [int(item) for item in text.replace(",", " ").strip("{}").split()],
+    TypeKind.FLOAT_VECTOR: _parse_vector,
 }
 
 
@@ -407,17 +418,17 @@ def _binary_decoder(data_type: DataType, declared_oid: int) -> Decoder:
         return lambda data: PARSERS[kind](data.removeprefix(JSONB_VERSION).decode())
     if declared_oid == JSONB_OID:
         return lambda data: msgspec.json.decode(data[1:])
-    if kind == "array":
+    if kind == TypeKind.ARRAY:
         if type_oid(data_type) == 114 and declared_oid in (0, 114):
             return msgspec.json.decode
         leaf, depth = _leaf_and_depth(data_type)
         return lambda data: _binary_array(data, leaf, depth)
-    if kind == "byte":
+    if kind == TypeKind.BYTE:
         return lambda data: _check_range(_unpack_one(">h", data) if len(data) == 2 else _unpack_one(">b", data), "byte")
-    if kind == "enum":
+    if kind == TypeKind.ENUM:
         return _text_decoder(data_type, 0)
-    if kind in ("composite", "range"):
-        return partial(_binary_composite if kind == "composite" else _binary_range, data_type)
+    if kind in (TypeKind.COMPOSITE, TypeKind.RANGE):
+        return partial(_binary_composite if kind == TypeKind.COMPOSITE else _binary_range, data_type)
     found = _BINARY.get(kind)
     if found is None:
         raise UnsupportedFeature(f"No binary input for parameters of type {data_type.name}")
@@ -516,35 +527,35 @@ def _signed(data: bytes) -> int:
     return int(_unpack_one(">i", data))
 
 
-_BINARY: Final[dict[str, Decoder]] = {
-    "undefined": bytes.decode,
-    "boolean": _binary_boolean,
-    "smallint": lambda data: _unpack_one(">h", data),
-    "integer": _signed,
-    "bigint": lambda data: _unpack_one(">q", data),
-    "real": lambda data: _unpack_one(">f", data),
-    "double precision": lambda data: _unpack_one(">d", data),
-    "numeric": _binary_numeric,
-    "text": bytes.decode,
-    "character": bytes.decode,
-    "ip": lambda data: _binary_address(data),
-    "bytea": bytea_text,
-    "time without time zone": lambda data: time_text(_unpack_one(">q", data)),
-    "object": msgspec.json.decode,
-    "geo_shape": lambda data: _parse_shape(data.decode()),
-    "uuid": lambda data: str(UUID(bytes=data)),
-    "timestamp with time zone": _binary_timestamp,
-    "timestamp without time zone": _binary_timestamp,
-    "date": lambda data: _unpack_one(">i", data) * _DAY_MS + POSTGRES_EPOCH_MS,
-    "interval": _binary_interval,
-    "time with time zone": _binary_timetz,
-    "bit": _binary_bit,
-    "geo_point": lambda data: list(struct.unpack(">dd", data)),
-    "regclass": _signed,
-    "regproc": _signed,
-    "regtype": _signed,
-    "oidvector": lambda data: _binary_array(data, None, 1),
-    "float_vector": lambda data: _binary_array(data, None, 1),
+_BINARY: Final[dict[TypeKind, Decoder]] = {
+    TypeKind.UNDEFINED: bytes.decode,
+    TypeKind.BOOLEAN: _binary_boolean,
+    TypeKind.SMALLINT: lambda data: _unpack_one(">h", data),
+    TypeKind.INTEGER: _signed,
+    TypeKind.BIGINT: lambda data: _unpack_one(">q", data),
+    TypeKind.REAL: lambda data: _unpack_one(">f", data),
+    TypeKind.DOUBLE: lambda data: _unpack_one(">d", data),
+    TypeKind.NUMERIC: _binary_numeric,
+    TypeKind.TEXT: bytes.decode,
+    TypeKind.CHARACTER: bytes.decode,
+    TypeKind.IP: lambda data: _binary_address(data),
+    TypeKind.BYTEA: bytea_text,
+    TypeKind.TIME: lambda data: time_text(_unpack_one(">q", data)),
+    TypeKind.OBJECT: msgspec.json.decode,
+    TypeKind.GEO_SHAPE: lambda data: _parse_shape(data.decode()),
+    TypeKind.UUID: lambda data: str(UUID(bytes=data)),
+    TypeKind.TIMESTAMPTZ: _binary_timestamp,
+    TypeKind.TIMESTAMP: _binary_timestamp,
+    TypeKind.DATE: lambda data: _unpack_one(">i", data) * _DAY_MS + POSTGRES_EPOCH_MS,
+    TypeKind.INTERVAL: _binary_interval,
+    TypeKind.TIMETZ: _binary_timetz,
+    TypeKind.BIT: _binary_bit,
+    TypeKind.GEO_POINT: lambda data: list(struct.unpack(">dd", data)),
+    TypeKind.REGCLASS: _signed,
+    TypeKind.REGPROC: _signed,
+    TypeKind.REGTYPE: _signed,
+    TypeKind.OIDVECTOR: lambda data: _binary_array(data, None, 1),
+    TypeKind.FLOAT_VECTOR: lambda data: _binary_array(data, None, 1),
 }
 
 
@@ -576,7 +587,11 @@ def _binary_array(data: bytes, leaf: DataType | None, depth: int) -> list[Any]:
         raise ConversionError(f"Can't map PGType with oid={element_oid} to Crate type")
     if dimensions != depth:
         raise ValueError("dimensions")
-    if leaf is not None and (element.kind, leaf.kind) in (("object", "json"), ("object", "jsonb"), ("bytea", "text")):
+    if leaf is not None and (element.kind, leaf.kind) in (
+        (TypeKind.OBJECT, TypeKind.JSON),
+        (TypeKind.OBJECT, TypeKind.JSONB),
+        (TypeKind.BYTEA, TypeKind.TEXT),
+    ):
         element = leaf
     decode = _binary_decoder(element, element_oid)
     if leaf is not None and leaf.kind in _INT_RANGES and leaf.kind != element.kind:
@@ -627,7 +642,7 @@ def _fixed_items(data: bytes, position: int, count: int, element: DataType) -> l
 
 def _sql_numbers(numbers: Any, data_type: DataType) -> Any:
     """Convert a NumPy array of wire values to SQL values. Return None if a timestamp is infinite."""
-    if data_type.kind == "boolean":
+    if data_type.kind == TypeKind.BOOLEAN:
         return numbers != 0
     if not data_type.is_timestamp:
         return numbers

@@ -9,7 +9,7 @@ from functools import partial
 from typing import Any, Final, NamedTuple
 
 from cratepy.types.client_format import timestamp_text
-from cratepy.types.data_types import TIMESTAMPTZ, DataType
+from cratepy.types.data_types import TIMESTAMPTZ, DataType, TypeKind
 
 DATE_STYLES: Final = {"iso": "ISO", "sql": "SQL", "postgres": "Postgres", "german": "German"}
 DATE_ORDERS: Final = {
@@ -30,9 +30,9 @@ class Styles(NamedTuple):
 
     def writer(self, data_type: DataType) -> Callable[[Any], str] | None:
         """Return the formatter for values of the type in these styles, or None if the default format applies."""
-        if data_type.kind == "interval":
+        if data_type.kind == TypeKind.INTERVAL:
             return INTERVAL_STYLES[self.interval]
-        is_styled = self.date != "ISO" and (data_type.is_timestamp or data_type.kind == "date")
+        is_styled = self.date != "ISO" and (data_type.is_timestamp or data_type.kind == TypeKind.DATE)
         return partial(_format_datetime, self, data_type) if is_styled else None
 
 

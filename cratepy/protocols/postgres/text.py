@@ -19,7 +19,7 @@ from cratepy.types.client_format import (
     timestamp_text,
     timestamptz_text,
 )
-from cratepy.types.data_types import CONSTRUCTED_KINDS, INT2VECTOR, DataType
+from cratepy.types.data_types import CONSTRUCTED_KINDS, INT2VECTOR, DataType, TypeKind
 from cratepy.types.pg_types import procedure_text
 from cratepy.types.time_formatting import interval_text, timetz_text
 
@@ -42,54 +42,54 @@ def _encode_regtype(value: Any) -> bytes:
     return (value if isinstance(value, str) else TYPE_NAMES_BY_OID.get(value, str(value))).encode()
 
 
-_ENCODERS: Final[dict[str, TextEncoder]] = {
-    "undefined": json_bytes,
-    "boolean": lambda value: b"t" if value else b"f",
-    "byte": b"%d".__mod__,
-    "smallint": b"%d".__mod__,
-    "integer": b"%d".__mod__,
-    "bigint": b"%d".__mod__,
-    "real": lambda value: real_text(value).encode(),
-    "double precision": lambda value: double_text(value).encode(),
-    "numeric": str.encode,
-    "text": str.encode,
-    "character": str.encode,
-    "ip": str.encode,
-    "uuid": str.encode,
-    "bit": str.encode,
-    "json": str.encode,
-    "jsonb": str.encode,
-    "bytea": str.encode,
+_ENCODERS: Final[dict[TypeKind, TextEncoder]] = {
+    TypeKind.UNDEFINED: json_bytes,
+    TypeKind.BOOLEAN: lambda value: b"t" if value else b"f",
+    TypeKind.BYTE: b"%d".__mod__,
+    TypeKind.SMALLINT: b"%d".__mod__,
+    TypeKind.INTEGER: b"%d".__mod__,
+    TypeKind.BIGINT: b"%d".__mod__,
+    TypeKind.REAL: lambda value: real_text(value).encode(),
+    TypeKind.DOUBLE: lambda value: double_text(value).encode(),
+    TypeKind.NUMERIC: str.encode,
+    TypeKind.TEXT: str.encode,
+    TypeKind.CHARACTER: str.encode,
+    TypeKind.IP: str.encode,
+    TypeKind.UUID: str.encode,
+    TypeKind.BIT: str.encode,
+    TypeKind.JSON: str.encode,
+    TypeKind.JSONB: str.encode,
+    TypeKind.BYTEA: str.encode,
     **dict.fromkeys(CONSTRUCTED_KINDS, str.encode),
-    "time without time zone": str.encode,
-    "timestamp with time zone": lambda value: timestamptz_text(value).encode(),
-    "timestamp without time zone": lambda value: timestamp_text(value).encode(),
-    "date": lambda value: date_text(value).encode(),
-    "interval": lambda value: interval_text(value).encode(),
-    "time with time zone": lambda value: timetz_text(value).encode(),
-    "object": json_bytes,
-    "geo_shape": json_bytes,
-    "geo_point": _encode_point,
-    "regclass": lambda value: str(value).encode(),
-    "regproc": lambda value: procedure_text(value).encode(),
-    "regtype": _encode_regtype,
-    "oidvector": lambda value: " ".join(map(str, value)).encode(),
-    "float_vector": lambda value: _encode_array(value, lambda item: real_text(item).encode()),
+    TypeKind.TIME: str.encode,
+    TypeKind.TIMESTAMPTZ: lambda value: timestamptz_text(value).encode(),
+    TypeKind.TIMESTAMP: lambda value: timestamp_text(value).encode(),
+    TypeKind.DATE: lambda value: date_text(value).encode(),
+    TypeKind.INTERVAL: lambda value: interval_text(value).encode(),
+    TypeKind.TIMETZ: lambda value: timetz_text(value).encode(),
+    TypeKind.OBJECT: json_bytes,
+    TypeKind.GEO_SHAPE: json_bytes,
+    TypeKind.GEO_POINT: _encode_point,
+    TypeKind.REGCLASS: lambda value: str(value).encode(),
+    TypeKind.REGPROC: lambda value: procedure_text(value).encode(),
+    TypeKind.REGTYPE: _encode_regtype,
+    TypeKind.OIDVECTOR: lambda value: " ".join(map(str, value)).encode(),
+    TypeKind.FLOAT_VECTOR: lambda value: _encode_array(value, lambda item: real_text(item).encode()),
 }
 
 
 def text_encoder(data_type: DataType, styles: Styles | None = None) -> TextEncoder:
     """Return the function that encodes a non-NULL value of the type in text format."""
     if data_type == INT2VECTOR:
-        return _ENCODERS["oidvector"]
-    if data_type.kind == "array":
+        return _ENCODERS[TypeKind.OIDVECTOR]
+    if data_type.kind == TypeKind.ARRAY:
         element = data_type.element
         assert element is not None
-        if element.kind in ("array", "geo_shape"):
+        if element.kind in (TypeKind.ARRAY, TypeKind.GEO_SHAPE):
             return json_bytes
         encode_element = text_encoder(element, styles)
         return lambda value: _encode_array(value, encode_element)
-    if data_type.kind == "record":
+    if data_type.kind == TypeKind.RECORD:
         encoders = [text_encoder(field.type) for field in data_type.fields]
         return lambda value: _encode_record(value, encoders)
     if styles is not None and (write := styles.writer(data_type)) is not None:

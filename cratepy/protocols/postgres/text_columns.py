@@ -12,13 +12,13 @@ from typing import Any, Final
 import pyarrow as pa
 
 from cratepy.types import lazy_compute as pc
-from cratepy.types.data_types import DataType
+from cratepy.types.data_types import DataType, TypeKind
 
 Reader = Callable[[Sequence[bytes | None]], list[Any] | None]
 
 #: Fewer values are decoded just as fast one by one.
 _VALUES_MIN: Final = 32
-_INTEGERS: Final = {"byte": 2**7, "smallint": 2**15, "integer": 2**31, "bigint": 2**63}
+_INTEGERS: Final = {TypeKind.BYTE: 2**7, TypeKind.SMALLINT: 2**15, TypeKind.INTEGER: 2**31, TypeKind.BIGINT: 2**63}
 _DAY: Final = r"^[0-9]{4}-[0-9]{2}-[0-9]{2}"
 _TIME: Final = _DAY + r"[ T][0-9]{2}:[0-9]{2}:[0-9]{2}(?:\.[0-9]{1,3})?"
 _ZONE: Final = r"(?:Z|[+-][0-9]{2}(?::?[0-9]{2})?)$"
@@ -30,10 +30,10 @@ def text_column_reader(data_type: DataType) -> Reader | None:
     if kind in _INTEGERS:
         bound = _INTEGERS[kind]
         return lambda column: _read_integers(column, bound)
-    if kind == "double precision":
+    if kind == TypeKind.DOUBLE:
         return _read_doubles
     if data_type.is_timestamp:
-        return lambda column: _read_timestamps(column, with_zone=kind == "timestamp with time zone")
+        return lambda column: _read_timestamps(column, with_zone=kind == TypeKind.TIMESTAMPTZ)
     return None
 
 

@@ -22,11 +22,21 @@ from cratepy.server.session.session import check_parameter_count
 from cratepy.types.canonical_strings import document_text
 from cratepy.types.casts import format_for_message
 from cratepy.types.client_format import double_text
-from cratepy.types.data_types import BIGINT, BOOLEAN, DOUBLE, INTEGER, JSON_TEXT_KINDS, UNDEFINED, DataType, innermost
+from cratepy.types.data_types import (
+    BIGINT,
+    BOOLEAN,
+    DOUBLE,
+    INTEGER,
+    JSON_TEXT_KINDS,
+    UNDEFINED,
+    DataType,
+    TypeKind,
+    innermost,
+)
 
 #: The non-array kinds whose values may be JSON arrays, and the kinds whose values are JSON objects.
-_KINDS_OF_LISTS: Final = frozenset({"geo_point", "float_vector", "oidvector"})
-_KINDS_OF_OBJECTS: Final = frozenset({"object", "geo_shape"})
+_KINDS_OF_LISTS: Final = frozenset({TypeKind.GEO_POINT, TypeKind.FLOAT_VECTOR, TypeKind.OIDVECTOR})
+_KINDS_OF_OBJECTS: Final = frozenset({TypeKind.OBJECT, TypeKind.GEO_SHAPE})
 
 
 def argument_types(arguments: Sequence[Any]) -> tuple[DataType | None, ...]:
@@ -42,7 +52,7 @@ def get_target_types(compiled: CompiledStatement, suggested: Sequence[DataType |
     if not compiled.raw_parameters:
         return compiled.parameter_types
     # Numerics are converted anyway, because messages between nodes cannot carry integers beyond 64 bits.
-    raw = {i for i, kind in enumerate(suggested) if kind is None or innermost(kind).kind != "numeric"}
+    raw = {i for i, kind in enumerate(suggested) if kind is None or innermost(kind).kind != TypeKind.NUMERIC}
     raw &= compiled.raw_parameters
     return tuple(UNDEFINED if i in raw else kind for i, kind in enumerate(compiled.parameter_types))
 
@@ -62,7 +72,7 @@ def convert_arguments(
 
 
 def _needs_conversion(value: Any, suggestion: DataType | None) -> bool:
-    return suggestion is None or suggestion.kind == "numeric" or isinstance(value, list)
+    return suggestion is None or suggestion.kind == TypeKind.NUMERIC or isinstance(value, list)
 
 
 class BulkArguments:
@@ -124,7 +134,7 @@ def _build_column(values: Sequence[Any]) -> tuple[ParameterColumn, DataType | No
 
 def _build_generic_column(values: Sequence[Any]) -> tuple[ParameterColumn, DataType | None]:
     suggested = column_type(values)
-    if suggested is not None and suggested.kind == "numeric":
+    if suggested is not None and suggested.kind == TypeKind.NUMERIC:
         return [coerce(value, suggested) for value in values], suggested
     return values, suggested
 
@@ -133,39 +143,39 @@ def _matches_type(suggested: DataType | None, data_type: DataType) -> bool:
     """Return True if values of the suggested type can be used as ``resolve_type_name`` without conversion."""
     if data_type is UNDEFINED:
         return True
-    return suggested is not None and (suggested == data_type or suggested.kind == data_type.kind == "object")
+    return suggested is not None and (suggested == data_type or suggested.kind == data_type.kind == TypeKind.OBJECT)
 
 
 def coerce(value: Any, data_type: DataType) -> Any:
     """Convert a JSON value to a SQL value of the given type. Raises ConversionError."""
     kind = data_type.kind
-    if value is None or kind == "undefined":
+    if value is None or kind == TypeKind.UNDEFINED:
         return value
     if kind in JSON_TEXT_KINDS and not isinstance(value, str):
         value = document_text(value)
     if isinstance(value, str):
-        if kind in ("text", "character", "ip"):
+        if kind in (TypeKind.TEXT, TypeKind.CHARACTER, TypeKind.IP):
             return value
         return parameter_decoder(data_type, 0, is_binary=False)(value.encode())
-    if kind == "array" and isinstance(value, list):
+    if kind == TypeKind.ARRAY and isinstance(value, list):
         assert data_type.element is not None
         return (
             value if _all_match_type(value, data_type.element) else [coerce(item, data_type.element) for item in value]
         )
     if (
-        kind == "array"
+        kind == TypeKind.ARRAY
         or (isinstance(value, list) and kind not in _KINDS_OF_LISTS)
         or (isinstance(value, dict) and kind not in _KINDS_OF_OBJECTS)
     ):
         raise ConversionError(f"Cannot cast value `{format_for_message(value)}` to type `{data_type.name}`")
-    if kind in ("real", "double precision") and isinstance(value, int):
+    if kind in (TypeKind.REAL, TypeKind.DOUBLE) and isinstance(value, int):
         return float(value)
     if isinstance(value, bool):
         text = "true" if value else "false"
-        return value if kind == "boolean" else coerce(text, data_type)
+        return value if kind == TypeKind.BOOLEAN else coerce(text, data_type)
     if isinstance(value, Decimal):
         return coerce(format(value, "f"), data_type)
-    if isinstance(value, int | float) and kind not in ("real", "double precision"):
+    if isinstance(value, int | float) and kind not in (TypeKind.REAL, TypeKind.DOUBLE):
         if isinstance(value, int) and data_type.is_timestamp:
             return value
         is_whole = isinstance(value, float) and value.is_integer() and data_type.is_integer
@@ -181,12 +191,12 @@ def _all_match_type(values: list[Any], data_type: DataType) -> bool:
     """
     types = set(map(type, values))
     if types == {str}:
-        return data_type.kind == "text"
+        return data_type.kind == TypeKind.TEXT
     if types == {int}:
         # Out-of-range integers are left for the decoder to reject.
         bits = _INTEGER_BITS.get(data_type.kind)
         return bits is not None and -(1 << bits) <= min(values) and max(values) < 1 << bits
-    return types == {float} and data_type.kind == "double precision"
+    return types == {float} and data_type.kind == TypeKind.DOUBLE
 
 
-_INTEGER_BITS: Final = {"byte": 7, "smallint": 15, "integer": 31, "bigint": 63}
+_INTEGER_BITS: Final = {TypeKind.BYTE: 7, TypeKind.SMALLINT: 15, TypeKind.INTEGER: 31, TypeKind.BIGINT: 63}

@@ -23,7 +23,7 @@ from cratepy.server.session.nested_statements import run_text
 from cratepy.server.session.session import Session
 from cratepy.sql.analyze.catalog import CatalogView
 from cratepy.sql.analyze.query.shows import type_text
-from cratepy.types.data_types import DataType, Field, array_of, is_undetermined
+from cratepy.types.data_types import DataType, Field, TypeKind, array_of, is_undetermined
 
 UPLOAD_PATH: Final = "/_upload/"
 _EXTENSIONS: Final = re.compile(
@@ -92,7 +92,7 @@ async def _insert(
             continue
         if column.is_guessed:
             guessed[name] = _type_sql(column.type)
-        elif column.type.kind in ("text", "character"):
+        elif column.type.kind in (TypeKind.TEXT, TypeKind.CHARACTER):
             types[name] = "text"
         else:
             types[name] = _type_sql(declared_type(column, column.type))

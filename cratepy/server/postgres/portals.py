@@ -43,6 +43,7 @@ from cratepy.types.data_types import (
     TEXT,
     TIMESTAMP_KINDS,
     DataType,
+    TypeKind,
     array_of,
     innermost,
     type_oid,
@@ -50,7 +51,7 @@ from cratepy.types.data_types import (
 
 _READ_AS_USED: Final = (OBJECT, BYTEA, array_of(BYTEA))
 #: The kinds whose normal decoders would alter a string by dropping leading zeros, trailing digits, or a time or offset.
-_READ_RAW: Final = NUMERIC_KINDS | TIMESTAMP_KINDS | {"date", "boolean"}
+_READ_RAW: Final = NUMERIC_KINDS | TIMESTAMP_KINDS | {TypeKind.DATE, TypeKind.BOOLEAN}
 
 
 def decode_parameters(decoders: Sequence[Decoder], values: Sequence[bytes | None]) -> list[object]:

@@ -26,13 +26,14 @@ from cratepy.server.postgres.portals import Portal
 from cratepy.server.session.session import Session
 from cratepy.server.session.session_settings import SessionSettings
 from cratepy.types.arrow import JSON_KINDS, from_arrow
+from cratepy.types.data_types import TypeKind
 
 _ROWS_PER_CHUNK = 512
 #: Up to this many rows, a Python loop is faster than the dozens of Arrow kernels that encode a batch (10 rows: 0.1 ms
 #: against 1.4 ms).
 _FEW_ROWS: Final = 64
 #: The kinds whose values a batch already holds as the text that is sent.
-_PREFORMATTED_KINDS: Final = JSON_KINDS | {"array"}
+_PREFORMATTED_KINDS: Final = JSON_KINDS | {TypeKind.ARRAY}
 
 
 async def send_all(client: ClientSocket, result: Result, encoder: RowEncoder) -> int:

@@ -20,7 +20,7 @@ from cratepy.model.cluster.state import ClusterState
 from cratepy.model.plan.expressions import Literal
 from cratepy.model.plan.plans import CompiledStatement, Plan, QueryPlan, key_read
 from cratepy.model.plan.relations import KeyRead
-from cratepy.types.data_types import DataType
+from cratepy.types.data_types import DataType, TypeKind
 from cratepy.types.values import INTEGER_RANGES
 
 _NAME: Final = r'(?:\w+|"\w+")'
@@ -33,7 +33,7 @@ _KEY_LOOKUP: Final = re.compile(
     """,
     re.VERBOSE | re.IGNORECASE | re.ASCII,
 )
-_INTEGERS: Final = frozenset({"byte", "smallint", "integer", "bigint"})
+_INTEGERS: Final = frozenset({TypeKind.BYTE, TypeKind.SMALLINT, TypeKind.INTEGER, TypeKind.BIGINT})
 #: The characters that are stripped from both ends of a statement.
 _STATEMENT_PADDING: Final = " \t\n\r\f\v;"
 
@@ -116,6 +116,6 @@ def _key_type(state: ClusterState, read: KeyRead) -> DataType | None:
 def _parse_key(literal: str, data_type: DataType) -> int | str | None:
     """Parse a literal as a key of the given type. Return None if it needs the full compiler."""
     if literal[0] == "'":
-        return literal[1:-1] if data_type.kind == "text" and data_type.length is None else None
+        return literal[1:-1] if data_type.kind == TypeKind.TEXT and data_type.length is None else None
     value = int(literal)
     return value if data_type.kind in _INTEGERS and value <= INTEGER_RANGES[data_type.kind][1] else None

@@ -62,7 +62,7 @@ from cratepy.sql.plan.walk import (
     nodes,
     operators,
 )
-from cratepy.types.data_types import BOOLEAN, INTEGER_KINDS, DataType
+from cratepy.types.data_types import BOOLEAN, INTEGER_KINDS, DataType, TypeKind
 
 #: The system columns available in a read by key. ``_score`` is NULL because nothing is scored; ``_docid`` needs a scan.
 GET_SYSTEM_COLUMNS: Final = frozenset({"_id", "_uid", "_version", "_seq_no", "_primary_term", "_raw", "_doc", "_score"})
@@ -245,7 +245,12 @@ def _extract_key_array(predicate: Expression, sources: dict[int, str], *, is_by_
             case Call(function="op_any_=", arguments=(operand, array)) if not isinstance(array, Literal):
                 column, element = _key_column(operand), array.type.element
                 is_known = column is not None and column.id in sources and is_constant(array)
-                if not is_known or element is None or element.kind != operand.type.kind or element.kind == "numeric":
+                if (
+                    not is_known
+                    or element is None
+                    or element.kind != operand.type.kind
+                    or element.kind == TypeKind.NUMERIC
+                ):
                     continue
                 others = conjunction([other for i, other in enumerate(parts) if i != index])
                 keys = _with_both_zeros(array, element) if element.kind in FLOAT_KINDS else array
@@ -323,7 +328,7 @@ def _keys_from_values(operand: Expression, values: Sequence[Expression], sources
     if not all(is_constant(value) and value.type.kind == operand.type.kind for value in values):
         return None
     known = [value for value in values if not (isinstance(value, Literal) and value.value is None)]
-    if column.type.kind == "numeric" and any(value.type != column.type for value in known):
+    if column.type.kind == TypeKind.NUMERIC and any(value.type != column.type for value in known):
         return None  # Equal numbers of different scale have different strings, and the string is the key.
     if column.type.kind in FLOAT_KINDS:
         known = [key for value in known for key in _equal_floats(value)]

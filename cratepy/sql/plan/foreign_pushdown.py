@@ -43,7 +43,7 @@ from cratepy.model.plan.relations import (
 from cratepy.sql.plan.rules.limits import max_input_rows
 from cratepy.sql.plan.volatility import is_volatile
 from cratepy.sql.plan.walk import conjunction, is_constant, is_pass_through
-from cratepy.types.data_types import INTERVAL, NUMERIC_KINDS, TIMESTAMP_KINDS, Field
+from cratepy.types.data_types import INTERVAL, NUMERIC_KINDS, TIMESTAMP_KINDS, Field, TypeKind
 
 _COMPARISONS: Final = {
     "op_=": exp.EQ,
@@ -187,8 +187,8 @@ class _RemoteQuery:
                 self._compared.add(column.source)
                 return _remote_column(column)
             case Cast(argument, is_implicit=True) if argument.type.is_integer and kind in (
-                "bigint",
-                "double precision",
+                TypeKind.BIGINT,
+                TypeKind.DOUBLE,
             ):
                 return exp.cast(self._translate(argument), kind, dialect="postgres")
             case Call("op_and" | "op_or" as name, arguments):
@@ -215,7 +215,7 @@ class _RemoteQuery:
                     if name in ("min", "max")
                     else _ORDERED - {"date", "real"}
                 )
-                if (expression.is_distinct and name != "count") or (name == "avg" and kind == "numeric"):
+                if (expression.is_distinct and name != "count") or (name == "avg" and kind == TypeKind.NUMERIC):
                     raise _NotPushable
                 if expression.is_distinct:
                     self._record_keys(*arguments)
@@ -245,4 +245,4 @@ def _remote_column(column: ScanColumn) -> Any:
     Text and user-defined types are cast to text, which any type allows.
     """
     plain = exp.column(column.source, quoted=True)
-    return exp.cast(plain, "text") if column.type.kind == "text" or column.type.named else plain
+    return exp.cast(plain, "text") if column.type.kind == TypeKind.TEXT or column.type.named else plain

@@ -29,7 +29,7 @@ from cratepy.model.plan.expressions import (
     WindowFrame,
 )
 from cratepy.model.plan.relations import Item
-from cratepy.types.data_types import DataType
+from cratepy.types.data_types import DataType, TypeKind
 
 _WORDS: Final = {
     "op_and": "AND",
@@ -38,7 +38,9 @@ _WORDS: Final = {
     "op_ilike": "ILIKE",
     "op_is_distinct_from": "IS DISTINCT FROM",
 }
-_PLAIN_KINDS: Final = frozenset({"text", "character", "boolean", "integer", "double precision", "undefined"})
+_PLAIN_KINDS: Final = frozenset(
+    {TypeKind.TEXT, TypeKind.CHARACTER, TypeKind.BOOLEAN, TypeKind.INTEGER, TypeKind.DOUBLE, TypeKind.UNDEFINED}
+)
 
 
 def expression_text(expression: Expression) -> str:
@@ -84,7 +86,9 @@ def literal_text(value: Any, data_type: DataType) -> str:
         return "NULL"
     text = _value_text(value)
     return (
-        text if data_type.kind in _PLAIN_KINDS or data_type.kind in ("array", "object") else f"{text}::{data_type.name}"
+        text
+        if data_type.kind in _PLAIN_KINDS or data_type.kind in (TypeKind.ARRAY, TypeKind.OBJECT)
+        else f"{text}::{data_type.name}"
     )
 
 

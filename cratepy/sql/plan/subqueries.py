@@ -68,7 +68,7 @@ from cratepy.sql.plan.walk import (
     substitute,
     with_output,
 )
-from cratepy.types.data_types import BIGINT, BOOLEAN, INTEGER, array_of
+from cratepy.types.data_types import BIGINT, BOOLEAN, INTEGER, TypeKind, array_of
 
 #: The comparisons that ANY and ALL support over an array.
 _ARRAY_OPERATORS: Final = frozenset({"op_=", "op_<>", "op_<", "op_<=", "op_>", "op_>="})
@@ -190,7 +190,7 @@ def _filter_before_knn_match(joined: Relation, subqueries: Subqueries) -> Relati
             is_separable = columns_of(operand) <= output_ids(joined.left) and columns_of(value) <= output_ids(
                 joined.right
             )
-            if not is_separable or value.type.kind == "array" or not is_self_contained(values):
+            if not is_separable or value.type.kind == TypeKind.ARRAY or not is_self_contained(values):
                 return joined
             listed = SubqueryValue(subqueries.add("array", values), array_of(value.type))
             is_found = Call("op_any_=", (operand, listed), BOOLEAN)
@@ -325,7 +325,7 @@ def _precompute_value(apply: Apply, subqueries: Subqueries) -> Expression | None
     if apply.kind == "scalar":
         # Two rows are enough to know that there are too many.
         return SubqueryValue(subqueries.add("scalar", Limit(apply.right, Literal(2, BIGINT))), apply.type)
-    if apply.kind == "array":
+    if apply.kind == TypeKind.ARRAY:
         return SubqueryValue(subqueries.add("array", apply.right), apply.type)
     if apply.operator not in _ARRAY_OPERATORS or apply.operand is None:
         return None

@@ -15,6 +15,7 @@ from cratepy.functions.user_functions import USER_FUNCTION
 from cratepy.model.plan.expressions import Aggregate, Call, Expression, Window
 from cratepy.model.plan.relations import Limit, Relation
 from cratepy.sql.plan.walk import expressions_of, nodes, operators
+from cratepy.types.data_types import TypeKind
 
 VOLATILE_FUNCTIONS: Final = frozenset({"random", "gen_random_text_uuid", "gen_random_uuid", "pg_sleep", "set_config"})
 _RANKS: Final = frozenset({"rank", "dense_rank", "percent_rank", "cume_dist"})
@@ -61,7 +62,7 @@ def _is_order_sensitive(node: Expression) -> bool:
     if isinstance(node, Window) and node.frame is not None and node.frame.unit == "rows":
         return True  # The frame separates rows that are equal in the window's order.
     if node.function in ("sum", "avg"):
-        return any(argument.type.kind in ("real", "double precision") for argument in node.arguments)
+        return any(argument.type.kind in (TypeKind.REAL, TypeKind.DOUBLE) for argument in node.arguments)
     return node.function not in _ORDER_INSENSITIVE_AGGREGATES
 
 

@@ -27,6 +27,7 @@ from cratepy.storage.segment.segment import TAKE_ROWS_MIN, Segment
 from cratepy.storage.segment.shredding import subcolumn_reader
 from cratepy.storage.segment.stored_blocks import StoredBlock
 from cratepy.types.arrow import MS_PER_DAY, stored_type
+from cratepy.types.data_types import TypeKind
 
 #: Up to this many ids are looked up one by one; more are looked up as a batch.
 _SINGLE_LOOKUPS_MAX: Final = 128
@@ -282,7 +283,7 @@ def _take_numbers(segment: Segment, source: str, rows: BlockPositions, layout: L
     column = segment.number_column(source, rows)
     if column is None or segment.schema.field(source).type != stored_type(data_type):
         return None
-    return column.values(rows, factor=MS_PER_DAY if data_type.kind == "date" else 1)
+    return column.values(rows, factor=MS_PER_DAY if data_type.kind == TypeKind.DATE else 1)
 
 
 def _read_cells(segment: Segment, source: str, rows: list[int], layout: Layout) -> list[Any]:

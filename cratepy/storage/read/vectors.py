@@ -24,6 +24,7 @@ from cratepy.storage.segment.blocks import Layout
 from cratepy.storage.segment.segment import VECTORS_PREFIX, Segment, segment_name
 from cratepy.storage.segment.segment_writing import write_file
 from cratepy.storage.segment.stored_blocks import SegmentDamaged
+from cratepy.types.data_types import TypeKind
 
 #: The number of candidates that a search keeps while walking the graph. More improve recall but take longer.
 _CANDIDATES: Final = 128
@@ -45,7 +46,9 @@ class Neighbour(NamedTuple):
 def indexed_sources(layout: Layout) -> list[str]:
     """Return the sources of the table's vector columns that are not declared INDEX OFF."""
     columns = layout.definition.columns
-    return [f"c{column.oid}" for column in columns if column.type.kind == "float_vector" and column.index != "off"]
+    return [
+        f"c{column.oid}" for column in columns if column.type.kind == TypeKind.FLOAT_VECTOR and column.index != "off"
+    ]
 
 
 def missing_indexes(segment: Segment, layout: Layout) -> list[str]:

@@ -14,24 +14,24 @@ import msgspec
 import pyarrow as pa
 
 from cratepy.types.arrow import JSON_KINDS, MS_PER_DAY, TEXT_KINDS, from_arrow, stored_type
-from cratepy.types.data_types import DataType
+from cratepy.types.data_types import DataType, TypeKind
 
 CellReader = Callable[[int], Any]
 
 #: The :meth:`memoryview.cast` format and the byte width of each fixed-width type kind.
-_FIXED: Final[dict[str, tuple[str, int]]] = {
-    "byte": ("b", 1),
-    "smallint": ("h", 2),
-    "integer": ("i", 4),
-    "bigint": ("q", 8),
-    "real": ("f", 4),
-    "double precision": ("d", 8),
-    "timestamp with time zone": ("q", 8),
-    "timestamp without time zone": ("q", 8),
-    "date": ("i", 4),
-    "regclass": ("i", 4),
-    "regproc": ("i", 4),
-    "regtype": ("i", 4),
+_FIXED: Final[dict[TypeKind, tuple[str, int]]] = {
+    TypeKind.BYTE: ("b", 1),
+    TypeKind.SMALLINT: ("h", 2),
+    TypeKind.INTEGER: ("i", 4),
+    TypeKind.BIGINT: ("q", 8),
+    TypeKind.REAL: ("f", 4),
+    TypeKind.DOUBLE: ("d", 8),
+    TypeKind.TIMESTAMPTZ: ("q", 8),
+    TypeKind.TIMESTAMP: ("q", 8),
+    TypeKind.DATE: ("i", 4),
+    TypeKind.REGCLASS: ("i", 4),
+    TypeKind.REGPROC: ("i", 4),
+    TypeKind.REGTYPE: ("i", 4),
 }
 
 
@@ -43,19 +43,19 @@ def cast_stored_column(column: pa.Array, wanted: pa.DataType) -> pa.Array:
 def cell_reader(array: pa.Array, data_type: DataType) -> CellReader:
     """Return a function that maps a row position to its SQL value in the array. It keeps the array's buffers alive."""
     kind = data_type.kind
-    if kind == "double precision":
+    if kind == TypeKind.DOUBLE:
         array = cast_stored_column(array, stored_type(data_type))
     if array.type != stored_type(data_type):
         return lambda row: from_arrow(array.slice(row, 1), data_type)[0]
     fixed = _FIXED.get(kind)
     if fixed is not None:
         reader = _fixed_reader(array, fixed[0], fixed[1])
-        if kind == "date":
+        if kind == TypeKind.DATE:
             days = reader
             reader = lambda row: days(row) * MS_PER_DAY  # noqa: E731
     elif kind in TEXT_KINDS:
         reader = _text_reader(array, is_json=kind in JSON_KINDS)
-    elif kind == "boolean":
+    elif kind == TypeKind.BOOLEAN:
         reader = bit_reader(array.buffers()[1], array.offset)
     else:
         return lambda row: from_arrow(array.slice(row, 1), data_type)[0]

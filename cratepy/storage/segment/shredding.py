@@ -23,7 +23,7 @@ from cratepy.functions.stored_keys import find_stored_value, read_stored_value
 from cratepy.model.catalog.subcolumns import Subcolumn, is_subcolumn_source
 from cratepy.types import lazy_compute as pc
 from cratepy.types.arrow import arrow_type, stored_type, to_arrow
-from cratepy.types.data_types import DataType
+from cratepy.types.data_types import DataType, TypeKind
 
 if TYPE_CHECKING:
     from cratepy.storage.segment.blocks import Layout
@@ -31,19 +31,19 @@ if TYPE_CHECKING:
 
 #: The type kinds that Arrow's JSON reader parses exactly like the subscript operator, and the Arrow type to parse each
 #: as.
-_PARSED: Final[dict[str, pa.DataType]] = {
-    "boolean": pa.bool_(),
-    "byte": pa.int64(),
-    "smallint": pa.int64(),
-    "integer": pa.int64(),
-    "bigint": pa.int64(),
-    "real": pa.float64(),
-    "double precision": pa.float64(),
-    "text": pa.string(),
-    "ip": pa.string(),
-    "uuid": pa.string(),
-    "timestamp with time zone": pa.int64(),
-    "timestamp without time zone": pa.int64(),
+_PARSED: Final[dict[TypeKind, pa.DataType]] = {
+    TypeKind.BOOLEAN: pa.bool_(),
+    TypeKind.BYTE: pa.int64(),
+    TypeKind.SMALLINT: pa.int64(),
+    TypeKind.INTEGER: pa.int64(),
+    TypeKind.BIGINT: pa.int64(),
+    TypeKind.REAL: pa.float64(),
+    TypeKind.DOUBLE: pa.float64(),
+    TypeKind.TEXT: pa.string(),
+    TypeKind.IP: pa.string(),
+    TypeKind.UUID: pa.string(),
+    TypeKind.TIMESTAMPTZ: pa.int64(),
+    TypeKind.TIMESTAMP: pa.int64(),
 }
 _ARROW_ERRORS: Final = (pa.ArrowInvalid, pa.ArrowTypeError, pa.ArrowNotImplementedError, pa.ArrowKeyError, ValueError)
 #: Above this many sub-columns Arrow's reader may be slower, as it takes 0.1 µs per row and sub-column even for absent

@@ -56,7 +56,7 @@ from cratepy.functions.size_prediction import aggregate_growth_bytes
 from cratepy.model.plan.expressions import Aggregate, Expression, FrameBound, Literal, SortKey, Window, WindowFrame
 from cratepy.types import lazy_compute as pc
 from cratepy.types.arrow import arrow_type, from_arrow, is_text
-from cratepy.types.data_types import INTERVAL, NUMERIC, DataType, array_of, decimal_digits
+from cratepy.types.data_types import INTERVAL, NUMERIC, DataType, TypeKind, array_of, decimal_digits
 from cratepy.types.numeric_bounds import bounded_result
 from cratepy.types.values import decimal_of, numeric_text, order_key
 
@@ -115,9 +115,14 @@ def _has_wanted_type(expression: Aggregate) -> bool:
         case "count":
             return True
         case "avg" | "geometric_mean":
-            return expression.type.kind == "double precision"
+            return expression.type.kind == TypeKind.DOUBLE
         case "sum":
-            return expression.arguments[0].type.kind in ("byte", "smallint", "integer", "double precision")
+            return expression.arguments[0].type.kind in (
+                TypeKind.BYTE,
+                TypeKind.SMALLINT,
+                TypeKind.INTEGER,
+                TypeKind.DOUBLE,
+            )
     return False
 
 
@@ -213,7 +218,7 @@ def _render_numeric_average(expression: Aggregate, ctx: RenderContext, over: str
     """Render ``avg`` of a numeric as its exact sum divided by the count. Return None for other types."""
     (argument,) = expression.arguments
     digits = decimal_digits(argument.type)
-    if argument.type.kind != "numeric" or digits is None:
+    if argument.type.kind != TypeKind.NUMERIC or digits is None:
         return None
     total = bounded_result("sum", (argument.type,), NUMERIC)
     if total.bounds is None:
@@ -266,7 +271,7 @@ def _render_collected(expression: Aggregate, types: tuple[DataType, ...], ctx: R
         distinct, inside = "DISTINCT ", "".join(f" ORDER BY {values[0]}{render_direction(k)}" for k in [*keys][:1])
     tail = f"{_render_filter(expression, ctx)}{over}"
     arrays = [f"array_agg({distinct}{value}{inside}){tail}" for value in values]
-    lists = [DataType("array", element=argument.type) for argument in collected]
+    lists = [DataType(TypeKind.ARRAY, element=argument.type) for argument in collected]
     if distinct and first.type.kind in FLOAT_KINDS:
         kind = arrow_type(lists[0])
         arrays[0] = f"{ctx.add_kernel(('zeros', kind), lambda: drop_repeated_zeros, [kind], kind)}({arrays[0]})"
@@ -507,7 +512,7 @@ def _render_offset(expression: Expression, ctx: RenderContext) -> str:
     return str(int(evaluate_expression(expression, NO_COLUMNS, ctx.context)))
 
 
-_TIMES: Final = frozenset({"timestamp with time zone", "timestamp without time zone", "date", "interval"})
+_TIMES: Final = frozenset({TypeKind.TIMESTAMPTZ, TypeKind.TIMESTAMP, TypeKind.DATE, TypeKind.INTERVAL})
 
 
 def _check_range_offset_types(frame: WindowFrame, keys: Sequence[SortKey]) -> None:
@@ -520,7 +525,7 @@ def _check_range_offset_types(frame: WindowFrame, keys: Sequence[SortKey]) -> No
         if bound.offset is None or not keys:
             continue
         key = keys[0].expression.type
-        if (bound.offset.type.kind == "interval") != (key.kind in _TIMES):
+        if (bound.offset.type.kind == TypeKind.INTERVAL) != (key.kind in _TIMES):
             offset = bound.offset.type.name
             raise SQLParseError(f"RANGE with an offset of type `{offset}` is not possible for an order by `{key.name}`")
 
@@ -545,7 +550,7 @@ def _starts_after_its_end(frame: WindowFrame, ctx: RenderContext) -> bool:
     return bool(start < end if frame.start.kind == "preceding" else start > end)
 
 
-_FRACTIONAL: Final = FLOAT_KINDS | {"numeric"}
+_FRACTIONAL: Final = FLOAT_KINDS | {TypeKind.NUMERIC}
 
 
 def _render_frame_bound(bound: FrameBound, ctx: RenderContext, *, has_fractions: bool) -> str:

@@ -51,6 +51,7 @@ from cratepy.model.plan.relations import (
 )
 from cratepy.records import dataclass
 from cratepy.types.arrow import arrow_type
+from cratepy.types.data_types import TypeKind
 
 #: The pairs that a nested-loop join may produce between two checks: a few milliseconds, whatever is done with them.
 _PAIRS_MAX: Final = 10_000_000
@@ -105,7 +106,7 @@ class JoinGuard:
 
         The size of stored arrays is known before the fragment starts, and has already shortened its batches.
         """
-        arrays = [column for column in output_columns(side) if column.type.kind == "array"]
+        arrays = [column for column in output_columns(side) if column.type.kind == TypeKind.ARRAY]
         if not arrays:
             return check
         read = {column.id for node in nodes(side) if isinstance(node, ExchangeInput) for column in node.columns}
@@ -243,7 +244,8 @@ def _is_costly(condition: Expression) -> bool:
     """
     parts = list(subexpressions(condition))
     return len(parts) > _CHEAP_PARTS_MAX or any(
-        not (part.type.is_integer or part.type.kind in ("boolean", "real", "double precision")) for part in parts
+        not (part.type.is_integer or part.type.kind in (TypeKind.BOOLEAN, TypeKind.REAL, TypeKind.DOUBLE))
+        for part in parts
     )
 
 

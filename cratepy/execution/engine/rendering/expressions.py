@@ -95,6 +95,7 @@ from cratepy.types.data_types import (
     NUMERIC,
     TEXT,
     DataType,
+    TypeKind,
     array_of,
     common_type,
     decimal_digits,
@@ -301,7 +302,7 @@ def join_conditions(conditions: Sequence[str], word: str = "AND") -> str:
 
 def _render_case(expression: Case, ctx: RenderContext) -> str:
     # The engine rewrites a boolean CASE into ANDs and ORs, which repeat a condition up to three times.
-    is_lazy_boolean = expression.type.kind == "boolean" and (
+    is_lazy_boolean = expression.type.kind == TypeKind.BOOLEAN and (
         ctx.may_fail(expression) or not all(ctx.repetition.allow_copies(b.condition, 3) for b in expression.branches)
     )
 
@@ -337,12 +338,12 @@ def render_literal(value: Any, data_type: DataType, ctx: RenderContext) -> str:
         return arrow_cast("NULL", data_type)
     if isinstance(value, bool):
         return "TRUE" if value else "FALSE"
-    if data_type.kind == "bigint" and value > -(2**63):
+    if data_type.kind == TypeKind.BIGINT and value > -(2**63):
         return f"CAST({value} AS BIGINT)"
-    if data_type.kind == "integer":
+    if data_type.kind == TypeKind.INTEGER:
         return f"CAST({value} AS INT)"
     ctx.literal_bytes += value_bytes(value)
-    if data_type.kind == "array" and len(value) > ITEMS_INLINE_MAX:
+    if data_type.kind == TypeKind.ARRAY and len(value) > ITEMS_INLINE_MAX:
         key = ("array", id(value))
         ctx.keep_alive.append(value)
         name = ctx.add_kernel(key, lambda: repeat_array_kernel(value, data_type), [pa.float64()], arrow_type(data_type))
@@ -384,7 +385,7 @@ def _render_call(expression: Call, ctx: RenderContext) -> str:
         return _render_and_or(expression, ctx)
     if expression.function == "coalesce" and (bound := _bind_coalesce(expression, ctx)) is not None:
         return render(bound, ctx)
-    if expression.function == "coalesce" and expression.type.kind == "boolean" and ctx.may_fail(expression):
+    if expression.function == "coalesce" and expression.type.kind == TypeKind.BOOLEAN and ctx.may_fail(expression):
         values = (f"arrow_cast({render(argument, ctx)}, 'Int8')" for argument in expression.arguments)
         return f"arrow_cast(coalesce({', '.join(values)}), 'Boolean')"
     if expression.function == "if":
@@ -440,7 +441,7 @@ def _comparison_operands(call: Call) -> Sequence[Expression]:
         return call.arguments
     is_equality = call.function in _EQUALITIES or call.function in _NULL_SAFE
     # The engine's operators take the two zeros for equal by themselves. Its merge joins do not.
-    if is_equality and (call.arguments[0].type.kind == "composite" or all(map(has_columns, call.arguments))):
+    if is_equality and (call.arguments[0].type.kind == TypeKind.COMPOSITE or all(map(has_columns, call.arguments))):
         return list(map(comparison_key, call.arguments))
     if is_equality and any(isinstance(one, Literal) and one.value == one.value for one in call.arguments):
         return call.arguments  # No NaN equals a constant that is not NaN.
@@ -482,7 +483,7 @@ def _bind_coalesce(call: Call, ctx: RenderContext) -> Expression | None:
 
     The engine rewrites COALESCE as a CASE, which repeats its arguments.
     """
-    times = 4 if call.type.kind == "boolean" else 2
+    times = 4 if call.type.kind == TypeKind.BOOLEAN else 2
     arguments = call.arguments
     index = next((i for i, one in enumerate(arguments[:-1]) if not ctx.repetition.allow_copies(one, times)), None)
     if index is None:
@@ -497,7 +498,7 @@ def _render_bind(expression: Call, ctx: RenderContext) -> str:
     """Render a ``_bind``: the engine computes each operand once, and a kernel computes the body from them."""
     *given, body = expression.arguments
     constants = compared_constants(body) if len(given) == 1 and compares_like_python(given[0].type) else None
-    if constants is not None and isinstance(body, Case) and body.type.kind != "boolean":
+    if constants is not None and isinstance(body, Case) and body.type.kind != TypeKind.BOOLEAN:
         pairs = zip(constants, body.branches, strict=True)
         branches = " ".join(f"WHEN {render(when, ctx)} THEN {render(branch.value, ctx)}" for when, branch in pairs)
         return f"CASE {opaque(render(given[0], ctx))} {branches} ELSE {render(body.default, ctx)} END"
@@ -589,7 +590,7 @@ def _render_null_safe(expression: Call, arguments: Sequence[str], template: str)
     """
     left, right = expression.arguments
     are_columns = isinstance(left, Column) and isinstance(right, Column)
-    if expression.function == "op_is_distinct_from" or not are_columns or left.type.kind == "undefined":
+    if expression.function == "op_is_distinct_from" or not are_columns or left.type.kind == TypeKind.UNDEFINED:
         return opaque(template.format(*arguments))
     nothing = arrow_cast("''" if is_text(left.type) else "0", left.type)
     values = " = ".join(f"coalesce({argument}, {nothing})" for argument in arguments)
@@ -737,11 +738,11 @@ def render_set_call(expression: Expression, ctx: RenderContext) -> str:
             expression, count = call, wanted
     assert isinstance(expression, Call)
     name, types = expression.function, tuple(argument.type for argument in expression.arguments)
-    result = DataType("array", element=expression.type)
+    result = DataType(TypeKind.ARRAY, element=expression.type)
     if name == "unnest" and types == (result,):
         return render(expression.arguments[0], ctx)
     rows = table_function_of(name).rows
-    is_record = expression.type.kind == "record"
+    is_record = expression.type.kind == TypeKind.RECORD
 
     def values(*arguments: Any) -> list[Any]:
         found = itertools.islice(rows(arguments, types), count)
@@ -766,7 +767,7 @@ def check_unnested(column: OutputColumn, sets: Sequence[Item], ctx: RenderContex
 
     An array column gets a check of the size of its copies.
     """
-    if column.type.kind != "array":
+    if column.type.kind != TypeKind.ARRAY:
         return f"c{column.id}"
     types = arrow_types([column.type, *(array_of(item.expression.type) for item in sets)])
     name = ctx.add_kernel(("unnested", *types), lambda: check_repeated_lists, types, types[0], checks_sizes=True)
@@ -823,8 +824,8 @@ def render_sort_keys(keys: Sequence[SortKey], ctx: RenderContext) -> str:
 
 #: For each kind that the engine cannot order: the function that computes a sort key, and that key's type.
 SORTED_BY: Final = {
-    "interval": ("_interval_length", BIGINT),
-    "ip": ("_address_order", TEXT),
+    TypeKind.INTERVAL: ("_interval_length", BIGINT),
+    TypeKind.IP: ("_address_order", TEXT),
     **dict.fromkeys(CONSTRUCTED_KINDS, ("_sort_text", TEXT)),
 }
 

@@ -23,15 +23,15 @@ from cratepy.functions.scalar.comparison_keys import FLOAT_KINDS, comparison_key
 from cratepy.functions.size_prediction import value_bytes
 from cratepy.types import lazy_compute as pc
 from cratepy.types.arrow import arrow_type
-from cratepy.types.data_types import DataType
+from cratepy.types.data_types import DataType, TypeKind
 
 #: Constant arrays with more elements are kept out of the engine's SQL and plan, which cost 10 µs per element.
 ITEMS_INLINE_MAX: Final = 256
 #: The most elements that repeating a constant array may produce in one batch.
 _REPEATED_ITEMS_MAX: Final = 20_000_000
 
-_TEXTS: Final = frozenset({"text", "character"})
-_PLAIN_KINDS: Final = _TEXTS | frozenset({"boolean", "real", "double precision", "date"})
+_TEXTS: Final = frozenset({TypeKind.TEXT, TypeKind.CHARACTER})
+_PLAIN_KINDS: Final = _TEXTS | frozenset({TypeKind.BOOLEAN, TypeKind.REAL, TypeKind.DOUBLE, TypeKind.DATE})
 #: For each operator, the extreme element whose comparison decides the result.
 _ANY_EXTREMES: Final = {"<": max, "<=": max, ">": min, ">=": min}
 _ALL_EXTREMES: Final = {"<": min, "<=": min, ">": max, ">=": max}

@@ -81,6 +81,7 @@ from cratepy.model.plan.relations import (
     output_columns,
 )
 from cratepy.records import dataclass
+from cratepy.types.data_types import TypeKind
 
 _JOINS = {
     "inner": "JOIN",
@@ -436,7 +437,7 @@ class Renderer:
         source = self._as_from_item(self._drop_order(self._build_select(relation.child)))
         passed = [f"c{column.id}" for column in output_columns(relation.child)]
         arrays = {item.id: render_set_call(item.expression, self._ctx) for item in relation.items}
-        if any(column.type.kind == "array" for column in output_columns(relation.child)):
+        if any(column.type.kind == TypeKind.ARRAY for column in output_columns(relation.child)):
             # Unnest copies an array into each row that it outputs. The engine drops the check of an unused column.
             made = [f"{array} AS s{number}" for number, array in arrays.items()]
             arrays = {number: f"s{number}" for number in arrays}

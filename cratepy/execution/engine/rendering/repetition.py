@@ -25,7 +25,7 @@ from cratepy.model.plan.expressions import BOUND_OPERAND, Call, Case, Column, Ex
 from cratepy.model.plan.plans import StatementContext
 from cratepy.model.plan.relations import Item
 from cratepy.types import lazy_compute as pc
-from cratepy.types.data_types import DataType
+from cratepy.types.data_types import DataType, TypeKind
 
 #: The height above which an expression gets an optimization barrier: 2 nested CASEs, 5 casts or 20 calls
 #: (:func:`added_height`).
@@ -179,7 +179,7 @@ def _between_kernel(body: Expression) -> Callable[[pa.Array], Any] | None:
     match body:
         case Call("op_and", (Call("op_>=", (one, Literal(low))), Call("op_<=", (other, Literal(high))))):
             is_operand = one == other and isinstance(one, Call) and one.function == BOUND_OPERAND
-            is_number = one.type.is_integer or one.type.kind == "double precision"
+            is_number = one.type.is_integer or one.type.kind == TypeKind.DOUBLE
             if is_operand and is_number and all(end is not None and not math.isnan(end) for end in (low, high)):
                 return lambda values: pc.and_(pc.greater_equal(values, low), pc.less_equal(values, high))
     return None

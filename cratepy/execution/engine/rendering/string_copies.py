@@ -13,6 +13,7 @@ from cratepy.functions.evaluate import has_columns, is_volatile
 from cratepy.functions.size_prediction import COPYING_IN_ENGINE, has_variable_size
 from cratepy.model.plan.expressions import Call, Cast, Expression
 from cratepy.records import dataclass
+from cratepy.types.data_types import TypeKind
 
 #: The assumed size of a number or a time converted to a string.
 _SHORT_TEXT_BYTES: Final = 32
@@ -33,13 +34,13 @@ class TextCopy:
         """Return True if this argument of one of the expression's calls needs a size check."""
         if self.operands or self.constant_bytes < _LONG_CONSTANTS_BYTES:
             return _has_unknown_size(argument)
-        return argument.type.kind == "text" and not _is_constant(argument) and not is_copying(argument)
+        return argument.type.kind == TypeKind.TEXT and not _is_constant(argument) and not is_copying(argument)
 
 
 def is_copying(expression: Expression) -> bool:
     """Return True if the expression is a non-constant call of a built-in engine function that copies strings."""
     is_call = isinstance(expression, Call) and expression.function in COPYING_IN_ENGINE
-    return is_call and expression.type.kind == "text" and not _is_constant(expression)
+    return is_call and expression.type.kind == TypeKind.TEXT and not _is_constant(expression)
 
 
 def _has_unknown_size(argument: Expression) -> bool:

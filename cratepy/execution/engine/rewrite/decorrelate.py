@@ -74,7 +74,7 @@ from cratepy.model.plan.relations import (
     WindowCalculation,
     output_columns,
 )
-from cratepy.types.data_types import BIGINT, BOOLEAN, array_of
+from cratepy.types.data_types import BIGINT, BOOLEAN, TypeKind, array_of
 
 _NEGATED: Final = {"op_=": "op_<>", "op_<>": "op_=", "op_<": "op_>=", "op_<=": "op_>", "op_>": "op_<=", "op_>=": "op_<"}
 _NEGATED_PATTERNS: Final = {
@@ -159,7 +159,7 @@ class _Decorrelator:
                 joined, value = self._rewrite_scalar(relation, left, right, keys)
             case "exists":
                 joined, value = self._rewrite_exists(left, right, keys)
-            case "array":
+            case TypeKind.ARRAY:
                 joined, value = self._rewrite_array(relation, left, right, keys)
             case "any":
                 joined, value = self._rewrite_any(relation, left, right, keys, str(relation.operator))

@@ -27,7 +27,7 @@ from cratepy.model.plan.relations import (
     with_children,
 )
 from cratepy.types.arrow import is_text
-from cratepy.types.data_types import BIGINT, INTEGER
+from cratepy.types.data_types import BIGINT, INTEGER, TypeKind
 
 #: The name of a column with the bytes of a result that is passed on batch by batch.
 STREAMED_BYTES: Final = "_streamed_frame_bytes"
@@ -116,7 +116,7 @@ def _collects_values(window: Window) -> bool:
         return False
     sql = aggregate_of(window.function).sql
     types = tuple(argument.type for argument in window.arguments)
-    is_decimal_average = window.function == "avg" and window.type.kind == "numeric" and not is_text(types[0])
+    is_decimal_average = window.function == "avg" and window.type.kind == TypeKind.NUMERIC and not is_text(types[0])
     return (sql(types, window.type) if callable(sql) else sql) is None and not is_decimal_average
 
 
@@ -124,8 +124,8 @@ def _value_bytes(value: Expression) -> Expression:
     """Return an expression that estimates the size of the value in bytes."""
     element = Literal(_ELEMENT_BYTES, INTEGER)
     # The engine holds objects as strings, but a constant is evaluated in Python, where an object is not a string.
-    is_measurable_text = value.type.kind == "text" or (is_text(value.type) and has_columns(value))
-    if is_volatile(value) or not (is_measurable_text or value.type.kind == "array"):
+    is_measurable_text = value.type.kind == TypeKind.TEXT or (is_text(value.type) and has_columns(value))
+    if is_volatile(value) or not (is_measurable_text or value.type.kind == TypeKind.ARRAY):
         return element
     if is_measurable_text:
         size = Call("octet_length", (value,), INTEGER)

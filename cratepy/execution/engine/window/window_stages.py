@@ -49,7 +49,7 @@ from cratepy.model.plan.relations import (
     output_columns,
     with_children,
 )
-from cratepy.types.data_types import BIGINT, DOUBLE
+from cratepy.types.data_types import BIGINT, DOUBLE, TypeKind
 
 #: The prefix of the name of a second-stage function.
 EVALUATOR_PREFIX: Final = "_evaluate_"
@@ -113,7 +113,7 @@ def _is_moving_aggregate(window: Window) -> bool:
         return window.function in BITWISE_AGGREGATES
     kind = window.arguments[0].type.kind
     # A double holds the sum of small integers exactly.
-    is_exact = window.function == "avg" and kind in ("byte", "smallint", "integer")
+    is_exact = window.function == "avg" and kind in (TypeKind.BYTE, TypeKind.SMALLINT, TypeKind.INTEGER)
     return window.type.kind in FLOAT_KINDS and not is_exact
 
 

@@ -48,6 +48,7 @@ from cratepy.types.data_types import (
     TEXT,
     UNDEFINED,
     DataType,
+    TypeKind,
     innermost,
 )
 
@@ -97,7 +98,7 @@ def infer_file_table(call: FileCall, outside: ExternalAccessPolicy) -> FileTable
         if column.name not in given or decision.type != TEXT
     )
     # JSON has its own null, so no string is treated as NULL in a column of an inferred type.
-    nullable = (c for c in columns if c.type.kind != "text" and (options["format"] == "csv" or not c.is_guessed))
+    nullable = (c for c in columns if c.type.kind != TypeKind.TEXT and (options["format"] == "csv" or not c.is_guessed))
     typed = (survey.texts[c.source] for c in nullable if c.source in survey.texts)
     return FileTable(
         uris=call.uris,
@@ -310,7 +311,7 @@ def _has_non_strings_at_text_path(kind: DataType, decision: InferredType) -> boo
     """Return True if the file has numbers, booleans or objects at some path where ``kind`` has the type text."""
     texts = {keys for keys, part in types_by_keys(kind) if innermost(part) == TEXT}
     found = (innermost(part) for keys, part in types_by_keys(decision.type) if keys in texts)
-    return any(part.is_numeric or part.kind in ("boolean", "object") for part in found)
+    return any(part.is_numeric or part.kind in (TypeKind.BOOLEAN, TypeKind.OBJECT) for part in found)
 
 
 def _sql_names(sources: list[str], *, normalizes: bool) -> list[str]:

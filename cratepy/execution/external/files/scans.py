@@ -45,7 +45,7 @@ from cratepy.model.plan.plans import StatementContext
 from cratepy.model.plan.relations import ExternalScan, ScanColumn, output_columns
 from cratepy.types import lazy_compute as pc
 from cratepy.types.arrow import arrow_schema, arrow_type, stored_type
-from cratepy.types.data_types import TEXT, DataType
+from cratepy.types.data_types import TEXT, DataType, TypeKind
 
 #: A deliberately low estimate of the size of a row, so that large files are assumed to have many rows.
 _ROW_BYTES: Final = 8
@@ -226,7 +226,7 @@ class FileScan:
         if not self._options.missing_words:
             return values
         words = self._options.null_strings if is_csv else ()
-        words += () if self._layout.column(name).type.kind == "text" else self._options.missing_words
+        words += () if self._layout.column(name).type.kind == TypeKind.TEXT else self._options.missing_words
         if isinstance(values, list):
             return [None if value in words else value for value in values]
         return (

@@ -32,7 +32,7 @@ from cratepy.model.plan.plans import StatementContext
 from cratepy.model.plan.relations import Item
 from cratepy.records import dataclass
 from cratepy.types.arrow import from_arrow
-from cratepy.types.data_types import DataType, is_undetermined
+from cratepy.types.data_types import DataType, TypeKind, is_undetermined
 
 _PART: Final = re.compile(r"\['((?:[^']|'')*)'\]|\[(-?\d+)\]")
 
@@ -105,7 +105,7 @@ def apply_changes(
                 new_values = [raw_value(value, item.expression.type) for value in new_values]
             parts.setdefault(target.column, []).append((target.path, new_values))
         else:
-            source_type = item.expression.type if is_raw or item.expression.type.kind == "undefined" else None
+            source_type = item.expression.type if is_raw or item.expression.type.kind == TypeKind.UNDEFINED else None
             coerce_column(block, column.name, array, source_type, grown, is_raw=False)
     for name, sets in parts.items():
         coerce_column(block, name, _apply_path_assignments(block, name, sets), None, grown, is_raw=True)
@@ -164,7 +164,7 @@ def _evaluate_assignments(
         expression = item.expression
         if is_constant(expression):
             value = next(constants)
-            if is_raw or expression.type.kind == "undefined":
+            if is_raw or expression.type.kind == TypeKind.UNDEFINED:
                 result.append([value] * count)
                 continue
             one = column_of_values([value], expression.type)

@@ -20,7 +20,7 @@ from cratepy.execution.writes.rows.values import column_of_raw_values, column_of
 from cratepy.model.catalog.names import check_column_name
 from cratepy.model.catalog.schema import SYSTEM_COLUMNS, too_many_columns
 from cratepy.types.arrow import from_arrow
-from cratepy.types.data_types import UNDEFINED, DataType, innermost, is_undetermined
+from cratepy.types.data_types import UNDEFINED, DataType, TypeKind, innermost, is_undetermined
 
 
 def coerce_column(
@@ -51,12 +51,12 @@ def coerce_column(
             guesses=InferredTypeTracker(name, block),
             block=block,
         )
-        is_text = column.type.kind == "object"
+        is_text = column.type.kind == TypeKind.OBJECT
         block.columns[column.oid] = encode_json_column(fitted) if is_text else column_of_values(fitted, column.type)
     elif column is None or is_undetermined(column.type):
         values = raw_values(values, source_type, UNDEFINED)
         found = _infer_new_column_type(block, name, values, source_type or UNDEFINED)
-        if found.kind != "undefined" and (column is None or not is_undetermined(found)):
+        if found.kind != TypeKind.UNDEFINED and (column is None or not is_undetermined(found)):
             grown[name] = found
         elif column is not None:
             block.columns[column.oid] = column_of_raw_values(values, column.type, block.errors)
@@ -110,8 +110,12 @@ def _infer_new_column_type(block: RowBlock, name: str, values: list[Any], source
         return UNDEFINED
     element = innermost(source_type)
     # A parameter whose values are of several types is planned as text.
-    is_mixed = source_type.kind == "text" and type(values[rows[0]]) is not str
-    if is_mixed or element.kind in ("undefined", "object") or (element.kind == "numeric" and element.precision is None):
+    is_mixed = source_type.kind == TypeKind.TEXT and type(values[rows[0]]) is not str
+    if (
+        is_mixed
+        or element.kind in (TypeKind.UNDEFINED, TypeKind.OBJECT)
+        or (element.kind == TypeKind.NUMERIC and element.precision is None)
+    ):
         found = guess_type(values, name=name, errors=block.errors, block=block)
         return UNDEFINED if all(row in block.errors for row in rows) else found
     return source_type

@@ -45,7 +45,7 @@ from cratepy.model.catalog.schema import ColumnDefinition, Keys
 from cratepy.model.plan.expressions import Expression, Parameter
 from cratepy.model.plan.plans import InsertPlan, StatementContext
 from cratepy.types.arrow import arrow_type, from_arrow, stored_type, to_arrow
-from cratepy.types.data_types import DataType, innermost, is_undetermined
+from cratepy.types.data_types import DataType, TypeKind, innermost, is_undetermined
 
 _ARROW_ERRORS: Final = (pa.ArrowException, OverflowError, ValueError)
 #: A checked cast between these Arrow types either preserves every value or fails.
@@ -177,12 +177,14 @@ def raw_values(values: TargetValues, source_type: DataType | None, column_type: 
     """
     if isinstance(values, list):
         return values
-    if source_type is None or source_type.kind == "undefined":
+    if source_type is None or source_type.kind == TypeKind.UNDEFINED:
         if values.type not in (stored_type(column_type), arrow_type(column_type)):
             return list(values.to_pylist())
         source_type = column_type
     plain = from_arrow(values, source_type)
-    return [raw_value(value, source_type) for value in plain] if innermost(source_type).kind == "numeric" else plain
+    return (
+        [raw_value(value, source_type) for value in plain] if innermost(source_type).kind == TypeKind.NUMERIC else plain
+    )
 
 
 def _convert_whole_column(values: TargetValues, data_type: DataType, source_type: DataType | None) -> pa.Array | None:
@@ -193,10 +195,10 @@ def _convert_whole_column(values: TargetValues, data_type: DataType, source_type
     wanted = stored_type(data_type)
     try:
         if isinstance(values, list):
-            is_exact = data_type.kind != "date" and all_exact(values, data_type.kind)
+            is_exact = data_type.kind != TypeKind.DATE and all_exact(values, data_type.kind)
             if data_type.element is not None and set(map(type, values)) <= {list, type(None)}:
                 elements = [element for value in values if value is not None for element in value]
-                is_exact = data_type.element.kind != "date" and all_exact(elements, data_type.element.kind)
+                is_exact = data_type.element.kind != TypeKind.DATE and all_exact(elements, data_type.element.kind)
             # Arrow rejects an integer that is out of range, or that a double may not hold exactly.
             return to_arrow(values, data_type, for_storage=True) if is_exact else None
         if values.type in (wanted, arrow_type(data_type)) and source_type in (None, data_type):
@@ -220,7 +222,9 @@ def column_value_converter(column: ColumnDefinition) -> ValueConverter | None:
     if fit is None or not column.is_guessed:
         return fit
     announces_large = innermost(data_type).is_integer and () not in column.large_integers
-    usual = {"bigint": int, "double precision": float, "text": str, "boolean": bool}.get(data_type.kind)
+    usual = {TypeKind.BIGINT: int, TypeKind.DOUBLE: float, TypeKind.TEXT: str, TypeKind.BOOLEAN: bool}.get(
+        data_type.kind
+    )
 
     def keep(value: Any) -> Any:
         kind = type(value)

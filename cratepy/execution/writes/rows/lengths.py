@@ -18,6 +18,7 @@ from cratepy.functions.result_sizes import check_result, reserve
 from cratepy.model.catalog.schema import ColumnDefinition
 from cratepy.types import lazy_compute as pc
 from cratepy.types.casts import format_for_message
+from cratepy.types.data_types import TypeKind
 
 #: A character has at most four bytes.
 _SAFE_CHARACTERS: Final = limits.TEXT_BYTES_MAX // 4
@@ -57,9 +58,9 @@ def make_character_padder(length: int | None) -> Callable[[Any], str]:
 def has_length_limit(column: ColumnDefinition) -> bool:
     """Return True if the column has a length limit for `enforce_length` to check."""
     kind = column.type.kind
-    if kind in ("text", "character", "bit"):
+    if kind in (TypeKind.TEXT, TypeKind.CHARACTER, TypeKind.BIT):
         return column.type.length is not None or _is_keyword(column)
-    return kind in ("geo_point", "float_vector")
+    return kind in (TypeKind.GEO_POINT, TypeKind.FLOAT_VECTOR)
 
 
 def enforce_length(array: pa.Array, column: ColumnDefinition, errors: dict[int, CrateError]) -> pa.Array:
@@ -68,23 +69,23 @@ def enforce_length(array: pa.Array, column: ColumnDefinition, errors: dict[int, 
     """
     length = column.type.length
     match column.type.kind:
-        case "text":
+        case TypeKind.TEXT:
             if length is not None:
                 array = _fit_varchar(array, length, errors)
             if _is_keyword(column):
                 _check_bytes(array, column.name, errors)
-        case "character":
+        case TypeKind.CHARACTER:
             array = _fit_character(array, length or 1, errors)
-        case "bit" if length is not None:
+        case TypeKind.BIT if length is not None:
             for row in _true_indexes(pc.not_equal(pc.utf8_length(array), length)):
                 found = len(array[row].as_py())
                 errors.setdefault(row, SQLParseError(f"bit string length {found} does not match type bit({length})"))
-        case "float_vector":
+        case TypeKind.FLOAT_VECTOR:
             for row in [] if length is None else _true_indexes(pc.not_equal(pc.list_value_length(array), length)):
                 errors.setdefault(row, SQLParseError("The number of vector dimensions does not match the field type"))
             for row in _rows_with_null_elements(array):
                 errors.setdefault(row, UnsupportedFeature("null values are not allowed for float_vector"))
-        case "geo_point":
+        case TypeKind.GEO_POINT:
             # A stored point with another length would make the table unreadable.
             for row in {*_true_indexes(pc.not_equal(pc.list_value_length(array), 2)), *_rows_with_null_elements(array)}:
                 shown = format_for_message(array[row].as_py())

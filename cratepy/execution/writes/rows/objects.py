@@ -42,6 +42,7 @@ from cratepy.types.data_types import (
     UNDEFINED,
     DataType,
     Field,
+    TypeKind,
     array_of,
     innermost,
     is_undetermined,
@@ -56,12 +57,16 @@ _NUMERIC_DIGITS: Final = 38
 _NUMERIC_SCALE: Final = 18
 _BIGINT_LIMIT: Final = 2**63
 #: Segments read strings or numbers of these kinds without validation, so an invalid value cannot be kept as a conflict.
-_UNCHECKED_KINDS: Final = frozenset({"ip", "uuid", "real"})
-_EXACT: Final[dict[str, tuple[type, int]]] = {
-    **{kind: (int, high + 1) for kind, (_, high) in INTEGER_RANGES.items() if kind not in ("date", "regclass")},
-    "double precision": (float, 0),
-    "text": (str, 0),
-    "boolean": (bool, 0),
+_UNCHECKED_KINDS: Final = frozenset({TypeKind.IP, TypeKind.UUID, TypeKind.REAL})
+_EXACT: Final[dict[TypeKind, tuple[type, int]]] = {
+    **{
+        kind: (int, high + 1)
+        for kind, (_, high) in INTEGER_RANGES.items()
+        if kind not in (TypeKind.DATE, TypeKind.REGCLASS)
+    },
+    TypeKind.DOUBLE: (float, 0),
+    TypeKind.TEXT: (str, 0),
+    TypeKind.BOOLEAN: (bool, 0),
 }
 
 
@@ -104,10 +109,10 @@ class _ColumnLimitReached(Exception):
 
 def holds_objects(data_type: DataType) -> bool:
     """Return True if the type is an object or a (nested) array of objects."""
-    while data_type.kind == "array":
+    while data_type.kind == TypeKind.ARRAY:
         assert data_type.element is not None
         data_type = data_type.element
-    return data_type.kind == "object"
+    return data_type.kind == TypeKind.OBJECT
 
 
 def fit_objects(
@@ -204,7 +209,7 @@ def _merge_column_shape(known: _Shape, new: _Shape) -> _Shape:
     if isinstance(known, _Array) and isinstance(new, _Array):
         return _Array(_merge_column_shape(known.element, new.element))
     if isinstance(known, DataType):
-        if known.kind == "undefined":
+        if known.kind == TypeKind.UNDEFINED:
             return new
         if isinstance(new, DataType) and known.is_numeric and new.is_numeric:
             return stored_common_type(known, new)
@@ -420,7 +425,7 @@ class _Fitter:
                     fitted = convert_raw(value, shape)
                     if self._keeps_conflicts and innermost(shape).length is not None:
                         cast_json_value(fitted, shape, is_implicit=True)  # No cast of the plan has checked the length.
-                    if shape.kind == "numeric" and type(value) is int:
+                    if shape.kind == TypeKind.NUMERIC and type(value) is int:
                         return value  # JSON has integers of any size.
                     if shape == LONG_INTEGER:
                         return int(fitted)  # It was an integer, which a cast of the whole object turned into a numeric.
@@ -504,7 +509,7 @@ def _merge_element_shapes(left: _Shape, right: _Shape) -> _Shape:
         return _Array(_merge_element_shapes(left.element, right.element))
     if isinstance(left, _Object) and isinstance(right, _Object):
         return left
-    if isinstance(left, DataType) and left.kind == "undefined":
+    if isinstance(left, DataType) and left.kind == TypeKind.UNDEFINED:
         return right
     raise _Mismatch
 
@@ -525,17 +530,17 @@ def _as_object(value: Any) -> dict[str, Any]:
 
 def _type_to_shape(data_type: DataType, keys: Keys, guesses: InferredTypeTracker) -> _Shape:
     """Build the mutable shape that fitting uses from the type at the path ``keys``."""
-    if data_type.kind == "object":
+    if data_type.kind == TypeKind.OBJECT:
         shape = _Object(data_type.policy or "dynamic", {}, {}, keys)
         for part in data_type.fields:
             inner = (*keys, part.name)
             known = shape.parts[part.name] = _type_to_shape(part.type, inner, guesses)
-            if part.type.kind == "bigint" and type(known) is _InferredKey and not guesses.may_be_large(inner):
+            if part.type.kind == TypeKind.BIGINT and type(known) is _InferredKey and not guesses.may_be_large(inner):
                 shape.exact[part.name] = (int, EXACT_INTEGER_MAX)
             elif part.type.kind in _EXACT and part.type.length is None:
                 shape.exact[part.name] = _EXACT[part.type.kind]
         return shape
-    if data_type.kind == "array" and holds_objects(data_type):
+    if data_type.kind == TypeKind.ARRAY and holds_objects(data_type):
         assert data_type.element is not None
         return _Array(_type_to_shape(data_type.element, keys, guesses))
     return _InferredKey(data_type, keys) if guesses.is_guessed(keys) and not is_undetermined(data_type) else data_type
@@ -547,7 +552,7 @@ def _shape_to_type(shape: _Shape, data_type: DataType | None) -> DataType:
         case _Object(policy, parts):
             before = {} if data_type is None else {part.name: part.type for part in data_type.fields}
             fields = tuple(Field(name, _shape_to_type(part, before.get(name))) for name, part in parts.items())
-            return DataType("object", fields=fields, policy=policy)
+            return DataType(TypeKind.OBJECT, fields=fields, policy=policy)
         case _Array(element):
             return array_of(_shape_to_type(element, None if data_type is None else data_type.element))
         case _InferredKey(guessed):

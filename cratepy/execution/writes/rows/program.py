@@ -57,7 +57,7 @@ from cratepy.model.plan.plans import InsertPlan, StatementContext, UpdatePlan
 from cratepy.model.plan.relations import Item
 from cratepy.records import dataclass
 from cratepy.storage.buffer.tuple_rows import TupleRow
-from cratepy.types.data_types import UNDEFINED, DataType, Field, innermost
+from cratepy.types.data_types import UNDEFINED, DataType, Field, TypeKind, innermost
 
 #: The Python types of raw values, which a column of inferred type accepts without a cast.
 _RAW_TYPES: Final = frozenset[type]({bool, int, float, decimal.Decimal, str, list, dict})
@@ -281,7 +281,7 @@ def _convert_parameter(value: Any, data_type: DataType) -> Any:
 
 def _on_raw_value(keep: ValueConverter, data_type: DataType) -> ValueConverter:
     """Adapt ``keep``, a converter of raw values, so that it accepts SQL values of the given type."""
-    if innermost(data_type).kind != "numeric":
+    if innermost(data_type).kind != TypeKind.NUMERIC:
         return keep
     return lambda value: keep(raw_value(value, data_type))
 

@@ -41,6 +41,7 @@ from cratepy.types.data_types import (
     TEXT,
     UNDEFINED,
     DataType,
+    TypeKind,
     array_of,
     innermost,
     stored_common_type,
@@ -55,23 +56,23 @@ _NONE: Final[type] = type(None)
 _INTEGERS: Final[frozenset[type]] = frozenset[type]({int, _NONE})
 _TEXTS: Final[frozenset[type]] = frozenset[type]({str, _NONE})
 #: For each type kind, the Python types of raw values that need no conversion. Other kinds need per-value conversion.
-_EXACT: Final[dict[str, frozenset[type]]] = {
-    "boolean": frozenset[type]({bool, _NONE}),
-    "byte": _INTEGERS,
-    "smallint": _INTEGERS,
-    "integer": _INTEGERS,
-    "bigint": _INTEGERS,
-    "real": frozenset[type]({float, _NONE}),
-    "double precision": frozenset[type]({float, int, _NONE}),
-    "text": _TEXTS,
-    "timestamp with time zone": _INTEGERS,
-    "timestamp without time zone": _INTEGERS,
-    "date": _INTEGERS,
+_EXACT: Final[dict[TypeKind, frozenset[type]]] = {
+    TypeKind.BOOLEAN: frozenset[type]({bool, _NONE}),
+    TypeKind.BYTE: _INTEGERS,
+    TypeKind.SMALLINT: _INTEGERS,
+    TypeKind.INTEGER: _INTEGERS,
+    TypeKind.BIGINT: _INTEGERS,
+    TypeKind.REAL: frozenset[type]({float, _NONE}),
+    TypeKind.DOUBLE: frozenset[type]({float, int, _NONE}),
+    TypeKind.TEXT: _TEXTS,
+    TypeKind.TIMESTAMPTZ: _INTEGERS,
+    TypeKind.TIMESTAMP: _INTEGERS,
+    TypeKind.DATE: _INTEGERS,
 }
 #: The element kinds of arrays that the single-row path supports.
-_ELEMENTS: Final = frozenset(_EXACT) - {"date", "character"} | {"ip", "uuid"}
+_ELEMENTS: Final = frozenset(_EXACT) - {TypeKind.DATE, TypeKind.CHARACTER} | {TypeKind.IP, TypeKind.UUID}
 #: Kinds whose values have more than one JSON type: NaN and long decimals are strings among numbers.
-_MIXED_ELEMENTS: Final = JSON_TEXT_KINDS | {"real", "double precision", "numeric"}
+_MIXED_ELEMENTS: Final = JSON_TEXT_KINDS | {TypeKind.REAL, TypeKind.DOUBLE, TypeKind.NUMERIC}
 _SINGLE: Final = struct.Struct("<f")
 _NO_TYPES: Final[frozenset[type]] = frozenset()
 _ARROW_ERRORS: Final = (pa.ArrowInvalid, pa.ArrowTypeError, pa.ArrowNotImplementedError, OverflowError, ValueError)
@@ -93,15 +94,15 @@ def evaluate_constants(expressions: Sequence[Expression], context: StatementCont
     return values
 
 
-def exact_types(kind: str) -> Set[type]:
+def exact_types(kind: TypeKind) -> Set[type]:
     """Return the Python types whose values are valid for a type kind without conversion."""
-    return _EXACT.get(kind, _NO_TYPES) if kind != "real" else _NO_TYPES
+    return _EXACT.get(kind, _NO_TYPES) if kind != TypeKind.REAL else _NO_TYPES
 
 
-def all_exact(values: Sequence[Any], kind: str) -> bool:
+def all_exact(values: Sequence[Any], kind: TypeKind) -> bool:
     """Return True if all the raw values have Python types that are valid for the type kind without conversion."""
     exact = _EXACT.get(kind)
-    return exact is not None and kind != "real" and set(map(type, values)) <= exact
+    return exact is not None and kind != TypeKind.REAL and set(map(type, values)) <= exact
 
 
 def convert_raw(value: Any, data_type: DataType) -> Any:
@@ -111,18 +112,18 @@ def convert_raw(value: Any, data_type: DataType) -> Any:
     """
     if value is None:
         return None
-    if isinstance(value, list) and data_type.kind in ("interval", "time with time zone"):
+    if isinstance(value, list) and data_type.kind in (TypeKind.INTERVAL, TypeKind.TIMETZ):
         # Such a list can only be a SQL value already.
         return value
     if (
-        data_type.kind == "float_vector"
+        data_type.kind == TypeKind.FLOAT_VECTOR
         and isinstance(value, list)
         and (kinds := set(map(type, value))) <= {float, int}
     ):
         return value if int not in kinds else list(map(float, value))
-    if data_type.element is not None and isinstance(value, list) and innermost(data_type).kind == "bit":
+    if data_type.element is not None and isinstance(value, list) and innermost(data_type).kind == TypeKind.BIT:
         value = _without_bit_quotes(value)
-    if data_type.kind == "bit" and isinstance(value, str) and set(value) <= {"0", "1"}:
+    if data_type.kind == TypeKind.BIT and isinstance(value, str) and set(value) <= {"0", "1"}:
         # A cast would truncate or pad it, but a stored value must have the exact length.
         return value
     if data_type.kind in JSON_TEXT_KINDS and not isinstance(value, str):
@@ -135,7 +136,7 @@ def convert_raw(value: Any, data_type: DataType) -> Any:
     ):
         return [convert_raw(item, element) for item in value]
     source = raw_type(value)
-    target = DataType(data_type.kind) if data_type.kind in ("text", "character") else data_type
+    target = DataType(data_type.kind) if data_type.kind in (TypeKind.TEXT, TypeKind.CHARACTER) else data_type
     if source == target:
         return value
     try:
@@ -185,20 +186,20 @@ def value_converter(data_type: DataType) -> ValueConverter | None:
     Return None if the type is supported only on the columnar path.
     """
     kind, element = data_type.kind, data_type.element
-    if kind == "date":
+    if kind == TypeKind.DATE:
         return _convert_date
     if kind in INTEGER_RANGES and kind in _EXACT:
         return partial(_check_integer, *INTEGER_RANGES[kind])
-    if kind in ("text", "ip", "jsonb") or kind in ORDERED_AS_TEXT or data_type.named is not None:
+    if kind in (TypeKind.TEXT, TypeKind.IP, TypeKind.JSONB) or kind in ORDERED_AS_TEXT or data_type.named is not None:
         return make_text_checker(data_type.length)
-    if kind == "numeric" and data_type.scale is not None:
+    if kind == TypeKind.NUMERIC and data_type.scale is not None:
         return partial(_convert_decimal, data_type)
-    if kind == "array" and element is not None and element.kind in _ELEMENTS:
+    if kind == TypeKind.ARRAY and element is not None and element.kind in _ELEMENTS:
         each = value_converter(element)
         return None if each is None else partial(_convert_array, each)
-    if kind == "float_vector":
+    if kind == TypeKind.FLOAT_VECTOR:
         return partial(_convert_number_list, _convert_real, data_type.length)
-    return _VALUE_CONVERTERS.get(kind) if kind != "character" else make_character_padder(data_type.length)
+    return _VALUE_CONVERTERS.get(kind) if kind != TypeKind.CHARACTER else make_character_padder(data_type.length)
 
 
 def _check_integer(low: int, high: int, value: Any) -> int:
@@ -251,11 +252,11 @@ def _convert_number_list(each: ValueConverter, length: int | None, value: Any) -
     return [each(item) for item in value]
 
 
-_VALUE_CONVERTERS: Final[dict[str, ValueConverter]] = {
-    "boolean": _check_boolean,
-    "real": _convert_real,
-    "double precision": _convert_double,
-    "geo_point": partial(_convert_number_list, _convert_double, 2),
+_VALUE_CONVERTERS: Final[dict[TypeKind, ValueConverter]] = {
+    TypeKind.BOOLEAN: _check_boolean,
+    TypeKind.REAL: _convert_real,
+    TypeKind.DOUBLE: _convert_double,
+    TypeKind.GEO_POINT: partial(_convert_number_list, _convert_double, 2),
 }
 
 
@@ -284,7 +285,7 @@ def column_of_raw_values(values: ParameterColumn, data_type: DataType, errors: d
             return numbers
         values = values.tolist()
     elif isinstance(values, pa.Array):
-        if data_type.kind == "text":
+        if data_type.kind == TypeKind.TEXT:
             return values
         values = values.to_pylist()
     values = values if isinstance(values, list) else list(values)
@@ -311,8 +312,8 @@ def _from_numpy(values: np.ndarray, data_type: DataType) -> pa.Array | None:
         return pa.array(values.astype(np.int64, copy=False)).view(stored_type(data_type))
     if not (
         (of == "i" and data_type.is_integer)
-        or (of == "f" and kind == "double precision")
-        or (of == "b" and kind == "boolean")
+        or (of == "f" and kind == TypeKind.DOUBLE)
+        or (of == "b" and kind == TypeKind.BOOLEAN)
     ):
         return None
     try:
@@ -332,7 +333,7 @@ def _convert_directly(values: list[Any], data_type: DataType) -> pa.Array | None
         return pa.nulls(len(values), stored_type(data_type))
     exact = _EXACT.get(kind)
     try:
-        if kind == "array":
+        if kind == TypeKind.ARRAY:
             assert data_type.element is not None
             exact = _EXACT.get(data_type.element.kind)
             if exact is None or data_type.element.length is not None or not types <= {list, _NONE}:
@@ -342,7 +343,7 @@ def _convert_directly(values: list[Any], data_type: DataType) -> pa.Array | None
             return to_arrow(values, data_type, for_storage=True)
         if exact is not None and types <= exact:
             array = to_arrow(values, data_type, for_storage=True)
-            if kind == "real" and pc.any(pc.is_inf(array)).as_py():
+            if kind == TypeKind.REAL and pc.any(pc.is_inf(array)).as_py():
                 return None
             return array
         if data_type.is_timestamp and types <= _TEXTS:
@@ -359,11 +360,11 @@ def cast_string_array(array: pa.Array, data_type: DataType) -> pa.Array | None:
     """
     kind = data_type.kind
     try:
-        if kind == "text":
+        if kind == TypeKind.TEXT:
             return array
         if data_type.is_timestamp:
             return _parse_timestamps(array, data_type)
-        if data_type.is_integer or kind in ("real", "double precision"):
+        if data_type.is_integer or kind in (TypeKind.REAL, TypeKind.DOUBLE):
             # Arrow rejects spaces, signs and unknown words. The values are then converted individually.
             return _cast(array, stored_type(data_type))
     except _ARROW_ERRORS:
@@ -395,7 +396,7 @@ def _parse_timestamps(array: pa.Array, data_type: DataType) -> pa.Array:
         if len(some) and some[0].as_py().lstrip("-").isdigit():
             # Milliseconds, which Arrow does not parse as timestamps.
             return _cast(array, pa.int64()).view(pa.timestamp("ms"))
-        if data_type.kind != "timestamp with time zone":
+        if data_type.kind != TypeKind.TIMESTAMPTZ:
             # Without a time zone an offset is dropped rather than applied, so convert individually.
             raise
         return _cast(array, pa.timestamp("ms", tz="UTC")).cast(pa.timestamp("ms"))

@@ -18,7 +18,7 @@ from cratepy.functions.scalar.geo import shape_relations
 from cratepy.functions.scalar.geo.shape_kernels import points_within
 from cratepy.functions.signatures import Declaration, signatures
 from cratepy.types import lazy_compute as pc
-from cratepy.types.data_types import DataType
+from cratepy.types.data_types import DataType, TypeKind
 from cratepy.types.values import float32
 
 #: Lucene's SloppyMath uses the mean radius of WGS 84.
@@ -73,7 +73,7 @@ def _make_cached_preparer() -> Callable[[Any], shape_relations.Planar]:
 
 
 def _within_arrow(arguments: tuple[DataType, ...], _result: DataType) -> Callable[..., Any] | None:
-    return points_within if arguments[0].kind == "geo_point" else None
+    return points_within if arguments[0].kind == TypeKind.GEO_POINT else None
 
 
 def _within_row(_arguments: tuple[DataType, ...], _result: DataType) -> Callable[..., Any]:

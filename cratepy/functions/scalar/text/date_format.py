@@ -25,7 +25,7 @@ from cratepy.functions.scalar.datetime_kernels import (
 from cratepy.functions.scalar.datetimes import iso_week, time_zone, to_local
 from cratepy.functions.signatures import Declaration, signatures
 from cratepy.types import intervals
-from cratepy.types.data_types import DataType
+from cratepy.types.data_types import DataType, TypeKind
 from cratepy.types.intervals import DAY_MS, civil_from_days, days_from_civil
 
 MONTHS: Final = (
@@ -239,7 +239,7 @@ def to_char(timestamp: int, pattern: str) -> str:
 
 
 def _to_char_row(arguments: tuple[DataType, ...], _result: DataType) -> Callable[[Any, str], str]:
-    if arguments[0].kind != "interval":
+    if arguments[0].kind != TypeKind.INTERVAL:
         return to_char
     year_one = days_from_civil(0, 1, 1) * DAY_MS
     return lambda value, pattern: to_char(intervals.add_to_timestamp(year_one, value), pattern)

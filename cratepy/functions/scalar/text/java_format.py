@@ -17,11 +17,11 @@ from cratepy import limits
 from cratepy.errors import SQLParseError
 from cratepy.types import intervals
 from cratepy.types.casts import cast_to_text
-from cratepy.types.data_types import DataType
+from cratepy.types.data_types import DataType, TypeKind
 from cratepy.types.intervals import DAY_MS
 
 _SPECIFIER: Final = re.compile(r"%(?:(\d{1,99})\$)?([-#+ 0,(<]*+)(\d{1,99})?(?:\.(\d{1,99}))?([tT]?[a-zA-Z%])")
-_INTEGERS: Final = frozenset({"byte", "smallint", "integer", "bigint"})
+_INTEGERS: Final = frozenset({TypeKind.BYTE, TypeKind.SMALLINT, TypeKind.INTEGER, TypeKind.BIGINT})
 _DATES: Final = {"Y": "{0:04d}", "m": "{1:02d}", "d": "{2:02d}", "H": "{3:02d}", "M": "{4:02d}", "S": "{5:02d}"}
 
 
@@ -129,7 +129,7 @@ def _format_integer(value: Any, data_type: DataType, conversion: str, flags: str
         return _raise_type_mismatch(conversion, data_type)
     if conversion == "d":
         return _add_sign(format(abs(value), ",d" if "," in flags else "d"), value < 0, flags)
-    bits = {"byte": 8, "smallint": 16, "integer": 32}.get(data_type.kind, 64)
+    bits = {TypeKind.BYTE: 8, TypeKind.SMALLINT: 16, TypeKind.INTEGER: 32}.get(data_type.kind, 64)
     text = format(value & ((1 << bits) - 1), conversion)
     return ("0x" if conversion == "x" else "0") + text if "#" in flags else text
 
@@ -142,7 +142,7 @@ def _add_sign(text: str, is_negative: bool, flags: str) -> str:
 
 
 def _format_float(value: Any, data_type: DataType, conversion: str, flags: str, precision: str | None) -> str:
-    if data_type.kind not in ("real", "double precision", "numeric"):
+    if data_type.kind not in (TypeKind.REAL, TypeKind.DOUBLE, TypeKind.NUMERIC):
         return _raise_type_mismatch(conversion, data_type)
     if isinstance(value, float) and not math.isfinite(value):
         return "NaN" if math.isnan(value) else _add_sign("Infinity", value < 0, flags)
@@ -159,7 +159,7 @@ def _format_float(value: Any, data_type: DataType, conversion: str, flags: str, 
 
 
 def _format_date_field(value: Any, data_type: DataType, letter: str) -> str:
-    if (not data_type.is_timestamp and data_type.kind != "date") or letter not in _DATES:
+    if (not data_type.is_timestamp and data_type.kind != TypeKind.DATE) or letter not in _DATES:
         return _raise_type_mismatch(f"t{letter}", data_type)
     days, time = divmod(value, DAY_MS)
     seconds = time // 1000

@@ -30,7 +30,7 @@ from cratepy.functions.signatures import Declaration, TemplateChooser, signature
 from cratepy.model.catalog.names import quote_identifier
 from cratepy.model.plan.expressions import Call, Literal
 from cratepy.types.casts import cast_to_text
-from cratepy.types.data_types import TEXT, DataType
+from cratepy.types.data_types import TEXT, DataType, TypeKind
 
 _WORD: Final = re.compile(r"[^\W_]+")
 _TRIMMED: Final = " "
@@ -52,7 +52,7 @@ def _substring_by_pattern(text: str, pattern: str) -> str | None:
 
 
 def _substring_row(arguments: tuple[DataType, ...], _result: DataType) -> Callable[..., Any]:
-    return _substring_by_pattern if arguments[1].kind == "text" and len(arguments) == 2 else substring
+    return _substring_by_pattern if arguments[1].kind == TypeKind.TEXT and len(arguments) == 2 else substring
 
 
 def _left(text: str, count: int) -> str:
@@ -237,9 +237,9 @@ def _parse_ident(text: str, is_strict: bool = True) -> list[str]:
 
 
 def _concat_row(arguments: tuple[DataType, ...], result: DataType) -> Callable[..., Any]:
-    if result.kind == "array":
+    if result.kind == TypeKind.ARRAY:
         return lambda *arrays: [item for array in arrays for item in array or ()]
-    if result.kind == "object":
+    if result.kind == TypeKind.OBJECT:
         return lambda left, right: {**(left or {}), **(right or {})}
     return lambda *texts: "".join(text for text in texts if text is not None)
 
@@ -306,7 +306,7 @@ def _as_view(sql: str) -> str:
 
 
 def _substring_sql(arguments: tuple[DataType, ...], _result: DataType) -> str | None:
-    if arguments[1].kind == "text":
+    if arguments[1].kind == TypeKind.TEXT:
         return None
     length = ", {2}" if len(arguments) == 3 else ""
     return _as_view(f"substr({{0}}, CASE WHEN {{1}} < 1 THEN 1 ELSE {{1}} END{length})")
@@ -321,7 +321,7 @@ def _concat_sql(arguments: tuple[DataType, ...], result: DataType) -> str | None
 
     The engine's own concat drops arguments that it knows to be NULL, and then fails if none are left.
     """
-    if result.kind != "text":
+    if result.kind != TypeKind.TEXT:
         return None
     parts = [f"coalesce({{{place}}}, '')" for place in range(len(arguments))]
     while len(parts) > 1:

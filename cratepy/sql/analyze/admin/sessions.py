@@ -41,7 +41,7 @@ from cratepy.sql.analyze.expression.expressions import ExpressionAnalyzer
 from cratepy.sql.analyze.query.scope import Scope
 from cratepy.sql.analyze.statements import AnalyzedDirect, AnalyzedStatement
 from cratepy.sql.parse import statement_tree, tree
-from cratepy.types.data_types import TEXT
+from cratepy.types.data_types import TEXT, TypeKind
 
 _UUID: Final = re.compile(r"[0-9a-fA-F]{8}(-[0-9a-fA-F]{4}){3}-[0-9a-fA-F]{12}\Z")
 _TAGS: Final = {
@@ -146,7 +146,7 @@ def _analyze_set(context: Context, node: statement_tree.SetStatement) -> tuple[A
 def _session_value(context: Context, node: tree.Node) -> Expression:
     a = ExpressionAnalyzer(context, Scope(), clause="SET")
     expression = a.analyze(node)
-    if expression.type.kind == "undefined":
+    if expression.type.kind == TypeKind.UNDEFINED:
         return cast_to(context, expression, TEXT)
     if isinstance(expression, Literal):
         return expression

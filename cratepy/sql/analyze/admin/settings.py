@@ -17,6 +17,7 @@ from cratepy.sql.analyze.context import Context
 from cratepy.sql.analyze.expression.expressions import ExpressionAnalyzer
 from cratepy.sql.analyze.query.scope import Scope
 from cratepy.sql.parse import tree
+from cratepy.types.data_types import TypeKind
 
 #: The kind of value of each table setting (boolean, integer, time, size, text, …), or its allowed keywords.
 TABLE_SETTINGS: Final[dict[str, str | tuple[str, ...]]] = {
@@ -286,9 +287,9 @@ def parse_cluster_value(name: str, value: Any) -> SettingValue:
     if known.words:
         return _parse_cluster_keyword(known, value)
     match known.kind:
-        case "boolean":
+        case TypeKind.BOOLEAN:
             return boolean_value(value)
-        case "integer":
+        case TypeKind.INTEGER:
             number = integer_value(name, value)
             if known.minimum is not None and number < known.minimum:
                 raise SQLParseError(f"Failed to parse value [{value}] for setting [{name}] must be >= {known.minimum}")

@@ -56,6 +56,7 @@ from cratepy.sql.analyze.expression.expressions import ExpressionAnalyzer
 from cratepy.sql.analyze.query.scope import Scope
 from cratepy.sql.analyze.statements import AnalyzedDirect, AnalyzedStatement
 from cratepy.sql.parse import statement_tree, tree
+from cratepy.types.data_types import TypeKind
 
 _Node = (
     statement_tree.CreateRepositoryNode
@@ -170,15 +171,15 @@ def _get_setting_definition(kind: str, name: str) -> RepositorySetting:
 
 def _parse_setting_value(name: str, setting: RepositorySetting, value: Any) -> SettingValue:
     match setting.kind:
-        case "boolean":
+        case TypeKind.BOOLEAN:
             return boolean_value(value)
-        case "integer":
+        case TypeKind.INTEGER:
             return integer_value(name, value)
         case "size":
             return size_bytes(name, value)
         case "time":
             return time_ms(name, value)
-        case "text":
+        case TypeKind.TEXT:
             text = text_value(value)
             if value is None or (setting.is_required and not text):
                 raise SQLParseError(f"Setting '{name}' must not be empty")

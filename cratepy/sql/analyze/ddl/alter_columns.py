@@ -39,7 +39,7 @@ from cratepy.sql.analyze.ddl.table_definitions import (
 from cratepy.sql.analyze.expression.coercion import resolve_type_name
 from cratepy.sql.analyze.suggestions import unknown_column
 from cratepy.sql.parse import statement_tree
-from cratepy.types.data_types import DataType
+from cratepy.types.data_types import DataType, TypeKind
 
 replace = msgspec.structs.replace
 
@@ -259,7 +259,7 @@ def _widen_column(column: ColumnDefinition, new: DataType) -> ColumnDefinition:
     """Return the column with the new type. Raise UnsupportedFeature for any change but a longer varchar."""
     old = column.type
     is_longer = new.length is None or (old.length is not None and old.length <= new.length)
-    if old != new and not (old.kind == new.kind == "text" and is_longer):
+    if old != new and not (old.kind == new.kind == TypeKind.TEXT and is_longer):
         raise UnsupportedFeature(
             f"Column {column.name} cannot change from {old.name} to {new.name}: only a varchar can be made longer. "
             "Add a column and UPDATE it"

@@ -49,7 +49,7 @@ from cratepy.sql.analyze.ddl.partition_clause import partition_uuid
 from cratepy.sql.analyze.ddl.subcolumn_constraints import refuse_subcolumn_constraints
 from cratepy.sql.analyze.ddl.view_cycles import refuse_view_cycle
 from cratepy.sql.parse import statement_tree
-from cratepy.types.data_types import DataType, Field, array_of, object_of
+from cratepy.types.data_types import DataType, Field, TypeKind, array_of, object_of
 
 
 def alter_table(
@@ -293,10 +293,10 @@ def _add_subcolumn(context: Context, column: ColumnDefinition, written: statemen
 
 def _add_field(kind: DataType, path: tuple[str, ...], part: Field) -> DataType:
     """Return the object (or array of objects) type with a field added at ``path``, creating objects on the way."""
-    if kind.kind == "array":
+    if kind.kind == TypeKind.ARRAY:
         assert kind.element is not None
         return array_of(_add_field(kind.element, path, part))
-    if kind.kind != "object":
+    if kind.kind != TypeKind.OBJECT:
         raise SQLParseError(f"Cannot add a part to a column of type {kind.name}")
     if len(path) == 1:
         if kind.field(path[0]) is not None:

@@ -17,6 +17,7 @@ from cratepy.sql.analyze.expression.expressions import ExpressionAnalyzer
 from cratepy.sql.analyze.expression.naming import format_syntax_node
 from cratepy.sql.analyze.walk import nodes
 from cratepy.sql.parse import statement_tree
+from cratepy.types.data_types import TypeKind
 
 
 def analyze_generated_columns(
@@ -47,7 +48,7 @@ def analyze_generated_columns(
                 )
         index = indexes[written.name]
         kind = columns[index].type
-        if kind.kind == "undefined":
+        if kind.kind == TypeKind.UNDEFINED:
             kind = expression.type
             check_storable(kind)
         else:

@@ -21,7 +21,7 @@ from cratepy.sql.analyze.context import Context
 from cratepy.sql.analyze.expression.naming import format_syntax_node
 from cratepy.sql.analyze.suggestions import unknown_column
 from cratepy.sql.parse import statement_tree, tree
-from cratepy.types.data_types import DataType, innermost
+from cratepy.types.data_types import DataType, TypeKind, innermost
 
 
 def column_index(context: Context, written: statement_tree.ColumnDef, kind: DataType) -> tuple[str, str | None]:
@@ -29,13 +29,13 @@ def column_index(context: Context, written: statement_tree.ColumnDef, kind: Data
     if written.index is None:
         return "plain", None
     if written.index == "off":
-        if kind.kind == "object":
+        if kind.kind == TypeKind.OBJECT:
             raise SQLParseError(f'INDEX constraint cannot be used on columns of type "object": `{written.name}`')
         return "off", None
     if written.index != "fulltext":
         return "plain", None
     inner = innermost(kind)
-    if inner.kind != "text" or inner.length is not None:
+    if inner.kind != TypeKind.TEXT or inner.length is not None:
         raise SQLParseError(
             f"Can't use an Analyzer on column {written.name} because analyzers are only allowed on columns of type "
             '"text" of the unbound length limit.'
@@ -96,7 +96,7 @@ def _resolve_index_source(index: str, node: tree.Node, columns: Sequence[ColumnD
     name, kind = _path_and_type(node, columns)
     if kind is None:
         raise unknown_column(name, (column.name for column in columns))
-    if innermost(kind).kind != "text":
+    if innermost(kind).kind != TypeKind.TEXT:
         raise SQLParseError(
             f"INDEX source columns require `string` types. Cannot use `{name}` ({kind.name}) as source for `{index}`"
         )
@@ -109,9 +109,11 @@ def _path_and_type(node: tree.Node, columns: Sequence[ColumnDefinition]) -> tupl
             return name, next((column.type for column in columns if column.name == name), None)
         case tree.Subscript(index=tree.StringLiteral(value=part)):
             path, base = _path_and_type(node.base, columns)
-            while base is not None and base.kind == "array":
+            while base is not None and base.kind == TypeKind.ARRAY:
                 base = base.element
-            return subcolumn_path(path, part), base.field(part) if base is not None and base.kind == "object" else None
+            return subcolumn_path(path, part), base.field(
+                part
+            ) if base is not None and base.kind == TypeKind.OBJECT else None
         case _:
             return format_syntax_node(node), None
 

@@ -7,10 +7,26 @@ from typing import Final
 from cratepy import limits
 from cratepy.errors import UnsupportedFeature
 from cratepy.limits import ARRAY_DEPTH_MAX
-from cratepy.types.data_types import ANY_JSON, CONSTRUCTED_KINDS, JSON_TEXT_KINDS, DataType, innermost, is_anonymous
+from cratepy.types.data_types import (
+    ANY_JSON,
+    CONSTRUCTED_KINDS,
+    JSON_TEXT_KINDS,
+    DataType,
+    TypeKind,
+    innermost,
+    is_anonymous,
+)
 
 _NOT_STORED: Final = frozenset(
-    {"interval", "time with time zone", "regclass", "regproc", "regtype", "oidvector", "record"}
+    {
+        TypeKind.INTERVAL,
+        TypeKind.TIMETZ,
+        TypeKind.REGCLASS,
+        TypeKind.REGPROC,
+        TypeKind.REGTYPE,
+        TypeKind.OIDVECTOR,
+        TypeKind.RECORD,
+    }
 )
 
 
@@ -18,7 +34,7 @@ def check_storable(kind: DataType) -> None:
     """Raise UnsupportedFeature if values of the type cannot be stored in a table."""
     inner = kind
     depth = 0
-    while inner.kind == "array":
+    while inner.kind == TypeKind.ARRAY:
         assert inner.element is not None
         inner = inner.element
         depth += 1
@@ -26,15 +42,15 @@ def check_storable(kind: DataType) -> None:
         raise UnsupportedFeature(f"Arrays are nested deeper than {ARRAY_DEPTH_MAX} levels")
     if inner.kind in _NOT_STORED or is_anonymous(inner):
         raise UnsupportedFeature(f"Type `{inner.name}` does not support storage")
-    if inner.kind == "undefined" or inner == ANY_JSON:
+    if inner.kind == TypeKind.UNDEFINED or inner == ANY_JSON:
         raise UnsupportedFeature(f"Type `{kind.name.upper()}` does not support storage using an index")
-    if inner.kind == "numeric":
+    if inner.kind == TypeKind.NUMERIC:
         if inner.precision is None:
             raise UnsupportedFeature("NUMERIC storage is only supported if precision and scale are specified")
     for field in inner.fields:
         if innermost(field.type).kind in JSON_TEXT_KINDS | CONSTRUCTED_KINDS:
             raise UnsupportedFeature(f"A part of an object cannot be of type `{field.type.name}`; use OBJECT(IGNORED)")
-        if field.type.kind != "undefined":
+        if field.type.kind != TypeKind.UNDEFINED:
             check_storable(field.type)
 
 
@@ -49,7 +65,10 @@ def check_composite(kind: DataType) -> None:
         if count > limits.COMPOSITE_ATTRIBUTES_MAX:
             raise UnsupportedFeature(f"A composite type has at most {limits.COMPOSITE_ATTRIBUTES_MAX} attributes")
         for inner in level:
-            if inner.kind in ("geo_point", "float_vector", "oidvector", "record") or inner == ANY_JSON:
+            if (
+                inner.kind in (TypeKind.GEO_POINT, TypeKind.FLOAT_VECTOR, TypeKind.OIDVECTOR, TypeKind.RECORD)
+                or inner == ANY_JSON
+            ):
                 raise UnsupportedFeature(f"An attribute of a composite type cannot be of type `{inner.name}`")
     if level:
         raise UnsupportedFeature(f"Composite types are nested deeper than {limits.COMPOSITE_DEPTH_MAX} levels")

@@ -56,11 +56,13 @@ from cratepy.sql.analyze.statements import AnalyzedCreateTableAs, AnalyzedInsert
 from cratepy.sql.analyze.suggestions import unknown_column
 from cratepy.sql.analyze.walk import nodes
 from cratepy.sql.parse import statement_tree, tree
-from cratepy.types.data_types import BOOLEAN, UNDEFINED, DataType, numeric
+from cratepy.types.data_types import BOOLEAN, UNDEFINED, DataType, TypeKind, numeric
 
 #: CrateDB's index methods for geo_shape. No such index is built here; the clause is kept for SHOW CREATE TABLE.
 _SHAPE_TREES: Final = frozenset({"bkdtree", "geohash", "quadtree"})
-_INVALID_KEY_KINDS: Final = frozenset({"object", "geo_point", "geo_shape", "json", "jsonb", "composite"})
+_INVALID_KEY_KINDS: Final = frozenset(
+    {TypeKind.OBJECT, TypeKind.GEO_POINT, TypeKind.GEO_SHAPE, TypeKind.JSON, TypeKind.JSONB, TypeKind.COMPOSITE}
+)
 
 
 def create_table(context: Context, node: statement_tree.CreateTableNode, *, is_blob: bool = False) -> CommandPlan:
@@ -152,7 +154,7 @@ def column_definition(
         kind = resolve_column_type(context, written)
     index, analyzer = column_index(context, written, kind)
     index_options: tuple[tuple[str, str], ...] = ()
-    if kind.kind == "geo_shape" and written.index in _SHAPE_TREES:
+    if kind.kind == TypeKind.GEO_SHAPE and written.index in _SHAPE_TREES:
         index = written.index
         index_options = tuple((name, str(evaluate_constant(context, value))) for name, value in written.index_options)
     default_sql = None
@@ -190,9 +192,13 @@ def analyze_default_sql(context: Context, name: str, default: tuple[tree.Node, s
     Raise SQLParseError or UnsupportedFeature if invalid.
     """
     node, text = default
-    if kind.kind == "object":
+    if kind.kind == TypeKind.OBJECT:
         raise SQLParseError(f"Default values are not allowed for object columns: {name}")
-    if (kind.is_numeric or kind.kind == "text") and "[" not in name and (sequence := nextval_sequence(context, node)):
+    if (
+        (kind.is_numeric or kind.kind == TypeKind.TEXT)
+        and "[" not in name
+        and (sequence := nextval_sequence(context, node))
+    ):
         return sequence.default_sql
     a = ExpressionAnalyzer(context, Scope(), clause="DEFAULT")
     try:
@@ -283,12 +289,12 @@ def _key_type(definition: TableDefinition, name: str) -> DataType:
     column = definition.column(base)
     kind = None if column is None else column.type
     for key in path:
-        if kind is not None and kind.kind == "array":
+        if kind is not None and kind.kind == TypeKind.ARRAY:
             raise UnsupportedFeature(f'Cannot use column "{name}" with type "{kind.name}" as primary key')
         kind = None if kind is None else kind.field(key)
     if kind is None:
         raise unknown_column(base, (column.name for column in definition.columns), shown=name)
-    if kind.kind not in (*_INVALID_KEY_KINDS, "array"):
+    if kind.kind not in (*_INVALID_KEY_KINDS, TypeKind.ARRAY):
         raise UnsupportedFeature(f"Column {name} of an IGNORED object cannot be in a key")
     return kind
 
@@ -322,7 +328,7 @@ def _primary_key(
             names.append(node.primary_key_name)
     for name in key:
         kind = _key_type(definition, name)
-        if kind.kind == "array":
+        if kind.kind == TypeKind.ARRAY:
             raise UnsupportedFeature(f'Cannot use column "{name}" with type "{kind.name}" as primary key')
         if kind.kind in _INVALID_KEY_KINDS:
             raise UnsupportedFeature(f'Cannot use columns of type "{kind.kind}" as primary key')
@@ -453,7 +459,7 @@ def create_table_as(context: Context, node: statement_tree.CreateTableNode, quer
         if any(known.name == column.name for known in columns):
             raise SQLParseError(f'column "{column.name}" specified more than once')
         check_new_column_name(column.name)
-        is_open_numeric = column.type.kind == "numeric" and column.type.precision is None
+        is_open_numeric = column.type.kind == TypeKind.NUMERIC and column.type.precision is None
         kind = numeric(38, 18) if is_open_numeric else column.type
         check_storable(kind)
         defined = ColumnDefinition(oid=oid, name=column.name, type=kind)

@@ -20,7 +20,7 @@ from cratepy.sql.analyze.context import Context
 from cratepy.sql.analyze.ddl.storable import check_composite
 from cratepy.sql.analyze.expression.coercion import resolve_type_name
 from cratepy.sql.parse.statement_tree import AddLabelNode, CreateTypeNode, DropNode
-from cratepy.types.data_types import TYPE_NAMES, DataType, Field, NamedType, type_oid
+from cratepy.types.data_types import TYPE_NAMES, DataType, Field, NamedType, TypeKind, type_oid
 
 
 def create_type(context: Context, node: CreateTypeNode) -> PutObjects:
@@ -33,7 +33,7 @@ def create_type(context: Context, node: CreateTypeNode) -> PutObjects:
         return PutObjects(objects=(user_type(_build_enum(named, node.labels)),))
     _check_distinct("attribute", (attribute for attribute, _ in node.attributes))
     attributes = tuple(Field(attribute, resolve_type_name(context, written)) for attribute, written in node.attributes)
-    made = DataType("composite", named=replace(named, attributes=attributes))
+    made = DataType(TypeKind.COMPOSITE, named=replace(named, attributes=attributes))
     check_composite(made)
     return PutObjects(objects=(user_type(made),))
 
@@ -52,7 +52,7 @@ def _new_oid(context: Context) -> int:
 
 def add_label(context: Context, node: AddLabelNode) -> PutObjects:
     known = _resolve_type_for_ddl(context, node.name)
-    if known.named is None or known.kind != "enum":
+    if known.named is None or known.kind != TypeKind.ENUM:
         raise SQLParseError(f"{known.name} is not an enum")
     labels = list(known.named.labels)
     if node.label in labels and node.if_not_exists:
@@ -88,7 +88,7 @@ def _build_enum(named: NamedType, labels: tuple[str, ...]) -> DataType:
             f"Enum {named.name} may have at most {limits.ENUM_LABELS_MAX} labels of {limits.ENUM_LABEL_BYTES_MAX} bytes"
         )
     _check_distinct("enum label", labels)
-    return DataType("enum", named=replace(named, labels=labels))
+    return DataType(TypeKind.ENUM, named=replace(named, labels=labels))
 
 
 def _check_distinct(what: str, names: Iterable[str]) -> None:

@@ -26,7 +26,7 @@ from cratepy.sql.analyze.statements import (
     AnalyzedCopyFrom,
 )
 from cratepy.sql.parse import statement_tree, tree
-from cratepy.types.data_types import BIGINT, OBJECT, TEXT
+from cratepy.types.data_types import BIGINT, OBJECT, TEXT, TypeKind
 
 
 def analyze_copy_from(context: Context, node: statement_tree.CopyFromNode) -> AnalyzedCopyFrom:
@@ -41,9 +41,9 @@ def analyze_copy_from(context: Context, node: statement_tree.CopyFromNode) -> An
             "Columns cannot be used in this context. Maybe you wanted to use a string literal which requires single "
             f"quotes: '{shown}'"
         ) from error
-    if uris.type.kind == "undefined":
+    if uris.type.kind == TypeKind.UNDEFINED:
         uris = cast_to(context, uris, TEXT)
-    if uris.type.kind != "text" and not (uris.type.kind == "array" and uris.type.element == TEXT):
+    if uris.type.kind != TypeKind.TEXT and not (uris.type.kind == TypeKind.ARRAY and uris.type.element == TEXT):
         raise SQLParseError("fileUri must be of type STRING or STRING ARRAY. Got " + format_syntax_node(node.source))
     targets = None
     if node.columns is not None:

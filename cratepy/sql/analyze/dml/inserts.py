@@ -42,7 +42,15 @@ from cratepy.sql.analyze.statements import (
     AnalyzedQuery,
 )
 from cratepy.sql.parse import statement_tree, tree
-from cratepy.types.data_types import UNDEFINED, DataType, Field, innermost, is_undetermined, stored_common_type
+from cratepy.types.data_types import (
+    UNDEFINED,
+    DataType,
+    Field,
+    TypeKind,
+    innermost,
+    is_undetermined,
+    stored_common_type,
+)
 
 
 def analyze_insert(context: Context, node: statement_tree.InsertNode) -> AnalyzedInsert:
@@ -119,7 +127,7 @@ def _infer_new_column_types(
 
     A type stays undefined if only the runtime values can decide it. The values are not cast to the inferred type.
     """
-    indexes = [index for index, kind in enumerate(types) if kind.kind == "undefined"]
+    indexes = [index for index, kind in enumerate(types) if kind.kind == TypeKind.UNDEFINED]
     if not indexes:
         return rows, types
     types = list(types)
@@ -164,13 +172,13 @@ def _may_widen(table: TableDefinition, name: str) -> bool:
 
 def _is_unconstrained_numeric(kind: DataType) -> bool:
     """Return True for a numeric without precision. Only the values show which storable type can hold them."""
-    return innermost(kind).kind == "numeric" and innermost(kind).precision is None
+    return innermost(kind).kind == TypeKind.NUMERIC and innermost(kind).precision is None
 
 
 def _values_decide_type(table: TableDefinition, name: str, kind: DataType) -> bool:
     """Return True if the inserted values decide the column's type: it has none yet, or its guessed type differs."""
     known = _target_type(table, name)
-    return known.kind == "undefined" or (_is_guessed(table, name) and kind != known)
+    return known.kind == TypeKind.UNDEFINED or (_is_guessed(table, name) and kind != known)
 
 
 def _check_width(table: TableDefinition, targets: tuple[str, ...], width: int, sources: tuple[str, ...] | None) -> None:
@@ -270,22 +278,32 @@ def _analyze_value(
             ) from error
         raise
     column = table.column(name)
-    if column is None or kind.kind == "undefined":
+    if column is None or kind.kind == TypeKind.UNDEFINED:
         return expression
     if takes_raw_values(column):
         return keep_raw_value(context, expression, kind)
-    if isinstance(expression, Parameter) and expression.type.kind == "undefined" and innermost(kind).kind == "object":
+    if (
+        isinstance(expression, Parameter)
+        and expression.type.kind == TypeKind.UNDEFINED
+        and innermost(kind).kind == TypeKind.OBJECT
+    ):
         # The writer checks each value, so a row of a bulk request that has a non-object here fails on its own.
         context.guessed_parameters.add(expression.index)
     try:
         return cast_declared(context, expression, column, kind, table=table)
     except SQLParseError as error:
-        if kind.kind == "float_vector" and isinstance(expression, Literal) and isinstance(expression.value, list):
+        if (
+            kind.kind == TypeKind.FLOAT_VECTOR
+            and isinstance(expression, Literal)
+            and isinstance(expression.value, list)
+        ):
             if kind.length is not None and len(expression.value) != kind.length:
                 raise SQLParseError("The number of vector dimensions does not match the field type") from error
         if "too long" in error.message:
             raise
-        if (isinstance(expression, Literal) and expression.type.kind == "array") or "expressions" in error.message:
+        if (
+            isinstance(expression, Literal) and expression.type.kind == TypeKind.ARRAY
+        ) or "expressions" in error.message:
             raise SQLParseError(
                 f"Cannot convert VALUES element in row {number} of type `{expression.type.name}` to `{kind.name}` for "
                 f"`{name}`"
@@ -337,11 +355,11 @@ def _source_cast_type(target: ColumnDefinition | None, kind: DataType, source: D
         return declared_type(target, kind)
     if _is_unconstrained_numeric(source):
         return source
-    if kind.kind == "undefined":
+    if kind.kind == TypeKind.UNDEFINED:
         wanted = dynamic_type(source)
-        return source if wanted.kind == "undefined" else wanted
-    is_plain = source.is_integer or source.kind in ("text", "character")
-    return kind if source.kind == "undefined" or (is_plain and dynamic_type(source) == kind) else source
+        return source if wanted.kind == TypeKind.UNDEFINED else wanted
+    is_plain = source.is_integer or source.kind in (TypeKind.TEXT, TypeKind.CHARACTER)
+    return kind if source.kind == TypeKind.UNDEFINED or (is_plain and dynamic_type(source) == kind) else source
 
 
 def _analyze_on_conflict(
@@ -373,7 +391,7 @@ def _analyze_on_conflict(
     scope.excluded = dict(excluded)
     for index, new in enumerate(added):
         proposed = Column(-(NEW_COLUMN_IDS + index), new.name, new.type)
-        if not _is_guessed(table, new.name) or _target_type(table, new.name).kind == "undefined":
+        if not _is_guessed(table, new.name) or _target_type(table, new.name).kind == TypeKind.UNDEFINED:
             kind = UNDEFINED if _is_unconstrained_numeric(new.type) else new.type
             scope.excluded[new.name] = msgspec.structs.replace(proposed, type=kind)
         elif _may_widen(table, new.name) and has_fraction(proposed):

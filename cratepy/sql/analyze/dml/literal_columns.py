@@ -16,7 +16,7 @@ from cratepy.model.catalog.schema import TableDefinition
 from cratepy.sql.analyze.context import Context
 from cratepy.sql.parse.statement_tree import LiteralRows
 from cratepy.types.casts import convert
-from cratepy.types.data_types import BIGINT, BOOLEAN, DOUBLE, INTEGER, NUMERIC, TEXT, DataType
+from cratepy.types.data_types import BIGINT, BOOLEAN, DOUBLE, INTEGER, NUMERIC, TEXT, DataType, TypeKind
 from cratepy.types.parsing import parse_iso_timestamp
 from cratepy.types.values import INTEGER_RANGES
 
@@ -55,23 +55,23 @@ def _raw_column(values: list[Any], kinds: frozenset[str], guessed: DataType) -> 
     """
     if "n" not in kinds:
         return values
-    read = Decimal if guessed.kind == "numeric" else float
+    read = Decimal if guessed.kind == TypeKind.NUMERIC else float
     return [read(value) if type(value) is str else value for value in values]
 
 
 def _convert_column(values: list[Any], kinds: frozenset[str], target: DataType) -> list[Any]:
     """Convert one column of literals to the target type. ``kinds`` holds the scanner's codes for its literals."""
     kind = target.kind
-    if kinds <= {"s"} and kind == "text" and target.length is None:
+    if kinds <= {"s"} and kind == TypeKind.TEXT and target.length is None:
         return values
-    if kinds <= {"b"} and kind == "boolean":
+    if kinds <= {"b"} and kind == TypeKind.BOOLEAN:
         return values
     if kinds <= {"i"} and kind in INTEGER_RANGES:
         low, high = INTEGER_RANGES[kind]
         present = [value for value in values if value is not None] if None in values else values
         if not present or (low <= min(present) and max(present) <= high):
             return values
-    if kinds <= {"i", "n"} and kind == "double precision":
+    if kinds <= {"i", "n"} and kind == TypeKind.DOUBLE:
         return [None if value is None else float(value) for value in values]
     if not kinds:
         return values
@@ -82,7 +82,7 @@ def _convert_column(values: list[Any], kinds: frozenset[str], target: DataType) 
 
 def _convert_value(value: Any, kinds: frozenset[str], target: DataType) -> Any:
     source = _literal_type(value, kinds)
-    if source == DOUBLE and target.kind == "numeric":
+    if source == DOUBLE and target.kind == TypeKind.NUMERIC:
         source = NUMERIC
     elif source == DOUBLE:
         value = float(value)
@@ -99,7 +99,7 @@ def _convert_value(value: Any, kinds: frozenset[str], target: DataType) -> Any:
 
 def _parse_timestamp(text: str, target: DataType) -> int:
     """Parse a timestamp to milliseconds since the epoch. The common format is parsed in C, others by the cast."""
-    plain = parse_iso_timestamp(text, keeps_zone=target.kind == "timestamp with time zone")
+    plain = parse_iso_timestamp(text, keeps_zone=target.kind == TypeKind.TIMESTAMPTZ)
     if plain is not None:
         return plain
     result: int = _convert_value(text, frozenset("s"), target)

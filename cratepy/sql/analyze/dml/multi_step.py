@@ -24,7 +24,7 @@ from cratepy.sql.analyze.statements import (
 )
 from cratepy.sql.parse import statement_tree, tree
 from cratepy.sql.parse.statement_tree import DeleteNode, InsertNode, MergeBranch, MergeNode, UpdateNode, WithNode
-from cratepy.types.data_types import DataType, Field, array_of
+from cratepy.types.data_types import DataType, Field, TypeKind, array_of
 
 _TAGS: Final = {tree.Query: "SELECT", InsertNode: "INSERT 0", UpdateNode: "UPDATE", DeleteNode: "DELETE"}
 _NO_QUERY: Final = tree.Query(tree.Select(()))
@@ -108,7 +108,7 @@ class _StepBuilder:
 
     def name_rows(self, name: str, columns: tuple[str, ...]) -> None:
         """Make the result rows of the last step readable by later steps, as a WITH query with this name."""
-        record = DataType("record", fields=tuple(Field(c.name, c.type) for c in self.steps[-1].columns or ()))
+        record = DataType(TypeKind.RECORD, fields=tuple(Field(c.name, c.type) for c in self.steps[-1].columns or ()))
         rows = Parameter(self._first_parameter + len(self.steps) - 1, array_of(record))
         binding = WithBinding(tree.WithItem(name, columns, _NO_QUERY), {}, rows=rows)
         self._context.with_names = {**self._context.with_names, name: binding}

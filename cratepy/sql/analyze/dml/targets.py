@@ -44,6 +44,7 @@ from cratepy.types.data_types import (
     UNDEFINED,
     DataType,
     Field,
+    TypeKind,
     array_of,
     common_type,
     decimal_digits,
@@ -91,23 +92,23 @@ def dynamic_type(kind: DataType) -> DataType:
     Integers become bigint if they fit, and other numbers without a declared precision become double precision. The
     result is undefined if only the values can decide. Raise UnsupportedFeature for a type that cannot be stored.
     """
-    if kind.kind == "array":
+    if kind.kind == TypeKind.ARRAY:
         assert kind.element is not None
         element = dynamic_type(kind.element)
-        return UNDEFINED if element.kind == "undefined" else array_of(element)
+        return UNDEFINED if element.kind == TypeKind.UNDEFINED else array_of(element)
     if kind.is_integer:
         return BIGINT
-    if kind.kind == "numeric" and kind.precision is None:
+    if kind.kind == TypeKind.NUMERIC and kind.precision is None:
         is_whole = kind.bounds is not None and kind.bounds[1] == 0
         return LONG_INTEGER if is_whole and common_type(kind, LONG_INTEGER) == LONG_INTEGER else DOUBLE
-    if kind.kind == "real":
+    if kind.kind == TypeKind.REAL:
         return DOUBLE
-    if kind.kind in ("text", "character"):
+    if kind.kind in (TypeKind.TEXT, TypeKind.CHARACTER):
         return TEXT
-    if kind.kind in ("undefined", "object"):
+    if kind.kind in (TypeKind.UNDEFINED, TypeKind.OBJECT):
         # The fields of an object are inferred from its values.
         return UNDEFINED
-    if kind.kind in ("bytea", "json", "jsonb") or kind.named is not None:
+    if kind.kind in (TypeKind.BYTEA, TypeKind.JSON, TypeKind.JSONB) or kind.named is not None:
         raise UnsupportedFeature(f"A column of type `{kind.name}` has to be declared")
     check_storable(kind)
     return kind
@@ -128,8 +129,8 @@ def keep_raw_value(context: Context, expression: Expression, guessed: DataType) 
     """
     if isinstance(expression, Parameter):
         context.guessed_parameters.add(expression.index)
-        return cast_to(context, expression, guessed) if expression.type.kind == "undefined" else expression
-    if isinstance(expression, Literal) and expression.written is not None and guessed.kind == "numeric":
+        return cast_to(context, expression, guessed) if expression.type.kind == TypeKind.UNDEFINED else expression
+    if isinstance(expression, Literal) and expression.written is not None and guessed.kind == TypeKind.NUMERIC:
         return to_exact_numeric(expression)
     return _convert_undeclared_numerics(default_to_any_json(expression), UNDEFINED)
 
@@ -175,10 +176,12 @@ def _with_short_numerics(declared: DataType, kind: DataType, source: DataType) -
     types = {field.name: field.type for field in declared.fields}
     for field in source.fields:
         known, digits = kind.field(field.name), decimal_digits(field.type)
-        if known is not None and known.kind == field.type.kind == "object":
+        if known is not None and known.kind == field.type.kind == TypeKind.OBJECT:
             inner = _with_short_numerics(types.get(field.name, OBJECT), known, field.type)
             types |= {field.name: inner} if inner.fields else {}
-        elif known in (BIGINT, DOUBLE) and field.type.kind == "numeric" and digits and digits[0] <= _DOUBLE_DIGITS:
+        elif (
+            known in (BIGINT, DOUBLE) and field.type.kind == TypeKind.NUMERIC and digits and digits[0] <= _DOUBLE_DIGITS
+        ):
             types.setdefault(field.name, DOUBLE)
     return msgspec.structs.replace(declared, fields=tuple(Field(name, one) for name, one in types.items()))
 
@@ -199,7 +202,7 @@ def _numerics_to_numbers(value: Any, kind: DataType, declared: DataType) -> Any:
             key: _numerics_to_numbers(part, kind.field(key) or UNDEFINED, declared.field(key) or UNDEFINED)
             for key, part in value.items()
         }
-    if kind.kind != "numeric" or declared.kind != "undefined":
+    if kind.kind != TypeKind.NUMERIC or declared.kind != TypeKind.UNDEFINED:
         return value
     number = raw_value(value, kind)
     try:
@@ -234,8 +237,8 @@ def analyze_assignment(
     expression = a.analyze(node)
     keys = _keys_of(target)
     is_guessed = column is not None and is_guessed_at(column, keys)
-    if (is_guessed and not is_undetermined(kind) and innermost(kind).kind != "object") or (
-        is_undetermined(kind) and not keys and innermost(expression.type).kind == "numeric"
+    if (is_guessed and not is_undetermined(kind) and innermost(kind).kind != TypeKind.OBJECT) or (
+        is_undetermined(kind) and not keys and innermost(expression.type).kind == TypeKind.NUMERIC
     ):
         return Item(context.next_id(), name, keep_raw_value(context, expression, kind))
     if is_undetermined(kind):
@@ -310,9 +313,9 @@ def _resolve_assignment_target(
     kind, shown = UNDEFINED if column is None else column.type, name
     for index in path:
         if isinstance(index, tree.StringLiteral):
-            if kind.kind == "array":
+            if kind.kind == TypeKind.ARRAY:
                 raise SQLParseError("Updating fields of object arrays is not supported")
-            if kind.kind not in ("object", "undefined"):
+            if kind.kind not in (TypeKind.OBJECT, TypeKind.UNDEFINED):
                 raise ColumnUnknown(f"Column {format_syntax_node(target)} unknown")
             part = kind.field(index.value)
             if part is None and kind.policy == "strict":
@@ -320,7 +323,7 @@ def _resolve_assignment_target(
             kind = part if part is not None else UNDEFINED
             escaped = index.value.replace("'", "''")
             shown += f"['{escaped}']"
-        elif isinstance(index, tree.NumberLiteral) and kind.kind in ("array", "undefined"):
+        elif isinstance(index, tree.NumberLiteral) and kind.kind in (TypeKind.ARRAY, TypeKind.UNDEFINED):
             if int(index.text) < 1:
                 raise UnsupportedFeature("Updating arrays with indexes <= 0 is not supported")
             kind = UNDEFINED if kind.element is None else kind.element

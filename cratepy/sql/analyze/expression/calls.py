@@ -44,6 +44,7 @@ from cratepy.types.data_types import (
     UNDEFINED,
     DataType,
     Field,
+    TypeKind,
     array_of,
 )
 
@@ -147,7 +148,7 @@ def _analyze_extract(a: ExpressionAnalyzer, field: str, operand: tree.Node, node
     if not registry.is_scalar(name):
         raise SQLParseError(f"'{field}' is not a valid EXTRACT field")
     value = a.analyze(operand)
-    if value.type.kind in ("text", "undefined"):
+    if value.type.kind in (TypeKind.TEXT, TypeKind.UNDEFINED):
         value = cast_to(a.context, value, TIMESTAMPTZ)
     return a.call(name, [value], node)
 
@@ -215,7 +216,7 @@ def _analyze_sort_key(
     nulls_first = item.is_descending if item.nulls_first is None else item.nulls_first
     found = next((expression for node, expression in known if is_same_syntax(node, item.expression)), None)
     key = a.analyze(item.expression) if found is None else found
-    if key.type.kind == "jsonb":
+    if key.type.kind == TypeKind.JSONB:
         raise UnsupportedFeature(f"Cannot ORDER BY '{format_syntax_node(item.expression)}': invalid data type 'jsonb'.")
     return SortKey(key, item.is_descending, nulls_first)
 
@@ -278,7 +279,10 @@ def _resolve_window(
 
 def _check_window_key(expression: Expression, written: tree.Node, clause: str) -> None:
     """Raise UnsupportedFeature if a window cannot be ordered or partitioned by the expression's type."""
-    if expression.type.kind in ("array", "object", "geo_shape", "geo_point") and expression.type != ANY_JSON:
+    if (
+        expression.type.kind in (TypeKind.ARRAY, TypeKind.OBJECT, TypeKind.GEO_SHAPE, TypeKind.GEO_POINT)
+        and expression.type != ANY_JSON
+    ):
         raise UnsupportedFeature(
             f"Cannot {clause} '{format_syntax_node(written)}': invalid return type '{expression.type.name}'."
         )
@@ -340,9 +344,9 @@ def _analyze_set_returning(a: ExpressionAnalyzer, name: str, node: tree.Function
     except FunctionUnknown as error:
         raise a.unknown_function(error, types, node) from None
     result = chosen.result_type
-    if result.kind == "record":
+    if result.kind == TypeKind.RECORD:
         columns = registry.resolve_table_function(name, types).columns
-        result = DataType("record", fields=tuple(Field(column, kind) for column, kind in columns))
+        result = DataType(TypeKind.RECORD, fields=tuple(Field(column, kind) for column, kind in columns))
     cast = tuple(cast_to(a.context, e, t) for e, t in zip(arguments, chosen.argument_types, strict=True))
     column_id = a.context.next_id()
     label = output_name(node)

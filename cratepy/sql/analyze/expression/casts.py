@@ -29,6 +29,7 @@ from cratepy.types.data_types import (
     REGCLASS,
     TEXT,
     DataType,
+    TypeKind,
     array_of,
     innermost,
     object_of,
@@ -46,12 +47,16 @@ def analyze_cast(a: ExpressionAnalyzer, node: tree.CastNode) -> Expression:
         return a.call(_BY_NAME[node.type.name], [a.analyze(node.operand)], node)
     target = resolve_type_name(a.context, node.type)
     operand = a.analyze(node.operand)
-    if target.kind == "undefined" and not (isinstance(operand, Literal) and operand.value is None):
+    if target.kind == TypeKind.UNDEFINED and not (isinstance(operand, Literal) and operand.value is None):
         # No value has this type, so the operand is unchanged. An untyped parameter is the text that the client sends.
-        return cast_to(a.context, operand, TEXT) if operand.type.kind == "undefined" else operand
-    if (operand.type.kind == "undefined" and not isinstance(operand, Literal)) or operand.type == ANY_JSON:
+        return cast_to(a.context, operand, TEXT) if operand.type.kind == TypeKind.UNDEFINED else operand
+    if (operand.type.kind == TypeKind.UNDEFINED and not isinstance(operand, Literal)) or operand.type == ANY_JSON:
         # A parameter that is cast to a catalog type is read as a name, even if the client sends a number.
-        is_named = isinstance(operand, Parameter) and target.kind in ("regclass", "regproc", "regtype")
+        is_named = isinstance(operand, Parameter) and target.kind in (
+            TypeKind.REGCLASS,
+            TypeKind.REGPROC,
+            TypeKind.REGTYPE,
+        )
         # TRY_CAST reads an untyped sub-column as text: reading it as the target type would fail on other values.
         is_tried = node.is_try and not isinstance(operand, Parameter)
         operand = cast_to(a.context, operand, TEXT if is_named or is_tried else target)
@@ -72,7 +77,7 @@ def analyze_cast(a: ExpressionAnalyzer, node: tree.CastNode) -> Expression:
             return Literal(None, target)
         source, wanted = type_text(operand.type), type_text(target)
         raise SQLParseError(f"Cannot cast expressions from type `{source}` to type `{wanted}`")
-    if target.kind == "numeric" and isinstance(operand, Literal) and operand.written is not None:
+    if target.kind == TypeKind.NUMERIC and isinstance(operand, Literal) and operand.written is not None:
         operand = to_exact_numeric(operand)
     if target == NUMERIC:
         number = to_exact_numeric(operand) if isinstance(operand, Literal) else operand
@@ -84,10 +89,10 @@ def analyze_cast(a: ExpressionAnalyzer, node: tree.CastNode) -> Expression:
 _BY_NAME: Final = {"regnamespace": "_regnamespace", "regrole": "_regrole"}
 #: The functions for casts that have to look up names in the cluster state.
 _BY_CATALOG: Final = {
-    ("regclass", "text"): "_regclass_text",
-    ("text", "regclass"): "_regclass",
-    ("regtype", "text"): "_regtype_text",
-    ("text", "regtype"): "_regtype",
+    (TypeKind.REGCLASS, TypeKind.TEXT): "_regclass_text",
+    (TypeKind.TEXT, TypeKind.REGCLASS): "_regclass",
+    (TypeKind.REGTYPE, TypeKind.TEXT): "_regtype_text",
+    (TypeKind.TEXT, TypeKind.REGTYPE): "_regtype",
 }
 
 
@@ -98,14 +103,16 @@ def _with_dimensions(target: DataType, text: str) -> DataType:
     """
     text = strip_array_bounds(text)
     braces = text[: len(text) - len(text.lstrip("{ "))].count("{")
-    for _ in range(array_depth(target), min(braces, ARRAY_DEPTH_MAX)) if innermost(target).kind != "object" else ():
+    for _ in (
+        range(array_depth(target), min(braces, ARRAY_DEPTH_MAX)) if innermost(target).kind != TypeKind.OBJECT else ()
+    ):
         target = array_of(target)
     return target
 
 
 def _merge_object_fields(source: DataType, target: DataType) -> DataType:
     """Return the target type of a cast. An object target also keeps the source's fields, unless it is strict."""
-    if target.kind == source.kind == "object" and target.policy != "strict" and source.fields:
+    if target.kind == source.kind == TypeKind.OBJECT and target.policy != "strict" and source.fields:
         known = {field.name for field in target.fields}
         fields = (*target.fields, *(field for field in source.fields if field.name not in known))
         return object_of(fields, target.policy)

@@ -33,6 +33,7 @@ from cratepy.types.data_types import (
     UNDEFINED,
     DataType,
     Field,
+    TypeKind,
     array_of,
     common_type,
     numeric_of,
@@ -47,7 +48,7 @@ NUMERIC_DIGITS_MAX: Final = 38
 REAL_BITS_MAX: Final = 24
 DOUBLE_BITS_MAX: Final = 53
 _LENGTH_MAX: Final = 2**31 - 1
-_WITH_LENGTH: Final = frozenset({"text", "character", "bit", "float_vector"})
+_WITH_LENGTH: Final = frozenset({TypeKind.TEXT, TypeKind.CHARACTER, TypeKind.BIT, TypeKind.FLOAT_VECTOR})
 
 
 def resolve_type_name(context: Context, written: TypeName) -> DataType:
@@ -67,14 +68,14 @@ def _scalar_type(context: Context, written: TypeName) -> DataType:
     if known is None or written.name == "undefined":
         raise SQLParseError(f"Cannot find data type: {written.name}")
     arguments = written.arguments
-    if known.kind == "object":
+    if known.kind == TypeKind.OBJECT:
         fields = tuple(Field(column.name, _subcolumn_type(context, column)) for column in written.columns or ())
         return object_of(fields, written.policy or "dynamic")
     if not arguments:
         return known
     if known.kind in _WITH_LENGTH:
         return _with_length(known, arguments)
-    if known.kind == "numeric":
+    if known.kind == TypeKind.NUMERIC:
         if len(arguments) > 2 or arguments[0] < 1:
             raise SQLParseError(f"Invalid precision or scale of numeric: {arguments}")
         if arguments[0] > NUMERIC_DIGITS_MAX:
@@ -84,13 +85,13 @@ def _scalar_type(context: Context, written: TypeName) -> DataType:
         scale = arguments[1] if len(arguments) == 2 else None
         if scale is not None and scale > arguments[0]:
             raise SQLParseError(f"Precision must be between 1 and {arguments[0]}")
-        return DataType("numeric", precision=arguments[0], scale=scale)
+        return DataType(TypeKind.NUMERIC, precision=arguments[0], scale=scale)
     if written.name == "float" and len(arguments) == 1:
         # Precision in bits, as in standard SQL. PostgreSQL clients use it (pandas: FLOAT(53)); CrateDB has no FLOAT(n).
         if not 1 <= arguments[0] <= DOUBLE_BITS_MAX:
             raise SQLParseError(f"Precision of float must be between 1 and {DOUBLE_BITS_MAX} bits: {arguments[0]}")
         return REAL if arguments[0] <= REAL_BITS_MAX else DOUBLE
-    if known.is_timestamp or known.kind in ("time with time zone", "time without time zone", "interval"):
+    if known.is_timestamp or known.kind in (TypeKind.TIMETZ, TypeKind.TIME, TypeKind.INTERVAL):
         return known
     raise SQLParseError(f"The '{written.name}' type doesn't support type parameters.")
 
@@ -99,7 +100,7 @@ def _with_length(known: DataType, arguments: tuple[int, ...]) -> DataType:
     length = arguments[0]
     if length < 1:
         raise SQLParseError(f"The {known.kind} type length must be at least 1, received: {length}")
-    if known.kind == "float_vector" and length > 2048:
+    if known.kind == TypeKind.FLOAT_VECTOR and length > 2048:
         raise SQLParseError("Float vector type's length cannot exceed 2048")
     if length > _LENGTH_MAX:
         raise SQLParseError(f"The {known.kind} type length cannot exceed {_LENGTH_MAX}, received: {length}")
@@ -122,16 +123,16 @@ def _subcolumn_type(context: Context, column: ColumnDef) -> DataType:
 def cast_to(context: Context, expression: Expression, target: DataType) -> Expression:
     """Implicitly cast the expression to ``target``. Raise ConversionError or SQLParseError if that is impossible."""
     source = expression.type
-    if source.kind == "undefined" and isinstance(expression, Call) and expression.function == "subscript":
+    if source.kind == TypeKind.UNDEFINED and isinstance(expression, Call) and expression.function == "subscript":
         # The value of an undeclared key is read as the type that its context requires.
-        return Call("subscript", expression.arguments, target if target.kind != "undefined" else ANY_JSON)
+        return Call("subscript", expression.arguments, target if target.kind != TypeKind.UNDEFINED else ANY_JSON)
     if source == target:
         return expression
-    if target.kind == "undefined":
+    if target.kind == TypeKind.UNDEFINED:
         return expression
     if source == ANY_JSON:
         return _read_as(expression, target)
-    if isinstance(expression, Parameter) and source.kind == "undefined":
+    if isinstance(expression, Parameter) and source.kind == TypeKind.UNDEFINED:
         return context.infer_parameter_type(expression, target)
     if isinstance(expression, Parameter) and source == OBJECT and target.kind in JSON_TEXT_KINDS:
         # A parameter that the client declares as JSON need not be an object.
@@ -147,7 +148,11 @@ def cast_to(context: Context, expression: Expression, target: DataType) -> Expre
 
 def default_to_any_json(expression: Expression) -> Expression:
     """Give an untyped subscript (an undeclared object key) the type ANY_JSON. Return other expressions unchanged."""
-    if expression.type.kind == "undefined" and isinstance(expression, Call) and expression.function == "subscript":
+    if (
+        expression.type.kind == TypeKind.UNDEFINED
+        and isinstance(expression, Call)
+        and expression.function == "subscript"
+    ):
         return Call("subscript", expression.arguments, ANY_JSON)
     return expression
 
@@ -172,7 +177,7 @@ def resolve_overload(
     chosen = resolve(types)
     taken = False
     for index, wanted in enumerate(chosen.argument_types):
-        if wanted.kind == "undefined" and default_to_any_json(known[index]).type == ANY_JSON:
+        if wanted.kind == TypeKind.UNDEFINED and default_to_any_json(known[index]).type == ANY_JSON:
             known[index], types[index], taken = default_to_any_json(known[index]), ANY_JSON, True
     return (resolve(types) if taken else chosen), known
 
@@ -182,7 +187,7 @@ def floats_to_numerics(expressions: Sequence[Expression]) -> list[Expression]:
 
     The literal then has the decimal value that was written, not the nearest binary fraction.
     """
-    if not any(expression.type.kind == "numeric" for expression in expressions):
+    if not any(expression.type.kind == TypeKind.NUMERIC for expression in expressions):
         return list(expressions)
     return [to_exact_numeric(e) if e.type == DOUBLE and isinstance(e, Literal) else e for e in expressions]
 
@@ -199,9 +204,9 @@ def to_exact_numeric(literal: Literal) -> Literal:
 
 def _is_wider(source: DataType, target: DataType) -> bool:
     """Return True if every value of ``source`` is valid for ``target`` unchanged, as ``varchar(3)`` is for ``text``."""
-    if source.kind == target.kind == "integer":
+    if source.kind == target.kind == TypeKind.INTEGER:
         return True
-    return source.kind == target.kind == "text" and target.length is None
+    return source.kind == target.kind == TypeKind.TEXT and target.length is None
 
 
 def _relabel_column(expression: Expression, target: DataType) -> Expression:
@@ -212,11 +217,11 @@ def _relabel_column(expression: Expression, target: DataType) -> Expression:
 def _cast_literal(literal: Literal, target: DataType) -> Expression:
     if literal.value is None:
         return Literal(None, target)
-    if not registry.can_cast(literal.type, target, explicit=literal.type.kind == "text"):
+    if not registry.can_cast(literal.type, target, explicit=literal.type.kind == TypeKind.TEXT):
         raise _conversion_error(literal, target)
-    if target.kind == literal.type.kind == "bit" and target.length not in (None, len(literal.value)):
+    if target.kind == literal.type.kind == TypeKind.BIT and target.length not in (None, len(literal.value)):
         raise SQLParseError(f"bit string length {len(literal.value)} does not match type {target.name}")
-    exact = to_exact_numeric(literal) if literal.written is not None and target.kind == "numeric" else literal
+    exact = to_exact_numeric(literal) if literal.written is not None and target.kind == TypeKind.NUMERIC else literal
     try:
         value = convert(exact.value, exact.type, target, is_implicit=True)
     except UnsupportedFeature:
@@ -241,7 +246,7 @@ def _fits(part: Any, source: DataType | None, target: DataType) -> bool:
 def _conversion_error(literal: Literal, target: DataType) -> ConversionError:
     """Return the ConversionError, with CrateDB's message, for a literal that cannot be cast."""
     value = literal.value
-    if isinstance(value, dict) and target.kind == "object":
+    if isinstance(value, dict) and target.kind == TypeKind.OBJECT:
         for name, part in value.items():
             wanted = target.field(name)
             if wanted is not None and not _fits(part, literal.type.field(name), wanted):
@@ -253,7 +258,7 @@ def _conversion_error(literal: Literal, target: DataType) -> ConversionError:
         for item in value:
             if item is not None and not _fits(item, literal.type.element, target.element):
                 return _conversion_error(Literal(item, literal.type.element), target.element)
-    if isinstance(value, str) and target.kind == "object" and literal.type.kind == "text":
+    if isinstance(value, str) and target.kind == TypeKind.OBJECT and literal.type.kind == TypeKind.TEXT:
         return ConversionError(f"Cannot cast value `{value}` to type `object`")
     shown = literal_text(value, literal.type)
     return ConversionError(f"Cannot cast `{shown}` of type `{literal.type.name}` to type `{target.name}`")
@@ -292,7 +297,7 @@ def cast_to_common_type(
     """Cast all expressions to their common type. With ``keeps_column``, constants that fit take the column's type."""
     expressions = floats_to_numerics(expressions)
     target = find_common_type([expression.type for expression in expressions])
-    if target.kind == "undefined":
+    if target.kind == TypeKind.UNDEFINED:
         return tuple(map(default_to_any_json, expressions))
     filled = pad_character_operands(context, expressions) if keeps_column else None
     if filled is not None:
@@ -310,7 +315,12 @@ def coerce_for_comparison(context: Context, left: Expression, right: Expression)
     """
     if left.type == right.type:
         return left, right
-    if isinstance(right, Parameter) and right.type == BYTEA and isinstance(left, Column) and left.type.kind == "text":
+    if (
+        isinstance(right, Parameter)
+        and right.type == BYTEA
+        and isinstance(left, Column)
+        and left.type.kind == TypeKind.TEXT
+    ):
         return coerce_for_comparison(context, left, context.override_parameter_type(right, TEXT))
     left, right = floats_to_numerics((left, right))
     filled = pad_character_operands(context, (left, right))
@@ -323,9 +333,19 @@ def coerce_for_comparison(context: Context, left: Expression, right: Expression)
     if narrowed is not None:
         return narrowed, right
     # As in CrateDB, a number compared with a text column becomes text, so the column's values need not be numbers.
-    if isinstance(left, Column) and isinstance(right, Literal) and left.type.kind == "text" and right.type.is_numeric:
+    if (
+        isinstance(left, Column)
+        and isinstance(right, Literal)
+        and left.type.kind == TypeKind.TEXT
+        and right.type.is_numeric
+    ):
         return left, cast_to(context, right, left.type)
-    if isinstance(right, Column) and isinstance(left, Literal) and right.type.kind == "text" and left.type.is_numeric:
+    if (
+        isinstance(right, Column)
+        and isinstance(left, Literal)
+        and right.type.kind == TypeKind.TEXT
+        and left.type.is_numeric
+    ):
         return cast_to(context, left, right.type), right
     target = merge_types(left.type, right.type)
     if ANY_JSON not in (left.type, right.type) and not (
@@ -342,15 +362,18 @@ def pad_character_operands(context: Context, expressions: Sequence[Expression]) 
     Return None if there is no ``character(n)``, or if another operand is neither one nor a string constant. All
     operands are then compared as text, without the padding.
     """
-    lengths = [e.type.length or 1 for e in expressions if e.type.kind == "character"]
+    lengths = [e.type.length or 1 for e in expressions if e.type.kind == TypeKind.CHARACTER]
     if not lengths:
         return None
-    target = DataType("character", length=max(lengths))
+    target = DataType(TypeKind.CHARACTER, length=max(lengths))
     filled: list[Expression] = []
     for expression in expressions:
-        if expression.type.kind == "character":
+        if expression.type.kind == TypeKind.CHARACTER:
             filled.append(cast_to(context, expression, target))
-        elif isinstance(expression, Literal | Parameter) and expression.type.kind in ("text", "undefined"):
+        elif isinstance(expression, Literal | Parameter) and expression.type.kind in (
+            TypeKind.TEXT,
+            TypeKind.UNDEFINED,
+        ):
             filled.append(pad_constant(context, expression, target))
         else:
             return None
@@ -398,11 +421,21 @@ def _narrow_literal(operand: Expression, literal: Expression) -> Literal | None:
 
 def _fits_numeric(number: Literal, operand: Expression) -> bool:
     """Return True if the operand's numeric type can hold the literal exactly."""
-    return number.type.kind == "numeric" and common_type(operand.type, number.type) == operand.type
+    return number.type.kind == TypeKind.NUMERIC and common_type(operand.type, number.type) == operand.type
 
 
 #: The types for which ``||`` reads an untyped NULL as a value of the same type.
-_CONCATENATED_KINDS: Final = frozenset({"text", "character", "array", "object", "json", "jsonb", "undefined"})
+_CONCATENATED_KINDS: Final = frozenset(
+    {
+        TypeKind.TEXT,
+        TypeKind.CHARACTER,
+        TypeKind.ARRAY,
+        TypeKind.OBJECT,
+        TypeKind.JSON,
+        TypeKind.JSONB,
+        TypeKind.UNDEFINED,
+    }
+)
 
 
 def coerce_concat_operand(operand: Expression, other: Expression) -> Expression:

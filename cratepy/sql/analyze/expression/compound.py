@@ -28,6 +28,7 @@ from cratepy.types.data_types import (
     UNDEFINED,
     DataType,
     Field,
+    TypeKind,
     array_of,
     innermost,
     object_of,
@@ -158,7 +159,7 @@ def check_common_type(a: ExpressionAnalyzer, expressions: Sequence[Expression], 
         return  # fast path for long lists of constants
     target = find_common_type(types)
     for expression, kind in zip(expressions, types, strict=True):
-        is_string = isinstance(expression, Literal) and kind.kind == "text"
+        is_string = isinstance(expression, Literal) and kind.kind == TypeKind.TEXT
         if not is_string and kind != ANY_JSON and not can_cast(kind, target, explicit=False):
             given = ", ".join(kind.name for kind in types)
             raise FunctionUnknown(f"Invalid arguments in: {a.format_node(node)} with ({given}). Valid types: {valid}")

@@ -85,6 +85,7 @@ from cratepy.types.data_types import (
     TIME,
     UNDEFINED,
     DataType,
+    TypeKind,
     array_of,
 )
 
@@ -160,7 +161,7 @@ class ExpressionAnalyzer:
     def analyze_condition(self, node: Node) -> Expression:
         """Analyze a WHERE, HAVING or ON condition. Raise SQLParseError unless it is boolean or untyped."""
         condition = self.analyze(node)
-        if condition.type.kind not in ("boolean", "undefined"):
+        if condition.type.kind not in (TypeKind.BOOLEAN, TypeKind.UNDEFINED):
             raise SQLParseError(f"Expected query value to be of type `Boolean`, but got: {self.format_node(node)}")
         return cast_to(self.context, condition, BOOLEAN)
 
@@ -179,7 +180,9 @@ class ExpressionAnalyzer:
             except FunctionUnknown:
                 raise self.unknown_function(error, types, node) from None
         if chosen.function in _KEEPS_PADDING:
-            arguments = [Call("_with_blanks", (e,), TEXT) if e.type.kind == "character" else e for e in arguments]
+            arguments = [
+                Call("_with_blanks", (e,), TEXT) if e.type.kind == TypeKind.CHARACTER else e for e in arguments
+            ]
         cast = tuple(
             argument if argument.type == wanted else cast_to(self.context, argument, wanted)
             for argument, wanted in zip(arguments, chosen.argument_types, strict=True)
@@ -210,7 +213,9 @@ def _types_with_untyped_strings(name: str, arguments: list[Expression]) -> list[
 
     This follows PostgreSQL, and allows for example ``coalesce(names, '{}')``.
     """
-    if not name.startswith(("op_#>", "op_#-", "op_?", "jsonb_")) and not any(e.type.kind == "array" for e in arguments):
+    if not name.startswith(("op_#>", "op_#-", "op_?", "jsonb_")) and not any(
+        e.type.kind == TypeKind.ARRAY for e in arguments
+    ):
         return [argument.type for argument in arguments]
     return [UNDEFINED if isinstance(a, Literal) and a.type == TEXT else a.type for a in arguments]
 
@@ -237,7 +242,7 @@ def _analyze_unary(a: ExpressionAnalyzer, node: tree.Unary) -> Expression:
         )
     if isinstance(operand, Literal) and operand.type == INTERVAL:
         return Literal([-part for part in operand.value], INTERVAL)
-    if operand.type.kind == "byte":
+    if operand.type.kind == TypeKind.BYTE:
         operand = cast_to(a.context, operand, INTEGER)
     return a.call("op_negate", [operand], node)
 
@@ -252,11 +257,11 @@ def _analyze_binary(a: ExpressionAnalyzer, node: tree.Binary) -> Expression:
         left, right = right, left
     if operator in _JSON_OPERATORS or (operator == "-" and left.type == JSONB):
         return a.call(f"op_{operator}", [left, right], node)
-    if {left.type.kind, right.type.kind} == {"range", "text"} and operator != "||":
+    if {left.type.kind, right.type.kind} == {TypeKind.RANGE, TypeKind.TEXT} and operator != "||":
         left, right = coerce_for_comparison(a.context, left, right)
     if operator in _COMPARISONS:
         return compare(a, operator, left, right, node)
-    if left.type.kind == "undefined" or right.type.kind == "undefined":
+    if left.type.kind == TypeKind.UNDEFINED or right.type.kind == TypeKind.UNDEFINED:
         left, right = _infer_operand_types(a, operator, left, right)
         if operator == "||":
             left, right = coerce_concat_operand(left, right), coerce_concat_operand(right, left)
@@ -267,7 +272,7 @@ def _infer_operand_types(
     a: ExpressionAnalyzer, operator: str, left: Expression, right: Expression
 ) -> tuple[Expression, Expression]:
     """Return both operands, giving an untyped parameter the type of the other side (except in ``array || element``)."""
-    if not isinstance(left if left.type.kind == "undefined" else right, Parameter):
+    if not isinstance(left if left.type.kind == TypeKind.UNDEFINED else right, Parameter):
         return left, right
     if operator == "||":
         if left.type == right.type:
@@ -275,9 +280,13 @@ def _infer_operand_types(
         return left, right
     if left.type == right.type:
         return left, right
-    if left.type.kind == "undefined" and right.type.kind not in ("interval", "date"):
+    if left.type.kind == TypeKind.UNDEFINED and right.type.kind not in (TypeKind.INTERVAL, TypeKind.DATE):
         return cast_to(a.context, left, right.type), right
-    if right.type.kind == "undefined" and left.type.kind not in ("interval", "date") and not left.type.is_timestamp:
+    if (
+        right.type.kind == TypeKind.UNDEFINED
+        and left.type.kind not in (TypeKind.INTERVAL, TypeKind.DATE)
+        and not left.type.is_timestamp
+    ):
         return left, cast_to(a.context, right, left.type)
     return left, right
 
@@ -317,7 +326,7 @@ def negate_if(expression: Expression, is_negated: bool) -> Expression:
 def _analyze_is_null(a: ExpressionAnalyzer, node: tree.IsNull) -> Expression:
     """Analyze IS [NOT] NULL. A row is NULL if all of its attributes are, and NOT NULL if none is."""
     operand = default_to_any_json(a.analyze(node.operand))
-    count = len(operand.type.attributes) if operand.type.kind == "composite" else 0
+    count = len(operand.type.attributes) if operand.type.kind == TypeKind.COMPOSITE else 0
 
     def build(shared: Sequence[Expression]) -> Expression:
         parts = [build_attribute_access(shared[0], place) for place in range(count)] or shared
@@ -370,7 +379,7 @@ def _analyze_like(a: ExpressionAnalyzer, node: tree.Like) -> Expression:
     if node.escape is not None:
         arguments.append(a.analyze(node.escape))
     name = "op_ilike" if node.is_insensitive else "op_like"
-    arguments = [cast_to(a.context, e, TEXT) if e.type.kind == "undefined" else e for e in arguments]
+    arguments = [cast_to(a.context, e, TEXT) if e.type.kind == TypeKind.UNDEFINED else e for e in arguments]
     return negate_if(a.call(name, arguments, node), node.is_negated)
 
 
@@ -388,14 +397,18 @@ def _analyze_quantified(a: ExpressionAnalyzer, node: tree.Quantified) -> Express
     if isinstance(node.right, tree.Query):
         return analyze_quantified_subquery(a, node, node.right)
     left, right = a.analyze(node.left), a.analyze(node.right)
-    if left.type.kind == "character" and node.operator in _COMPARISONS and isinstance(right, Literal | Parameter):
-        if right.type.kind == "undefined":
+    if (
+        left.type.kind == TypeKind.CHARACTER
+        and node.operator in _COMPARISONS
+        and isinstance(right, Literal | Parameter)
+    ):
+        if right.type.kind == TypeKind.UNDEFINED:
             right = cast_to(a.context, right, array_of(TEXT))
         if right.type.element == TEXT:
             right = pad_constant(a.context, right, left.type)
-    if right.type.kind != "array" and right.type.kind in ("undefined", "text"):
-        right = cast_to(a.context, right, array_of(left.type if left.type.kind != "undefined" else TEXT))
-    if left.type.kind == "undefined" and right.type.element is not None:
+    if right.type.kind != TypeKind.ARRAY and right.type.kind in (TypeKind.UNDEFINED, TypeKind.TEXT):
+        right = cast_to(a.context, right, array_of(left.type if left.type.kind != TypeKind.UNDEFINED else TEXT))
+    if left.type.kind == TypeKind.UNDEFINED and right.type.element is not None:
         left = cast_to(a.context, left, right.type.element)
     left, right = _align_integer_array(a, *align_with_time(a.context, left, right))
     operator = node.operator.replace(" ", "_")

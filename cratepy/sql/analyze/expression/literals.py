@@ -31,6 +31,7 @@ from cratepy.types.data_types import (
     TEXT,
     UNDEFINED,
     DataType,
+    TypeKind,
     numeric_of,
 )
 
@@ -83,7 +84,7 @@ def analyze_string(_a: ExpressionAnalyzer, node: tree.StringLiteral) -> Expressi
 
 
 def analyze_bit_string(_a: ExpressionAnalyzer, node: tree.BitStringLiteral) -> Expression:
-    return Literal(node.text, DataType("bit", length=len(node.text)))
+    return Literal(node.text, DataType(TypeKind.BIT, length=len(node.text)))
 
 
 _INTERVAL_FIELD_ORDER: Final = {"year": 0, "month": 1, "day": 2, "hour": 3, "minute": 4, "second": 5}

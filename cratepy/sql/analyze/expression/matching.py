@@ -54,7 +54,7 @@ from cratepy.sql.analyze.walk import nodes
 from cratepy.sql.parse import tree
 from cratepy.sql.plan.formatting import expression_text
 from cratepy.sql.plan.subqueries import is_self_contained
-from cratepy.types.data_types import BOOLEAN, DOUBLE, GEO_SHAPE, INTEGER, TEXT, DataType, innermost
+from cratepy.types.data_types import BOOLEAN, DOUBLE, GEO_SHAPE, INTEGER, TEXT, DataType, TypeKind, innermost
 
 _CLAUSE_ERRORS: Final = {
     "the select list": "match predicate cannot be selected",
@@ -167,9 +167,9 @@ def analyze_knn_match(a: ExpressionAnalyzer, node: tree.Function) -> Expression:
             "knn_match can only be used in WHERE clause for tables as it needs an index to operate on"
         )
     target = _resolve_target(a, column, None)
-    if target.type.kind != "float_vector" or target.index is None:
+    if target.type.kind != TypeKind.FLOAT_VECTOR or target.index is None:
         raise SQLParseError(f"knn_match needs a column of type float_vector, not of '{target.type.name}'")
-    term, k = _analyze_term(a, vector, DataType("float_vector")), cast_to(a.context, a.analyze(count), INTEGER)
+    term, k = _analyze_term(a, vector, DataType(TypeKind.FLOAT_VECTOR)), cast_to(a.context, a.analyze(count), INTEGER)
     if any(isinstance(part, Column | OuterColumn) for part in nodes(k)):
         raise UnsupportedFeature("The number of neighbours of knn_match is a constant or a parameter")
     wanted = TextMatch(
@@ -276,19 +276,19 @@ def _column_type_and_index(
     name = subcolumn_path(column.name, *path)
     kind = column.type
     for part in path:
-        while kind.kind == "array":
+        while kind.kind == TypeKind.ARRAY:
             assert kind.element is not None
             kind = kind.element
-        found = kind.field(part) if kind.kind == "object" else None
+        found = kind.field(part) if kind.kind == TypeKind.OBJECT else None
         if found is None:
             raise ColumnUnknown(f"Column {name} unknown")
         kind = found
     if path:
         index = next((i for i in definition.indexes if i.name == name), None)
         return kind, None if index is None else f"c{index.oid}"
-    if column.index == "off" and kind.kind == "text":
+    if column.index == "off" and kind.kind == TypeKind.TEXT:
         raise SQLParseError(f"Cannot search on field [{name}] since it is not indexed.")
-    return kind, f"c{column.oid}" if column.index == "fulltext" or kind.kind == "float_vector" else None
+    return kind, f"c{column.oid}" if column.index == "fulltext" or kind.kind == TypeKind.FLOAT_VECTOR else None
 
 
 # --- columns of subqueries and views ---------------------------------------------------------------------------------
@@ -345,11 +345,11 @@ def _expose_match(target: _Target, wanted: TextMatch, new_id: int) -> Column:
 
 def _check_types(targets: list[_Target]) -> None:
     for target in targets:
-        if target.index is not None and innermost(target.type).kind == "text":
+        if target.index is not None and innermost(target.type).kind == TypeKind.TEXT:
             continue
         if target.type == GEO_SHAPE and all(other.type == GEO_SHAPE for other in targets):
             continue
-        if target.type.kind != "text":
+        if target.type.kind != TypeKind.TEXT:
             raise SQLParseError(
                 f"Can only use MATCH on columns of type STRING or GEO_SHAPE, not on '{target.type.name}'"
             )

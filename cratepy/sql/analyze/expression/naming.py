@@ -13,7 +13,7 @@ from typing import assert_never
 from cratepy.model.catalog.names import quote_identifier
 from cratepy.sql.parse import tree
 from cratepy.sql.parse.tree import Node
-from cratepy.types.data_types import TYPE_NAMES
+from cratepy.types.data_types import TYPE_NAMES, TypeKind
 from cratepy.types.float_format import float_text
 
 
@@ -261,7 +261,7 @@ def canonical_type_text(written: tree.TypeName) -> str:
     name = (known.name if known.named else known.kind).upper()
     if written.arguments:
         name += f"({', '.join(str(argument) for argument in written.arguments)})"
-    if known.kind == "object":
+    if known.kind == TypeKind.OBJECT:
         name += f"({(written.policy or 'dynamic').upper()})"
     for _ in range(written.depth):
         name = f"ARRAY({name})"

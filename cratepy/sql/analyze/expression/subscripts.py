@@ -31,6 +31,7 @@ from cratepy.types.data_types import (
     TEXT,
     UNDEFINED,
     DataType,
+    TypeKind,
     array_of,
 )
 
@@ -72,11 +73,11 @@ def _analyze_subscript_chain(
         kind = type(node.base).__name__.replace("Word", "Literal").replace("Number", "Integer")
         raise UnsupportedFeature(f"An expression of type {kind} cannot have an index accessor ([])")
     index = a.analyze(node.index)
-    is_position = index.type.kind in ("byte", "smallint", "integer", "bigint")
+    is_position = index.type.kind in (TypeKind.BYTE, TypeKind.SMALLINT, TypeKind.INTEGER, TypeKind.BIGINT)
     if is_position and (deferred or (is_before_key and _is_object_without_key(base.type, index))):
         return base, [*deferred, index]
     value = _build_subscript(a, base, index, node)
-    while deferred and value.type.kind == "array":
+    while deferred and value.type.kind == TypeKind.ARRAY:
         value = _build_subscript(a, value, deferred.pop(0), node)
     return value, deferred
 
@@ -84,7 +85,7 @@ def _analyze_subscript_chain(
 def _is_object_without_key(data_type: DataType, index: Expression) -> bool:
     """Return True for an object type that has no key which is spelled like the index."""
     is_key = isinstance(index, Literal) and data_type.field(str(index.value)) is not None
-    return data_type.kind == "object" and data_type != ANY_JSON and not is_key
+    return data_type.kind == TypeKind.OBJECT and data_type != ANY_JSON and not is_key
 
 
 def _find_column_named_like_subscript(a: ExpressionAnalyzer, node: tree.Subscript) -> Expression | None:
@@ -113,12 +114,12 @@ def _resolve_doc_subscript(a: ExpressionAnalyzer, node: tree.Subscript) -> Expre
 
 def analyze_field_access(a: ExpressionAnalyzer, node: tree.FieldOf) -> Expression:
     base = a.analyze(node.base)
-    if base.type.kind == "composite":
+    if base.type.kind == TypeKind.COMPOSITE:
         names = [field.name for field in base.type.attributes]
         if node.field not in names:
             raise ColumnUnknown(f"The type {base.type.name} has no attribute `{node.field}`")
         return build_attribute_access(base, names.index(node.field))
-    if base.type.kind == "record":
+    if base.type.kind == TypeKind.RECORD:
         part = base.type.field(node.field)
         if part is None:
             raise ColumnUnknown(f"The record {format_syntax_node(node.base)} does not contain the field `{node.field}`")
@@ -135,28 +136,28 @@ def _build_subscript(a: ExpressionAnalyzer, base: Expression, index: Expression,
     """Build ``base[index]``, which is an array element or an object's field, with its declared type."""
     base = default_to_any_json(base)
     kind = base.type.kind
-    if kind == "jsonb":
+    if kind == TypeKind.JSONB:
         return a.call("op_->", [base, index], node)
-    if kind not in ("array", "object", "undefined"):
-        if index.type.kind == "text" and _is_column_or_subcolumn(base):
+    if kind not in (TypeKind.ARRAY, TypeKind.OBJECT, TypeKind.UNDEFINED):
+        if index.type.kind == TypeKind.TEXT and _is_column_or_subcolumn(base):
             raise ColumnUnknown(f"Column {format_syntax_node(node)} unknown")
         valid = "(array(object), text), (array(E), integer), (object, text), (undefined, text)"
         given = f"({base.type.name}, {index.type.name})"
         raise FunctionUnknown(f"Invalid arguments in: {a.format_node(node)} with {given}. Valid types: {valid}")
-    if kind == "array" and index.type.kind == "text" and isinstance(index, Literal):
+    if kind == TypeKind.ARRAY and index.type.kind == TypeKind.TEXT and isinstance(index, Literal):
         element, depth = base.type, 0
         while element.element is not None:
             element, depth = element.element, depth + 1
-        if element.kind == "object":
+        if element.kind == TypeKind.OBJECT:
             part = _declared_field_type(a, element, str(index.value), base, node)
             arguments = _key_arguments(a, base, index, part)
             for _ in range(depth):
                 part = array_of(part)
             return Call("subscript", arguments, part)
         raise _unknown_key_error(a, f"ARRAY({element.name.upper()})", str(index.value), base, node)
-    if kind in ("object", "undefined") and index.type.kind == "text":
+    if kind in (TypeKind.OBJECT, TypeKind.UNDEFINED) and index.type.kind == TypeKind.TEXT:
         part = UNDEFINED
-        if kind == "object" and isinstance(index, Literal):
+        if kind == TypeKind.OBJECT and isinstance(index, Literal):
             part = _declared_field_type(a, base.type, str(index.value), base, node)
         return Call("subscript", _key_arguments(a, base, index, part), part)
     if base.type == INT2VECTOR:
@@ -173,7 +174,7 @@ def _key_arguments(a: ExpressionAnalyzer, base: Expression, key: Expression, par
     and the type of the key, among the tables of the statement that may hold conflicts.
     """
     tables = a.context.tables_with_conflicts.values()
-    if not tables or not isinstance(key, Literal) or part.kind == "undefined":
+    if not tables or not isinstance(key, Literal) or part.kind == TypeKind.UNDEFINED:
         return base, key
     typed_keys = (found for table in tables for column in table.columns for found in types_by_keys(column.type))
     if any(keys and keys[-1] == key.value and kind.kind == part.kind for keys, kind in typed_keys):

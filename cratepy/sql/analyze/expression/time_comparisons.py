@@ -17,10 +17,10 @@ from cratepy.functions.scalar.datetimes import FLOAT_SECONDS_MAX
 from cratepy.model.plan.expressions import Aggregate, Call, Cast, Column, Expression, Literal, Window
 from cratepy.sql.analyze.context import Context
 from cratepy.sql.analyze.expression.coercion import cast_to
-from cratepy.types.data_types import DOUBLE, TIMESTAMPTZ, DataType, array_of, innermost
+from cratepy.types.data_types import DOUBLE, TIMESTAMPTZ, DataType, TypeKind, array_of, innermost
 from cratepy.types.values import DAY_MS
 
-_FLOATS: Final = ("real", "double precision")
+_FLOATS: Final = (TypeKind.REAL, TypeKind.DOUBLE)
 
 
 def align_with_time(context: Context, left: Expression, right: Expression) -> tuple[Expression, Expression]:
@@ -54,7 +54,12 @@ def cast_to_time(context: Context, number: Expression, other: DataType) -> Expre
     try:
         # A date is compared with the instant, which a cast to date would move to midnight.
         cast = cast_to(context, number, _with_element(number.type, other if other.is_timestamp else TIMESTAMPTZ))
-        if other.kind == "date" and isinstance(cast, Literal) and type(cast.value) is int and cast.value % DAY_MS == 0:
+        if (
+            other.kind == TypeKind.DATE
+            and isinstance(cast, Literal)
+            and type(cast.value) is int
+            and cast.value % DAY_MS == 0
+        ):
             return cast_to(context, cast, other)
     except ConversionError:
         return number  # An infinite or huge constant is beyond every time in either unit.
@@ -73,7 +78,7 @@ def _is_constant_seconds(number: Expression) -> bool:
 
 
 def _is_time(data_type: DataType) -> bool:
-    return data_type.is_timestamp or data_type.kind == "date"
+    return data_type.is_timestamp or data_type.kind == TypeKind.DATE
 
 
 def _is_computed_from_time(context: Context, number: Expression) -> bool:

@@ -32,7 +32,7 @@ from cratepy.sql.analyze.query.from_clause import empty_row, with_applies
 from cratepy.sql.analyze.query.materialization import WithReaders
 from cratepy.sql.analyze.query.scope import Scope, WithBinding
 from cratepy.sql.parse import tree
-from cratepy.types.data_types import BIGINT, DataType, unbounded
+from cratepy.types.data_types import BIGINT, DataType, TypeKind, unbounded
 
 #: Types that have no order.
 UNORDERED_KINDS = frozenset({"array", "object", "geo_point", "geo_shape", "float_vector", "json", "jsonb", "record"})
@@ -197,7 +197,11 @@ def cast_output(context: Context, relation: Relation, column: Column, kind: Data
         for item in relation.items:
             if item.id == column.id and isinstance(item.expression, Literal):
                 return cast_to(context, item.expression, kind)
-            if item.id == column.id and isinstance(item.expression, Parameter) and column.type.kind == "undefined":
+            if (
+                item.id == column.id
+                and isinstance(item.expression, Parameter)
+                and column.type.kind == TypeKind.UNDEFINED
+            ):
                 context.note_parameter_type(item.expression, kind)
     return cast_to(context, column, kind)
 

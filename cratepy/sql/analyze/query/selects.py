@@ -53,7 +53,7 @@ from cratepy.sql.analyze.query.scope import Scope, TableSource, WithBinding
 from cratepy.sql.analyze.walk import column_ids, expression_key, nodes, outer_ids
 from cratepy.sql.parse import tree
 from cratepy.sql.plan.walk import map_child_expressions
-from cratepy.types.data_types import BOOLEAN
+from cratepy.types.data_types import BOOLEAN, TypeKind
 
 _ALL_FUNCTION_KINDS = frozenset({"aggregate", "window", "set"})
 
@@ -500,7 +500,7 @@ def _add_distinct(
     result: Relation = Project(relation, tuple(items))
     passed = tuple(Item(c.id, c.name, Column(c.id, c.name, c.type)) for c in columns)
     for column in columns:
-        if column.type.kind in UNORDERED_KINDS - {"array", "object", "jsonb"}:
+        if column.type.kind in UNORDERED_KINDS - {TypeKind.ARRAY, TypeKind.OBJECT, TypeKind.JSONB}:
             raise UnsupportedFeature(f"Cannot use DISTINCT on column '{column.name}' of type {column.type.name}")
     result = Aggregation(result, passed, ())
     keys: list[SortKey] = []

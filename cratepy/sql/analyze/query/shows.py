@@ -23,7 +23,7 @@ from cratepy.sql.analyze.query.queries import analyze_query
 from cratepy.sql.analyze.statements import AnalyzedDirect, AnalyzedQuery, AnalyzedStatement
 from cratepy.sql.parse import statement_tree, tree
 from cratepy.sql.parse.tree import Node
-from cratepy.types.data_types import TEXT, DataType, Field
+from cratepy.types.data_types import TEXT, DataType, Field, TypeKind
 
 
 def analyze_show(context: Context, node: statement_tree.ShowStatement) -> AnalyzedStatement:
@@ -183,7 +183,7 @@ def _column_text(
         text += " INDEX OFF"
     elif column.index == "fulltext":
         text += f" INDEX USING FULLTEXT WITH (\n      analyzer = {quote_literal(str(column.analyzer))}\n   )"
-    elif column.type.kind == "geo_shape" and column.index != "plain":
+    elif column.type.kind == TypeKind.GEO_SHAPE and column.index != "plain":
         text += f" INDEX USING {column.index.upper()}"
         if column.index_options:
             options = ",\n".join(
@@ -207,10 +207,10 @@ def type_text(
     ``path`` is the path of the column or sub-column. It is used to look up the constraints and indexes of nested
     fields.
     """
-    if kind.kind == "array":
+    if kind.kind == TypeKind.ARRAY:
         assert kind.element is not None
         return f"ARRAY({type_text(kind.element, depth, path, part_indexes, rules)})"
-    if kind.kind == "object":
+    if kind.kind == TypeKind.OBJECT:
         text = f"OBJECT({(kind.policy or 'dynamic').upper()})"
         if not kind.fields:
             return text
@@ -220,12 +220,12 @@ def type_text(
             for field in kind.fields
         )
         return f"{text} AS (\n{parts}\n{'   ' * depth})"
-    if kind.kind == "numeric" and kind.precision is not None:
+    if kind.kind == TypeKind.NUMERIC and kind.precision is not None:
         scale = "" if kind.scale is None else f", {kind.scale}"
         return f"NUMERIC({kind.precision}{scale})"
-    if kind.kind == "float_vector" and kind.length is not None:
+    if kind.kind == TypeKind.FLOAT_VECTOR and kind.length is not None:
         return f"FLOAT_VECTOR({kind.length})"
-    if kind.kind in ("enum", "composite"):
+    if kind.kind in (TypeKind.ENUM, TypeKind.COMPOSITE):
         return user_type(kind).sql_name
     return kind.name.upper()
 

@@ -49,11 +49,12 @@ from cratepy.sql.plan.distribute.fragments import is_partitionable
 from cratepy.sql.plan.distribute.joins import find_equi_join_keys
 from cratepy.sql.plan.volatility import is_volatile
 from cratepy.sql.plan.walk import columns_of, output_ids
+from cratepy.types.data_types import TypeKind
 
 #: The join kinds whose left (right) side may be grouped first: those that keep or drop all rows of a group alike.
 _LEFT_KINDS: Final = frozenset({"inner", "left", "semi", "anti"})
 _RIGHT_KINDS: Final = frozenset({"inner", "right"})
-_NUMBERS: Final = frozenset({"byte", "smallint", "integer", "bigint", "real"})
+_NUMBERS: Final = frozenset({TypeKind.BYTE, TypeKind.SMALLINT, TypeKind.INTEGER, TypeKind.BIGINT, TypeKind.REAL})
 
 #: An upper bound on the number of distinct values, by column id.
 Bounds = Mapping[int, float]
@@ -139,7 +140,7 @@ def _can_aggregate_early(aggregation: Aggregation, join: Join, ids: frozenset[in
 def _cannot_fail(expression: Expression) -> bool:
     """Return True if the expression cannot fail on any row: a column, or a numeric column cast to double precision."""
     if isinstance(expression, Cast):
-        return expression.type.kind == "double precision" and (
+        return expression.type.kind == TypeKind.DOUBLE and (
             isinstance(expression.argument, Column) and expression.argument.type.kind in _NUMBERS
         )
     return isinstance(expression, Column)

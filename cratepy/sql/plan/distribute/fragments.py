@@ -22,13 +22,13 @@ from cratepy.model.plan.relations import ExchangeInput, Item, Project, Relation,
 from cratepy.records import dataclass
 from cratepy.sql.plan.cost.estimates import Estimates
 from cratepy.sql.plan.walk import operators
-from cratepy.types.data_types import DataType
+from cratepy.types.data_types import DataType, TypeKind
 
 #: One set of equivalent columns per partitioning key. Rows that agree on one column of each set are on the same node.
 Partitioning = tuple[frozenset[int], ...]
 
 #: Kinds that have no hash. Types that contain floats are not partitioned either: equal values may differ in their bits.
-_UNHASHABLE_KINDS: Final = frozenset({"array", "oidvector"})
+_UNHASHABLE_KINDS: Final = frozenset({TypeKind.ARRAY, TypeKind.OIDVECTOR})
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)

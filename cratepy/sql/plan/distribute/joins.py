@@ -26,6 +26,7 @@ from cratepy.sql.plan.distribute.fragments import (
     merge_shard_sources,
 )
 from cratepy.sql.plan.walk import columns_of, output_ids
+from cratepy.types.data_types import TypeKind
 
 REPLICABLE_RIGHT: Final = frozenset({"inner", "cross", "left", "semi", "anti"})
 REPLICABLE_LEFT: Final = frozenset({"inner", "cross", "right"})
@@ -136,7 +137,7 @@ def find_equi_join_keys(join: Join) -> list[KeyPair]:
         if not (_uses_only(one, left_ids) and _uses_only(other, right_ids)):
             continue
         # Equal decimals of different scale have different bits.
-        same = one.type == other.type or (one.type.kind == other.type.kind and one.type.kind != "numeric")
+        same = one.type == other.type or (one.type.kind == other.type.kind and one.type.kind != TypeKind.NUMERIC)
         if same and is_partitionable(one.type):
             found.append((one, other))
     return found

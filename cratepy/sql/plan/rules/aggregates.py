@@ -33,7 +33,7 @@ from cratepy.model.plan.relations import (
     output_columns,
 )
 from cratepy.sql.plan.walk import all_ids, map_relations, pass_through
-from cratepy.types.data_types import BIGINT
+from cratepy.types.data_types import BIGINT, TypeKind
 
 #: Aggregates whose result is not affected by duplicate values.
 DUPLICATE_INSENSITIVE: Final = frozenset({"min", "max", "bool_and", "bool_or", "bit_and", "bit_or", "any_value"})
@@ -98,7 +98,11 @@ def _match_shifted_sum(aggregate: Expression) -> tuple[Column, int] | None:
             is_distinct=False,
             filter=None,
         ):
-            if column.type.kind in ("byte", "smallint") and wide.kind in ("integer", "bigint") and abs(added) < 2**30:
+            if (
+                column.type.kind in (TypeKind.BYTE, TypeKind.SMALLINT)
+                and wide.kind in (TypeKind.INTEGER, TypeKind.BIGINT)
+                and abs(added) < 2**30
+            ):
                 return column, added
     return None
 

@@ -57,7 +57,7 @@ from cratepy.sql.plan.walk import (
     substitute,
     with_output,
 )
-from cratepy.types.data_types import DataType
+from cratepy.types.data_types import DataType, TypeKind
 
 Ids = frozenset[int]
 AnyColumn = TypeVar("AnyColumn", ScanColumn, OutputColumn)
@@ -140,11 +140,16 @@ def _select_needed(columns: tuple[AnyColumn, ...], needed: Ids) -> tuple[AnyColu
 
 def _read_cost(data_type: DataType) -> int:
     """Return the approximate cost of reading a value of this type, in bytes."""
-    if data_type.kind in ("boolean", "byte"):
+    if data_type.kind in (TypeKind.BOOLEAN, TypeKind.BYTE):
         return 1
-    if data_type.is_numeric or data_type.is_timestamp or data_type.kind == "date":
+    if data_type.is_numeric or data_type.is_timestamp or data_type.kind == TypeKind.DATE:
         return 8
-    return 1_000 if data_type.kind in ("array", "object", "geo_shape", "json", "jsonb", "bytea") else 100
+    return (
+        1_000
+        if data_type.kind
+        in (TypeKind.ARRAY, TypeKind.OBJECT, TypeKind.GEO_SHAPE, TypeKind.JSON, TypeKind.JSONB, TypeKind.BYTEA)
+        else 100
+    )
 
 
 def _prune_values(values: Values, needed: Ids) -> Relation:

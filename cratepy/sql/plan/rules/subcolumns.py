@@ -53,6 +53,7 @@ from cratepy.sql.plan.walk import (
     transform,
     with_output,
 )
+from cratepy.types.data_types import TypeKind
 
 #: The object column's id and the keys below it.
 Key = tuple[int, tuple[str, ...]]
@@ -73,7 +74,7 @@ def take_leaves(relation: Relation) -> Relation:
 
 def _is_object(column: ScanColumn) -> bool:
     data_type = column.type.element or column.type
-    return data_type.kind == "object" and column.source.startswith("c")
+    return data_type.kind == TypeKind.OBJECT and column.source.startswith("c")
 
 
 class _SubcolumnRewriter:

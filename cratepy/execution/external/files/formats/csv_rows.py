@@ -34,7 +34,7 @@ from cratepy.execution.writes.rows.layout import TableLayout
 from cratepy.records import dataclass
 from cratepy.types import lazy_compute as pc
 from cratepy.types.arrow import stored_type
-from cratepy.types.data_types import TEXT, DataType
+from cratepy.types.data_types import TEXT, DataType, TypeKind
 
 _TRUE: Final = ["true", "t", "TRUE", "True"]
 _FALSE: Final = ["false", "f", "FALSE", "False"]
@@ -129,7 +129,7 @@ def _parse_with_arrow(
             or (data_type.is_numeric and layout.column(name).is_guessed)
         ):
             types[str(index)] = pa.string()
-        elif data_type.kind == "timestamp with time zone" and mode == "zoned":
+        elif data_type.kind == TypeKind.TIMESTAMPTZ and mode == "zoned":
             types[str(index)] = pa.timestamp("ms", tz="UTC")
         else:
             types[str(index)] = stored_type(data_type)

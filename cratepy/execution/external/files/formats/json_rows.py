@@ -42,7 +42,7 @@ from cratepy.model.catalog.schema import ColumnDefinition, Keys
 from cratepy.records import dataclass
 from cratepy.types import lazy_compute as pc
 from cratepy.types.arrow import stored_type
-from cratepy.types.data_types import DOUBLE, UNDEFINED, DataType, innermost
+from cratepy.types.data_types import DOUBLE, UNDEFINED, DataType, TypeKind, innermost
 
 _DECODER: Final = msgspec.json.Decoder()
 
@@ -91,7 +91,7 @@ def _keeps_digits(column: ColumnDefinition) -> bool:
     This includes dynamic objects, which may gain such a key.
     """
     kinds = (innermost(kind) for _, kind in types_by_keys(column.type))
-    return column.is_guessed or any(kind.kind == "numeric" or kind.policy == "dynamic" for kind in kinds)
+    return column.is_guessed or any(kind.kind == TypeKind.NUMERIC or kind.policy == "dynamic" for kind in kinds)
 
 
 def _parse_with_arrow(data: bytes, schema: pa.Schema) -> pa.Table | None:
@@ -222,9 +222,9 @@ def _cast_decimals(value: Any, column: ColumnDefinition, data_type: DataType | N
     if type(value) is Decimal:
         if data_type is None:
             return value if column.is_guessed else float(value)
-        if is_guessed_at(column, keys) or data_type.kind == "undefined":
+        if is_guessed_at(column, keys) or data_type.kind == TypeKind.UNDEFINED:
             return value
-        return str(value) if data_type.kind in ("numeric", "text") else float(value)
+        return str(value) if data_type.kind in (TypeKind.NUMERIC, TypeKind.TEXT) else float(value)
     if type(value) is list:
         return [_cast_decimals(item, column, data_type and innermost(data_type), keys) for item in value]
     if type(value) is not dict:

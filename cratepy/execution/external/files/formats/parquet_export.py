@@ -19,16 +19,16 @@ from cratepy.execution.writes.rows.values import convert_raw
 from cratepy.model.plan.relations import OutputColumn
 from cratepy.types.arrow import JSON_KINDS, MS_PER_DAY, from_arrow, is_text, stored_type
 from cratepy.types.canonical_strings import bytea_bytes, document_text, time_micros
-from cratepy.types.data_types import JSON_TEXT_KINDS, TIMESTAMPTZ, DataType, innermost
+from cratepy.types.data_types import JSON_TEXT_KINDS, TIMESTAMPTZ, DataType, TypeKind, innermost
 
 _UTC_TIMESTAMP: Final = pa.timestamp("ms", "UTC")
 #: For each type kind, the function that converts a SQL value to the Python value that Arrow needs for the native type.
-_CONVERTERS: Final[dict[str, Callable[[Any], Any]]] = {
-    "uuid": lambda value: UUID(value).bytes,
-    "bytea": bytea_bytes,
-    "time without time zone": time_micros,
-    "numeric": Decimal,
-    "date": lambda value: value // MS_PER_DAY,
+_CONVERTERS: Final[dict[TypeKind, Callable[[Any], Any]]] = {
+    TypeKind.UUID: lambda value: UUID(value).bytes,
+    TypeKind.BYTEA: bytea_bytes,
+    TypeKind.TIME: time_micros,
+    TypeKind.NUMERIC: Decimal,
+    TypeKind.DATE: lambda value: value // MS_PER_DAY,
 }
 
 
@@ -38,7 +38,7 @@ class ParquetColumns:
     def __init__(self, columns: Sequence[OutputColumn], *, has_native_types: bool) -> None:
         for column in columns:
             inner = innermost(column.type)
-            if inner.kind == "interval" or (inner.kind == "numeric" and is_text(inner)):
+            if inner.kind == TypeKind.INTERVAL or (inner.kind == TypeKind.NUMERIC and is_text(inner)):
                 raise UnsupportedFeature(
                     f"Column {column.name} has to be cast: Parquet has no {inner.name} of any size"
                 )
@@ -75,11 +75,11 @@ def _native_type(data_type: DataType, *, is_storage: bool = False) -> pa.DataTyp
     if data_type.kind in JSON_KINDS | JSON_TEXT_KINDS:
         return pa.string() if is_storage else pa.json_()
     match data_type.kind:
-        case "uuid":
+        case TypeKind.UUID:
             return pa.binary(16) if is_storage else pa.uuid()
-        case "bytea":
+        case TypeKind.BYTEA:
             return pa.binary()
-        case "time without time zone":
+        case TypeKind.TIME:
             return pa.time64("us")
         case _:
             return _default_type(data_type)
@@ -87,11 +87,11 @@ def _native_type(data_type: DataType, *, is_storage: bool = False) -> pa.DataTyp
 
 def _is_struct(data_type: DataType) -> bool:
     """Return True for an object whose keys are all known. Other objects are written as JSON."""
-    return data_type.kind == "object" and data_type.policy in ("dynamic", "strict") and bool(data_type.fields)
+    return data_type.kind == TypeKind.OBJECT and data_type.policy in ("dynamic", "strict") and bool(data_type.fields)
 
 
 def _needs_conversion(data_type: DataType) -> bool:
-    return _is_struct(data_type) or data_type.kind in ("uuid", "bytea", "time without time zone")
+    return _is_struct(data_type) or data_type.kind in (TypeKind.UUID, TypeKind.BYTEA, TypeKind.TIME)
 
 
 def _native_array(array: pa.Array, column: OutputColumn) -> pa.Array:
@@ -122,11 +122,11 @@ def _native_value(value: Any, data_type: DataType) -> Any:
         return parts
     if data_type.kind in JSON_KINDS and not _is_struct(data_type):
         return document_text(value)
-    if data_type.element is not None or data_type.kind in ("object", "undefined"):
+    if data_type.element is not None or data_type.kind in (TypeKind.OBJECT, TypeKind.UNDEFINED):
         raise ConversionError(f"`{document_text(value)}` is not of type `{data_type.name}`")
     converted = convert_raw(value, data_type)
     # A value that conflicts with its key's type is stored unchanged in the object. JSON writes NaN as a string.
     is_same = converted == value and isinstance(converted, bool) == isinstance(value, bool)
-    if not is_same and str(value) not in ("NaN", "Infinity", "-Infinity") and data_type.kind != "numeric":
+    if not is_same and str(value) not in ("NaN", "Infinity", "-Infinity") and data_type.kind != TypeKind.NUMERIC:
         raise ConversionError(f"`{document_text(value)}` is not of type `{data_type.name}`")
     return _CONVERTERS[data_type.kind](converted) if data_type.kind in _CONVERTERS else converted

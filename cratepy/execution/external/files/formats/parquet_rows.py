@@ -44,6 +44,7 @@ from cratepy.types.data_types import (
     UUID,
     DataType,
     Field,
+    TypeKind,
     array_of,
     innermost,
     is_undetermined,
@@ -144,7 +145,7 @@ def _convert_column(
     data_type = UNDEFINED if column is None else column.type
     try:
         array = array.cast(_canonical_type(array.type), safe=False)
-        if pa.types.is_binary(array.type) and data_type.kind not in ("bytea", "uuid"):
+        if pa.types.is_binary(array.type) and data_type.kind not in (TypeKind.BYTEA, TypeKind.UUID):
             array = array.cast(pa.string())
         # Arrow's reader does not validate UTF-8.
         if is_utf8(array):
@@ -193,7 +194,7 @@ def _make_converter(
         by_key = {
             field.name: _make_converter(arrow_type.item_type, field.type, column, (*keys, field.name))
             for field in data_type.fields
-            if innermost(field.type).kind != "text"
+            if innermost(field.type).kind != TypeKind.TEXT
         }
         of_item = _make_converter(arrow_type.item_type, UNDEFINED, None, ())
 
@@ -244,9 +245,9 @@ def _format_time(microseconds: int) -> str:
 
 
 def _convert_bytes(data_type: DataType, value: bytes) -> str:
-    if data_type.kind == "bytea":
+    if data_type.kind == TypeKind.BYTEA:
         return bytea_text(value)
-    if data_type.kind == "uuid" and len(value) == 16:
+    if data_type.kind == TypeKind.UUID and len(value) == 16:
         return str(uuid.UUID(bytes=value))
     try:
         text = value.decode()
@@ -314,8 +315,8 @@ def _is_cast_by_arrow(arrow_type: pa.DataType, data_type: DataType) -> bool:
     if data_type.element is not None and _is_list(arrow_type):
         return _is_cast_by_arrow(arrow_type.value_type, data_type.element)
     if pa.types.is_string(arrow_type):
-        return data_type.kind == "text"
-    return data_type.kind not in TEXT_KINDS and data_type.kind != "undefined"
+        return data_type.kind == TypeKind.TEXT
+    return data_type.kind not in TEXT_KINDS and data_type.kind != TypeKind.UNDEFINED
 
 
 def _is_list(arrow_type: pa.DataType) -> bool:

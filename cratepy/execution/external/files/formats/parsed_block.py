@@ -19,12 +19,20 @@ from cratepy.model.catalog.names import check_column_name
 from cratepy.model.catalog.schema import SYSTEM_COLUMNS
 from cratepy.records import dataclass
 from cratepy.types.arrow import stored_type
-from cratepy.types.data_types import DataType
+from cratepy.types.data_types import DataType, TypeKind
 
 #: The type kinds that Arrow parses from strings exactly as CrateDB does. Others are converted value by value.
 PARSED_KINDS: Final = frozenset(
-    {"boolean", "byte", "smallint", "integer", "bigint", "double precision", "text"}
-    | {"timestamp with time zone", "timestamp without time zone"}
+    {
+        TypeKind.BOOLEAN,
+        TypeKind.BYTE,
+        TypeKind.SMALLINT,
+        TypeKind.INTEGER,
+        TypeKind.BIGINT,
+        TypeKind.DOUBLE,
+        TypeKind.TEXT,
+    }
+    | {TypeKind.TIMESTAMPTZ, TypeKind.TIMESTAMP}
 )
 #: The treatment of column names that the table does not have: added if the table is dynamic, ignored if the statement
 #: lists the columns to import, and otherwise refused.

@@ -39,14 +39,18 @@ from cratepy.types.data_types import (
     NUMERIC_KINDS,
     TIMESTAMP_KINDS,
     DataType,
+    TypeKind,
     innermost,
 )
 from cratepy.types.parsing import Unparsable, parse_array
 
-_TIMES: Final = TIMESTAMP_KINDS | {"date"}
+_TIMES: Final = TIMESTAMP_KINDS | {TypeKind.DATE}
 #: The type kinds for which files use more notations than a cast accepts.
 _NORMALIZED_KINDS: Final = (
-    CONSTRUCTED_KINDS | NUMERIC_KINDS | _TIMES | {"boolean", "ip", "uuid", "time without time zone", "json", "jsonb"}
+    CONSTRUCTED_KINDS
+    | NUMERIC_KINDS
+    | _TIMES
+    | {TypeKind.BOOLEAN, TypeKind.IP, TypeKind.UUID, TypeKind.TIME, TypeKind.JSON, TypeKind.JSONB}
 )
 #: Maps the full-width digits and signs used in Chinese and Japanese text to ASCII.
 _FULL_WIDTH_TO_ASCII: Final = {wide: wide - 0xFEE0 for wide in range(0xFF01, 0xFF5F)} | {0x3000: 0x20}
@@ -66,7 +70,7 @@ def convert_strings(
     """
     for index, name in enumerate(parsed.targets):
         column, values = layout.find(name), parsed.columns[index]
-        if column is None or column.type.kind == "text":
+        if column is None or column.type.kind == TypeKind.TEXT:
             continue
         if column.is_guessed and not is_csv and column.type.kind not in _TIMES:
             if isinstance(values, pa.Array) and pa.types.is_string(values.type):
@@ -92,7 +96,7 @@ def convert_strings(
             parsed.columns[index] = values = values.to_pylist()
         if column.type.kind in _NORMALIZED_KINDS:
             _convert_column(parsed, index, column, options, may_widen=may_widen)
-        elif column.type.kind == "float_vector":
+        elif column.type.kind == TypeKind.FLOAT_VECTOR:
             parsed.columns[index] = [_parse_vector(value) for value in values]
         elif _is_array_of_documents(column.type) and not column.is_guessed:
             parsed.columns[index] = [_parse_array_elements(value) for value in values]
@@ -191,7 +195,7 @@ def _convert_distinct(
     Return two maps keyed by string: the values, and the error messages.
     """
     data_type = column.type
-    if data_type.kind in JSON_TEXT_KINDS or data_type.kind == "composite":
+    if data_type.kind in JSON_TEXT_KINDS or data_type.kind == TypeKind.COMPOSITE:
         normalized = {text: text for text in texts}  # These contain strings, whose characters must not change.
     else:
         narrow = {text: to_half_width(text) for text in texts}
@@ -243,8 +247,8 @@ def _is_array_of_documents(data_type: DataType) -> bool:
     element = data_type.element
     if element is None:
         return False
-    return innermost(element).kind == "object" or (
-        element.kind == "array" and innermost(element).kind in JSON_TEXT_KINDS
+    return innermost(element).kind == TypeKind.OBJECT or (
+        element.kind == TypeKind.ARRAY and innermost(element).kind in JSON_TEXT_KINDS
     )
 
 
@@ -270,7 +274,7 @@ def _make_normalizer(texts: Collection[str], column: ColumnDefinition, options: 
             () if column.is_guessed else texts, order, is_inferred=name in options.inferred_orders
         )
         return (lambda text: text if re.search(WEEK, text) else normalize(text)) if column.is_guessed else normalize
-    if data_type.kind == "boolean" and not column.is_guessed:
+    if data_type.kind == TypeKind.BOOLEAN and not column.is_guessed:
         return lambda text: _BOOLEANS.get(text.strip().lower(), text.strip().lower())
     return str.strip
 

@@ -35,13 +35,18 @@ from cratepy.functions.exact_values import (
 from cratepy.model.catalog.schema import ColumnDefinition, Keys
 from cratepy.types import lazy_compute as pc
 from cratepy.types.arrow import DECIMAL128_DIGITS_MAX, spell_non_finite
-from cratepy.types.data_types import DOUBLE, REAL, DataType, innermost
+from cratepy.types.data_types import DOUBLE, REAL, DataType, TypeKind, innermost
 
 #: Identifiers and telephone numbers that Arrow would parse as numbers: ``007``, ``0x1F``, ``+4930123``.
 _CODE: Final = r"^\+[^.]*$|^[+-]?0[^.eE]"
 _NON_FINITE: Final = frozenset({"nan", "inf", "-inf", "infinity", "-infinity"})
 _ENCODER: Final = msgspec.json.Encoder(decimal_format="number")
-_USUAL_VALUES: Final[dict[str, type]] = {"text": str, "boolean": bool, "bigint": int, "double precision": float}
+_USUAL_VALUES: Final[dict[TypeKind, type]] = {
+    TypeKind.TEXT: str,
+    TypeKind.BOOLEAN: bool,
+    TypeKind.BIGINT: int,
+    TypeKind.DOUBLE: float,
+}
 
 
 # --- strings ---------------------------------------------------------------------------------------------------------
@@ -111,18 +116,18 @@ def undo_parquet_casts(parsed: ParsedBlock, batch: pa.RecordBatch, layout: Table
         source = column_type(array.type)
         if _is_checked_cast(innermost(source), innermost(column.type)):
             continue
-        if innermost(column.type).kind == "text" and (innermost(source).precision or 0) > DECIMAL128_DIGITS_MAX:
+        if innermost(column.type).kind == TypeKind.TEXT and (innermost(source).precision or 0) > DECIMAL128_DIGITS_MAX:
             continue  # Text keeps the digits of a decimal that is too wide for a table.
-        if source.is_timestamp or source.kind == "date":
+        if source.is_timestamp or source.kind == TypeKind.DATE:
             utc = array.cast(pa.timestamp(array.type.unit, "UTC")) if getattr(array.type, "tz", None) else array
             parsed.columns[index] = utc.cast(pa.string())
-        elif innermost(source).is_numeric or innermost(source).kind == "boolean":
+        elif innermost(source).is_numeric or innermost(source).kind == TypeKind.BOOLEAN:
             parsed.columns[index] = array.to_pylist()
 
 
 def _is_checked_cast(source: DataType, target: DataType) -> bool:
     """Return True if Arrow's cast between the types either preserves a value or raises an error."""
-    if source.kind == target.kind or (target.is_timestamp and (source.is_timestamp or source.kind == "date")):
+    if source.kind == target.kind or (target.is_timestamp and (source.is_timestamp or source.kind == TypeKind.DATE)):
         return True
     return (source.is_integer and target.is_numeric) or (source == REAL and target == DOUBLE)
 
@@ -138,13 +143,13 @@ def fit_to_inferred_type(
     JSON form.
     """
     values, data_type = parsed.columns[index], column.type
-    is_time = data_type.is_timestamp or data_type.kind == "date"
-    is_nested = data_type.kind in ("array", "object")
+    is_time = data_type.is_timestamp or data_type.kind == TypeKind.DATE
+    is_nested = data_type.kind in (TypeKind.ARRAY, TypeKind.OBJECT)
     if is_csv and not is_nested:
         return
     if isinstance(values, pa.Array):
         is_foreign = pa.types.is_int64(values.type) if is_time else pa.types.is_string(values.type)
-        if not is_foreign or data_type.kind == "text":
+        if not is_foreign or data_type.kind == TypeKind.TEXT:
             return
         values = values.to_pylist()
     if is_csv:
@@ -169,7 +174,7 @@ def _decode_cell(text: str | None, data_type: DataType) -> Any:
     if text is None:
         return None
     with contextlib.suppress(msgspec.DecodeError, RecursionError):
-        if text != "{}" or data_type.kind == "object":
+        if text != "{}" or data_type.kind == TypeKind.OBJECT:
             return EXACT_JSON.decode(text)
     return read_text(text, data_type)
 
@@ -186,10 +191,10 @@ def _holds_all(values: list[Any], data_type: DataType) -> bool:
         return all(abs(value) <= EXACT_INTEGER_MAX for value in values if type(value) is int)
     if data_type.element is not None and kinds == {list}:
         return _holds_all(list(chain.from_iterable(filter(None, values))), data_type.element)
-    if data_type.kind == "object" and kinds == {dict}:
+    if data_type.kind == TypeKind.OBJECT and kinds == {dict}:
         parts = group_by_key(list(filter(None, values))) if data_type.fields else {}
         return all(_holds_all(parts.get(field.name, []), field.type) for field in data_type.fields)
-    return kinds == {str} and (data_type.is_timestamp or data_type.kind == "date")
+    return kinds == {str} and (data_type.is_timestamp or data_type.kind == TypeKind.DATE)
 
 
 def _convert_losslessly(value: Any, data_type: DataType, name: str, keys: Keys, *, stringifies: bool) -> Any:
@@ -197,14 +202,14 @@ def _convert_losslessly(value: Any, data_type: DataType, name: str, keys: Keys, 
 
     Raise ConversionError if the type would change it.
     """
-    if value is None or data_type.kind == "undefined":
+    if value is None or data_type.kind == TypeKind.UNDEFINED:
         return value
-    if data_type.kind == "text" and stringifies:
+    if data_type.kind == TypeKind.TEXT and stringifies:
         is_spelled = type(value) in (bool, list, dict, Decimal)
         return _ENCODER.encode(spell_non_finite(value)).decode() if is_spelled else convert_raw(value, data_type)
     if data_type.element is not None and type(value) is list:
         return [_convert_losslessly(item, data_type.element, name, keys, stringifies=stringifies) for item in value]
-    if data_type.kind == "object" and type(value) is dict:
+    if data_type.kind == TypeKind.OBJECT and type(value) is dict:
         return value | {
             field.name: _convert_losslessly(
                 value[field.name], field.type, name, (*keys, field.name), stringifies=stringifies
@@ -213,7 +218,7 @@ def _convert_losslessly(value: Any, data_type: DataType, name: str, keys: Keys, 
             if field.name in value
         }
     try:
-        if data_type.kind == "object":
+        if data_type.kind == TypeKind.OBJECT:
             raise ValueChanged("the value is no object")
         return keep_value(value, data_type)
     except ValueChanged as changed:

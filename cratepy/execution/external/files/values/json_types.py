@@ -26,6 +26,7 @@ from cratepy.types.data_types import (
     UNDEFINED,
     DataType,
     Field,
+    TypeKind,
     array_of,
     innermost,
     object_of,
@@ -35,7 +36,7 @@ from cratepy.types.data_types import (
 _ANY_OBJECT: Final = object_of((), "ignored")
 #: A bigint with values that double precision cannot hold. This type, and NUMERIC without a precision (for numbers whose
 #: digits must be counted), are provisional: `finalize_type` replaces them.
-_LARGE_BIGINT: Final = DataType("bigint", policy="large")
+_LARGE_BIGINT: Final = DataType(TypeKind.BIGINT, policy="large")
 
 
 def group_by_key(objects: Sequence[dict[str, Any]]) -> dict[str, list[Any]]:
@@ -111,7 +112,7 @@ def merge_types(left: DataType, right: DataType) -> DataType:
         return stored_common_type(*(BIGINT if one == _LARGE_BIGINT else one for one in (left, right)))
     if left.element is not None and right.element is not None:
         return array_of(merge_types(left.element, right.element))
-    if left.kind == right.kind == "object":
+    if left.kind == right.kind == TypeKind.OBJECT:
         keys = dict.fromkeys(field.name for field in left.fields + right.fields)
         if _ANY_OBJECT in both or len(keys) > limits.FILE_OBJECT_KEYS_MAX:
             return _ANY_OBJECT
@@ -156,5 +157,5 @@ def widen_for(stored: DataType, inferred: DataType) -> DataType:
     if stored.fields and inferred.fields:
         known = tuple(Field(f.name, widen_for(f.type, inferred.field(f.name) or f.type)) for f in stored.fields)
         return object_of(known + tuple(f for f in inferred.fields if stored.field(f.name) is None))
-    has_fractions = inferred.kind in ("real", "double precision") or bool(inferred.scale)
+    has_fractions = inferred.kind in (TypeKind.REAL, TypeKind.DOUBLE) or bool(inferred.scale)
     return inferred if stored == UNDEFINED else DOUBLE if stored.is_integer and has_fractions else stored
