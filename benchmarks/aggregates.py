@@ -71,6 +71,9 @@ def _points() -> pa.Table:
             "g": numbers,
             "k": (numbers % GROUPS).astype(np.int32),
             "s": [f"text {number % 1_000}" for number in numbers.tolist()],
-            "d": pa.array(numbers % 1_000_000).cast(pa.decimal128(19, 0)).cast(pa.decimal128(24, 4)).cast(pa.decimal128(18, 4)),
+            "d": pa.array(numbers % 1_000_000)
+            .cast(pa.decimal128(19, 0))
+            .cast(pa.decimal128(24, 4))
+            .cast(pa.decimal128(18, 4)),
         }
-    )  # fmt: skip
+    )

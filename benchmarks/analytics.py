@@ -21,11 +21,17 @@ COPIES = 10
 RUNS = 7
 QUERIES = {
     "group by one of 3": "SELECT origin, count(*), avg(dep_delay) FROM flights GROUP BY origin",
-    "group by two, 35 groups": "SELECT origin, carrier, sum(distance), max(arr_delay) FROM flights GROUP BY origin, carrier",
-    "group by 4,044 texts": "SELECT tailnum, count(*), avg(distance) FROM flights GROUP BY tailnum ORDER BY 2 DESC, 1 LIMIT 10",
+    "group by two, 35 groups": ("SELECT origin, carrier, sum(distance), max(arr_delay) FROM flights "
+    "GROUP BY origin, carrier"),
+    "group by 4,044 texts": ("SELECT tailnum, count(*), avg(distance) FROM flights GROUP BY tailnum "
+    "ORDER BY 2 DESC, 1 LIMIT 10"),
     "filter and group by hour": "SELECT hour, count(*) FROM flights WHERE dep_delay > 30 AND month < 7 GROUP BY hour",
-    "join planes, group by maker": "SELECT p.manufacturer, count(*), avg(f.dep_delay) FROM flights f JOIN planes p ON p.tailnum = f.tailnum GROUP BY p.manufacturer",
-    "join three tables": "SELECT a.name, ap.tz, count(*) FROM flights f JOIN airlines a ON a.carrier = f.carrier JOIN airports ap ON ap.faa = f.dest GROUP BY a.name, ap.tz",
+    "join planes, group by maker": ("SELECT p.manufacturer, count(*), avg(f.dep_delay) FROM flights f JOIN planes p "
+    "ON p.tailnum = f.tailnum "
+    "GROUP BY p.manufacturer"),
+    "join three tables": ("SELECT a.name, ap.tz, count(*) FROM flights f JOIN airlines a ON a.carrier = f.carrier "
+    "JOIN airports ap "
+    "ON ap.faa = f.dest GROUP BY a.name, ap.tz"),
 }  # fmt: skip
 
 

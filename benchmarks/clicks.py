@@ -27,7 +27,10 @@ def _top(keys: str, where: str = "true", by: str = "count(*)", more: str = "") -
         ", ".join(f"{key} AS k{n}" for n, key in enumerate(parts)),
         ", ".join(f"k{n}" for n in range(len(parts))),
     )
-    return f"SELECT {shown}, {by} AS n{more and ', ' + more} FROM hits WHERE {where} GROUP BY {names} ORDER BY n DESC, {names} LIMIT 10"
+    return (
+        f"SELECT {shown}, {by} AS n{more and ', ' + more} FROM hits WHERE {where} GROUP BY {names} "
+        f"ORDER BY n DESC, {names} LIMIT 10"
+    )
 
 
 QUERIES = {

@@ -30,7 +30,8 @@ def run() -> list[Claim]:
             for i in range(ROWS):
                 stamp = f"2026-01-{i // 86_400 % 28 + 1:02d}T{i // 3600 % 24:02d}:{i // 60 % 60:02d}:{i % 60:02d}Z"
                 out.write(
-                    f"{i},host-{i % 100},message {i},{i * 0.5},{i / 3},{i % 1000},{'true' if i % 2 else 'false'},{stamp}\n"
+                    f"{i},host-{i % 100},message "
+                    f"{i},{i * 0.5},{i / 3},{i % 1000},{'true' if i % 2 else 'false'},{stamp}\n"
                 )
         os.chmod(directory, 0o755)
         node.sql(f"CREATE TABLE bench_copy {COLUMNS} CLUSTERED INTO 4 SHARDS WITH (number_of_replicas = 0)")

@@ -17,7 +17,9 @@ from demo.processes import Cluster
 RUNS = 5
 QUERIES = {
     **{name: clicks.QUERIES[name] for name in ("pattern", "lengths", "users", "long texts")},
-    "join with a small table": "SELECT r.name, count(*), sum(length(url)) FROM hits JOIN regions r ON r.id = regionid GROUP BY 1",
+    "join with a small table": (
+        "SELECT r.name, count(*), sum(length(url)) FROM hits JOIN regions r ON r.id = regionid GROUP BY 1"
+    ),
     "join of large tables": "SELECT count(*), sum(a.age + b.age) FROM hits a JOIN hits b ON a.watchid = b.watchid",
 }
 

@@ -22,7 +22,10 @@ SMALL = {
 }
 #: The pause between small statements. A client that never pauses would occupy a whole core.
 PAUSE_S = 0.002
-MILLION = "CREATE TABLE million AS SELECT n AS id, n * 7919 % 999983 AS other FROM generate_series(1::bigint, 1000000::bigint) g(n)"
+MILLION = (
+    "CREATE TABLE million AS SELECT n AS id, n * 7919 % 999983 AS other "
+    "FROM generate_series(1::bigint, 1000000::bigint) g(n)"
+)
 
 
 def run() -> list[Claim]:

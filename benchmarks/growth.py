@@ -55,7 +55,8 @@ def _load_and_time(node: Node, first: int, end: int) -> dict[str, float]:
     ours, times = engines.cratepy(node), {}
     node.sql(
         f"""INSERT INTO events SELECT 1700000000000 + n * 100, n % 100, n * 7919 % 9999991, random() * 1000,
-        'https://example.org/articles/' || (n * 104729 % 3000017) FROM generate_series({first + 1}::bigint, {end}::bigint) g(n)""",
+        'https://example.org/articles/' || (n * 104729 % 3000017) FROM generate_series({first + 1}::bigint,
+        {end}::bigint) g(n)""",
         timeout_s=3600,
     )
     node.sql("OPTIMIZE TABLE events", timeout_s=3600)

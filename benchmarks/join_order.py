@@ -16,7 +16,16 @@ from benchmarks.analytics import compare_query
 from benchmarks.common import Claim, cratepy_node
 
 #: The row count of each table. Every table has a key, a ``kind`` with ten values, and references to earlier tables.
-TABLES = {"region": 10, "store": 200, "maker": 500, "product": 5_000, "client": 20_000, "purchase": 100_000, "item": 400_000, "visit": 200_000}  # fmt: skip
+TABLES = {
+    "region": 10,
+    "store": 200,
+    "maker": 500,
+    "product": 5_000,
+    "client": 20_000,
+    "purchase": 100_000,
+    "item": 400_000,
+    "visit": 200_000,
+}
 REFERENCES = {
     "store": ("region",),
     "product": ("maker",),
@@ -25,14 +34,20 @@ REFERENCES = {
     "item": ("purchase", "product"),
     "visit": ("client", "store"),
 }
-_LINKS = """i.purchase = p.id AND i.product = a.id AND a.maker = m.id AND p.client = c.id AND p.store = s.id AND s.region = r.id"""
+_LINKS = (
+    """i.purchase = p.id AND i.product = a.id AND a.maker = m.id AND p.client = c.id AND p.store = s.id """
+    """AND s.region = r.id"""
+)
 QUERIES = {
-    "comma list, the selective table last": f"""SELECT count(*), sum(i.n) FROM item i, product a, maker m, purchase p, client c, store s, region r
+    "comma list, the selective table last": f"""SELECT count(*), sum(i.n) FROM item i, product a, maker m,
+    purchase p, client c, store s, region r
         WHERE {_LINKS} AND m.id = 7 AND r.kind < 5""",
-    "JOINs, many to many first": """SELECT count(*), sum(i.n) FROM visit v JOIN purchase p ON v.client = p.client JOIN item i ON i.purchase = p.id
+    "JOINs, many to many first": """SELECT count(*), sum(i.n) FROM visit v JOIN purchase p ON v.client = p.client
+    JOIN item i ON i.purchase = p.id
         JOIN product a ON i.product = a.id JOIN maker m ON a.maker = m.id JOIN client c ON p.client = c.id
         JOIN store s ON p.store = s.id JOIN region r ON s.region = r.id WHERE m.id = 7""",
-    "a product between": f"""SELECT count(*), sum(i.n + x.n) FROM visit x, item i, product a, maker m, purchase p, client c, store s, region r
+    "a product between": f"""SELECT count(*), sum(i.n + x.n) FROM visit x, item i, product a, maker m, purchase p,
+    client c, store s, region r
         WHERE {_LINKS} AND x.id < 20 AND c.id = 77""",
 }
 

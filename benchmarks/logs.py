@@ -8,9 +8,14 @@ from pathlib import Path
 from benchmarks import clicks, engines
 from benchmarks.common import Claim, cratepy_node
 
-ROWS = """SELECT eventtime AS ts, eventtime - INTERVAL (abs(clientip) % 999) SECOND AS began, url, clientip::text AS number,
-    [mobilephonemodel, searchphrase] AS tags, title || CASE WHEN age > 30 THEN ' error' ELSE '' END AS line, watchid AS id"""
-TABLE = "CREATE TABLE logs (ts timestamp, began timestamp, url text, number text, tags text[], line text INDEX USING FULLTEXT, id bigint)"
+ROWS = """SELECT eventtime AS ts, eventtime - INTERVAL (abs(clientip) % 999) SECOND AS began, url,
+    clientip::text AS number,
+    [mobilephonemodel, searchphrase] AS tags, title || CASE WHEN age > 30 THEN ' error' ELSE '' END AS line,
+    watchid AS id"""
+TABLE = (
+    "CREATE TABLE logs (ts timestamp, began timestamp, url text, number text, tags text[], "
+    "line text INDEX USING FULLTEXT, id bigint)"
+)
 #: The SQL for cratepy, and for DuckDB where it differs.
 QUERIES = {
     "texts as numbers": ("SELECT sum(number::bigint) FROM logs", None),

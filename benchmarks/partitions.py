@@ -86,7 +86,10 @@ def _writes(node: Node) -> Claim:
     for days in (100, 1):
         seconds = []
         for _ in range(5):
-            rows = f"SELECT x, '2020-01-01'::timestamp + ((x % {days}) || ' days')::interval, x FROM generate_series(1, 10000) t(x)"
+            rows = (
+                f"SELECT x, '2020-01-01'::timestamp + ((x % {days}) || ' days')::interval, x "
+                "FROM generate_series(1, 10000) t(x)"
+            )
             begun = time.perf_counter()
             node.sql(f"INSERT INTO parts (id, ts, value) {rows}")
             seconds.append(time.perf_counter() - begun)

@@ -52,7 +52,8 @@ def run_loading() -> list[Claim]:
 
 def _write_files(directory: Path) -> list[Path]:
     rows = f"""SELECT i AS id, 'host-' || i % 100 AS a, 'message ' || i AS b, i / 2 AS c, round(i / 3, 2) AS d,
-        i % 1000 AS e, i % 2 = 1 AS f, strftime(make_timestamp(1767225600000000 + i * 1000000), '%Y-%m-%dT%H:%M:%SZ') AS g
+        i % 1000 AS e, i % 2 = 1 AS f, strftime(make_timestamp(1767225600000000 + i * 1000000),
+        '%Y-%m-%dT%H:%M:%SZ') AS g
         FROM range({LOADED_ROWS}) AS t(i)"""
     files = [directory / f"rows.{ending}" for ending in ("csv", "json", "parquet")]
     for file in files:

@@ -32,7 +32,10 @@ from demo.processes import Cluster, Node, SqlError, polls
 
 KILLS = 5
 BATCH = "INSERT INTO batches SELECT g, 'some name', 1.5 FROM generate_series(1, 1000) g"
-SINGLE = "\\set id random(1, 4611686018427387903)\nINSERT INTO singles (id, name) VALUES (:id, 'some name') ON CONFLICT (id) DO NOTHING;\n"
+SINGLE = (
+    "\\set id random(1, 4611686018427387903)\nINSERT INTO singles (id, name) VALUES (:id, 'some name') "
+    "ON CONFLICT (id) DO NOTHING;\n"
+)
 SEARCH = "\\set v random(0, 999)\nSELECT count(*), max(id) FROM found WHERE value = :v;\n"
 _WRITER_TIMEOUT_S = 30
 
@@ -67,10 +70,12 @@ def _writes() -> list[Claim]:
         node = cluster.nodes[0]
         for replicas in range(3):
             node.sql(
-                f"CREATE TABLE singles (id BIGINT PRIMARY KEY, name TEXT) CLUSTERED INTO 4 SHARDS WITH (number_of_replicas = {replicas})"
+                "CREATE TABLE singles (id BIGINT PRIMARY KEY, name TEXT) CLUSTERED INTO 4 SHARDS "
+                f"WITH (number_of_replicas = {replicas})"
             )
             node.sql(
-                f"CREATE TABLE batches (id INTEGER, name TEXT, value DOUBLE) CLUSTERED INTO 4 SHARDS WITH (number_of_replicas = {replicas})"
+                "CREATE TABLE batches (id INTEGER, name TEXT, value DOUBLE) CLUSTERED INTO 4 SHARDS "
+                f"WITH (number_of_replicas = {replicas})"
             )
             _wait(lambda: _is_green(node))
             found = {
@@ -102,7 +107,8 @@ def _searches() -> list[Claim]:
         for replicas in range(3):
             for size in (10_000, 1_000_000):
                 node.sql(
-                    f"CREATE TABLE found (id INTEGER PRIMARY KEY, value INTEGER) CLUSTERED INTO 6 SHARDS WITH (number_of_replicas = {replicas})"
+                    "CREATE TABLE found (id INTEGER PRIMARY KEY, value INTEGER) CLUSTERED INTO 6 SHARDS "
+                    f"WITH (number_of_replicas = {replicas})"
                 )
                 node.sql("INSERT INTO found SELECT g, g % 1000 FROM generate_series(1, ?) g", [size])
                 node.sql("REFRESH TABLE found")

@@ -26,7 +26,10 @@ def run() -> list[Claim]:
         node.sql("CREATE TABLE t (id BIGINT, a DOUBLE PRECISION, s TEXT) CLUSTERED INTO 4 SHARDS")
         for first in range(0, ROWS, 500_000):
             node.sql(
-                f"INSERT INTO t SELECT g, random(), md5(g::text) FROM generate_series({first + 1}, {first + 500_000}) g",
+                (
+                    "INSERT INTO t SELECT g, random(), md5(g::text) "
+                    f"FROM generate_series({first + 1}, {first + 500_000}) g"
+                ),
                 timeout_s=600,
             )
         node.sql("OPTIMIZE TABLE t", timeout_s=600)

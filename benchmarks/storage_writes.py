@@ -159,7 +159,8 @@ def _duckdb_upserts(bench: Bench, given: list[WriteBatch]) -> tuple[float, int]:
     columns = ", ".join(f"c{i + 1} {kind}" for i, kind in enumerate(kinds))
     connection.execute(f"CREATE TABLE t (id TEXT PRIMARY KEY, {columns})")
     connection.execute(
-        f"INSERT INTO t SELECT i::TEXT, i, TIMESTAMP '2024-01-01', 1, 2.0, 3.0, 4, true, 5, 6.0, 7 FROM range({ROWS}) r(i)"
+        "INSERT INTO t SELECT i::TEXT, i, TIMESTAMP '2024-01-01', 1, 2.0, 3.0, 4, true, 5, 6.0, 7 "
+        f"FROM range({ROWS}) r(i)"
     )
     tables = [
         pa.table([pa.array(list(batch.ids)), *batch.rows.columns], names=["id", *batch.rows.schema.names])  # type: ignore[union-attr]

@@ -16,8 +16,9 @@ from demo.processes import Node
 
 DATA = Path(".demo/tpch").resolve()
 KEYS = {
-    "region": "r_regionkey", "nation": "n_nationkey", "supplier": "s_suppkey", "customer": "c_custkey", "part": "p_partkey",
-    "partsupp": "ps_partkey, ps_suppkey", "orders": "o_orderkey", "lineitem": "l_orderkey, l_linenumber",
+    "region": "r_regionkey", "nation": "n_nationkey", "supplier": "s_suppkey", "customer": "c_custkey",
+    "part": "p_partkey", "partsupp": "ps_partkey, ps_suppkey", "orders": "o_orderkey",
+    "lineitem": "l_orderkey, l_linenumber",
 }  # fmt: skip
 _TYPES = {"int32": "int", "int64": "bigint", "double": "double", "date32[day]": "date"}
 _TEXTS = """import duckdb, glob, json

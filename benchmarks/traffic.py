@@ -133,7 +133,10 @@ class Traffic:
         acknowledged = sum(len(ids) for ids in self._acknowledged.values())
         hanging = sum(1 for tally in self._tallies for took in tally.seconds if took > HANG_S)
         jobs = [row for node in self._cluster.nodes for row in node.sql(_OTHER_JOBS)["rows"]]
-        last = f"  acknowledged rows {acknowledged:,}: {missing} lost, {doubled} doubled; {hanging} statements over {HANG_S:g} s"
+        last = (
+            f"  acknowledged rows {acknowledged:,}: {missing} lost, {doubled} doubled; "
+            f"{hanging} statements over {HANG_S:g} s"
+        )
         return "\n".join([*(tally.text() for tally in self._tallies), f"{last}; {len(jobs)} jobs left {jobs or ''}"])
 
     @property

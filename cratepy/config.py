@@ -128,12 +128,14 @@ class NodeConfig:
 
 #: CrateDB settings that are accepted although nothing reads them yet. A name that ends in ``.`` is a prefix.
 KNOWN_WITHOUT_EFFECT: Final = (
-    "auth.host_based.jwt.", "auth.trust.http_support_x_real_ip", "auth.timeout", "blobs.path", "bootstrap.memory_lock", "bulk.request_timeout", "fdw.",
-    "http.compression", "http.cors.", "indices.", "lang.js.enabled", "legacy.", "license.", "memory.", "monitor.",
-    "node.sql.read_only", "node.store.allow_mmap", "overload_protection.", "path.home", "path.logs",
-    "plugin.", "processors", "replication.", "repositories.url.supported_protocols", "ssl.", "stats.", "thread_pool.", "udc.",
-    "network.tcp.", "http.publish_host", "transport.compress", "transport.ping_schedule", "transport.connect_timeout", "transport.tcp.",
-    "cluster.max_shards_per_node", "cluster.graceful_stop.", "cluster.routing.", "cluster.info.", "cluster.join.",
+    "auth.host_based.jwt.", "auth.trust.http_support_x_real_ip", "auth.timeout", "blobs.path", "bootstrap.memory_lock",
+    "bulk.request_timeout", "fdw.", "http.compression", "http.cors.", "indices.", "lang.js.enabled", "legacy.",
+    "license.", "memory.", "monitor.", "node.sql.read_only", "node.store.allow_mmap", "overload_protection.",
+    "path.home", "path.logs",
+    "plugin.", "processors", "replication.", "repositories.url.supported_protocols", "ssl.", "stats.", "thread_pool.",
+    "udc.", "network.tcp.", "http.publish_host", "transport.compress", "transport.ping_schedule",
+    "transport.connect_timeout", "transport.tcp.", "cluster.max_shards_per_node", "cluster.graceful_stop.",
+    "cluster.routing.", "cluster.info.", "cluster.join.",
     "cluster.publish.info_timeout",
     "discovery.probe.",
     "discovery.unconfigured_bootstrap_timeout", "logger.", "statement_timeout",
@@ -519,10 +521,13 @@ _GATEWAY: Final[dict[str, tuple[str, Any]]] = {
 
 #: A human-readable description of the values that each parser accepts.
 _TYPES: Final[dict[Any, str]] = {
-    _parse_text: "text", _parse_boolean: "boolean", _parse_networks: "networks", _parse_list: "list", _parse_port_range: "ports", _parse_port: "port", _parse_path: "path",
-    _parse_paths: "paths", _parse_host: "host", _parse_discovery_type: "zen, single-node", _parse_memory_limit: "size", _parse_body_limit: "size", _parse_duration: "time",
-    _parse_duration_or_zero: "time", _parse_retry_count: "integer", _parse_count: "integer", _parse_node_count: "integer", _parse_length: "integer", _parse_seed_providers: "file, srv, ec2",
-    _parse_transport_mode: "on, off, legacy", _parse_no_master_block: "write, all", _parse_log_format: "text, json", _parse_url: "URL", _parse_ratio: "0 to 1",
+    _parse_text: "text", _parse_boolean: "boolean", _parse_networks: "networks", _parse_list: "list",
+    _parse_port_range: "ports", _parse_port: "port", _parse_path: "path", _parse_paths: "paths", _parse_host: "host",
+    _parse_discovery_type: "zen, single-node", _parse_memory_limit: "size", _parse_body_limit: "size",
+    _parse_duration: "time", _parse_duration_or_zero: "time", _parse_retry_count: "integer", _parse_count: "integer",
+    _parse_node_count: "integer", _parse_length: "integer", _parse_seed_providers: "file, srv, ec2",
+    _parse_transport_mode: "on, off, legacy", _parse_no_master_block: "write, all", _parse_log_format: "text, json",
+    _parse_url: "URL", _parse_ratio: "0 to 1",
 }  # fmt: skip
 
 

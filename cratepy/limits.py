@@ -23,8 +23,8 @@ NUMBER_CHARS_MAX: Final = 1_000
 #: Expansions of WITH queries and views in one statement. Each can refer to others twice, so the count can grow
 #: exponentially.
 QUERY_EXPANSIONS_MAX: Final = 500
-#: The step budget for compiling a statement (``model.plan.compile_budget``): a base, an allowance for each character of the
-#: statement and its views, and a maximum. A step takes about three microseconds.
+#: The step budget for compiling a statement (``model.plan.compile_budget``): a base, an allowance for each character of
+#: the statement and its views, and a maximum. A step takes about three microseconds.
 COMPILE_BASE_STEPS: Final = 300_000
 COMPILE_STEPS_PER_CHAR: Final = 100
 COMPILE_STEPS_MAX: Final = 10_000_000
@@ -90,7 +90,8 @@ HTTP_HEADER_BYTES_MAX: Final = 16 * KIB
 #: The gzip members in one compressed body, and the bytes that are decompressed in one step.
 HTTP_GZIP_MEMBERS_MAX: Final = 10_000
 HTTP_INFLATE_STEP_BYTES: Final = 4 * KIB
-#: Bodies of requests up to this size are parsed on the event loop, in about half a millisecond; bigger ones on a worker thread.
+#: Bodies of requests up to this size are parsed on the event loop, in about half a millisecond; bigger ones on a worker
+#: thread.
 HTTP_INLINE_BODY_BYTES: Final = 64 * KIB
 #: A PostgreSQL message before authentication, as in CrateDB.
 PG_STARTUP_BYTES_MAX: Final = 10_000
@@ -340,7 +341,8 @@ INDEXED_SCAN_ROWS_MIN: Final = 4_096
 INDEXED_TERMS_MAX: Final = 1_024
 #: Longer values are left out of an exact index. This is tantivy's limit for a term, less a margin.
 INDEXED_TERM_BYTES_MAX: Final = 65_000
-#: A text index of a segment with up to this many bytes of columns is built in memory (``/dev/shm``), a bigger one on disk.
+#: A text index of a segment with up to this many bytes of columns is built in memory (``/dev/shm``), a bigger one on
+#: disk.
 TEXT_BUILD_MEMORY_BYTES_MAX: Final = 64 * MIB
 #: The total estimated memory of concurrent full-text index builds in a process. Further builds wait. A build with a
 #: larger estimate counts as half of this.
@@ -577,7 +579,8 @@ DURABILITY_WAITERS_MAX: Final = 65_536
 SNAPSHOTS_REMEMBERED: Final = 10
 #: The longest snapshot name. Together with the snapshot's id it must be a valid file name.
 SNAPSHOT_NAME_BYTES_MAX: Final = 128
-#: Settings ``max_snapshot_bytes_per_sec`` and ``max_restore_bytes_per_sec`` of a repository: bytes a second of one node; CrateDB's default.
+#: Settings ``max_snapshot_bytes_per_sec`` and ``max_restore_bytes_per_sec`` of a repository: bytes a second of one
+#: node; CrateDB's default.
 REPOSITORY_BYTES_PER_S: Final = 40 * MIB
 #: The burst allowed before the rate limit applies, in seconds at that rate.
 REPOSITORY_BURST_S: Final = 0.1
@@ -624,7 +627,8 @@ RESTORE_LOOK_S: Final = 5.0
 SNAPSHOT_RETRY_S: Final = 1.0
 
 # --- cluster ---------------------------------------------------------------------------------------------------------
-#: Dropped tables and partitions whose uuids the cluster state remembers, so that a node that was away knows which of its files may go.
+#: Dropped tables and partitions whose uuids the cluster state remembers, so that a node that was away knows which of
+#: its files may go.
 DROPPED_TABLES_MAX: Final = 5_000
 #: Ids of recent changes in the cluster state, so that a change whose reply was lost can be retried safely.
 DONE_CHANGES_MAX: Final = 1_000

@@ -61,7 +61,9 @@ def memory_bytes(root: Path = _ROOT, *, limit: int = 0) -> int:
 
 
 def private_memory_bytes() -> int:
-    """Return the resident memory of this process without mapped files, which the kernel can drop; 0 if it is unknown."""
+    """Return the resident memory of this process without mapped files, which the kernel can drop; 0 if
+    it is unknown.
+    """
     pages = " ".join(_read_lines(Path("/proc/self/statm"))).split()
     return (int(pages[1]) - int(pages[2])) * os.sysconf("SC_PAGE_SIZE") if pages else 0
 

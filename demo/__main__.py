@@ -190,7 +190,8 @@ def _stay(cluster: Cluster) -> None:
     print("\nThe cluster is up. Connect to any node, for example:")
     print(f"  psql -h 127.0.0.1 -p {node.psql_port} -U crate doc")
     print(
-        f"""  curl -sS -H 'Content-Type: application/json' -d '{{"stmt": "SELECT name FROM sys.nodes"}}' '{node.url}/_sql'"""
+        f"""  curl -sS -H 'Content-Type: application/json' -d '{{"stmt": "SELECT name """
+        f"""FROM sys.nodes"}}' '{node.url}/_sql'"""
     )
     print("Ctrl-C stops everything.", flush=True)
     while all(member.process is not None and member.process.poll() is None for member in cluster.nodes):

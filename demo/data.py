@@ -35,7 +35,8 @@ DATASETS: Final = (
     Dataset(
         "airports",
         "csv",
-        "CREATE TABLE airports (faa TEXT PRIMARY KEY, name TEXT, lat DOUBLE PRECISION, lon DOUBLE PRECISION, alt INTEGER, "
+        "CREATE TABLE airports (faa TEXT PRIMARY KEY, name TEXT, lat DOUBLE PRECISION, lon DOUBLE PRECISION, "
+        "alt INTEGER, "
         "tz INTEGER, dst TEXT, tzone TEXT) CLUSTERED INTO {shards} SHARDS WITH (number_of_replicas = 0)",
         ", empty_string_as_null = true",
     ),
@@ -49,7 +50,8 @@ DATASETS: Final = (
     Dataset(
         "weather",
         "parquet",
-        "CREATE TABLE weather (origin TEXT, year INTEGER, month INTEGER, day INTEGER, hour INTEGER, temp DOUBLE PRECISION, "
+        "CREATE TABLE weather (origin TEXT, year INTEGER, month INTEGER, day INTEGER, hour INTEGER, "
+        "temp DOUBLE PRECISION, "
         "dewp DOUBLE PRECISION, humid DOUBLE PRECISION, wind_dir INTEGER, wind_speed DOUBLE PRECISION, "
         "wind_gust DOUBLE PRECISION, precip DOUBLE PRECISION, pressure DOUBLE PRECISION, visib DOUBLE PRECISION, "
         "time_hour TIMESTAMP WITH TIME ZONE) CLUSTERED INTO {shards} SHARDS WITH (number_of_replicas = 0)",

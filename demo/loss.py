@@ -49,7 +49,8 @@ def kill_a_node(cluster: Cluster) -> tuple[int, int]:
         if first.sql("SELECT health FROM sys.cluster_health")["rows"] == [["GREEN"]]:
             break
     print(
-        f"\n\033[1mA node dies\033[0m   every shard has a copy on two of the three nodes; now {victim.name} is killed (kill -9)"
+        "\n\033[1mA node dies\033[0m   every shard has a copy on two of the three nodes; "
+        f"now {victim.name} is killed (kill -9)"
     )
     client = _Client(first)
     client.start()
@@ -60,7 +61,8 @@ def kill_a_node(cluster: Cluster) -> tuple[int, int]:
     first.sql("REFRESH TABLE visits")
     found = first.sql("SELECT count(*) FROM visits")["rows"][0][0]
     print(
-        f"   {client.written} rows written and as many questions answered meanwhile, the slowest in {client.slowest_s:.2f} s"
+        f"   {client.written} rows written and as many questions answered meanwhile, "
+        f"the slowest in {client.slowest_s:.2f} s"
     )
     wrong = [f"{len(client.errors)} statements failed: {client.errors[0]}"] if client.errors else []
     if len(client.answers) > 1:

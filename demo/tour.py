@@ -41,7 +41,8 @@ TOUR: Final = (
     ),
     Stop(
         "The weather at the worst hours: a join over five columns",
-        "SELECT f.origin, f.month, f.day, f.hour, count(*) AS flights, max(f.dep_delay) AS worst, max(w.wind_speed) AS wind "
+        "SELECT f.origin, f.month, f.day, f.hour, count(*) AS flights, max(f.dep_delay) AS worst, "
+        "max(w.wind_speed) AS wind "
         "FROM flights f JOIN weather w ON w.origin = f.origin AND w.year = f.year AND w.month = f.month "
         "AND w.day = f.day AND w.hour = f.hour WHERE w.visib < 0.5 "
         "GROUP BY f.origin, f.month, f.day, f.hour ORDER BY worst DESC NULLS LAST, f.origin LIMIT 5",
@@ -53,7 +54,10 @@ TOUR: Final = (
     ),
     Stop(
         "Dates: flights per month",
-        "SELECT date_trunc('month', time_hour) AS month, count(*) AS flights FROM flights GROUP BY 1 ORDER BY 1 LIMIT 6",
+        (
+            "SELECT date_trunc('month', time_hour) AS month, count(*) AS flights FROM flights GROUP BY 1 "
+            "ORDER BY 1 LIMIT 6"
+        ),
     ),
     Stop(
         "Date arithmetic: the week after the longest day",
@@ -71,7 +75,8 @@ TOUR: Final = (
     Stop(
         "A common table expression with a window",
         "WITH daily AS (SELECT origin, month, day, count(*) AS n FROM flights GROUP BY origin, month, day), "
-        "ranked AS (SELECT origin, month, day, n, row_number() OVER (PARTITION BY origin ORDER BY n DESC, month, day) AS r FROM daily) "
+        "ranked AS (SELECT origin, month, day, n, row_number() OVER (PARTITION BY origin "
+        "ORDER BY n DESC, month, day) AS r FROM daily) "
         "SELECT origin, month, day, n FROM ranked WHERE r = 1 ORDER BY origin",
     ),
     Stop(

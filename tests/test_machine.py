@@ -79,7 +79,9 @@ def test_a_cgroup_v1_container_sees_its_group_as_the_root(tmp_path: Path) -> Non
     root = _write(
         tmp_path,
         {
-            "proc/self/cgroup": "9:name=systemd:/docker/ab\n4:memory:/docker/ab\n2:cpu,cpuacct:/docker/ab/inner\n0::/\n",
+            "proc/self/cgroup": (
+                "9:name=systemd:/docker/ab\n4:memory:/docker/ab\n2:cpu,cpuacct:/docker/ab/inner\n0::/\n"
+            ),
             "proc/self/mountinfo": (
                 f"40 32 0:33 /docker/ab /sys/fs/cgroup/memory {options},memory\n"
                 f"41 32 0:34 /docker/ab /sys/fs/cgroup/cpu,cpuacct {options},cpu,cpuacct\n"

@@ -2,8 +2,8 @@
 
 The task that posts an event (a message, a broken connection, a timer, a submitted command) also steps the coordinator.
 The resulting effects are performed in order. A :class:`Persist` runs on a dedicated thread
-(:mod:`cratepy.cluster.state.state_saver`) and must finish before any later effect or event. A failed write stops the node, because
-its outcome is unknown until a restart. A write to a full disk is retried.
+(:mod:`cratepy.cluster.state.state_saver`) and must finish before any later effect or event. A failed write stops the
+node, because its outcome is unknown until a restart. A write to a full disk is retried.
 
 States are published as diffs against the previous state. A node that has a different state requests the full one.
 """
@@ -348,7 +348,8 @@ class Driver:
             if not self._has_logged_disk_full:
                 self._has_logged_disk_full = True
                 logger.error(
-                    "the disk is full, and so is the space that was reserved for the cluster state (%s): this node takes no "
+                    "the disk is full, and so is the space that was reserved for the cluster state (%s): "
+                    "this node takes no "
                     "part in changes of tables, settings and nodes until there is space",
                     failure,
                 )
@@ -358,7 +359,11 @@ class Driver:
         if failure is not None:
             if isinstance(failure, OSError):
                 logger.critical(
-                    "the cluster state could not be made durable, and it is unknown how much of it reached the disk (%s): this node stops. When restarted with a healthy disk, it continues from the state that was saved",
+                    (
+                        "the cluster state could not be made durable, and it is unknown how much of it reached the "
+                        "disk (%s): this node stops. When restarted with a healthy disk, "
+                        "it continues from the state that was saved"
+                    ),
                     failure,
                 )
             self._fail(failure)

@@ -438,7 +438,8 @@ class ClusterService:
         if self.may_read_by_key:
             return
         raise NoMaster(
-            f"{NO_MASTER}, but not by key: another node may have newer rows. With cluster.no_master_block: write in its "
+            f"{NO_MASTER}, but not by key: another node may have newer rows. With cluster.no_master_block: "
+            "write in its "
             "configuration this node answers all the same"
         )
 

@@ -1,9 +1,10 @@
 """Defines `LocalView`, the node-local data from which the sys tables are built.
 
-The view draws on the node's job registry, shard store and cluster state. ``SystemTables.read_table`` turns it into the rows
-of sys.jobs, sys.operations, sys.shards, sys.nodes and similar tables. It is a separate module so that system tables and
-jobs do not import each other. Data that is expensive to collect (logs of 10,000 entries, statistics of a thousand
-shards) is provided by callables, so a table fetches only what it needs. Every callable may be called from any thread.
+The view draws on the node's job registry, shard store and cluster state. ``SystemTables.read_table`` turns it into the
+rows of sys.jobs, sys.operations, sys.shards, sys.nodes and similar tables. It is a separate module so that system
+tables and jobs do not import each other. Data that is expensive to collect (logs of 10,000 entries, statistics of a
+thousand shards) is provided by callables, so a table fetches only what it needs. Every callable may be called from any
+thread.
 """
 
 from __future__ import annotations

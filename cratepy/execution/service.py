@@ -1,8 +1,8 @@
 """Executes compiled statements and returns their results. This is the entry point of the ``execution`` package.
 
 Each statement is registered as a job while it runs, and any failure is converted to a single CrateError here. Queries
-go to :mod:`~cratepy.execution.distributed.queries` and all other statements to :mod:`~cratepy.execution.plan_executor`. Session
-statements (SET, SHOW, cursors, transactions) never reach this module.
+go to :mod:`~cratepy.execution.distributed.queries` and all other statements to :mod:`~cratepy.execution.plan_executor`.
+Session statements (SET, SHOW, cursors, transactions) never reach this module.
 """
 
 from __future__ import annotations

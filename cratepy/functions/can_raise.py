@@ -2,8 +2,8 @@
 
 Such an expression must be evaluated only for the rows that need it, not those that an earlier AND, OR, CASE or filter
 has already decided. An expression that never raises may be evaluated for any row, which is faster and lets filters
-move. Unknown functions are assumed to raise. ``tests/functions/test_can_raise.py`` calls everything listed here with edge
-values.
+move. Unknown functions are assumed to raise. ``tests/functions/test_can_raise.py`` calls everything listed here with
+edge values.
 """
 
 from __future__ import annotations

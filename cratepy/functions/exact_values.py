@@ -179,7 +179,7 @@ def _require(value: Any, *types: type) -> None:
         raise ValueChanged(f"the value is {_NAMES.get(type(value), 'of another type')}")
 
 
-def _keep_integer(value: Any, kind: str) -> int:
+def _keep_integer(value: Any, kind: TypeKind) -> int:
     _require(value, int, float, Decimal)
     if type(value) is float and not (value.is_integer() and abs(value) <= EXACT_INTEGER_MAX):
         raise NeedsDouble("the value needs double precision")

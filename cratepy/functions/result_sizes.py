@@ -1,10 +1,11 @@
 """Checks the size of every result of a function or a cast against the node's memory.
 
 All implementations of a function call this module: row functions through :func:`with_size_check`, casts through
-:func:`check_result`, and Arrow kernels and the engine's own functions through ``execution.engine.batch_sizes``.
-There are two checks:
+:func:`check_result`, and Arrow kernels and the engine's own functions through ``execution.engine.batch_sizes``. There
+are two checks:
 
-* One value may not be larger than :func:`value_bytes_max`. :mod:`cratepy.functions.size_prediction` predicts the size before
+* One value may not be larger than :func:`value_bytes_max`. :mod:`cratepy.functions.size_prediction` predicts the size
+  before
   the value is allocated.
 * Many large values together, of one statement or of several, may not fill the node. :func:`reserve` compares the
   memory that the process really uses with ``memory.limit``, so no caller has to report when a value is freed.

@@ -84,7 +84,9 @@ def parsed_bytes(value: Any) -> int:
 
 
 def parsed_input_bytes(text: bytes, separators: bytes) -> int:
-    """Estimate the bytes that parsing a request or a line of a file takes: copies of it, and an object for each value."""
+    """Estimate the bytes that parsing a request or a line of a file takes: copies of it, and an object
+    for each value.
+    """
     return (6 if text.isascii() else 12) * len(text) + _OBJECT_BYTES * sum(map(text.count, set(separators)))
 
 

@@ -90,7 +90,9 @@ def _generate_series(values: Sequence[Any], types: tuple[DataType, ...]) -> Iter
     if types[0].kind != TypeKind.BIGINT and types[0].kind != TypeKind.INTEGER:
         if len(values) < 3:
             raise SQLParseError(
-                "generate_series(start, stop) has type `timestamp` for start, but requires long/int values for start and stop, or if used with timestamps, it requires a third argument for the step (interval)"
+                "generate_series(start, stop) has type `timestamp` for start, "
+                "but requires long/int values for start and stop, or if used with timestamps, "
+                "it requires a third argument for the step (interval)"
             )
         yield from _timestamp_series(start, stop, values[2])
         return

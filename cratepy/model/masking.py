@@ -34,12 +34,16 @@ _SECRET_NAME: Final = re.compile(rf"(?:{_NAMES})[\s=>]*\Z")
 _SECRET_OPTIONS: Final = frozenset({"account", "client_id", "client_email", "connection"})
 #: Matches the name of a secret in text that cannot be tokenized reliably.
 _NAME_IN_TEXT: Final = re.compile(
-    rf"""(?:{_NAMES}|connection|account|client_id|client_email)\b(?:["'`]?\s*+(?:=>?|:=?)\s*+|\s*+(?=[eE]?['"$]|/\*|--))""",
+    (
+        rf"""(?:{_NAMES}|connection|account|client_id|client_email)\b(?:["'`]?\s*+(?:=>?|:=?)\s*+|\s*+(?=[eE]?['"$]|"""
+        r"""/\*|--))"""
+    ),
     re.IGNORECASE,
 )
 #: Matches a secret parameter of a URL or connection string. A password may contain ``&``, so it extends to the end.
 _PARAMETER: Final = re.compile(
-    r"(?:password|pwd|accountkey)\s*+=\s*+(.+)|[?&;][\w-]{0,30}(?:sig|signature|token|key|keyid|secret|credential)=([^&]+)"
+    r"(?:password|pwd|accountkey)\s*+=\s*+(.+)|[?&;][\w-]{0,30}(?:sig|signature|token|key|keyid|secret|"
+    r"credential)=([^&]+)"
     r"|upload://([\w-]+)",
     re.IGNORECASE | re.DOTALL,
 )

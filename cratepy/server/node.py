@@ -224,7 +224,9 @@ def _transport_security(config: NodeConfig) -> TransportSecurity | None:
     if _is_standalone(config):
         return None
     raise StartError(
-        f"nodes on {_configured_transport_host(config)} would trust any peer that reaches the transport port: set the same [cluster.secret] on every node, or [ssl.transport.mode] to on with certificates; [transport.insecure] = true leaves it open"
+        f"nodes on {_configured_transport_host(config)} would trust any peer that reaches the transport port: "
+        "set the same [cluster.secret] on every node, or [ssl.transport.mode] to on with certificates; "
+        "[transport.insecure] = true leaves it open"
     )
 
 

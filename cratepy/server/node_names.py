@@ -10,9 +10,10 @@ from cratepy.clock import Clock
 
 MOUNTAINS: Final = (
     "Grossglockner", "Wildspitze", "Weisskugel", "Grossvenediger", "Hochfeiler", "Zuckerhuetl", "Ankogel", "Hochkoenig",
-    "Dachstein", "Parseierspitze", "Piz Bernina", "Dom", "Weisshorn", "Matterhorn", "Grandes Jorasses", "Finsteraarhorn",
-    "Jungfrau", "Eiger", "Moench", "Aletschhorn", "Piz Buin", "Silvretta", "Watzmann", "Zugspitze", "Hochalmspitze",
-    "Olperer", "Ortler", "Koenigspitze", "Marmolata", "Adamello", "Presanella", "Langkofel", "Triglav", "Mangart",
+    "Dachstein", "Parseierspitze", "Piz Bernina", "Dom", "Weisshorn", "Matterhorn", "Grandes Jorasses",
+    "Finsteraarhorn", "Jungfrau", "Eiger", "Moench", "Aletschhorn", "Piz Buin", "Silvretta", "Watzmann", "Zugspitze",
+    "Hochalmspitze", "Olperer", "Ortler", "Koenigspitze", "Marmolata", "Adamello", "Presanella", "Langkofel", "Triglav",
+    "Mangart",
 )  # fmt: skip
 
 

@@ -1,5 +1,5 @@
-"""Applies the tables' retention settings (:mod:`cratepy.model.catalog.retention`) on the master: removes old rows and makes old
-partitions read-only.
+"""Applies the tables' retention settings (:mod:`cratepy.model.catalog.retention`) on the master: removes old rows and
+makes old partitions read-only.
 
 If the partition values determine the time, a whole partition is dropped once its newest possible row is too old.
 Otherwise a DELETE is run, which appears in ``sys.jobs`` like any other. No state is kept between rounds, so a new
@@ -115,7 +115,10 @@ class RetentionSchedule:
         partitions = self._find_old_partitions(table, policy, bound_ms)
         if partitions is None:
             logger.warning(
-                "cannot make old partitions of %s read-only: its partition values do not determine the time in column %s",
+                (
+                    "cannot make old partitions of %s read-only: its partition values do not determine the time in "
+                    "column %s"
+                ),
                 table.name,
                 policy.column.name,
             )

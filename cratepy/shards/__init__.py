@@ -1,6 +1,6 @@
 """What a node does for the shard copies that it holds, whether or not a statement is running.
 
 ``lifecycle`` opens, refreshes and closes the copies, ``primary`` applies writes on a primary, ``replication`` keeps the
-replicas in sync, ``snapshots`` copies shards to and from repositories, and ``mirroring`` copies them into another table.
-Start with :mod:`cratepy.shards.lifecycle.lifecycle`.
+replicas in sync, ``snapshots`` copies shards to and from repositories, and ``mirroring`` copies them into another
+table. Start with :mod:`cratepy.shards.lifecycle.lifecycle`.
 """

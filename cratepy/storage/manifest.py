@@ -77,8 +77,8 @@ class Manifest(msgspec.Struct, frozen=True, kw_only=True):
     #: The file of deleted ids that the change feed may still need, and the seq_no from which it is complete.
     tombstones: FileEntry | None = None
     deletes_known_from: int | None = None
-    #: The first seq_no of each primary term; see :mod:`cratepy.storage.replica.term_history`. Empty if written by an earlier
-    #: version.
+    #: The first seq_no of each primary term; see :mod:`cratepy.storage.replica.term_history`. Empty if written by an
+    #: earlier version.
     terms: Terms = ()
 
 

@@ -8,9 +8,9 @@ A row goes through these stages:
   merge    adjacent segments → one segment, concurrently with everything else
   flush    segments are fsynced → new manifest → old translog removed
 
-The work is done by :mod:`cratepy.storage.buffer.writer`, :mod:`cratepy.storage.maintenance.maintainer` and :mod:`cratepy.storage.maintenance.merger`.
-They share a :mod:`cratepy.storage.core`, which holds the locks and handles errors. Operations that involve other copies
-are under :attr:`Shard.replication`.
+The work is done by :mod:`cratepy.storage.buffer.writer`, :mod:`cratepy.storage.maintenance.maintainer` and
+:mod:`cratepy.storage.maintenance.merger`. They share a :mod:`cratepy.storage.core`, which holds the locks and handles
+errors. Operations that involve other copies are under :attr:`Shard.replication`.
 """
 
 from __future__ import annotations

@@ -15,12 +15,16 @@ import msgspec
 
 from cratepy import limits
 from cratepy.errors import StatementTooComplex
+from cratepy.types.data_types import TypeKind
 
 DAY_MICROS: Final = 86_400_000_000
 
 _ESCAPE: Final = re.compile(rb"\\(\\|[0-3][0-7]{2}|)")
 _TIME: Final = re.compile(
-    r"(?:\d{4}-\d\d-\d\d[ T])?(\d\d?):([0-5]?\d)(?::([0-5]?\d(?:\.\d{0,20})?))? ?([AP]M)? ?(?:Z|UTC|[+-]\d\d?(?::?\d\d)?)?(?: BC)?",
+    (
+        r"(?:\d{4}-\d\d-\d\d[ T])?(\d\d?):([0-5]?\d)(?::([0-5]?\d(?:\.\d{0,20})?))? ?([AP]M)? ?(?:Z|UTC|"
+        r"[+-]\d\d?(?::?\d\d)?)?(?: BC)?"
+    ),
     re.ASCII,
 )
 #: Numbers keep all their digits.
@@ -112,8 +116,8 @@ def parse_json(text: str) -> str:
 
 #: For each kind, the function that converts any string that PostgreSQL accepts to the canonical SQL value.
 PARSERS: Final = {
-    "bytea": parse_bytea,
-    "time without time zone": parse_time_of_day,
-    "jsonb": parse_jsonb,
-    "json": parse_json,
+    TypeKind.BYTEA: parse_bytea,
+    TypeKind.TIME: parse_time_of_day,
+    TypeKind.JSONB: parse_jsonb,
+    TypeKind.JSON: parse_json,
 }

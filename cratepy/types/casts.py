@@ -1,7 +1,7 @@
 """Casts single SQL values from one type to another.
 
-:mod:`cratepy.types.cast_rules` decides whether a cast is allowed. The engine casts natively where its cast has the
-same meaning (see :mod:`cratepy.functions.scalar.engine_casts`). Constants, single rows and all other cases are cast here.
+:mod:`cratepy.types.cast_rules` decides whether a cast is allowed. The engine casts natively where its cast has the same
+meaning (see :mod:`cratepy.functions.scalar.engine_casts`). Constants, single rows and all other cases are cast here.
 
 The behaviour follows CrateDB's, except where CrateDB silently returns a wrong value (saturating out-of-range values,
 turning NaN into 0, wrapping wide numerics). Those cases raise "Cannot cast value … to type …" here.
@@ -348,7 +348,8 @@ def _to_vector(value: Any, source: DataType, target: DataType) -> list[float]:
         raise UnsupportedFeature("null values are not allowed for float_vector")
     if target.length is not None and len(value) != target.length:
         raise ValueConversionError(
-            f"The number of vector dimensions does not match the field type. Expected: {target.length} Got: {len(value)}"
+            f"The number of vector dimensions does not match the field type. Expected: {target.length} Got: "
+            f"{len(value)}"
         )
     return [float32(parsing.parse_float(str(item))) for item in value]
 

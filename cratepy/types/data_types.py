@@ -216,7 +216,7 @@ INTEGER_DIGITS: Final = {TypeKind.BYTE: 3, TypeKind.SMALLINT: 5, TypeKind.INTEGE
 DECIMAL_DIGITS_MAX: Final = 76
 NUMERIC_KINDS: Final = INTEGER_KINDS | {TypeKind.REAL, TypeKind.DOUBLE, TypeKind.NUMERIC}
 #: Kinds whose equal values have the same string, and whose values sort in the order of their strings.
-ORDERED_AS_TEXT: Final = frozenset({"uuid", "bytea", "time without time zone"})
+ORDERED_AS_TEXT: Final = frozenset({TypeKind.UUID, TypeKind.BYTEA, TypeKind.TIME})
 #: Kinds defined by labels or other types. Equal values have the same string, but do not sort in string order.
 CONSTRUCTED_KINDS: Final = frozenset({TypeKind.ENUM, TypeKind.COMPOSITE, TypeKind.RANGE})
 JSON_TEXT_KINDS: Final = frozenset({TypeKind.JSON, TypeKind.JSONB})
@@ -300,8 +300,8 @@ TYPE_NAMES: Final[dict[str, DataType]] = {
     "ip": IP, "uuid": UUID, "json": JSON,
     "inet": INET, "jsonb": JSONB, "bytea": BYTEA, "time": TIME, "time without time zone": TIME,
     "object": OBJECT, "geo_point": GEO_POINT, "geo_shape": GEO_SHAPE,
-    "regclass": REGCLASS, "regproc": REGPROC, "regprocedure": REGPROC, "regoper": REGPROC, "regoperator": REGPROC, "regtype": REGTYPE, "oidvector": OIDVECTOR,
-    "undefined": UNDEFINED, "unknown": UNDEFINED,
+    "regclass": REGCLASS, "regproc": REGPROC, "regprocedure": REGPROC, "regoper": REGPROC, "regoperator": REGPROC,
+    "regtype": REGTYPE, "oidvector": OIDVECTOR, "undefined": UNDEFINED, "unknown": UNDEFINED,
     "bit": DataType(TypeKind.BIT, length=1), "float_vector": DataType(TypeKind.FLOAT_VECTOR),
     **RANGES,
 }  # fmt: skip

@@ -1,9 +1,9 @@
 """Defines the ordering, equality, ranges and decimal arithmetic of SQL values in Python.
 
-The representations are listed in :mod:`cratepy.types.data_types`. Operators, aggregates, casts and tests all use the one
-order defined here: numbers by value, with NaN largest and equal to itself; strings by UTF-8 bytes, which is code point
-order; false before true; intervals by length, with a month of 30 days; arrays element by element, with NULL elements
-last.
+The representations are listed in :mod:`cratepy.types.data_types`. Operators, aggregates, casts and tests all use the
+one order defined here: numbers by value, with NaN largest and equal to itself; strings by UTF-8 bytes, which is code
+point order; false before true; intervals by length, with a month of 30 days; arrays element by element, with NULL
+elements last.
 """
 
 from __future__ import annotations
@@ -45,12 +45,12 @@ EXACT_CONTEXT: Final = decimal.Context(
 _SMALLEST: Final = decimal.Decimal(1).scaleb(-FRACTION_DIGITS_MAX)
 
 
-def overflow_message(kind: str) -> str:
+def overflow_message(kind: TypeKind) -> str:
     """Return Java's overflow message for an integer type: ``integer overflow`` or ``long overflow``."""
     return "integer overflow" if kind in ("byte", "smallint", "integer") else "long overflow"
 
 
-def checked_integer(value: int, kind: str) -> int:
+def checked_integer(value: int, kind: TypeKind) -> int:
     """Return the value, or raise RowOverflow if it does not fit the integer type ``kind``."""
     low, high = INTEGER_RANGES[kind]
     if low <= value <= high:

@@ -66,7 +66,8 @@ def main() -> int:
     if run.failures:
         chosen = "" if options.kinds == [*KINDS] else f' ARGS="--kinds {" ".join(options.kinds)}"'
         print(
-            f"FAILED in round {run.rounds_done + 1}; again: make chaos ROUNDS={options.rounds} SEED={options.seed}{chosen}"
+            f"FAILED in round {run.rounds_done + 1}; again: make chaos ROUNDS={options.rounds} "
+            f"SEED={options.seed}{chosen}"
         )
         for number, one in enumerate(plan[: run.rounds_done + 1], 1):
             print(f"  {number}: {_describe_round(one)}")

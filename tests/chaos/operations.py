@@ -227,7 +227,10 @@ class Operations:
 
     def _resize(self, session: _Session, _number: int) -> None:
         table = self._tables[0]
-        query = f"SELECT number_of_shards FROM information_schema.tables WHERE table_schema = 'doc' AND table_name = '{table}'"
+        query = (
+            "SELECT number_of_shards FROM information_schema.tables WHERE table_schema = 'doc' "
+            f"AND table_name = '{table}'"
+        )
         ((before,),) = session.ask(query).rows
         shards = session.chance.choice([count for count in (2, 3, 4) if count != before])
         session.ask(f"ALTER TABLE {table} SET (number_of_shards = {shards}) WITH (timeout = '30s')")

@@ -1,8 +1,8 @@
 """Defines the configurations of the corpus: node and shard counts, write form, protocol and closed access paths.
 
 ``make test`` creates each setup in two deployments and runs each record twice in each. The choices rotate with the
-record's number, so that the records together cover every pair of choices (``test_configurations.py``). ``make corpus`` runs every
-record in all combinations of nodes, shards and closed paths.
+record's number, so that the records together cover every pair of choices (``test_configurations.py``). ``make corpus``
+runs every record in all combinations of nodes, shards and closed paths.
 """
 
 from __future__ import annotations

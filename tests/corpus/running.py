@@ -21,7 +21,10 @@ _READS = re.compile(r"[(\s]*(select|with|values|table|show|explain)\b", re.IGNOR
 _WRITES = re.compile(r"\s*(insert|update|delete|copy|create\s+table)\b", re.IGNORECASE)
 #: Statements that change session state. They are replayed on each session that is used, which is then discarded.
 _SESSION_STATEMENT = re.compile(
-    r"\s*(set\s+(?!global)|reset\s+(?!global)|begin|start|commit|end|rollback|declare|fetch|move|close|prepare|deallocate|discard)\b",
+    (
+        r"\s*(set\s+(?!global)|reset\s+(?!global)|begin|start|commit|end|rollback|declare|fetch|move|close|prepare|"
+        r"deallocate|discard)\b"
+    ),
     re.IGNORECASE,
 )
 _ANALYZER = re.compile(r"\s*create\s+analyzer\s+(\S+)", re.IGNORECASE)

@@ -1,4 +1,6 @@
-"""Statements of any size for each construct that can be nested or listed, over the tables of ``tests.sql.plan.building``."""
+"""Statements of any size for each construct that can be nested or listed, over the tables of
+``tests.sql.plan.building``.
+"""
 
 from __future__ import annotations
 

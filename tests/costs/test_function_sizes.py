@@ -2,8 +2,8 @@
 
 The tests walk the registry, so a new function is covered without a change here. The node has 2 MiB and the arguments
 have about 20 kB. Any function that multiplies the size of its arguments, or uses a hundred bytes for each of their
-bytes, needs a prediction in ``cratepy.functions.size_prediction``. The short form samples a few calls of each function, and the
-long form (``make costs``) many.
+bytes, needs a prediction in ``cratepy.functions.size_prediction``. The short form samples a few calls of each function,
+and the long form (``make costs``) many.
 """
 
 from __future__ import annotations

@@ -156,7 +156,8 @@ def main() -> int:
     kinds = Counter(damage.kind for damage in damages)
     print(
         f"{len(damages):,} damages ({', '.join(f'{kind} {count:,}' for kind, count in kinds.items())}) of "
-        f"{len(specimen.files)} files with {size:,} bytes in {duration:,.0f} s: {verdicts['refused']:,} refused by name, "
+        f"{len(specimen.files)} files with {size:,} bytes in {duration:,.0f} s: "
+        f"{verdicts['refused']:,} refused by name, "
         f"{verdicts['right']:,} harmless, {verdicts['shorter']:,} logs shorter; "
         f"{verdicts.total() / duration:,.0f}/s in {arguments.processes} processes"
     )

@@ -208,7 +208,8 @@ class Explorer:
         told = [
             *story,
             *(f"  call {index - len(around) + i}: {m.call} {m.path}" for i, m in enumerate(around)),
-            f"{'kill' if variant == KILLED else 'power cut'} before call {index} ({moment.call} {moment.path}), way {variant}: "
+            f"{'kill' if variant == KILLED else 'power cut'} before call {index} ({moment.call} {moment.path}), "
+            f"way {variant}: "
             f"{moment.acknowledged} of {moment.count} operations acknowledged",
         ]
         self._start(image, ledger, name, told, depth=depth)

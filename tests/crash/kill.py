@@ -84,8 +84,10 @@ def main() -> int:
             print(f"server: {line}", flush=True)
     by_call = ", ".join(f"{name} {count}" for name, count in points.most_common())
     print(
-        f"{points.total()} kills of a shard process at calls ({by_call}), {random_kills} at any time beside maintenance, "
-        f"{arguments.server_rounds} of a server with {changes:,} acknowledged changes and {reads:,} reads beside them; {time.monotonic() - started:,.0f} s"
+        f"{points.total()} kills of a shard process at calls ({by_call}), "
+        f"{random_kills} at any time beside maintenance, "
+        f"{arguments.server_rounds} of a server with {changes:,} acknowledged changes and {reads:,} reads beside "
+        f"them; {time.monotonic() - started:,.0f} s"
     )
     print(f"{points.total() + random_kills + arguments.server_rounds - failed} passed, {failed} failed")
     return 1 if failed else 0

@@ -62,7 +62,8 @@ def main() -> int:
         slowest = max(slowest, histories)
         failed += histories == 0
     print(
-        f"{total:,} histories ({cuts:,} power cuts, {errors:,} failing calls, {threaded:,} under threads) of {workloads:,} workloads in "
+        f"{total:,} histories ({cuts:,} power cuts, {errors:,} failing calls, "
+        f"{threaded:,} under threads) of {workloads:,} workloads in "
         f"{duration:,.0f} s: {total / duration:,.0f}/s in {arguments.processes} processes; "
         f"{caught} of {len(MUTANTS)} mutants caught, each within {slowest:,} histories"
     )

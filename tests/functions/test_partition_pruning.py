@@ -87,13 +87,26 @@ def _left(scan: Scan, context: StatementContext | None = CONTEXT) -> set[str]:
 
 
 TERMS = (
-    *(f"ts {op} '1970-{month}-{day}'" for op in ("=", "<", "<=", ">", ">=", "<>") for month, day in (("03", "01"), ("09", "17"))),
+    *(
+        f"ts {op} '1970-{month}-{day}'"
+        for op in ("=", "<", "<=", ">", ">=", "<>")
+        for month, day in (("03", "01"), ("09", "17"))
+    ),
     *(f"n {op} {value}" for op in ("=", "<", "<=", ">", ">=") for value in (-10, -5, 0, 9, 10, 35)),
     *(f"month {op} '1970-05-01'" for op in ("=", "<", ">=", "<>")),
-    *("tens = 1", "tens IS NULL", "n IS NULL", "ts IS NULL", "kind IN ('a', 'c')", "kind IS NULL", "kind = ''", "kind <> 'a'"),
+    *(
+        "tens = 1",
+        "tens IS NULL",
+        "n IS NULL",
+        "ts IS NULL",
+        "kind IN ('a', 'c')",
+        "kind IS NULL",
+        "kind = ''",
+        "kind <> 'a'",
+    ),
     *("n IN (1, 25, NULL)", "n = ANY([7, 8])", "ts > $1", "kind = $2", "ts < now()", "n + 1 = 5", "kind LIKE 'a%'"),
     *("ts BETWEEN '1970-02-10' AND '1970-03-10'", "n::bigint = 12", "coalesce(kind, 'a') = 'a'", "n = 5.5"),
-)  # fmt: skip
+)
 
 
 def _condition(generator: random.Random, depth: int) -> str:

@@ -21,10 +21,12 @@ from tests.functions.facts import type_of
 #: Operator, left type, right type and the result type that CrateDB gives.
 OPERATORS = """
 + byte byte integer; + smallint bigint bigint; + integer real real; + real double double; + bigint double double
-+ integer numeric numeric; + double numeric numeric; + text integer integer; + text text integer; + undefined byte integer
++ integer numeric numeric; + double numeric numeric; + text integer integer; + text text integer
++ undefined byte integer
 + integer timestamp timestamp; + bigint timestamp bigint; + real timestamp double; + numeric timestamp timestamp
 + integer date date; + date date timestamptz; + date timestamp timestamp; + undefined date timestamptz
-+ timestamp interval timestamp; + interval timestamptz timestamptz; + date interval timestamp; + interval interval interval
++ timestamp interval timestamp; + interval timestamptz timestamptz; + date interval timestamp
++ interval interval interval
 - timestamp timestamp interval; - date date interval; - timestamp integer interval; - bigint timestamp bigint
 - undefined timestamp interval; - date undefined interval; - date interval timestamp; - text date interval
 * interval integer interval; * numeric interval interval; * text interval interval; * undefined interval interval

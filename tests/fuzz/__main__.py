@@ -1,4 +1,6 @@
-"""``python -m tests.fuzz``: compares random statements with PostgreSQL, and reports every kind of difference at the end."""
+"""``python -m tests.fuzz``: compares random statements with PostgreSQL, and reports every kind of difference at the
+end.
+"""
 
 from __future__ import annotations
 

@@ -28,7 +28,8 @@ _ERROR = " fails: "
 _WRITE = re.compile(r"\b(INSERT|UPDATE|DELETE) ")
 #: Wrong answers count as one kind of failure if their shrunk statements contain the same keywords from this list.
 _FEATURES = re.compile(
-    r"\b(?:INSERT|UPDATE|DELETE|WITH|DISTINCT|GROUP BY|JOIN|UNION|INTERSECT|EXCEPT|OVER|RANGE|GROUPS|LIMIT|OFFSET|dbl)\b"
+    r"\b(?:INSERT|UPDATE|DELETE|WITH|DISTINCT|GROUP BY|JOIN|UNION|INTERSECT|EXCEPT|OVER|RANGE|GROUPS|LIMIT|"
+    r"OFFSET|dbl)\b"
 )
 
 

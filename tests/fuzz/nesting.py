@@ -241,7 +241,10 @@ class NestedQueries:
         )
         readers = (
             f"SELECT {_ALL} FROM {name} WHERE r < 0.5 UNION ALL SELECT {_ALL} FROM {name} WHERE r >= 0.5",
-            f"SELECT {_ALL} FROM {name} WHERE r IN (SELECT r FROM {name} ORDER BY {_keys(self._total_order())}{self._limit()})",
+            (
+                f"SELECT {_ALL} FROM {name} WHERE r IN (SELECT r FROM {name} "
+                f"ORDER BY {_keys(self._total_order())}{self._limit()})"
+            ),
         )
         return Rows(f"{common} {self.chance.choice(readers)}", bound)
 

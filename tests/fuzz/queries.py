@@ -59,7 +59,10 @@ class Queries:
                 columns = ", ".join(f"c{place}" for place in range(len(kinds)))
                 names = ", ".join(COLUMNS)
                 keys = f"100 + row_number() OVER (ORDER BY {columns})"
-                return f"INSERT INTO {table} ({names}) SELECT {keys}, {columns} FROM ({self.body(kinds, (), 1)}) AS q ({columns})"
+                return (
+                    f"INSERT INTO {table} ({names}) SELECT {keys}, {columns} "
+                    f"FROM ({self.body(kinds, (), 1)}) AS q ({columns})"
+                )
 
     def _computed(self, kind: str, scope: Scope) -> str:
         value = self.expressions.one(kind, scope, 2)

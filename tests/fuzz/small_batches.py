@@ -1,4 +1,5 @@
-"""Starts a node whose engine treats ten rows as a large input: it runs in several partitions, with batches of three rows.
+"""Starts a node whose engine treats ten rows as a large input: it runs in several partitions, with batches of three
+rows.
 
 Use it as the ``prefix`` of a node: ``python -m tests.fuzz.small_batches python -m cratepy start …``.
 """

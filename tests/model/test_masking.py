@@ -10,7 +10,8 @@ from cratepy.model.masking import mask_error, mask_secrets, split_secrets
 @pytest.mark.parametrize(
     ("text", "shown"),
     [
-        ("CREATE USER u WITH (password = 'it''s me', search_path = 'b')", "CREATE USER u WITH (password = '********', search_path = 'b')"),
+        (("CREATE USER u WITH (password = 'it''s me', "
+        "search_path = 'b')"), "CREATE USER u WITH (password = '********', search_path = 'b')"),
         ("alter user u set (PASSWORD='x')", "alter user u set (PASSWORD='********')"),
         ("CREATE USER u PASSWORD E'x\\n'", "CREATE USER u PASSWORD '********'"),
         ("CREATE USER u WITH (password = 'never ended", "CREATE USER u WITH (password = '********'"),
@@ -18,8 +19,10 @@ from cratepy.model.masking import mask_error, mask_secrets, split_secrets
         ("COPY t FROM 's3://key:secret@b/c'", "COPY t FROM 's3://********@b/c'"),
         ("WITH (\"secret_key\" = $$x$$)", "WITH (\"secret_key\" = '********')"),
         (
-            "CREATE REPOSITORY r TYPE gcs WITH (private_key_id = 'a', private_key = 'b', client_email='c@d', bucket = 'e')",
-            "CREATE REPOSITORY r TYPE gcs WITH (private_key_id = '********', private_key = '********', client_email='********', bucket = 'e')",
+            ("CREATE REPOSITORY r TYPE gcs WITH (private_key_id = 'a', private_key = 'b', client_email='c@d', "
+            "bucket = 'e')"),
+            ("CREATE REPOSITORY r TYPE gcs WITH (private_key_id = '********', private_key = '********', "
+            "client_email='********', bucket = 'e')"),
         ),
         ("SELECT password FROM t WHERE keys = 'a'", "SELECT password FROM t WHERE keys = 'a'"),
     ],
@@ -46,9 +49,9 @@ PLACES = [
     "INSERT INTO t VALUES ((SELECT a FROM read_csv('s3://shown/a', secret_key => {})))",
 ]
 VALUES = [
-    "'hush'", "'a''hush'", "E'a\\'hush'", "$$hush$$", "$pw$'hush$$ $pw$", '"hush"', "`hush`", "hush", "12hush", "U&'hush'",
-    "'a' || 'hush'", "'a'\n'hush'", "concat('a', 'hush')", "('hush')::text", "CAST('hush' AS int)", "['a', 'hush']",
-    "'a,);hush'", "'a' /* , */ || $$hush$$",
+    "'hush'", "'a''hush'", "E'a\\'hush'", "$$hush$$", "$pw$'hush$$ $pw$", '"hush"', "`hush`", "hush", "12hush",
+    "U&'hush'", "'a' || 'hush'", "'a'\n'hush'", "concat('a', 'hush')", "('hush')::text", "CAST('hush' AS int)",
+    "['a', 'hush']", "'a,);hush'", "'a' /* , */ || $$hush$$",
 ]  # fmt: skip
 
 

@@ -64,7 +64,8 @@ _NUMBERS: Final = itertools.count()
 class Network:
     """A cluster of ``size`` nodes, one namespace each.
 
-    ``zones`` gives the zone of each node, by index. With ``disk_mb`` each node has a file system of that size (in memory) for its data.
+    ``zones`` gives the zone of each node, by index. With ``disk_mb`` each node has a file system of that size (in
+    memory) for its data.
     """
 
     def __init__(

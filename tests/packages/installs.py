@@ -35,7 +35,10 @@ def test_an_installed_node_serves_everything(programs, source, tmp_path, monkeyp
     with Cluster(tmp_path, 1) as cluster:
         (node,) = cluster.nodes
         assert [request(node, "GET", path)[0] for path in ("/_console/console.js", "/metrics")] == [200, 200]
-        script = "CREATE TABLE t AS SELECT * FROM generate_series(1, 100000) g(n); SET closed_access_paths = 'all'; SELECT sum(n) FROM t"
+        script = (
+            "CREATE TABLE t AS SELECT * FROM generate_series(1, 100000) g(n); SET closed_access_paths = 'all'; "
+            "SELECT sum(n) FROM t"
+        )
         assert b"5000050000" in subprocess.check_output(
             [programs / "cratepy", "shell", "--url", node.url, "-c", script]
         )

@@ -21,7 +21,10 @@ MIXED_QUERIES = {
     "SELECT count(*) FROM m WHERE nullif(length(repeat(s, 2)), 4) IN (4, 5) OR (id + 1) BETWEEN 2 AND 11": 10,
     "SELECT max(n) FROM (SELECT sum(x * 0 + 1) OVER (PARTITION BY s ORDER BY id ROWS 2 PRECEDING) n FROM m) w": 3,
     "SELECT id FROM m ORDER BY x DESC, id LIMIT 1 OFFSET 2": 299,
-    "WITH top AS (SELECT id FROM m ORDER BY id LIMIT 5) SELECT count(*) FROM m JOIN top USING (id) JOIN top t USING (id)": 5,
+    (
+        "WITH top AS (SELECT id FROM m ORDER BY id LIMIT 5) SELECT count(*) FROM m JOIN top USING (id) "
+        "JOIN top t USING (id)"
+    ): 5,
 }
 
 

@@ -63,7 +63,10 @@ def test_multi_step_writes_refuse_unsupported_cases_before_writing(connect):
 
 
 def test_qualify_filters_by_window_functions(connect):
-    query = "SELECT n, rank() OVER (PARTITION BY n % 2 ORDER BY n DESC) AS place FROM generate_series(1, 6) n QUALIFY place = 2 ORDER BY n"
+    query = (
+        "SELECT n, rank() OVER (PARTITION BY n % 2 ORDER BY n DESC) AS place "
+        "FROM generate_series(1, 6) n QUALIFY place = 2 ORDER BY n"
+    )
     assert connect().execute(query).fetchall() == [(3, 2), (4, 2)]
     assert connect().execute("SELECT qualify FROM generate_series(1, 1) qualify").fetchall() == [(1,)]
 

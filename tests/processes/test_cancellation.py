@@ -26,10 +26,13 @@ CPU_S_MAX = 0.35
 KINDS = {
     "scan": "SELECT count(*) AS {m} FROM big a, generate_series(1, 100000) AS g(n) WHERE a.t || g.n::text LIKE '%zz%z'",
     "sort": "SELECT a.t AS {m}, b.t FROM big a, (SELECT t FROM big LIMIT 2000) b ORDER BY a.t || b.t, b.t || a.t",
-    "aggregation": "SELECT a.id * 100000::bigint + g.n AS {m}, count(*) FROM big a, generate_series(1, 900) AS g(n) GROUP BY 1",
+    "aggregation": ("SELECT a.id * 100000::bigint + g.n AS {m}, count(*) FROM big a, generate_series(1, 900) AS g(n) "
+    "GROUP BY 1"),
     "cross join": "SELECT count(*) AS {m} FROM big a CROSS JOIN big b CROSS JOIN big c WHERE a.n + b.n + c.n = -1",
-    "nested-loop join": "SELECT count(*) AS {m} FROM big a JOIN big b ON a.n * 7 > b.n * 3 + 1 JOIN big c ON c.n > a.n - b.n",
-    "many-to-many join": "SELECT count(*) AS {m} FROM big a JOIN big b ON a.g = b.g JOIN big c ON b.g = c.g AND c.n <> a.n",
+    "nested-loop join": ("SELECT count(*) AS {m} FROM big a JOIN big b ON a.n * 7 > b.n * 3 + 1 JOIN big c "
+    "ON c.n > a.n - b.n"),
+    "many-to-many join": ("SELECT count(*) AS {m} FROM big a JOIN big b ON a.g = b.g JOIN big c ON b.g = c.g "
+    "AND c.n <> a.n"),
     "generate_series": "SELECT sum(n) AS {m} FROM generate_series(1, 9000000000000) AS g(n)",
 }  # fmt: skip
 #: A query whose client stays connected but never reads the result.

@@ -75,7 +75,10 @@ def test_psql_lists_and_describes_tables(cluster: Cluster) -> None:
     node = cluster.nodes[0]
     psql(
         node,
-        "CREATE TABLE psql_t (id INTEGER PRIMARY KEY, name TEXT NOT NULL, at TIMESTAMP WITH TIME ZONE) CLUSTERED INTO 2 SHARDS",
+        (
+            "CREATE TABLE psql_t (id INTEGER PRIMARY KEY, name TEXT NOT NULL, at TIMESTAMP WITH TIME ZONE) "
+            "CLUSTERED INTO 2 SHARDS"
+        ),
     )
     assert "psql_t" in psql(cluster.nodes[1], "\\dt")
     described = psql(cluster.nodes[2], "\\d psql_t")

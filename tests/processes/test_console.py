@@ -103,7 +103,8 @@ def test_results_are_shown_as_exact_plain_text(page, node):
     run(
         page,
         """CREATE TABLE notes (remark text, n bigint, a int[]); -- one; two
-        INSERT INTO notes VALUES ('<img src=x>;"]', 9007199254740993, [1]), ('=1+1', -2, NULL); SELECT * FROM notes ORDER BY n; SELEC; SELECT 1""",
+        INSERT INTO notes VALUES ('<img src=x>;"]', 9007199254740993, [1]), ('=1+1', -2, NULL);
+        SELECT * FROM notes ORDER BY n; SELEC; SELECT 1""",
     )
     sees(page, "mismatched input", "results")
     expect(page.locator(".result")).to_have_count(4)

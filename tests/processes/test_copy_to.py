@@ -11,7 +11,8 @@ import pytest
 from demo.processes import Cluster, SqlError
 
 COLUMNS = (
-    "id INTEGER PRIMARY KEY, t TEXT, d DOUBLE PRECISION, r REAL, n NUMERIC(10, 2), ts TIMESTAMP, dt DATE, b BOOLEAN, ip IP, "
+    "id INTEGER PRIMARY KEY, t TEXT, d DOUBLE PRECISION, r REAL, n NUMERIC(10, 2), ts TIMESTAMP, dt DATE, "
+    "b BOOLEAN, ip IP, "
     "o OBJECT AS (k INTEGER, a ARRAY(TEXT)), i OBJECT(IGNORED), arr ARRAY(INTEGER), objs ARRAY(OBJECT AS (x INTEGER)), "
     "bits BIT(3), u UUID, geo GEO_POINT, shape GEO_SHAPE, v FLOAT_VECTOR(2)"
 )

@@ -19,7 +19,10 @@ def _tables_on_disk(node: Node) -> list[str]:
 
 
 def _failed_node_checks(node: Node) -> list[list[object]]:
-    query = "SELECT n.name, c.id FROM sys.node_checks c JOIN sys.nodes n ON n.id = c.node_id WHERE NOT c.passed AND c.id > 100"
+    query = (
+        "SELECT n.name, c.id FROM sys.node_checks c JOIN sys.nodes n ON n.id = c.node_id WHERE NOT c.passed "
+        "AND c.id > 100"
+    )
     found: list[list[object]] = node.sql(query)["rows"]
     return found
 

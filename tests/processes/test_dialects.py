@@ -9,16 +9,22 @@ import psycopg
 import pytest
 
 TABLE = "CREATE TABLE said (id int, name text, x double precision, d timestamp)"
-ROWS = """INSERT INTO said VALUES (1, 'Ann', 1.6, '2024-01-31 10:00:00'), (2, 'bob', NULL, '2024-03-01 23:30:00'), (3, NULL, -2.7, NULL)"""
+ROWS = (
+    """INSERT INTO said VALUES (1, 'Ann', 1.6, '2024-01-31 10:00:00'), (2, 'bob', NULL, '2024-03-01 23:30:00'), (3, """
+    """NULL, -2.7, NULL)"""
+)
 LIVE = {
     "duckdb": """FROM said SELECT id / 2, id // 2, x::int ORDER BY x DESC
         SELECT year(d), count(), count_if(x > 0), arg_max(name, id) FROM said GROUP BY ALL ORDER BY 1
         SELECT median(x), variance(x), stddev(x), approx_count_distinct(name), list(id ORDER BY id) FROM said
-        SELECT strftime(d, '%Y/%m/%d %H'), epoch(d), date_trunc('hour', d)::timestamp, date_part('year', d), d + INTERVAL 1 DAY FROM said ORDER BY id
-        SELECT regexp_matches(name, 'n+'), contains(name, 'o'), ends_with(name, 'b'), try_cast(name AS int) FROM said ORDER BY id
+        SELECT strftime(d, '%Y/%m/%d %H'), epoch(d), date_trunc('hour', d)::timestamp, \
+date_part('year', d), d + INTERVAL 1 DAY FROM said ORDER BY id
+        SELECT regexp_matches(name, 'n+'), contains(name, 'o'), ends_with(name, 'b'), try_cast(name AS int) \
+FROM said ORDER BY id
         SELECT id FROM said QUALIFY row_number() OVER (ORDER BY x) = 1
         SELECT [1, 2, 3][2], string_split('a,b', ','), ifnull(NULL, 2), 2 ** 3, log(100), (1 > 0)::int, '7'::int
-        SELECT date_diff('day', d, TIMESTAMP '2024-03-02 00:00:00'), date_diff('month', d, DATE '2024-04-01') FROM said ORDER BY id
+        SELECT date_diff('day', d, TIMESTAMP '2024-03-02 00:00:00'), date_diff('month', d, DATE '2024-04-01') \
+FROM said ORDER BY id
         SELECT name || 'x', concat(name, 'x'), greatest(x, id), round(x) FROM said ORDER BY id""",
     "sqlite": """SELECT [id], id / 2, CAST(x AS integer), iif(x > 0, 'y', 'n') FROM said ORDER BY x
         SELECT name FROM said WHERE name LIKE 'a%' OR instr(name, 'o') > 0 ORDER BY id LIMIT 1, 5
@@ -62,7 +68,10 @@ def test_the_result_matches_that_of_duckdb_or_sqlite(connection, dialect, query)
         ),
         (
             "mysql",
-            "SELECT DATE_FORMAT(DATE_ADD(d, INTERVAL 1 DAY), '%d.%m.%Y'), DATEDIFF('2024-02-02', d) FROM said WHERE id = 1",
+            (
+                "SELECT DATE_FORMAT(DATE_ADD(d, INTERVAL 1 DAY), '%d.%m.%Y'), DATEDIFF('2024-02-02', d) FROM said "
+                "WHERE id = 1"
+            ),
             ("01.02.2024", 2),
         ),
         (

@@ -150,7 +150,8 @@ def nested(depth: int) -> Any:
 @pytest.fixture(scope="module")
 def objects(node: Node) -> Node:
     node.sql(
-        "CREATE TABLE objs (id INTEGER PRIMARY KEY, d OBJECT(DYNAMIC), s OBJECT(STRICT) AS (a INTEGER), i OBJECT(IGNORED), "
+        "CREATE TABLE objs (id INTEGER PRIMARY KEY, d OBJECT(DYNAMIC), s OBJECT(STRICT) AS (a INTEGER), "
+        "i OBJECT(IGNORED), "
         "f DOUBLE PRECISION, r REAL, t TEXT, off TEXT INDEX OFF STORAGE WITH (columnstore = false), ts TIMESTAMP)"
     )
     return node
@@ -161,7 +162,12 @@ def objects(node: Node) -> Node:
     [
         ("d", nested(101), 40000, "nested deeper than 100"),
         ("i", nested(101), 40000, "nested deeper than 100"),
-        ("d", {"k": [[[[[[[[[[[[[[[[[[[[[[[[[[[[[[[[[1]]]]]]]]]]]]]]]]]]]]]]]]]]]]]]]]]}, 40000, "nested deeper than 32"),
+        (
+            "d",
+            {"k": [[[[[[[[[[[[[[[[[[[[[[[[[[[[[[[[[1]]]]]]]]]]]]]]]]]]]]]]]]]]]]]]]]]},
+            40000,
+            "nested deeper than 32",
+        ),
         ("d", {f"c{i}": i for i in range(2_000)}, 4000, "Limit of total columns [1000]"),
         ("d", {"k" * 300: 1}, 4008, "longer than 255 bytes"),
         ("s", {"b": 1}, 4000, "Cannot add column `b` to strict object `s`"),
@@ -171,7 +177,7 @@ def objects(node: Node) -> Node:
         ("r", 1e39, 4000, "Cannot cast"),
         ("id", 2**31, 4000, "Cannot cast"),
     ],
-)  # fmt: skip
+)
 def test_bad_values_are_refused_with_nothing_written(
     objects: Node, column: str, value: Any, code: int, words: str
 ) -> None:
@@ -237,7 +243,8 @@ def test_a_lone_surrogate_is_refused_as_text(objects: Node) -> None:
 
 def test_a_subcolumn_can_be_a_primary_key(cluster: Cluster, node: Node) -> None:
     node.sql(
-        "CREATE TABLE keyed (o OBJECT AS (id INTEGER, k TEXT), v INTEGER, PRIMARY KEY (o['id'])) CLUSTERED INTO 3 SHARDS"
+        "CREATE TABLE keyed (o OBJECT AS (id INTEGER, k TEXT), v INTEGER, PRIMARY KEY (o['id'])) "
+        "CLUSTERED INTO 3 SHARDS"
     )
     for i in range(10):
         cluster.nodes[i % 3].sql("INSERT INTO keyed (o, v) VALUES ({id = ?, k = 'a'}, ?)", [i, i])

@@ -51,12 +51,15 @@ _VALUES: Final[dict[str, tuple[str, list[Any]]]] = {
     "tw": ("TIMESTAMP WITHOUT TIME ZONE", [253_402_300_799_999, -1]),
     "ip": ("IP", ["::1", "255.255.255.255", "0.0.0.0"]),
     "p": ("GEO_POINT", [[-180.0, -90.0], [180.0, 90.0], [0.0, 0.0]]),
-    "o": ("OBJECT(DYNAMIC) AS (a TEXT, n BIGINT)", [{}, {"a": "\0"}, {"a": "", "n": -(2**63)}, {"a": "😀", "n": 2**63 - 1}]),
+    "o": (
+        "OBJECT(DYNAMIC) AS (a TEXT, n BIGINT)",
+        [{}, {"a": "\0"}, {"a": "", "n": -(2**63)}, {"a": "😀", "n": 2**63 - 1}],
+    ),
     "g": ("OBJECT(IGNORED)", [{"": 1}, {"x": {"y": ["\0", None, 1.5]}}, {"a.b": True}]),
     "bs": ("ARRAY(BIGINT)", [[], [None], [-(2**63), 2**63 - 1, None]]),
     "tt": ("ARRAY(TEXT)", [[], ["", None, "\0", "😀"], ["a,b", '"', "{}", "NULL"]]),
     "f": ("FLOAT_VECTOR(2)", [[0.0, 1.5], [3.4028235e38, -0.0]]),
-}  # fmt: skip
+}
 _NAMES: Final = tuple(_VALUES)
 
 

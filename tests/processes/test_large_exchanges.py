@@ -65,7 +65,10 @@ def test_a_distinct_count_with_other_aggregates_is_distributed_over_the_nodes(sp
     sql = "SELECT count(DISTINCT tie), count(*), max(t0) FROM spread"
     assert spread.execute(sql).fetchall()[0][:2] == (2, 240_000)
     assert figure(spread, sql, "sent") < 10_000
-    mixed = "SELECT tie, sum(DISTINCT n % 5), count(DISTINCT n % 5), avg(n), count(*) FILTER (WHERE n < 4) FROM spread GROUP BY 1"
+    mixed = (
+        "SELECT tie, sum(DISTINCT n % 5), count(DISTINCT n % 5), avg(n), count(*) FILTER (WHERE n < 4) FROM spread "
+        "GROUP BY 1"
+    )
     assert sorted(spread.execute(mixed)) == [(0, 10, 5, 120_001, 1), (1, 10, 5, 120_000, 2)]
     assert spread.execute(f"{sql} WHERE n + 1 < 0").fetchall() == [(0, 0, None)]
 

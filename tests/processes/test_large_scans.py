@@ -17,16 +17,28 @@ from demo.processes import Cluster, polls
 
 ROWS = 400_000
 SETUP = (
-    "CREATE TABLE facts (id bigint PRIMARY KEY, k int, far bigint, x double precision, s text, hidden int /*INDEX OFF*/) /*CLUSTERED INTO 12 SHARDS*/",
-    f"""INSERT INTO facts SELECT n, nullif(n * 7919 % 5000 - 100, 7), (n % 1000 - 500) * 18000000000000000, nullif(n * 104729 % 99991, 5),
+    (
+        "CREATE TABLE facts (id bigint PRIMARY KEY, k int, far bigint, x double precision, s text, "
+        "hidden int /*INDEX OFF*/) /*CLUSTERED INTO 12 SHARDS*/"
+    ),
+    f"""INSERT INTO facts SELECT n, nullif(n * 7919 % 5000 - 100, 7), (n % 1000 - 500) * 18000000000000000,
+    nullif(n * 104729 % 99991, 5),
         'text number ' || (n * 31 % 100003), n % 5000 FROM generate_series(1::bigint, {ROWS}::bigint) g(n)""",
     "CREATE TABLE kinds (k int PRIMARY KEY, far bigint, name text)",
-    "INSERT INTO kinds SELECT n, (n % 500) * 18000000000000000, 'kind ' || n % 700 FROM generate_series(-200::bigint, 5200::bigint) g(n)",
+    (
+        "INSERT INTO kinds SELECT n, (n % 500) * 18000000000000000, 'kind ' || n % 700 "
+        "FROM generate_series(-200::bigint, 5200::bigint) g(n)"
+    ),
     "DELETE FROM facts WHERE id % 97 = 0",
-    "CREATE TABLE logs (id int, agent text, level text, status smallint, day date, price double precision) /*CLUSTERED INTO 2 SHARDS*/",
+    (
+        "CREATE TABLE logs (id int, agent text, level text, status smallint, day date, "
+        "price double precision) /*CLUSTERED INTO 2 SHARDS*/"
+    ),
     *(
-        f"""INSERT INTO logs SELECT n, nullif('a browser with a long name ' || n * 7 % 301, 'a browser with a long name 3'), 'level ' || n % 23,
-        (n % 256 - 100)::smallint, CASE WHEN n % 50 > 0 OR n < 100000 THEN ('2024-0' || n % 9 + 1 || '-11')::date END, (n % 11 - 2) / 4.0
+        f"""INSERT INTO logs SELECT n, nullif('a browser with a long name ' || n * 7 % 301,
+        'a browser with a long name 3'), 'level ' || n % 23,
+        (n % 256 - 100)::smallint, CASE WHEN n % 50 > 0 OR n < 100000
+        THEN ('2024-0' || n % 9 + 1 || '-11')::date END, (n % 11 - 2) / 4.0
         FROM generate_series({first}, {last}) g(n)"""
         for first, last in ((1, 300_000), (300_001, 300_040))
     ),
@@ -67,7 +79,10 @@ QUERIES = [
         for test in ("EXISTS", "NOT EXISTS")
     ),
     f"SELECT count(*), count(f.id) FROM {FEW} e JOIN (kinds d LEFT JOIN facts f ON d.k = f.k) ON e.k = d.k",
-    "SELECT count(*) FROM facts f, kinds d WHERE (f.k = d.k AND x < 900 AND name = 'kind 1') OR (f.k = d.k AND name = 'kind 2')",
+    (
+        "SELECT count(*) FROM facts f, kinds d WHERE (f.k = d.k AND x < 900 AND name = 'kind 1') OR (f.k = d.k "
+        "AND name = 'kind 2')"
+    ),
     "SELECT count(*), max(x) FROM facts WHERE now() < '2000-01-01'::timestamptz",
     "SELECT id FROM facts WHERE k NOT IN (k) GROUP BY id",
     "SELECT id FROM facts WHERE k <> k",
@@ -98,9 +113,16 @@ QUERIES = [
     "SELECT right(agent, 1), length(level), status % 2, sum(id) FROM logs WHERE level LIKE '%1' GROUP BY 1, 2, 3",
     "SELECT 'code ' || status % 7, count(DISTINCT agent) FROM logs GROUP BY 1",
     "SELECT DISTINCT agent, upper(agent) FROM logs",
-    "SELECT agent FROM logs WHERE level LIKE '%22' AND status = 5 UNION ALL SELECT level FROM logs WHERE agent LIKE '%300' AND status = 5",
+    (
+        "SELECT agent FROM logs WHERE level LIKE '%22' AND status = 5 UNION ALL SELECT level FROM logs "
+        "WHERE agent LIKE '%300' AND status = 5"
+    ),
     *(
-        f"SELECT count(*), sum(n) FROM (SELECT nullif('a browser with a long name ' || k, 'a browser with a long name 2') AS agent FROM kinds WHERE k < 9) d {kind} JOIN (SELECT agent, count(*) AS n FROM logs GROUP BY 1) g USING (agent)"
+        (
+            "SELECT count(*), sum(n) FROM (SELECT nullif('a browser with a long name ' || k, "
+            f"'a browser with a long name 2') AS agent FROM kinds WHERE k < 9) d {kind} "
+            "JOIN (SELECT agent, count(*) AS n FROM logs GROUP BY 1) g USING (agent)"
+        )
         for kind in ("INNER", "LEFT", "RIGHT")
     ),
     "SELECT split_part(name, ' ', 2), count(*) FROM facts JOIN kinds USING (k) GROUP BY 1",
@@ -218,10 +240,16 @@ def test_statistics_need_no_analyze(session):
     [
         MANY_GROUPS,
         "SELECT count(*) FROM (SELECT id, 1 FROM facts EXCEPT SELECT id * 2, 1 FROM facts) e",
-        "SELECT s, id % 3, count(*), min(x) FROM facts GROUP BY 1, 2 HAVING min(x) > 5 ORDER BY 3 DESC, 1, 2 LIMIT 5 OFFSET 3",
+        (
+            "SELECT s, id % 3, count(*), min(x) FROM facts GROUP BY 1, 2 HAVING min(x) > 5 "
+            "ORDER BY 3 DESC, 1, 2 LIMIT 5 OFFSET 3"
+        ),
         "SELECT s, count(DISTINCT id) FROM facts GROUP BY 1 ORDER BY 2, 1 LIMIT 3",
         "SELECT max(name), count(*) FROM kinds JOIN (SELECT id, s, max(k) AS k FROM facts GROUP BY 1, 2) g USING (k)",
-        "SELECT count(c.x), max(a.x) FROM facts a JOIN facts b ON a.id = b.id + 1 LEFT JOIN facts c ON c.id = b.id * 2 WHERE NOT EXISTS (SELECT 1 FROM facts d WHERE d.id = a.id * 3)",
+        (
+            "SELECT count(c.x), max(a.x) FROM facts a JOIN facts b ON a.id = b.id + 1 LEFT JOIN facts c "
+            "ON c.id = b.id * 2 WHERE NOT EXISTS (SELECT 1 FROM facts d WHERE d.id = a.id * 3)"
+        ),
     ],
 )
 def test_a_query_spills_under_a_small_memory_limit(session, duck, sql):
@@ -300,7 +328,10 @@ def test_ten_concurrent_large_statements_finish(node):
 
 
 def test_sums_of_one_column_are_shared(session):
-    sql = "SELECT g, sum(v + 1), sum(v + 70000), max(v) FROM unnest([1, 1, 1, 2], [5, NULL, 32767, NULL]::smallint[]) t(g, v) GROUP BY g ORDER BY g"
+    sql = (
+        "SELECT g, sum(v + 1), sum(v + 70000), max(v) FROM unnest([1, 1, 1, 2], [5, NULL, 32767, "
+        "NULL]::smallint[]) t(g, v) GROUP BY g ORDER BY g"
+    )
     assert session.execute(sql).fetchall() == [(1, 32774, 172772, 32767), (2, None, None, None)]
 
 
@@ -323,7 +354,10 @@ def test_explain_analyze_counts_the_rows_that_a_kernel_left_to_python(session):
 @pytest.fixture(scope="module")
 def lines(node, duck):
     """Create a log table, here and in DuckDB, with words that occur in a third, in most and in few of its rows."""
-    words = "CASE WHEN n % 3 = 0 THEN 'error ' ELSE '' END || CASE WHEN n % 10 > 0 THEN 'usual ' ELSE '' END || 'w' || n % 4999"
+    words = (
+        "CASE WHEN n % 3 = 0 THEN 'error ' ELSE '' END || CASE WHEN n % 10 > 0 THEN 'usual ' ELSE '' END || 'w' || "
+        "n % 4999"
+    )
     node.sql("CREATE TABLE lines (n int, k int, line text INDEX USING FULLTEXT) CLUSTERED INTO 2 SHARDS")
     duck.execute("CREATE TABLE lines (n int, k int, line text)")
     for statement in (

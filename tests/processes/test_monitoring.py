@@ -124,7 +124,10 @@ def test_slow_statements_are_logged_without_secrets(node):
 
 
 def test_a_script_keeps_its_session_and_ends_at_an_error(node):
-    script = "SET search_path = sys; SELECT count(*) n, e'\\x1b;' s, 0::timestamp t FROM nodes; SELECT nothing; DROP TABLE doc.t"
+    script = (
+        "SET search_path = sys; SELECT count(*) n, e'\\x1b;' s, 0::timestamp t FROM nodes; "
+        "SELECT nothing; DROP TABLE doc.t"
+    )
     done = command("shell", "--url", node.url, input=script)
     assert (done.returncode, "nothing" in done.stderr) == (1, True)
     assert "2  \\x1b;  1970-01-01 00:00:00" in done.stdout

@@ -104,7 +104,8 @@ def test_partitions_are_created_and_written_while_the_master_is_killed(tmp_path:
 def test_each_partition_has_settings_replicas_and_shards_of_its_own(cluster: Cluster) -> None:
     node, other = cluster.nodes[:2]
     node.sql(
-        "CREATE TABLE cut (id INT, land TEXT) CLUSTERED INTO 2 SHARDS PARTITIONED BY (land) WITH (number_of_replicas = 0)"
+        "CREATE TABLE cut (id INT, land TEXT) CLUSTERED INTO 2 SHARDS PARTITIONED BY (land) "
+        "WITH (number_of_replicas = 0)"
     )
     try:
         node.sql("INSERT INTO cut VALUES (1, 'at'), (2, 'de')")
@@ -117,9 +118,12 @@ def test_each_partition_has_settings_replicas_and_shards_of_its_own(cluster: Clu
         assert refused.value.code == 4035
         wait_until_green(node)
         found = other.sql(
-            "SELECT p.\"values\"['land']::text, p.number_of_shards, p.number_of_replicas, p.settings['translog']['sync_interval'], "
-            "p.settings['blocks']['write'], (SELECT count(*) FROM sys.shards s WHERE s.partition_ident = p.partition_ident "
-            "AND s.table_name = 'cut' AND s.primary) FROM information_schema.table_partitions p WHERE table_name = 'cut' ORDER BY 1"
+            "SELECT p.\"values\"['land']::text, p.number_of_shards, p.number_of_replicas, "
+            "p.settings['translog']['sync_interval'], "
+            "p.settings['blocks']['write'], (SELECT count(*) FROM sys.shards s "
+            "WHERE s.partition_ident = p.partition_ident "
+            "AND s.table_name = 'cut' AND s.primary) FROM information_schema.table_partitions p "
+            "WHERE table_name = 'cut' ORDER BY 1"
         )["rows"]
         assert found == [["at", 2, "1", 5000, True, 2], ["ch", 3, "0", 500, False, 3], ["de", 2, "0", 5000, False, 2]]
         node.sql("ALTER TABLE cut PARTITION (land = 'de') CLOSE")

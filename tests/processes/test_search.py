@@ -59,7 +59,8 @@ def searched(cluster: Cluster) -> Cluster:
     node = cluster.nodes[0]
     for table, shards in zip(TABLES, (1, 5), strict=True):
         node.sql(
-            f"CREATE TABLE {table} (id INTEGER PRIMARY KEY, title TEXT INDEX USING fulltext, body TEXT INDEX USING fulltext,"
+            f"CREATE TABLE {table} (id INTEGER PRIMARY KEY, title TEXT INDEX USING fulltext, "
+            "body TEXT INDEX USING fulltext,"
             " tag TEXT, n INTEGER, o OBJECT AS (t TEXT INDEX USING fulltext), INDEX ft USING fulltext (title, body),"
             f" INDEX exact USING plain (tag)) CLUSTERED INTO {shards} SHARDS WITH (refresh_interval = 0)"
         )
@@ -269,7 +270,10 @@ def test_joins_subqueries_views_and_with_search_their_tables(searched: Cluster) 
             lambda row: B in row.words("title"),
         ),
         (
-            f"WITH w AS (SELECT id, n FROM search_five WHERE MATCH(body, '{C}')) SELECT id FROM w WHERE n < 5 ORDER BY 1",
+            (
+                f"WITH w AS (SELECT id, n FROM search_five WHERE MATCH(body, '{C}')) SELECT id FROM w WHERE n < 5 "
+                "ORDER BY 1"
+            ),
             lambda row: C in row.words("body") and row.n < 5,
         ),
         (
@@ -340,7 +344,8 @@ def test_a_text_that_an_analyzer_cannot_split_is_refused_when_it_is_written(clus
     refused = "A text cannot be indexed by analyzer 'search_slow'.* takes more than"
     node.sql("CREATE ANALYZER search_slow (TOKENIZER c WITH (type = 'pattern', pattern = '(a|aa)+$|,'))")
     node.sql(
-        "CREATE TABLE search_slow (id INTEGER PRIMARY KEY, a TEXT INDEX USING fulltext WITH (analyzer = 'search_slow')) "
+        "CREATE TABLE search_slow (id INTEGER PRIMARY KEY, a TEXT INDEX USING fulltext "
+        "WITH (analyzer = 'search_slow')) "
         "CLUSTERED INTO 1 SHARDS"
     )
     node.sql("INSERT INTO search_slow VALUES (1, 'x,y')")

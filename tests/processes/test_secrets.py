@@ -20,7 +20,10 @@ STATEMENTS = [
     "PREPARE p AS ALTER USER masked SET (password = 'hush8')",
     "CREATE SERVER masked FOREIGN DATA WRAPPER jdbc OPTIONS (url 'jdbc:postgresql://ann:p@hush9@HERE/d')",
     "CREATE USER MAPPING FOR crate SERVER masked OPTIONS (password $$hush10$$)",
-    "CREATE REPOSITORY r TYPE s3 WITH (bucket = 'b', endpoint = 'http://HERE', access_key = 'a', secret_kee = 'hush11')",
+    (
+        "CREATE REPOSITORY r TYPE s3 WITH (bucket = 'b', endpoint = 'http://HERE', access_key = 'a', "
+        "secret_kee = 'hush11')"
+    ),
     "CREATE SUBSCRIPTION s CONNECTION 'postgres://ann:hush12@HERE' PUBLICATION p",
     "SELECT * FROM read_csv('s3://key:a/hush13@HERE/b/a.csv', endpoint => 'http://HERE')",
     "DECLARE c CURSOR FOR SELECT * FROM read_csv('http://ann:hush14@HERE/a.csv')",

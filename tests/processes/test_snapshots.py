@@ -196,7 +196,10 @@ def test_parts_of_a_snapshot_are_restored_under_new_names_and_into_existing_tabl
         "table_rename_pattern = '(.)(.+)', table_rename_replacement = '$2_$1')"
     )
     assert _rows(node, "SELECT count(*) FROM old.arts_p") == [[2]]
-    tables = "SELECT table_schema || '.' || table_name FROM information_schema.tables WHERE table_schema IN ('doc', 'old') ORDER BY 1"
+    tables = (
+        "SELECT table_schema || '.' || table_name FROM information_schema.tables WHERE table_schema IN ('doc', 'old') "
+        "ORDER BY 1"
+    )
     assert _rows(node, tables) == [["doc.other"], ["doc.parts"], ["old.arts_p"], ["old.ther_o"]]
     into_system = "RESTORE SNAPSHOT r.s TABLE other WITH (schema_rename_replacement = 'sys')"
     assert "read-only schema" in _refusal(node, into_system)

@@ -17,7 +17,8 @@ def test_no_statement_fails_while_tables_are_swapped(cluster: Cluster) -> None:
     first = cluster.nodes[0]
     for name in ("swapped", "spare"):
         first.sql(
-            f"CREATE TABLE {name} (id INTEGER PRIMARY KEY, n INTEGER) CLUSTERED INTO 2 SHARDS WITH (number_of_replicas = 1)"
+            f"CREATE TABLE {name} (id INTEGER PRIMARY KEY, n INTEGER) CLUSTERED INTO 2 SHARDS "
+            "WITH (number_of_replicas = 1)"
         )
         first.sql(f"INSERT INTO {name} (id, n) VALUES (0, 0)")
     first.sql("REFRESH TABLE swapped, spare")

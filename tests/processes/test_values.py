@@ -72,7 +72,8 @@ def test_http_returns_extreme_values_by_key_by_scan_and_by_returning(node: Node)
 def test_special_values_can_be_used_in_filters(node: Node) -> None:
     for condition, keys in (
         ("d = 'NaN'", [1]), ("d = 'Infinity'", [2]), ("d = '-Infinity'", [3]), ("d = 0", [4]), ("d < -1e308", [3]),
-        ("r = 'Infinity'", [2]), ("t = ''", [1]), ("t = ' '", [6]), ("b = 9223372036854775807", [1]), ("t IS NULL", [4]),
+        ("r = 'Infinity'", [2]), ("t = ''", [1]), ("t = ' '", [6]), ("b = 9223372036854775807", [1]),
+        ("t IS NULL", [4]),
     ):  # fmt: skip
         found = node.sql(f"SELECT id FROM edges WHERE {condition} ORDER BY id")["rows"]
         assert [row[0] for row in found] == keys, condition

@@ -39,7 +39,10 @@ def nearest(target, allowed, count):
 
 @pytest.mark.parametrize("every", [1, 3, 1000])
 def test_the_nearest_of_the_rows_that_pass_the_filter_are_found(nodes, every):
-    query = "SELECT id, _score, vector_similarity(v, $1) FROM points WHERE knn_match(v, $1, 10) AND id % $2 = 0 ORDER BY 2 DESC"
+    query = (
+        "SELECT id, _score, vector_similarity(v, $1) FROM points WHERE knn_match(v, $1, 10) AND id % $2 = 0 "
+        "ORDER BY 2 DESC"
+    )
     hits = 0
     for number, target in enumerate(VECTORS[:9]):
         ids, scores, similarities = zip(*nodes[number % 3].sql(query, [target.tolist(), every])["rows"], strict=True)

@@ -13,13 +13,13 @@ import pytest
 from demo.processes import Cluster, Node, SqlError
 
 TYPES: Final = [
-    "BYTE", "INTEGER", "BIGINT", "REAL", "DOUBLE PRECISION", "NUMERIC(6, 2)", "BOOLEAN", "TEXT", "VARCHAR(3)", "CHAR(3)", "BIT(3)", "IP",
-    "TIMESTAMP WITH TIME ZONE", "TIMESTAMP WITHOUT TIME ZONE", "GEO_POINT", "FLOAT_VECTOR(2)", "ARRAY(INTEGER)", "ARRAY(VARCHAR(3))",
-    "OBJECT(DYNAMIC) AS (a INTEGER)", "OBJECT(IGNORED)",
+    "BYTE", "INTEGER", "BIGINT", "REAL", "DOUBLE PRECISION", "NUMERIC(6, 2)", "BOOLEAN", "TEXT", "VARCHAR(3)",
+    "CHAR(3)", "BIT(3)", "IP", "TIMESTAMP WITH TIME ZONE", "TIMESTAMP WITHOUT TIME ZONE", "GEO_POINT",
+    "FLOAT_VECTOR(2)", "ARRAY(INTEGER)", "ARRAY(VARCHAR(3))", "OBJECT(DYNAMIC) AS (a INTEGER)", "OBJECT(IGNORED)",
 ]  # fmt: skip
 VALUES: Final[list[Any]] = [
-    True, 0, -129, 2**31, 2**63, 1e39, 7.005, -0.0, "", "abc  ", "abcd", " 5 ", "1.5", "101", "::ffff:1.2.3.4", "2020-01-01T10:00:00+02:00",
-    [], [None], [1, 2], [1.5, None], ["a", "bcde"], {"a": "7", "b": 2**63}, {"a": "x"},
+    True, 0, -129, 2**31, 2**63, 1e39, 7.005, -0.0, "", "abc  ", "abcd", " 5 ", "1.5", "101", "::ffff:1.2.3.4",
+    "2020-01-01T10:00:00+02:00", [], [None], [1, 2], [1.5, None], ["a", "bcde"], {"a": "7", "b": 2**63}, {"a": "x"},
 ]  # fmt: skip
 #: For each write path, the statement that writes the value ``?`` to the row ``id``. ``other`` is another row. Rows that
 #: must exist are inserted first.

@@ -12,7 +12,10 @@ DIRECTORY = Path(__file__).parents[2] / "docs/reference"
 MADE = "<!-- Written by `make reference`. -->\n"
 ROWS = "FROM (VALUES (1, 'a'), (2, 'b'), (6, 'b')) t (x, s)"
 SCOPES = {
-    "node": "`cratepy start -C name=value`, or in the file of `--config`. [Running a cluster](../operations/clusters.md) explains most.",
+    "node": (
+        "`cratepy start -C name=value`, or in the file of `--config`. [Running a cluster](../operations/clusters.md) "
+        "explains most."
+    ),
     "cluster": '`SET GLOBAL PERSISTENT "name" = value`; `sys.cluster` shows them.',
     "table": '`CREATE TABLE … WITH ("name" = value)`, `ALTER TABLE … SET (…)`.',
     "session": '`SET "name" = value`, or for a user `ALTER USER … SET (…)`.',
@@ -68,7 +71,10 @@ def example(node, expression, source=""):
 
 def functions(node):
     examples = {line.split("(")[0]: line for line in Path(__file__).with_name("examples.txt").read_text().splitlines()}
-    text = f"{MADE}# Functions\n\nResults are shown as HTTP gives them. Examples of aggregates and window functions read `{ROWS}`.\n"
+    text = (
+        f"{MADE}# Functions\n\nResults are shown as HTTP gives them. Examples of aggregates and window functions read "
+        f"`{ROWS}`.\n"
+    )
     groups = {
         "Aggregates": _AGGREGATES.values(),
         "Window functions": _WINDOWS.values(),
@@ -100,7 +106,10 @@ def functions(node):
             else:
                 others.append(names)
         text += f"\n## {title}\n\n" + table(("name", "arguments", "gives"), rows)
-    return f"{text}\n## Others\n\nMost of these tell of the session or the catalog, for PostgreSQL's tools: {', '.join(others)}.\n"
+    return (
+        f"{text}\n## Others\n\nMost of these tell of the session or the catalog, for PostgreSQL's tools: "
+        f"{', '.join(others)}.\n"
+    )
 
 
 def types(node):
@@ -113,7 +122,10 @@ def types(node):
 
 
 def settings():
-    text = f"{MADE}# Settings\n\n`cratepy config` prints the same, and also those of CrateDB that are accepted without effect.\n"
+    text = (
+        f"{MADE}# Settings\n\n`cratepy config` prints the same, and also those of CrateDB that are accepted without "
+        "effect.\n"
+    )
     for scope, how in SCOPES.items():
         rows = [
             (f"`{one.name}`", *one[2:]) for one in all_settings() if one.scope == scope and one.read_by != "no effect"

@@ -279,23 +279,64 @@ _PATTERNS: list[tuple[str, Callable[[re.Match[str]], tuple[Plan, str]]]] = [
     (r"commit|end", lambda m: (TransactionPlan(action="commit"), "COMMIT")),
     (r"rollback", lambda m: (TransactionPlan(action="rollback"), "ROLLBACK")),
     (r'savepoint "?(\w+)"?', lambda m: (TransactionPlan(action="savepoint", name=m[1]), "SAVEPOINT")),
-    (r'release savepoint "?(\w+)"?|release "?(\w+)"?', lambda m: (TransactionPlan(action="release", name=m[1] or m[2]), "RELEASE")),
+    (
+        (
+            r'release savepoint "?(\w+)"?|release '
+            r'"?(\w+)"?'
+        ),
+        lambda m: (TransactionPlan(action="release", name=m[1] or m[2]), "RELEASE"),
+    ),
     (r'rollback to (?:savepoint )?"?(\w+)"?', lambda m: (TransactionPlan(action="rollback_to", name=m[1]), "ROLLBACK")),
     (r"set (\w+)\s*(?:=|to)\s*'?([^']*)'?", lambda m: (SetPlan(values=((m[1], Literal(m[2], TEXT)),)), "SET")),
     (r"reset all", lambda m: (ResetPlan(name=None), "RESET")),
     (r"reset (\w+)", lambda m: (ResetPlan(name=m[1]), "RESET")),
     (r"show all", lambda m: (ShowPlan(name=None), "SHOW")),
     (r"show (\w+)", lambda m: (ShowPlan(name=m[1]), "SHOW")),
-    (r"deallocate all|discard all", lambda m: (DeallocatePlan(name=None, discards_session=m[0] == "discard all"), "DEALLOCATE")),
+    (
+        r"deallocate all|discard all",
+        lambda m: (DeallocatePlan(name=None, discards_session=m[0] == "discard all"), "DEALLOCATE"),
+    ),
     (r'deallocate "?(\w+)"?', lambda m: (DeallocatePlan(name=m[1]), "DEALLOCATE")),
     (r"close all", lambda m: (ClosePlan(name=None), "CLOSE")),
     (r'close "?(\w+)"?', lambda m: (ClosePlan(name=m[1]), "CLOSE")),
     (r"unlisten \*|listen \w+|select pg_advisory_unlock_all\(\)", lambda m: (NoOperationPlan(), "LISTEN")),
-    (r'fetch (?:(forward|backward) )?(\d+|all) from "?(\w+)"?', lambda m: (FetchPlan(name=m[3], direction=m[1] or "forward", count=None if m[2] == "all" else int(m[2])), "FETCH")),
-    (r'fetch (next|prior|first|last) from "?(\w+)"?', lambda m: (FetchPlan(name=m[2], direction=m[1], count=None), "FETCH")),
-    (r'fetch (absolute|relative) (-?\d+) from "?(\w+)"?', lambda m: (FetchPlan(name=m[3], direction=m[1], count=int(m[2])), "FETCH")),
-    (r'declare "?(\w+)"? (scroll )?cursor (with hold )?for select 1 as a', lambda m: (DeclarePlan(name=m[1], query=get_plan(columns_of(("a", INTEGER))), is_scrollable=bool(m[2]), is_holdable=bool(m[3])), "DECLARE")),
-]  # fmt: skip
+    (
+        (
+            r"fetch (?:(forward|backward) )?(\d+|all) from "
+            r'"?(\w+)"?'
+        ),
+        lambda m: (
+            FetchPlan(name=m[3], direction=m[1] or "forward", count=None if m[2] == "all" else int(m[2])),
+            "FETCH",
+        ),
+    ),
+    (
+        (
+            r"fetch (next|prior|first|last) from "
+            r'"?(\w+)"?'
+        ),
+        lambda m: (FetchPlan(name=m[2], direction=m[1], count=None), "FETCH"),
+    ),
+    (
+        (
+            r"fetch (absolute|relative) (-?\d+) from "
+            r'"?(\w+)"?'
+        ),
+        lambda m: (FetchPlan(name=m[3], direction=m[1], count=int(m[2])), "FETCH"),
+    ),
+    (
+        (
+            r'declare "?(\w+)"? (scroll )?cursor (with hold )?for '
+            r"select 1 as a"
+        ),
+        lambda m: (
+            DeclarePlan(
+                name=m[1], query=get_plan(columns_of(("a", INTEGER))), is_scrollable=bool(m[2]), is_holdable=bool(m[3])
+            ),
+            "DECLARE",
+        ),
+    ),
+]
 
 
 def _session_statement(text: str) -> tuple[Plan, None, tuple[DataType, ...], str] | None:

@@ -71,7 +71,8 @@ from cratepy.types.data_types import BIGINT
 import pyarrow as pa
 
 columns = (OutputColumn(1, "n", BIGINT),)
-given = FragmentInput(columns, [[pa.RecordBatch.from_arrays([to_arrow([1, 2, 3], BIGINT)], schema=arrow_schema(columns))]])
+batch = pa.RecordBatch.from_arrays([to_arrow([1, 2, 3], BIGINT)], schema=arrow_schema(columns))
+given = FragmentInput(columns, [[batch]])
 total = Item(2, "m", Aggregate("max", (Column(1, "n", BIGINT),), BIGINT))
 context = StatementContext(job_id="j", handler_id="n", user="crate", text="", now_ms=0)
 engine = Engine(memory_bytes=2**26, spill_path=Path(tempfile.mkdtemp()), partitions=2)

@@ -248,25 +248,71 @@ MUTANTS: tuple[Mutant, ...] = (
     Mutant("vote_not_durable", "a vote is given before the term is on disk", store=_forgets_terms),
     Mutant("accept_not_durable", "a state is accepted before it is on disk", store=_forgets_states),
     Mutant("no_freshness", "votes of nodes with a newer state count", _joins_without(fresh="none")),
-    Mutant("no_reboot_guard", "a restarted node counts votes of a term it forgot", _joins_without(reboot=False), explorers=("kernel",)),
+    Mutant(
+        "no_reboot_guard",
+        ("a restarted node counts votes of a term it forgot"),
+        _joins_without(reboot=False),
+        explorers=("kernel",),
+    ),
     Mutant("one_config", "the new voting configuration alone decides", _one_config),
-    Mutant("reconf_pending", "a second change of the configuration before the first is committed", _values_without(pending=False)),
+    Mutant(
+        "reconf_pending",
+        ("a second change of the configuration before the first is committed"),
+        _values_without(pending=False),
+    ),
     Mutant("no_join_quorum", "a configuration whose nodes have not voted", _values_without(join_quorum=False)),
-    Mutant("ack_early", "a command is answered before its state is committed", _early_acknowledgement, explorers=("cluster",)),
+    Mutant(
+        "ack_early",
+        ("a command is answered before its state is committed"),
+        _early_acknowledgement,
+        explorers=("cluster",),
+    ),
     Mutant("freshness_by_version", "the term of a voter's state is not compared", _joins_without(fresh="version")),
     Mutant("votes_of_any_term", "votes of other terms count", _joins_without(term=False)),
-    Mutant("term_entered_twice", "two votes in one term", _kernel("start_join", lambda self, term: _start_join(self, term, again=True))),
-    Mutant("votes_survive_the_term", "votes of the term before count", _kernel("start_join", lambda self, term: _start_join(self, term, keeps_votes=True))),
+    Mutant(
+        "term_entered_twice",
+        "two votes in one term",
+        _kernel("start_join", lambda self, term: _start_join(self, term, again=True)),
+    ),
+    Mutant(
+        "votes_survive_the_term",
+        "votes of the term before count",
+        _kernel("start_join", lambda self, term: _start_join(self, term, keeps_votes=True)),
+    ),
     Mutant("half_quorum", "half of the voters is enough", _half_quorum),
-    Mutant("two_publications", "a state is published before the last one is accepted", _values_without(one_at_a_time=False), explorers=("kernel",)),
+    Mutant(
+        "two_publications",
+        ("a state is published before the last one is accepted"),
+        _values_without(one_at_a_time=False),
+        explorers=("kernel",),
+    ),
     Mutant("publish_votes_survive", "acceptances of the state before count", _values_without(clears_votes=False)),
-    Mutant("version_used_twice", "two states of one version in a term", _values_without(version=False, one_at_a_time=False), explorers=("kernel",)),
+    Mutant(
+        "version_used_twice",
+        "two states of one version in a term",
+        _values_without(version=False, one_at_a_time=False),
+        explorers=("kernel",),
+    ),
     Mutant("any_response", "acceptances of other states count", _kernel("publish_response", _count_any_response)),
     Mutant("any_publisher", "a state of a term that is over is accepted", _kernel("publish_request", _accept_any_term)),
     Mutant("older_version", "an older state of the term is accepted", _kernel("publish_request", _accept_any_version)),
-    Mutant("commit_of_another", "whatever was accepted last is taken for committed", _kernel("commit", _commit_anything)),
+    Mutant(
+        "commit_of_another", ("whatever was accepted last is taken for committed"), _kernel("commit", _commit_anything)
+    ),
     Mutant("lost_is_refused", "an unknown outcome is called a refusal", _lost_is_refused, explorers=("cluster",)),
-    Mutant("done_twice", "a change that is asked for again is made again", _forgets_what_is_done, explorers=("cluster",)),
-    Mutant("applied_early", "a node shows a state that is not committed", _applies_before_the_commit, explorers=("cluster",)),
-    Mutant("sent_before_disk", "messages leave before what they promise is durable", _answers_before_the_disk, explorers=("cluster",)),
-)  # fmt: skip
+    Mutant(
+        "done_twice", ("a change that is asked for again is made again"), _forgets_what_is_done, explorers=("cluster",)
+    ),
+    Mutant(
+        "applied_early",
+        ("a node shows a state that is not committed"),
+        _applies_before_the_commit,
+        explorers=("cluster",),
+    ),
+    Mutant(
+        "sent_before_disk",
+        ("messages leave before what they promise is durable"),
+        _answers_before_the_disk,
+        explorers=("cluster",),
+    ),
+)

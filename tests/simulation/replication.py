@@ -1,8 +1,9 @@
 """Explores the replication of one shard at random, on a few nodes that die, are cut off, lose their disks and return.
 
-It uses the real rules for what the master may do (:mod:`cratepy.cluster.metadata.commands`, :mod:`cratepy.cluster.allocation.shard_copies`) and
-what a primary may acknowledge (:mod:`cratepy.shards.replication.group`). Copies are lists of operations, messages
-arrive late or never, and nodes see states late. The invariants are:
+It uses the real rules for what the master may do (:mod:`cratepy.cluster.metadata.commands`,
+:mod:`cratepy.cluster.allocation.shard_copies`) and what a primary may acknowledge
+(:mod:`cratepy.shards.replication.group`). Copies are lists of operations, messages arrive late or never, and nodes see
+states late. The invariants are:
 
 - Every acknowledged or read write is in the log of every copy that is read or becomes primary.
 - Two copies that have an operation with the same seq_no and term have the same operations up to it.
@@ -126,9 +127,10 @@ class World:
         self._actions: list[Callable[[], None]] = [
             action
             for action, weight in (
-                (self._write, 12), (self._read, 6), (self._replicate, 40), (self._apply_newest_state, 30), (self._command, 24), (self._report, 6),
-                (self._crash, 2), (self._restart, 4), (self._cut, 1), (self._expire, 3), (self._heal, 3), (self._update_members, 8),
-                (self._move, 3), (self._resize, 1), (self._wipe, 3), (self._give_up, 2), (self._reroute, 1),
+                (self._write, 12), (self._read, 6), (self._replicate, 40), (self._apply_newest_state, 30),
+                (self._command, 24), (self._report, 6), (self._crash, 2), (self._restart, 4), (self._cut, 1),
+                (self._expire, 3), (self._heal, 3), (self._update_members, 8), (self._move, 3), (self._resize, 1),
+                (self._wipe, 3), (self._give_up, 2), (self._reroute, 1),
             )
             for _ in range(weight)
         ]  # fmt: skip
@@ -199,7 +201,7 @@ class World:
     def _give_up(self) -> None:
         self._apply(AllocateDelayed((self._choice(NODES),)))
 
-    # --- nodes and their network ---------------------------------------------------------------------------------------
+    # --- nodes and their network --------------------------------------------------------------------------------------
 
     def _crash(self) -> None:
         victim = self._any_node()

@@ -101,7 +101,10 @@ def _nodes_seed(seed: int, seconds: float) -> tuple[nodes_history.History | None
         story = "\n    ".join(list(world.event_log)[-40:])
         return (
             None,
-            f"nodes seed {seed}: {cause_of(error)!r} (python -m tests.simulation nodes-replay {seed} {seconds:g})\n    {story}",
+            (
+                f"nodes seed {seed}: {cause_of(error)!r} (python -m tests.simulation nodes-replay {seed} {seconds:g})\n"
+                f"    {story}"
+            ),
         )
 
 

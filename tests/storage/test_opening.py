@@ -18,7 +18,8 @@ from cratepy.storage.store import ShardStore
 sys.setswitchinterval(1e-6)
 store = ShardStore(Path(sys.argv[1]), clock=SystemClock())
 table = TableDefinition(
-    name=RelationName("doc", "t"), uuid="u", oid=1, columns=(ColumnDefinition(oid=1, name="a", type=INTEGER),), shards=16
+    name=RelationName("doc", "t"), uuid="u", oid=1, columns=(ColumnDefinition(oid=1, name="a", type=INTEGER),),
+    shards=16
 )
 start = threading.Barrier(16)
 

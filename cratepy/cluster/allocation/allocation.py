@@ -2,12 +2,12 @@
 
 Every new state passes through here: copies on nodes that have left become unassigned, and unassigned copies get a node
 if one is allowed. The rules for a single shard (which copy is primary, which replicas exist) are in
-:mod:`cratepy.cluster.allocation.shard_copies`. This module chooses the candidate nodes and keeps the cost of a state change proportional
-to its size.
+:mod:`cratepy.cluster.allocation.shard_copies`. This module chooses the candidate nodes and keeps the cost of a state
+change proportional to its size.
 
 A new copy goes to the data node with the fewest shards of its table, then the fewest shards overall, then the lowest
-id. That is a total order, so every master would decide the same. :mod:`cratepy.cluster.allocation.deciders` says which nodes may
-hold a copy, and :mod:`cratepy.cluster.allocation.balance` says which started copies should be relocated.
+id. That is a total order, so every master would decide the same. :mod:`cratepy.cluster.allocation.deciders` says which
+nodes may hold a copy, and :mod:`cratepy.cluster.allocation.balance` says which started copies should be relocated.
 """
 
 from __future__ import annotations

@@ -107,7 +107,10 @@ def get_drain_status(state: ClusterState, node_id: str) -> DrainStatus:
             shards.append(name)
             if _may_move(routing, copy) and place.choose_node(routing.copies, copy, is_moving=True) is None:
                 reasons = [
-                    f"{state.nodes[other].name}: {', '.join(place.deciders.reasons_against(other, routing.copies, copy))}"
+                    (
+                        f"{state.nodes[other].name}: "
+                        f"{', '.join(place.deciders.reasons_against(other, routing.copies, copy))}"
+                    )
                     for other in place.data_nodes
                     if other != node_id
                 ]

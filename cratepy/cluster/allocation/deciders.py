@@ -137,7 +137,10 @@ class TableDeciders:
         allowed = ("all", "primaries", "new_primaries") if is_primary else ("all",)
         if self._enable in allowed:
             return None
-        return f"[routing.allocation.enable] is [{self._enable}], so no new {'primary' if is_primary else 'replica'} is made"
+        return (
+            f"[routing.allocation.enable] is [{self._enable}], so no new {'primary' if is_primary else 'replica'} "
+            "is made"
+        )
 
     def may_move(self, copy: ShardCopy) -> bool:
         """Return True if ``routing.allocation.enable`` lets the copy be relocated.
@@ -176,9 +179,15 @@ class TableDeciders:
         yield from self._filter_reasons(node)
         yield from self._awareness_reasons(node, copies, moving)
         if cluster.shards_max is not None and cluster.counts.get(node_id, 0) >= cluster.shards_max:
-            yield f"it has [{cluster.shards_max}] shards, as many as [cluster.routing.allocation.total_shards_per_node] allows"
+            yield (
+                f"it has [{cluster.shards_max}] shards, as many as "
+                "[cluster.routing.allocation.total_shards_per_node] allows"
+            )
         if self._shards_max is not None and self._in_table.get(node_id, 0) >= self._shards_max:
-            yield f"it has [{self._shards_max}] shards of the table, as many as [routing.allocation.total_shards_per_node] allows"
+            yield (
+                f"it has [{self._shards_max}] shards of the table, as many as "
+                "[routing.allocation.total_shards_per_node] allows"
+            )
 
     def _filter_reasons(self, node: NodeInfo) -> Iterator[str]:
         """Yield a reason for each allocation filter that rules out the node."""
@@ -207,7 +216,10 @@ class TableDeciders:
             )
             most = -(-wanted // len(values))
             if there > most:
-                yield f"[{name}={mine}] would have [{there}] copies of the shard; spread over [{len(values)}] values it gets [{most}]"
+                yield (
+                    f"[{name}={mine}] would have [{there}] copies of the shard; spread over [{len(values)}] values it "
+                    f"gets [{most}]"
+                )
 
     def reasons_to_relocate(self, copy: ShardCopy, copies: Sequence[ShardCopy]) -> Iterator[str]:
         """Yield every reason why an assigned copy has to move off its node."""

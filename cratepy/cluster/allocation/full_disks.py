@@ -1,8 +1,8 @@
 """Blocks writes to tables that have shards on a nearly full disk, and unblocks them when there is space again.
 
-Nodes report which disk watermark they exceed. New copies avoid such nodes (:mod:`cratepy.cluster.allocation.deciders`), and
-existing copies move off them (:mod:`cratepy.cluster.allocation.balance`). This module is the last resort: it sets and releases
-CrateDB's ``blocks.read_only_allow_delete``.
+Nodes report which disk watermark they exceed. New copies avoid such nodes (:mod:`cratepy.cluster.allocation.deciders`),
+and existing copies move off them (:mod:`cratepy.cluster.allocation.balance`). This module is the last resort: it sets
+and releases CrateDB's ``blocks.read_only_allow_delete``.
 """
 
 from __future__ import annotations

@@ -110,7 +110,8 @@ def _move_copy(
     reason = _find_move_obstacle(place, routing, copy, target.id)
     if reason is not None:
         raise SQLParseError(
-            f"[move_allocation] can't move {routing.shard}, from {_format_node(node)}, to {_format_node(target)}, since its not allowed, "
+            f"[move_allocation] can't move {routing.shard}, from {_format_node(node)}, to {_format_node(target)}, "
+            "since its not allowed, "
             f"reason: {reason}"
         )
     return start_relocation(routing, copy, target.id, place)
@@ -150,7 +151,8 @@ def _allocate_manually(
         waiting = next((copy for copy in routing.copies if not copy.is_primary and copy.node_id is None), None)
         if waiting is None:
             raise SQLParseError(
-                f"[allocate_replica] all copies of {shard} are already assigned. Use the move allocation command instead"
+                f"[allocate_replica] all copies of {shard} are already assigned. "
+                "Use the move allocation command instead"
             )
         reasons = [*place.deciders.reasons_against(node.id, routing.copies)]
         if routing.copies[0].state != "started":

@@ -76,7 +76,8 @@ class ChangeDeduplicator:
                 return True
         if change.is_repeated and change.since < self._base.version:
             raise PublicationTimeout(
-                f"{type(change.command).__name__} may or may not have taken effect: its answer was lost, and the master does "
+                f"{type(change.command).__name__} may or may not have taken effect: its answer was lost, "
+                "and the master does "
                 "not remember changes of that time. See whether it did before you repeat it"
             )
         return False

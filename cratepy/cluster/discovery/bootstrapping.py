@@ -67,7 +67,8 @@ class Bootstrapper:
         security = self._options.security
         if security is not None and security.weakness:
             raise SecurityError(
-                f"[cluster.secret] can be guessed: {security.weakness}. A new cluster needs a better one, the same on all nodes; generate one with openssl rand -base64 24"
+                f"[cluster.secret] can be guessed: {security.weakness}. A new cluster needs a better one, "
+                "the same on all nodes; generate one with openssl rand -base64 24"
             )
         self._post(Bootstrapped(voters))
 
@@ -111,7 +112,8 @@ class Bootstrapper:
             if len(voters) > expected and not is_logged:
                 is_logged = True
                 logger.error(
-                    "[cluster.bootstrap_expect] is %d, but there are %d master-eligible nodes: no cluster is formed, because "
+                    "[cluster.bootstrap_expect] is %d, but there are %d master-eligible nodes: "
+                    "no cluster is formed, because "
                     "two sets of %d could form two; set it to the number of nodes that are started for the first time",
                     expected,
                     len(voters),

@@ -166,7 +166,10 @@ class Discovery:
         names = sorted(
             self.known[voter].name if voter in self.known else voter for voter in voters if voter not in there
         )
-        return f"a master needs {needed} of the {len(voters)} voters of the last cluster state, {len(there)} are here; away: {', '.join(names)}"
+        return (
+            f"a master needs {needed} of the {len(voters)} voters of the last cluster state, {len(there)} are here; "
+            f"away: {', '.join(names)}"
+        )
 
     def _describe_progress(self) -> str:
         """Describe the connected nodes, the failed addresses and the missing voters, for the log."""
@@ -286,8 +289,10 @@ class Discovery:
             if mine and mine != reply.cluster_uuid:
                 self._warn_once(
                     address,
-                    f"it is a node of cluster {reply.cluster_uuid}, but this node belongs to cluster {mine} and never joins "
-                    "another; to move it, stop it and run `cratepy node detach-cluster`, or give it an empty data directory",
+                    f"it is a node of cluster {reply.cluster_uuid}, but this node belongs to cluster {mine} and "
+                    "never joins "
+                    "another; to move it, stop it and run `cratepy node detach-cluster`, "
+                    "or give it an empty data directory",
                 )
                 return True
         for node in reply.nodes:

@@ -1,7 +1,7 @@
 """Applies a command to the cluster state. Apart from membership changes, this is the only way the state changes.
 
-:func:`apply` takes the state and one command of :mod:`cratepy.model.cluster.commands`. It returns the new state (the same
-object if nothing changed) or raises a CrateError with CrateDB's message. It is pure: timestamps and random values
+:func:`apply` takes the state and one command of :mod:`cratepy.model.cluster.commands`. It returns the new state (the
+same object if nothing changed) or raises a CrateError with CrateDB's message. It is pure: timestamps and random values
 arrive in the command.
 """
 

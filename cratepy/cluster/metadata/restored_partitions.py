@@ -1,8 +1,8 @@
 """Decides whether a partition of a snapshot can become a partition of an existing table.
 
-The partition's files are used as they are. Their columns are stored under oids, their rows were placed by the key and the
-routing of the table in the snapshot, and their full-text indexes were built by its analyzers. The existing table has to
-give all of that the same meaning. It may have grown: by columns, by keys of objects, and by wider types.
+The partition's files are used as they are. Their columns are stored under oids, their rows were placed by the key and
+the routing of the table in the snapshot, and their full-text indexes were built by its analyzers. The existing table
+has to give all of that the same meaning. It may have grown: by columns, by keys of objects, and by wider types.
 """
 
 from __future__ import annotations

@@ -97,7 +97,8 @@ def _begin_snapshot(state: ClusterState, snapshot: RunningSnapshot, whole_tables
         raise RepositoryFailed(f"[{snapshot.repository}] cannot create snapshot in a readonly repository")
     if running_snapshot(state, snapshot.repository, snapshot.name) is not None:
         raise SnapshotAlreadyExists(
-            f"[{snapshot.repository}:{snapshot.name}] Invalid snapshot name [{snapshot.name}], snapshot with the same name is "
+            f"[{snapshot.repository}:{snapshot.name}] Invalid snapshot name [{snapshot.name}], "
+            "snapshot with the same name is "
             "already in-progress"
         )
     return replace(state, snapshots={**state.snapshots, snapshot.id: _resolve_tables(state, snapshot, whole_tables)})

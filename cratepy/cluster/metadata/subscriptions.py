@@ -166,7 +166,8 @@ def _sync_table(
         refuse_denied_name(Access(state.roles, subscription.owner), remote.name)
         if relation_exists(state, remote.name):
             raise RelationAlreadyExists(
-                f"Subscription '{subscription.name}' cannot be created as included relation '{remote.name}' already exists"
+                f"Subscription '{subscription.name}' cannot be created as included relation '{remote.name}' "
+                "already exists"
             )
         settings = {
             name: value for name, value in remote.settings.items() if not name.startswith(_UNCOPIED_SETTING_PREFIXES)

@@ -242,7 +242,8 @@ def _merge_types(column: ColumnDefinition, keys: Keys, known: DataType, new: Dat
         return array_of(_merge_types(column, keys, known.element, new.element, widened))
     if known.kind != TypeKind.OBJECT or new.kind != TypeKind.OBJECT:
         raise ColumnValidation(
-            f"Validation failed for {subcolumn_path(column.name, *keys)}: column exists with type {known.name} and cannot "
+            f"Validation failed for {subcolumn_path(column.name, *keys)}: column exists with type {known.name} and "
+            "cannot "
             f"become {new.name}"
         )
     wanted = {field.name: field.type for field in new.fields}

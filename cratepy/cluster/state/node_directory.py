@@ -55,7 +55,8 @@ class NodeDirectory:
             record = self._load_record(new_node_id, version)
             if version and parse_version(record.version) > parse_version(version):
                 raise StateDamaged(
-                    f"{path} was written by version {record.version}, this is {version}: an older version may not understand "
+                    f"{path} was written by version {record.version}, this is {version}: "
+                    "an older version may not understand "
                     "it. Start the newer version, or run `cratepy node override-version` and take the risk"
                 )
             if version and record.version != version:

@@ -36,7 +36,10 @@ _DISTINCT_CHARS_MIN: Final = 6
 _UNPREDICTABLE_CHARS_MIN: Final = 8
 _CHECKED_CHARS_MAX: Final = 200
 _WELL_KNOWN: Final = re.compile(
-    r"password|passwort|passwd|secret|cratepy|cratedb|crate|cluster|change|welcome|default|example|admin|login|letmein|test|node|root|user|pass|key|my|me",
+    (
+        r"password|passwort|passwd|secret|cratepy|cratedb|crate|cluster|change|welcome|default|example|admin|login|"
+        r"letmein|test|node|root|user|pass|key|my|me"
+    ),
     re.IGNORECASE,
 )
 _CHARACTER_SEQUENCES: Final = (

@@ -6,9 +6,9 @@ as soon as the connection breaks. :class:`IncomingConnection` runs request handl
 streams. Choosing peers and reconnecting is left to :mod:`cratepy.cluster.transport.transport`.
 
 A request handler may be a synchronous function, which needs no task. Its reply is sent before the next frame is read
-or, if it returns a :class:`~cratepy.cluster.transport.pending_reply.PendingReply`, when that completes. A coroutine handler runs
-in a task, which is cancelled when the request's deadline passes, the requester stops waiting or the connection breaks.
-At most ``limits.TRANSPORT_HANDLERS_MAX`` handlers of both kinds may be in progress per connection.
+or, if it returns a :class:`~cratepy.cluster.transport.pending_reply.PendingReply`, when that completes. A coroutine
+handler runs in a task, which is cancelled when the request's deadline passes, the requester stops waiting or the
+connection breaks. At most ``limits.TRANSPORT_HANDLERS_MAX`` handlers of both kinds may be in progress per connection.
 """
 
 from __future__ import annotations

@@ -1,8 +1,8 @@
 """Authenticates nodes on the transport port with mutual TLS, based on certificate files or a shared secret.
 
 With files (``ssl.transport.mode: on``), every node presents a certificate from the cluster's own authority. With a
-secret, it proves that it knows the secret (:mod:`cratepy.cluster.transport.cluster_secret`). A peer with neither cannot finish
-the handshake in either direction. Both use TLS 1.3, with fresh keys per connection and no replay or downgrade.
+secret, it proves that it knows the secret (:mod:`cratepy.cluster.transport.cluster_secret`). A peer with neither cannot
+finish the handshake in either direction. Both use TLS 1.3, with fresh keys per connection and no replay or downgrade.
 Plaintext is used on loopback or on request (``transport.insecure``).
 
 :class:`SecureChannel` holds the TLS state of one connection and does no I/O.

@@ -49,8 +49,8 @@ class Removed(msgspec.Struct, frozen=True):
 class AlterClusterExecutor:
     """Executes ALTER CLUSTER statements.
 
-    ``evaluate_expression`` evaluates a constant expression, and ``remove_dangling`` deletes the files of dropped tables on this
-    node.
+    ``evaluate_expression`` evaluates a constant expression, and ``remove_dangling`` deletes the files of dropped tables
+    on this node.
     """
 
     def __init__(
@@ -145,7 +145,8 @@ class AlterClusterExecutor:
             await self._cluster.wait_for(lambda state: node.id not in state.nodes, timeout_s=limits.NODE_STOP_TIMEOUT_S)
         except RequestTimeout as late:
             raise CrateError(
-                f"node [{node.name}] was asked to stop, and is still in the cluster after {limits.NODE_STOP_TIMEOUT_S:g} s"
+                f"node [{node.name}] was asked to stop, and is still in the cluster after "
+                f"{limits.NODE_STOP_TIMEOUT_S:g} s"
             ) from late
         # A node with this name and id may rejoin later, and must then be able to vote.
         await self._unretire(node)
@@ -172,7 +173,8 @@ class AlterClusterExecutor:
                 await self._cluster.wait_for(newer_than(state), timeout_s=float("inf"))
         if not is_forced:
             raise BadRequest(
-                f"node [{node.name}] still has {len(left.shards)} shards that others lack after {timeout_s:g} s (cluster.graceful_stop.timeout), and keeps running"
+                f"node [{node.name}] still has {len(left.shards)} shards that others lack after {timeout_s:g} s "
+                "(cluster.graceful_stop.timeout), and keeps running"
             )
 
     def _on_stop(self, source: str, _: StopNode) -> None:
@@ -185,7 +187,8 @@ def _stuck_shards_message(node: NodeInfo, left: DrainStatus) -> str | None:
     if not left.stuck:
         return None
     return (
-        f"node [{node.name}] has {len(left.stuck)} shards that would be unavailable without it and that no other node may take, for "
+        f"node [{node.name}] has {len(left.stuck)} shards that would be unavailable without it and that no other "
+        "node may take, for "
         f"example {left.stuck[0]}. Set cluster.graceful_stop.min_availability to 'none' to stop it all the same"
     )
 

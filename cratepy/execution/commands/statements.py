@@ -180,7 +180,8 @@ async def _wait_active(command: SwapTables, cluster: ClusterService) -> None:
         await cluster.wait_for(lambda state: lacking(state) is None, timeout_s=limits.ACTIVE_SHARDS_WAIT_S)
     except RequestTimeout:
         raise ShardUnavailable(
-            f"{lacking(cluster.state)} has fewer started copies than wait_for_active_shards = {command.active_shards} asks for, "
+            f"{lacking(cluster.state)} has fewer started copies than wait_for_active_shards = "
+            f"{command.active_shards} asks for, "
             f"waited {limits.ACTIVE_SHARDS_WAIT_S:g}s; nothing was swapped"
         ) from None
 
@@ -213,7 +214,8 @@ def _replica_count_warnings(table: TableState, state: ClusterState) -> tuple[str
     if wanted < data_nodes:
         return ()
     return (
-        f"number_of_replicas = {table.definition.replicas} needs {wanted + 1} data nodes, and there are {data_nodes}: the "
+        f"number_of_replicas = {table.definition.replicas} needs {wanted + 1} data nodes, "
+        f"and there are {data_nodes}: the "
         "missing copies are made when nodes join",
     )
 

@@ -62,7 +62,8 @@ class RemoteExecution:
             )
         if not await self._transport.wait_connected(source, timeout_s=limits.JOB_MESSAGE_TIMEOUT_S):
             raise NodeUnavailable(
-                f"node [{self._services.name_of(self._services.node_id)}] cannot reach the node that handles the statement"
+                f"node [{self._services.name_of(self._services.node_id)}] cannot reach the node that handles the "
+                "statement"
             )
         plan = messages.decode_plan(request.plan)
         shards, missing = resolve_shards(self._copies, plan.phases, self._services.node_id)

@@ -134,7 +134,9 @@ class SpilledGroups:
                     held, size = [], 0
                     if sum(partition.file_bytes for partition in partitions) > limits.EXCHANGE_FILE_BYTES_MAX:
                         raise CircuitBreaking(
-                            f"[groups] Data too large: their rows would need more than the limit of [{limits.EXCHANGE_FILE_BYTES_MAX}b] on disk (they do not fit the memory: see the setting memory.limit)"
+                            "[groups] Data too large: their rows would need more than the limit of "
+                            f"[{limits.EXCHANGE_FILE_BYTES_MAX}b] on disk (they do not fit the memory: "
+                            "see the setting memory.limit)"
                         )
                 if item is None:
                     return [partition for partition in partitions if partition.file_bytes]

@@ -1,4 +1,6 @@
-"""Rewrites a plan for nodes of an earlier version, which do not know bound operands (``model.plan.expressions.BIND``)."""
+"""Rewrites a plan for nodes of an earlier version, which do not know bound operands
+(``model.plan.expressions.BIND``).
+"""
 
 from __future__ import annotations
 

@@ -53,8 +53,10 @@ from cratepy.types.data_types import (
 )
 
 _COLUMNS: Final = """
-    SELECT table_name::text, column_name::text, data_type::text, udt_name::text, numeric_precision::int, numeric_scale::int
-    FROM information_schema.columns WHERE table_schema::text = $1 AND column_name NOT LIKE '%[''%' ORDER BY 1, ordinal_position
+    SELECT table_name::text, column_name::text, data_type::text, udt_name::text, numeric_precision::int,
+    numeric_scale::int
+    FROM information_schema.columns WHERE table_schema::text = $1 AND column_name NOT LIKE '%[''%' ORDER BY 1,
+    ordinal_position
 """
 #: The types that IMPORT FOREIGN SCHEMA keeps. Columns of other types are imported as text.
 _IMPORTED: Final = (

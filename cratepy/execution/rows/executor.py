@@ -60,8 +60,8 @@ _NODES_PER_VALUE: Final = 32
 #: Kinds whose SQL values sort the same way in Python as in the engine.
 _SORTED_KINDS: Final = frozenset(
     {
-        TypeKind.BYTE, TypeKind.SMALLINT, TypeKind.INTEGER, TypeKind.BIGINT, TypeKind.BOOLEAN, TypeKind.TEXT, TypeKind.DATE,
-        TypeKind.TIMESTAMPTZ, TypeKind.TIMESTAMP,
+        TypeKind.BYTE, TypeKind.SMALLINT, TypeKind.INTEGER, TypeKind.BIGINT, TypeKind.BOOLEAN, TypeKind.TEXT,
+        TypeKind.DATE, TypeKind.TIMESTAMPTZ, TypeKind.TIMESTAMP,
     }
 )  # fmt: skip
 
@@ -328,7 +328,7 @@ def normalize_values(values: list[Any], data_type: DataType) -> list[Any]:
     return from_arrow(encode_values(values, data_type), data_type)
 
 
-def is_normalized(value: Any, kind: str) -> bool:
+def is_normalized(value: Any, kind: TypeKind) -> bool:
     """Return True if a column of this kind would certainly return the value unchanged, so that it needs
     no conversion.
     """

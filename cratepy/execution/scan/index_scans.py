@@ -54,8 +54,8 @@ class ScanReader:
     """Describes how to read one scan's rows from a shard.
 
     ``read`` returns a shard's batches. Column i of the scan is their column ``sources[i]``, or true in every row if
-    that is None. ``best`` is the request that ``read`` makes, if it asks for the top k rows; ``Shard.search_top_k`` can answer
-    it without Arrow.
+    that is None. ``best`` is the request that ``read`` makes, if it asks for the top k rows; ``Shard.search_top_k`` can
+    answer it without Arrow.
     """
 
     read: Read

@@ -1,8 +1,8 @@
-"""Reads scans with ``analyze_knn_match``: in each shard, finds the k nearest rows among those that pass the table's other
-conditions.
+"""Reads scans with ``analyze_knn_match``: in each shard, finds the k nearest rows among those that pass the table's
+other conditions.
 
-A ``analyze_knn_match`` on its own returns just those rows. Below an OR, or combined with MATCH, the scan is read without it and
-the nearest rows are flagged in the result.
+A ``analyze_knn_match`` on its own returns just those rows. Below an OR, or combined with MATCH, the scan is read
+without it and the nearest rows are flagged in the result.
 """
 
 from __future__ import annotations
@@ -55,14 +55,16 @@ class _KnnSearch:
         self._condition = conjunction(own) if own else None
 
     def read_nearest(self, shard: Shard) -> list[pa.RecordBatch]:
-        """Return only the shard's nearest rows, for a scan whose sole match predicate is a required ``analyze_knn_match``."""
+        """Return only the shard's nearest rows, for a scan whose sole match predicate is a required
+        ``analyze_knn_match``.
+        """
         (match,) = self._scan.matches
         found = self._find_nearest(shard, match, list(self._stored.values()))
         return [pa.concat_batches(found)] if found else []
 
     def read_and_flag(self, shard: Shard) -> list[pa.RecordBatch]:
-        """Read the shard's rows without the ``analyze_knn_match`` predicates, then flag the nearest rows and add to their
-        scores.
+        """Read the shard's rows without the ``analyze_knn_match`` predicates, then flag the nearest rows and add to
+        their scores.
         """
         scan = self._scan
         near = {match.source: match for match in scan.matches if match.kind == NEAREST}

@@ -78,7 +78,11 @@ def _explain_unassigned(state: ClusterState, routing: ShardRouting, copy: ShardC
     """Explain why a shard copy is unassigned. Return the explanation and the per-node decisions."""
     if copy.failed_attempts >= place.retries_max:
         return (
-            f"it could not be opened, {copy.failed_attempts} times in a row: {copy.reason}. ALTER CLUSTER REROUTE RETRY FAILED tries again{_describe_promotion(state, routing) if copy.is_primary else ''}",
+            (
+                f"it could not be opened, {copy.failed_attempts} times in a row: {copy.reason}. "
+                "ALTER CLUSTER REROUTE RETRY FAILED tries "
+                f"again{_describe_promotion(state, routing) if copy.is_primary else ''}"
+            ),
             None,
         )
     if copy.is_primary and routing.in_sync:

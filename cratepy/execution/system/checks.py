@@ -59,7 +59,10 @@ def _check_partition_count(state: ClusterState) -> Check:
         for table in state.tables.values()
         if table.definition.partition is not None
     )
-    text = f"The total number of partitions of one or more partitioned tables should not be greater than {PARTITIONS_RECOMMENDED_MAX}. A large amount of shards can significantly reduce performance."
+    text = (
+        "The total number of partitions of one or more partitioned tables should not be greater than "
+        f"{PARTITIONS_RECOMMENDED_MAX}. A large amount of shards can significantly reduce performance."
+    )
     return Check(2, MEDIUM, text, max(counts.values(), default=0) <= PARTITIONS_RECOMMENDED_MAX)
 
 
@@ -69,20 +72,29 @@ def _voters(state: ClusterState) -> tuple[str, ...]:
 
 def _check_odd_voters(state: ClusterState) -> Check:
     voters = len(_voters(state))
-    text = f"The number of voting nodes ({voters}) should be odd: an even one survives no more failures than the odd one below it."
+    text = (
+        f"The number of voting nodes ({voters}) should be odd: an even one survives no more failures than the odd one "
+        "below it."
+    )
     return Check(101, MEDIUM, text, voters % 2 == 1)
 
 
 def _check_max_voters(state: ClusterState) -> Check:
     voters = len(_voters(state))
-    text = f"The number of voting nodes ({voters}) should not be above {VOTERS_RECOMMENDED_MAX}: more make every change slower and nothing safer. Set [node.master] to false on further nodes."
+    text = (
+        f"The number of voting nodes ({voters}) should not be above {VOTERS_RECOMMENDED_MAX}: "
+        "more make every change slower and nothing safer. Set [node.master] to false on further nodes."
+    )
     return Check(102, LOW, text, voters <= VOTERS_RECOMMENDED_MAX)
 
 
 def _check_min_voters(state: ClusterState) -> Check:
     """Check that a cluster of several nodes has at least three voters, so that it survives the loss of any node."""
     voters, nodes = len(_voters(state)), len(state.nodes)
-    text = f"A cluster of several nodes ({nodes}) should have at least 3 voting nodes, to take changes when one is lost; it has {voters}. Add master-eligible nodes."
+    text = (
+        f"A cluster of several nodes ({nodes}) should have at least 3 voting nodes, to take changes when one is lost; "
+        f"it has {voters}. Add master-eligible nodes."
+    )
     return Check(103, HIGH, text, nodes < 2 or voters >= 3)
 
 
@@ -110,7 +122,10 @@ def _zone_problem(state: ClusterState, named: list[NodeInfo]) -> str:
 
 def _check_same_version(state: ClusterState) -> Check:
     versions = sorted({node.version for node in state.nodes.values()})
-    text = f"All nodes should run the same version, except while they are upgraded one after the other: {', '.join(versions)}."
+    text = (
+        "All nodes should run the same version, except while they are upgraded one after the other: "
+        f"{', '.join(versions)}."
+    )
     return Check(105, LOW, text, len(versions) <= 1)
 
 
@@ -149,12 +164,15 @@ def node_checks(
 
 def _check_watermarks(state: ClusterState, *, total: int, free: int) -> Iterator[Check]:
     texts = (
-        (5, "high", "The high disk watermark is exceeded on the node. The cluster will attempt to relocate shards to another node."),
-        (6, "low", "The low disk watermark is exceeded on the node. The cluster will not allocate new shards to the node."),
+        (5, "high", ("The high disk watermark is exceeded on the node. The cluster will attempt to relocate shards to "
+        "another node.")),
+        (6, "low", ("The low disk watermark is exceeded on the node. The cluster will not allocate new shards to "
+        "the node.")),
         (
             7,
             "flood_stage",
-            "The flood stage disk watermark is exceeded on the node. Tables that reside on an affected disk on this node have been "
+            "The flood stage disk watermark is exceeded on the node. Tables that reside on an affected disk on "
+            "this node have been "
             "made read-only.",
         ),
     )  # fmt: skip
@@ -171,7 +189,11 @@ def _check_shard_count(state: ClusterState, node_id: str) -> Check:
         for routing in table.routing
         for copy in routing.copies
     )
-    text = "The amount of shards on the node reached 90 % of the limit of the cluster setting `cluster.max_shards_per_node`. Creating new tables or partitions which would push the number of shards beyond 100 % of the limit will be rejected."
+    text = (
+        "The amount of shards on the node reached 90 % of the limit of the cluster setting "
+        "`cluster.max_shards_per_node`. Creating new tables or partitions which would push the number of shards beyond "
+        "100 % of the limit will be rejected."
+    )
     return Check(8, MEDIUM, text, copies < SHARDS_WARNING_FRACTION * allowed)
 
 
@@ -183,13 +205,19 @@ def _check_disk_health(problem: str | None) -> Check:
 
 
 def _check_dangling(count: int) -> Check:
-    text = f"Directories of tables that do not exist take space on the node: {count}. `ALTER CLUSTER GC DANGLING ARTIFACTS` deletes those of tables that this cluster has dropped."
+    text = (
+        f"Directories of tables that do not exist take space on the node: {count}. "
+        "`ALTER CLUSTER GC DANGLING ARTIFACTS` deletes those of tables that this cluster has dropped."
+    )
     return Check(102, LOW, text, count == 0)
 
 
 def _check_state_reserve(reserved: int) -> Check:
     """Check that the disk space reserved for the cluster state is still held."""
-    text = "The disk should have the space that is reserved for the cluster state; without it tables cannot be dropped when the disk is full. Free some space, and it is taken again."
+    text = (
+        "The disk should have the space that is reserved for the cluster state; "
+        "without it tables cannot be dropped when the disk is full. Free some space, and it is taken again."
+    )
     return Check(103, HIGH, text, reserved >= limits.STATE_LOG_RESERVE_BYTES // 2)
 
 

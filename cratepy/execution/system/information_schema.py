@@ -270,8 +270,8 @@ def _column_row(
 
 
 def type_name(data_type: DataType) -> str:
-    """Return a type's name for the ``resolve_type_name`` column: ``varchar(3)`` is ``character varying``, and arrays end in
-    ``_array``.
+    """Return a type's name for the ``resolve_type_name`` column: ``varchar(3)`` is ``character varying``, and arrays
+    end in ``_array``.
     """
     if data_type.kind == TypeKind.TEXT and data_type.length is not None:
         return "character varying"

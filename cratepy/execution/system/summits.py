@@ -20,12 +20,22 @@ _SUMMITS: Final = (
     ("Dom", 4545, 1046, [7.85889, 46.09389], "Mischabel", "I/B-09.V-A", "Valais", "CH", 1858),
     ("Liskamm", 4527, 376, [7.83556, 45.92222], "Monte Rosa Alps", "I/B-09.III-A", "Valais/Aosta", "CH/IT", 1861),
     ("Weisshorn", 4506, 1235, [7.71583, 46.10139], "Weisshorn-Matterhorn", "I/B-09.II-D", "Valais", "CH", 1861),
-    ("Matterhorn", 4478, 1042, [7.65861, 45.97639], "Weisshorn-Matterhorn", "I/B-09.II-A", "Valais/Aosta", "CH/IT", 1865),
+    (
+        "Matterhorn",
+        4478,
+        1042,
+        [7.65861, 45.97639],
+        "Weisshorn-Matterhorn",
+        "I/B-09.II-A",
+        "Valais/Aosta",
+        "CH/IT",
+        1865,
+    ),
     ("Dent Blanche", 4357, 915, [7.61194, 46.03417], "Weisshorn-Matterhorn", "I/B-09.II-C", "Valais", "CH", 1862),
     ("Grand Combin", 4314, 1517, [7.29917, 45.9375], "Grand Combin Alps", "I/B-09.I-B", "Valais", "CH", 1859),
     ("Finsteraarhorn", 4274, 2280, [8.12611, 46.53722], "Bernese Alps", "I/B-12.II-A", "Bern/Valais", "CH", 1829),
     ("Zinalrothorn", 4221, 490, [7.69028, 46.065], "Weisshorn-Matterhorn", "I/B-09.II-D", "Valais", "CH", 1864),
-)  # fmt: skip
+)
 
 
 def _summits(_view: SystemView) -> Iterator[Row]:

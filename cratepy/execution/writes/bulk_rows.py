@@ -184,7 +184,7 @@ class _BulkEvaluator:
         Such casts are common because JSON has only one number type and no timestamps.
         """
         if parameter.type.kind == TypeKind.TEXT and data_type.is_timestamp:
-            return all_exact(values_of_column(self.given[parameter.index]), "text")
+            return all_exact(values_of_column(self.given[parameter.index]), TypeKind.TEXT)
         return _is_number_or_timestamp(parameter.type) and _is_number_or_timestamp(data_type)
 
     def _evaluate(self, expression: Expression) -> pa.Array:

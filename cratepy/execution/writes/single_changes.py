@@ -1,8 +1,8 @@
 """Starts an UPDATE, upsert or DELETE of one row by its key, inline on the event loop.
 
 This fast path needs no search and no Arrow, only one read of the row on its primary. It gives the same result as the
-general path (:mod:`~cratepy.execution.writes.update_delete`), which takes over whenever a function here returns None without
-having written anything.
+general path (:mod:`~cratepy.execution.writes.update_delete`), which takes over whenever a function here returns None
+without having written anything.
 
 An update or upsert qualifies if its primary is on this node and its plan compiles to a
 :class:`~cratepy.execution.writes.rows.program.RowChange`. If a concurrent write changes the row first, the general path

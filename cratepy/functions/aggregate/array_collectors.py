@@ -4,9 +4,9 @@ A collector takes an Arrow list array with the values of each group (including N
 list) and returns an array with one value per group. Numbers are sorted in place within each group, and duplicates are
 found by hashing each value together with its group number.
 
-:mod:`cratepy.functions.aggregate.collectors` has the Python reference implementations, which also handle the remaining cases:
-arguments that vary by row, intervals and arrays. Both give the same results, except for the order of 0.0 and -0.0,
-which compare equal.
+:mod:`cratepy.functions.aggregate.collectors` has the Python reference implementations, which also handle the remaining
+cases: arguments that vary by row, intervals and arrays. Both give the same results, except for the order of 0.0 and
+-0.0, which compare equal.
 """
 
 from __future__ import annotations
@@ -34,9 +34,19 @@ _NUMBERS: Final = frozenset(
     {TypeKind.BYTE, TypeKind.SMALLINT, TypeKind.INTEGER, TypeKind.BIGINT, TypeKind.REAL, TypeKind.DOUBLE}
 )
 #: The type kinds whose values are equal exactly when their Arrow values are (for floats, their comparison keys).
-_HASHED: Final = _NUMBERS | {TypeKind.BOOLEAN, TypeKind.TEXT, TypeKind.IP, *ORDERED_AS_TEXT, *CONSTRUCTED_KINDS, TypeKind.NUMERIC, TypeKind.DATE} | {
-    TypeKind.TIMESTAMPTZ, TypeKind.TIMESTAMP
-}  # fmt: skip
+_HASHED: Final = (
+    _NUMBERS
+    | {
+        TypeKind.BOOLEAN,
+        TypeKind.TEXT,
+        TypeKind.IP,
+        *ORDERED_AS_TEXT,
+        *CONSTRUCTED_KINDS,
+        TypeKind.NUMERIC,
+        TypeKind.DATE,
+    }
+    | {TypeKind.TIMESTAMPTZ, TypeKind.TIMESTAMP}
+)
 
 
 def find_array_collector(name: str, types: Types, result: DataType, constants: Constants) -> ArrayCollector | None:

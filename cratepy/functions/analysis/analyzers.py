@@ -1,7 +1,7 @@
 """Defines CrateDB's built-in analyzers, looks analyzers up by name, and validates custom ones.
 
-Every analyzer, built-in or custom, is an :class:`~cratepy.model.catalog.full_text.AnalyzerDefinition` of char filters, a tokenizer
-and token filters.
+Every analyzer, built-in or custom, is an :class:`~cratepy.model.catalog.full_text.AnalyzerDefinition` of char filters,
+a tokenizer and token filters.
 
 Differences from Lucene: stemmers are Snowball's even where Lucene has a lighter one, and a language without a stemmer
 in the index (see :mod:`cratepy.functions.analysis.languages`) gets ``standard`` plus whichever of its filters exist.

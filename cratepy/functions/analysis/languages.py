@@ -11,8 +11,8 @@ from typing import Final
 
 #: Languages with a stop-word list in the index.
 STOP_LANGUAGES: Final = frozenset({
-    "danish", "dutch", "english", "finnish", "french", "german", "hungarian", "italian", "norwegian", "portuguese", "russian",
-    "spanish", "swedish",
+    "danish", "dutch", "english", "finnish", "french", "german", "hungarian", "italian", "norwegian", "portuguese",
+    "russian", "spanish", "swedish",
 })  # fmt: skip
 
 #: Names of stemmers → Snowball's language. Lucene's "light" and "minimal" ones are Snowball's here.
@@ -67,23 +67,25 @@ STEMMERS: Final[Mapping[str, str]] = {
 
 STOP_WORDS: Final[Mapping[str, tuple[str, ...]]] = {
     "english": (
-        "a", "an", "and", "are", "as", "at", "be", "but", "by", "for", "if", "in", "into", "is", "it", "no", "not", "of",
-        "on", "or", "such", "that", "the", "their", "then", "there", "these", "they", "this", "to", "was", "will", "with",
+        "a", "an", "and", "are", "as", "at", "be", "but", "by", "for", "if", "in", "into", "is", "it", "no", "not",
+        "of", "on", "or", "such", "that", "the", "their", "then", "there", "these", "they", "this", "to", "was", "will",
+        "with",
     ),
 }  # fmt: skip
 
 #: The language analyzers of CrateDB.
 LANGUAGES: Final = (
-    "arabic", "armenian", "basque", "bengali", "brazilian", "bulgarian", "catalan", "chinese", "cjk", "czech", "danish", "dutch",
-    "english", "finnish", "french", "galician", "german", "greek", "hindi", "hungarian", "indonesian", "italian", "latvian",
-    "lithuanian", "norwegian", "persian", "portuguese", "romanian", "russian", "sorani", "spanish", "swedish", "turkish", "thai",
+    "arabic", "armenian", "basque", "bengali", "brazilian", "bulgarian", "catalan", "chinese", "cjk", "czech", "danish",
+    "dutch", "english", "finnish", "french", "galician", "german", "greek", "hindi", "hungarian", "indonesian",
+    "italian", "latvian", "lithuanian", "norwegian", "persian", "portuguese", "romanian", "russian", "sorani",
+    "spanish", "swedish", "turkish", "thai",
 )  # fmt: skip
 #: Articles that are joined to the following word by an apostrophe.
 ELISIONS: Final[Mapping[str, tuple[str, ...]]] = {
     "french": ("l", "m", "t", "qu", "n", "s", "j", "d", "c", "jusqu", "quoiqu", "lorsqu", "puisqu"),
     "italian": (
-        "c", "l", "all", "dall", "dell", "nell", "sull", "coll", "pell", "gl", "agl", "dagl", "degl", "negl", "sugl", "un", "m",
-        "t", "s", "v", "d",
+        "c", "l", "all", "dall", "dell", "nell", "sull", "coll", "pell", "gl", "agl", "dagl", "degl", "negl", "sugl",
+        "un", "m", "t", "s", "v", "d",
     ),
     "catalan": ("d", "l", "m", "n", "s", "t"),
 }  # fmt: skip

@@ -35,7 +35,10 @@ Settings = Mapping[str, str]
 #: A function that splits a string into tokens.
 Tokenizer = Callable[[str], list[str]]
 
-_ALONE: Final = "\u2e80-\u2fdf\u3005-\u3007\u3021-\u3029\u3038-\u303b\u3041-\u309f\u3400-\u4dbf\u4e00-\u9fff\uf900-\ufaff\U00020000-\U0003ffff"
+_ALONE: Final = (
+    "\u2e80-\u2fdf\u3005-\u3007\u3021-\u3029\u3038-\u303b\u3041-\u309f"
+    "\u3400-\u4dbf\u4e00-\u9fff\uf900-\ufaff\U00020000-\U0003ffff"
+)
 _KATAKANA: Final = "\u30a1-\u30fa\u30fc-\u30ff\u31f0-\u31ff\uff66-\uff9f"
 _SOUTH_EAST: Final = "\u0e01-\u0e4e\u0e80-\u0ecf\u0edc-\u0eff\u1000-\u103f\u1050-\u109f\u1780-\u17dd"
 #: Characters that extend the preceding one: combining marks, variation selectors and joiners.
@@ -59,7 +62,8 @@ _PICTURE: Final = (
 )
 _MODIFIER: Final = "[\u20e3\ufe0f\U0001f3fb-\U0001f3ff]"
 _STANDARD: Final = (
-    f"(?:{_JOINER}*+(?:{_LETTERS_RUN}(?:{_MID_LETTER}{_LETTERS_RUN})*+|{_DIGITS_RUN}(?:{_MID_NUMBER}{_DIGITS_RUN})*+))++{_JOINER}*+"
+    f"(?:{_JOINER}*+(?:{_LETTERS_RUN}(?:{_MID_LETTER}{_LETTERS_RUN})*+|"
+    f"{_DIGITS_RUN}(?:{_MID_NUMBER}{_DIGITS_RUN})*+))++{_JOINER}*+"
     f"|[{_SOUTH_EAST}][{_SOUTH_EAST}{_EXTEND}]*"
     f"|[{_KATAKANA}][{_KATAKANA}{_EXTEND}]*"
     f"|[{_ALONE}][{_EXTEND}]*"

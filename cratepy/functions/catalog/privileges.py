@@ -1,8 +1,8 @@
 """Implements PostgreSQL's privilege inquiry functions: ``has_*_privilege``, ``pg_has_role``, ``regrole`` and
 ``pg_get_userbyid``.
 
-They use the rules that authorize statements (:class:`cratepy.model.catalog.roles.Access`). A statement that calls them carries
-the roles in ``StatementContext.catalog``.
+They use the rules that authorize statements (:class:`cratepy.model.catalog.roles.Access`). A statement that calls them
+carries the roles in ``StatementContext.catalog``.
 """
 
 from __future__ import annotations

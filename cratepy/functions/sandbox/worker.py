@@ -21,13 +21,16 @@ from collections.abc import Callable
 from typing import Any, Final
 
 _SYSTEM_CALLS: Final = (
-    "read write close poll ppoll mmap munmap mremap mprotect madvise brk futex sched_yield getrandom clock_gettime gettimeofday "
+    "read write close poll ppoll mmap munmap mremap mprotect madvise brk futex sched_yield getrandom clock_gettime "
+    "gettimeofday "
     "rt_sigaction rt_sigprocmask rt_sigreturn sigaltstack restart_syscall getpid gettid exit exit_group"
 )
 #: The modules that Python functions can import. They are loaded in advance, because files cannot be opened later.
 _MODULES: Final = (
-    "base64 bisect calendar cmath collections datetime _strptime decimal difflib fractions functools hashlib heapq html ipaddress itertools "
-    "math operator re statistics string struct textwrap unicodedata urllib.parse uuid zlib numpy numpy.ma numpy.fft pyarrow.compute"
+    "base64 bisect calendar cmath collections datetime _strptime decimal difflib fractions functools hashlib heapq "
+    "html ipaddress itertools "
+    "math operator re statistics string struct textwrap unicodedata urllib.parse uuid zlib numpy numpy.ma "
+    "numpy.fft pyarrow.compute"
 )
 _EACH_ROW: Final = """(f => rows => JSON.stringify(JSON.parse(rows).map(row => f(...row)), function (key, value) {
     if (this[key] instanceof Date) return this[key].getTime();

@@ -175,7 +175,7 @@ def _sum_row(_arguments: tuple[DataType, ...], result: DataType) -> Callable[...
         if result.kind == TypeKind.NUMERIC:
             return numeric_text(exact_sum(items))
         total = sum(items)
-        return checked_integer(total, "bigint") if result.is_integer else float(total)
+        return checked_integer(total, TypeKind.BIGINT) if result.is_integer else float(total)
 
     return array_sum
 

@@ -224,7 +224,7 @@ def _date_bin(step: list[int], timestamp: int, origin: int) -> int:
     width = abs(days * DAY_MS + milliseconds)
     if width == 0:
         raise SQLParseError("Interval cannot be zero")
-    return checked_integer(origin + (timestamp - origin) // width * width, "bigint")
+    return checked_integer(origin + (timestamp - origin) // width * width, TypeKind.BIGINT)
 
 
 # --- time zones ------------------------------------------------------------------------------------------------------

@@ -39,7 +39,7 @@ def _round_half_up(value: float) -> int:
     return math.floor(decimal.Decimal(value) + decimal.Decimal("0.5"))
 
 
-def _round_to_integer(value: float, how: Callable[[float], int], kind: str) -> int:
+def _round_to_integer(value: float, how: Callable[[float], int], kind: TypeKind) -> int:
     """Round a float to an integer with ``how``.
 
     Raise RowOverflow if it is not finite or does not fit the type ``kind``.
@@ -355,7 +355,7 @@ DECLARATIONS: Final[tuple[Declaration, ...]] = (
     Declaration(
         name="_narrowed_sum",
         signatures=signatures("numeric -> bigint"),
-        row=lambda value: checked_integer(int(decimal_of(value)), "bigint"),
+        row=lambda value: checked_integer(int(decimal_of(value)), TypeKind.BIGINT),
         sql=lambda arguments, _result: "arrow_cast({0}, 'Int64')" if decimal_digits(arguments[0]) is not None else None,
     ),
     Declaration(name="pi", signatures=signatures("-> double"), row=lambda: math.pi),

@@ -17,7 +17,7 @@ from cratepy.errors import RowOverflow
 from cratepy.functions.kernel_utils import PartialResult, constant_value_of, null_mask, to_mask, to_numbers
 from cratepy.types import lazy_compute as pc
 from cratepy.types.arrow import arrow_type
-from cratepy.types.data_types import DOUBLE, DataType
+from cratepy.types.data_types import DOUBLE, DataType, TypeKind
 from cratepy.types.values import DAY_MS, INTEGER_RANGES, overflow_message
 
 #: Arrow's functions are listed by name, because looking up one of them loads them all.
@@ -151,7 +151,7 @@ def _as_integer(array: Any) -> Any:
     return array.cast(pa.int64())
 
 
-def _call_checked(kernel: Callable[..., Any], arrays: Any, kind: str) -> Any:
+def _call_checked(kernel: Callable[..., Any], arrays: Any, kind: TypeKind) -> Any:
     """Call a checked Arrow function and report an overflow as RowOverflow for the type ``kind``."""
     try:
         return kernel(*arrays)

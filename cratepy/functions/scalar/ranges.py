@@ -1,4 +1,7 @@
-"""Declares the constructors, operators and functions of ranges (PostgreSQL's manual, section 9.20). They run row by row."""
+"""Declares the constructors, operators and functions of ranges (PostgreSQL's manual, section 9.20).
+
+They run row by row.
+"""
 
 from __future__ import annotations
 

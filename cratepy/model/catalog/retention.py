@@ -69,7 +69,8 @@ def _parse_age_ms(table: TableDefinition, name: str) -> int | None:
     found = _AGE.fullmatch(str(value))
     if found is None:
         raise SQLParseError(
-            f"Failed to parse value [{value}] for setting [{name}]: write it like '30 days', a number from 1 to 99999 and "
+            f"Failed to parse value [{value}] for setting [{name}]: write it like '30 days', "
+            "a number from 1 to 99999 and "
             f"one of {', '.join(f'{unit}s' for unit in _UNIT_S)}"
         )
     return int(found[1]) * _UNIT_S[found[2].lower()] * 1000

@@ -62,7 +62,8 @@ class ColumnDefinition(msgspec.Struct, frozen=True, gc=False, kw_only=True, omit
     #: The options of a geo_shape's tree, as SHOW CREATE TABLE prints them.
     index_options: tuple[tuple[str, str], ...] = ()
     has_columnstore: bool = True
-    #: True if the type was guessed from values, so it must never alter a value. See :mod:`cratepy.model.catalog.guessed_types`.
+    #: True if the type was guessed from values, so it must never alter a value. See
+    #: :mod:`cratepy.model.catalog.guessed_types`.
     is_guessed: bool = False
     #: The keys of its objects whose types were guessed.
     guessed_keys: tuple[Keys, ...] = ()

@@ -23,8 +23,9 @@ from cratepy.types.data_types import DataType, TypeKind, array_of
 #: The scalar kinds that are worth storing as separate columns.
 _KINDS: Final = frozenset(
     {
-        TypeKind.BOOLEAN, TypeKind.BYTE, TypeKind.SMALLINT, TypeKind.INTEGER, TypeKind.BIGINT, TypeKind.REAL, TypeKind.DOUBLE, TypeKind.NUMERIC,
-        TypeKind.TEXT, TypeKind.CHARACTER, TypeKind.IP, TypeKind.UUID, TypeKind.TIMESTAMPTZ, TypeKind.TIMESTAMP, TypeKind.DATE,
+        TypeKind.BOOLEAN, TypeKind.BYTE, TypeKind.SMALLINT, TypeKind.INTEGER, TypeKind.BIGINT, TypeKind.REAL,
+        TypeKind.DOUBLE, TypeKind.NUMERIC, TypeKind.TEXT, TypeKind.CHARACTER, TypeKind.IP, TypeKind.UUID,
+        TypeKind.TIMESTAMPTZ, TypeKind.TIMESTAMP, TypeKind.DATE,
     }
 )  # fmt: skip
 

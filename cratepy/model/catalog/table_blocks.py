@@ -45,7 +45,8 @@ def check_blocks(definition: TableDefinition, operation: str) -> None:
     """
     if definition.is_closed and operation in _REFUSED_WHEN_CLOSED:
         raise OperationOnInaccessibleRelation(
-            f'The relation "{definition.name}" doesn\'t support or allow {operation} operations, as it is currently closed.'
+            f'The relation "{definition.name}" doesn\'t support or allow {operation} operations, '
+            "as it is currently closed."
         )
     settings = definition.settings
     if not settings:
@@ -55,7 +56,8 @@ def check_blocks(definition: TableDefinition, operation: str) -> None:
             operation = operation_display_name(operation)
             if definition.partition is not None:
                 raise PartitionBlocked(
-                    f'A partition of the relation "{definition.name}" doesn\'t allow {operation} operations: [{name}] is set'
+                    f'A partition of the relation "{definition.name}" doesn\'t allow {operation} operations: '
+                    f"[{name}] is set"
                 )
             raise OperationOnInaccessibleRelation(
                 f'The relation "{definition.name}" doesn\'t support or allow {operation} operations'

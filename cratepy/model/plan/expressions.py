@@ -2,7 +2,8 @@
 
 The analyzer builds them from sqlglot's tree with every name resolved, every overload chosen and every implicit cast
 made explicit, so an evaluator has nothing to infer. Expressions contain no relations: a subquery is an
-:class:`~cratepy.model.plan.relations.Apply` below the operator that uses its value, and the expression refers to its column.
+:class:`~cratepy.model.plan.relations.Apply` below the operator that uses its value, and the expression refers to its
+column.
 
 A function is identified by the canonical name of its declaration in ``functions``. Operators are functions too: ``op_+
 op_- op_* op_/ op_% op_^ op_= op_<> op_< op_<= op_> op_>= op_and op_or op_not op_|| op_like op_ilike op_~ op_~*
@@ -170,7 +171,10 @@ BOUND_OPERAND: Final = "_operand"
 
 
 def bind_operands(operands: Sequence[Expression], build: Callable[[Sequence[Expression]], Expression]) -> Call:
-    """Return an expression that computes each operand once. ``build`` makes its body from references to the operands."""
+    """Return an expression that computes each operand once.
+
+    ``build`` makes its body from references to the operands.
+    """
     body = build([Call(BOUND_OPERAND, (Literal(index, INTEGER),), one.type) for index, one in enumerate(operands)])
     return Call(BIND, (*operands, body), body.type)
 

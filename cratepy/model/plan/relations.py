@@ -177,7 +177,8 @@ ROW_POSITION: Final = "position"
 class MaterializedScan(SystemScan, frozen=True, tag="mat", kw_only=True):
     """Reads the rows of a WITH query that has been evaluated before and is kept on the handler node.
 
-    ``number`` identifies the WITH query in its statement. A column's ``source`` is its index there, or ``ROW_POSITION``.
+    ``number`` identifies the WITH query in its statement. A column's ``source`` is its index there, or
+    ``ROW_POSITION``.
     """
 
     number: int

@@ -1,9 +1,9 @@
 """Lists the session settings that SET, SHOW, RESET and pg_settings know.
 
 ``SETTINGS`` are those that CrateDB lists in pg_settings and SHOW ALL. ``SILENT_SETTINGS`` are not listed: PostgreSQL
-settings that clients ask for by name, and our own. The session (``server.session.session_settings``) keeps the values. A value
-that differs from the default is sent in ``StatementContext.settings``, where ``current_setting`` and pg_settings read
-it.
+settings that clients ask for by name, and our own. The session (``server.session.session_settings``) keeps the values.
+A value that differs from the default is sent in ``StatementContext.settings``, where ``current_setting`` and
+pg_settings read it.
 """
 
 from __future__ import annotations
@@ -69,7 +69,10 @@ _NAMED: Final = (
         "memory.operation_limit",
         "0",
         "integer",
-        "Memory limit in bytes for an individual operation. 0 by-passes the operation limit, relying entirely on the global circuit breaker limits",
+        (
+            "Memory limit in bytes for an individual operation. 0 by-passes the operation limit, "
+            "relying entirely on the global circuit breaker limits"
+        ),
     ),
     SettingDefinition("search_path", "doc", "text", "Sets the schema search order."),
     SettingDefinition(
@@ -154,8 +157,8 @@ CATALOG_TYPES: Final = "catalog_types"
 #: The SQL dialect of the session's statements: ours, or one that sqlglot can read.
 SQL_DIALECT: Final = "sql_dialect"
 SQL_DIALECTS: Final = (
-    "crate", "athena", "bigquery", "clickhouse", "databricks", "doris", "duckdb", "hive", "mysql", "oracle", "postgres", "presto",
-    "redshift", "snowflake", "spark", "sqlite", "starrocks", "teradata", "trino", "tsql",
+    "crate", "athena", "bigquery", "clickhouse", "databricks", "doris", "duckdb", "hive", "mysql", "oracle", "postgres",
+    "presto", "redshift", "snowflake", "spark", "sqlite", "starrocks", "teradata", "trino", "tsql",
 )  # fmt: skip
 #: In the order of SHOW ALL.
 SETTINGS: Final[tuple[SettingDefinition, ...]] = tuple(

@@ -87,7 +87,8 @@ def rejection_reason(hello: Hello, *, cluster_name: str, node_id: str, cluster_u
         return f"this is node {node_id}, not {hello.target_id}"
     if hello.cluster_uuid and cluster_uuid and hello.cluster_uuid != cluster_uuid:
         return (
-            f"it is a node of cluster {cluster_uuid}, but this node belongs to cluster {hello.cluster_uuid} and never joins "
+            f"it is a node of cluster {cluster_uuid}, but this node belongs to cluster {hello.cluster_uuid} and "
+            "never joins "
             "another; to move it, stop it and run `cratepy node detach-cluster`, or give it an empty data directory"
         )
     return None

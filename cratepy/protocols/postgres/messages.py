@@ -99,8 +99,11 @@ class FunctionCall(msgspec.Struct, frozen=True, gc=False):
 
 
 class CopyMessage(msgspec.Struct, frozen=True, gc=False):
-    """CopyData, CopyDone or CopyFail (``kind`` d, c, f). Outside of a COPY they are dropped, as the protocol says for such
-    messages after an error: a client may have sent them before it saw that its COPY has failed."""
+    """CopyData, CopyDone or CopyFail (``kind`` d, c, f).
+
+    Outside of a COPY they are dropped, as the protocol says for such messages after an error: a client may have sent
+    them before it saw that its COPY has failed.
+    """
 
     kind: str
     data: bytes = b""

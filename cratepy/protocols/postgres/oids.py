@@ -1,7 +1,7 @@
 """Maps the parameter OIDs of a Parse message to SQL types.
 
-Besides the OIDs of ``cratepy.types.data_types``, clients commonly send ``text``, ``name``, ``oid``, their arrays, ``jsonb``
-and ``inet``.
+Besides the OIDs of ``cratepy.types.data_types``, clients commonly send ``text``, ``name``, ``oid``, their arrays,
+``jsonb`` and ``inet``.
 """
 
 from __future__ import annotations

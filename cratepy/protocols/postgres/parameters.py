@@ -424,7 +424,9 @@ def _binary_decoder(data_type: DataType, declared_oid: int) -> Decoder:
         leaf, depth = _leaf_and_depth(data_type)
         return lambda data: _binary_array(data, leaf, depth)
     if kind == TypeKind.BYTE:
-        return lambda data: _check_range(_unpack_one(">h", data) if len(data) == 2 else _unpack_one(">b", data), "byte")
+        return lambda data: _check_range(
+            _unpack_one(">h", data) if len(data) == 2 else _unpack_one(">b", data), TypeKind.BYTE
+        )
     if kind == TypeKind.ENUM:
         return _text_decoder(data_type, 0)
     if kind in (TypeKind.COMPOSITE, TypeKind.RANGE):
@@ -559,7 +561,7 @@ _BINARY: Final[dict[TypeKind, Decoder]] = {
 }
 
 
-def _with_integer_check(decode: Decoder, kind: str) -> Decoder:
+def _with_integer_check(decode: Decoder, kind: TypeKind) -> Decoder:
     """Wrap an element decoder so that it accepts only integers in the range of the type ``kind``."""
 
     def checked(data: bytes) -> int:

@@ -97,7 +97,8 @@ class Authenticator:
                 continue
             return rule.method
         raise Unauthorized(
-            f'No rule of auth.host_based lets in user "{client.user}" from {client.address or "this machine"} by {client.protocol}'
+            f'No rule of auth.host_based lets in user "{client.user}" from {client.address or "this machine"} by '
+            f"{client.protocol}"
         )
 
     def trusts_browser_at(self, host: str) -> bool:

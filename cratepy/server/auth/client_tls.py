@@ -53,7 +53,8 @@ def read_certificate(config: NodeConfig) -> Certificate:
             chain = config.ssl_certificate.read_bytes() + b"\n" + config.ssl_key.read_bytes()
         else:
             raise TlsError(
-                "[ssl.http.enabled] and [ssl.psql.enabled] need [ssl.certificate_filepath] and [ssl.key_filepath] (PEM), or "
+                "[ssl.http.enabled] and [ssl.psql.enabled] need [ssl.certificate_filepath] and [ssl.key_filepath] "
+                "(PEM), or "
                 "[ssl.keystore_filepath] (PKCS12)"
             )
         authority = "" if config.ssl_authority is None else config.ssl_authority.read_text()

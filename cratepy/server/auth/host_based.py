@@ -107,9 +107,15 @@ def get_exposure_warning(rules: Sequence[Rule] | None, *, has_passwords: bool) -
         )
     methods = {user: _find_remote_methods(rules, user) for user in (SUPERUSER, "")}
     if "trust" in methods[SUPERUSER]:
-        return f"any client that reaches this node's ports can act as the superuser: auth.host_based trusts {SUPERUSER} from everywhere"
+        return (
+            "any client that reaches this node's ports can act as the superuser: "
+            f"auth.host_based trusts {SUPERUSER} from everywhere"
+        )
     if not has_passwords and methods[""] <= {"password"}:
-        return "only clients on this machine can log in, because no user has a password. On this machine, run: CREATE USER admin WITH (password = '…'); GRANT ALL TO admin"
+        return (
+            "only clients on this machine can log in, because no user has a password. On this machine, run: "
+            "CREATE USER admin WITH (password = '…'); GRANT ALL TO admin"
+        )
     return ""
 
 
@@ -136,7 +142,8 @@ def _parse_rule(key: str, fields: Mapping[str, str]) -> Rule:
     ):
         if field in fields and fields[field] not in allowed:
             raise ConfigError(
-                f"setting [auth.host_based.config.{key}.{field}] must be one of {', '.join(allowed)}, got [{fields[field]}]"
+                f"setting [auth.host_based.config.{key}.{field}] must be one of {', '.join(allowed)}, "
+                f"got [{fields[field]}]"
             )
     address = fields.get("address", "")
     if ("/" in address or ":" in address) and _parse_network(

@@ -116,7 +116,10 @@ def _unsafe_bootstrap(run: _ToolContext) -> None:
     log = run.open_state_log()
     run.confirm(
         f"This node has cluster state term {log.state.coordination.term}, version {log.state.version}.",
-        "It becomes the only voter of a new cluster. Changes of tables that only the lost nodes knew are LOST, and so are",
+        (
+            "It becomes the only voter of a new cluster. Changes of tables that only the lost nodes knew are LOST, "
+            "and so are"
+        ),
         "rows that only they held. Choose the node with the highest term and version (`cratepy node show-state`).",
         "The other nodes of the old cluster must be detached (`cratepy node detach-cluster`) before they can join.",
     )

@@ -188,7 +188,10 @@ class Compiler:
         return await (self.run_on_thread(work) if off_loop is None else off_loop(text, work))
 
     async def run_on_thread(self, work: Callable[[], _T]) -> _T:
-        """Call ``work`` on a worker thread. If the caller is cancelled, the thread stops at the compiler's next step."""
+        """Call ``work`` on a worker thread.
+
+        If the caller is cancelled, the thread stops at the compiler's next step.
+        """
         budget = CompileBudget(is_inline=False)
         try:
             return await trio.to_thread.run_sync(budget.run, work, limiter=self._threads, abandon_on_cancel=True)

@@ -27,7 +27,8 @@ _NAME: Final = r'(?:\w+|"\w+")'
 #: The quantifiers are possessive, so no text takes more than a few passes.
 _KEY_LOOKUP: Final = re.compile(
     rf"""
-    (\s*+ select \s++ [\w,.*"][\w\s,.*"]* \s from \s++ (?:{_NAME}\.)?({_NAME}) \s++ where \s++ {_NAME}(?:\.{_NAME})?+ \s*+ = \s*+)
+    (\s*+ select \s++ [\w,.*"][\w\s,.*"]* \s from \s++ (?:{_NAME}\.)?({_NAME})
+     \s++ where \s++ {_NAME}(?:\.{_NAME})?+ \s*+ = \s*+)
     ([0-9]{{1,18}} | '[ -&(-\[\]-~]*+')
     ((?:\s++ limit \s++ [0-9]++)?+ [\s;]*+)
     """,

@@ -8,11 +8,11 @@ number of shards. Copies of a new table are opened while its state is still bein
 (:mod:`cratepy.shards.lifecycle.early_copies`).
 
 A copy whose allocation id is in-sync has data. It must be found on this disk and is never created empty (rule M3 of the
-replication model, see ``cluster.allocation.allocation``). A shard that fails while it is open is also reported, and the master has
-it reopened from disk a limited number of times.
+replication model, see ``cluster.allocation.allocation``). A shard that fails while it is open is also reported, and the
+master has it reopened from disk a limited number of times.
 
-Only primaries are opened here. :mod:`cratepy.shards.replication` handles replicas, relocations and the files of
-stale copies.
+Only primaries are opened here. :mod:`cratepy.shards.replication` handles replicas, relocations and the files of stale
+copies.
 """
 
 from __future__ import annotations
@@ -424,7 +424,10 @@ class ShardLifecycle:
             logger.error("cannot delete the files of table %s: %s", table_uuid, error)
             return False
         logger.warning(
-            "the files of table %s are kept in %s: this cluster has no such table, but also no record that it was dropped. Delete the directory by hand if it is not needed",
+            (
+                "the files of table %s are kept in %s: this cluster has no such table, "
+                "but also no record that it was dropped. Delete the directory by hand if it is not needed"
+            ),
             table_uuid,
             self._store.table_path(table_uuid),
         )

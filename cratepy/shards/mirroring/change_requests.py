@@ -25,8 +25,8 @@ CHANGES: Final = "shard/changes"
 
 
 class ReadChanges(msgspec.Struct, frozen=True, tag_field="$", tag="changes", kw_only=True):
-    """A request for the next page of a shard's changes. :meth:`cratepy.storage.replica.change_feed.ChangeFeed.read` explains
-    the fields.
+    """A request for the next page of a shard's changes. :meth:`cratepy.storage.replica.change_feed.ChangeFeed.read`
+    explains the fields.
     """
 
     table_uuid: str

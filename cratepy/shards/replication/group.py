@@ -1,7 +1,8 @@
 """Tracks the replicas of one shard on its primary, and computes the global checkpoint from their local checkpoints.
 
 The inputs are the shard's routing and the replies of the replicas. The result goes to the shard's
-:class:`~cratepy.storage.replica.global_checkpoint.GlobalCheckpoint`. Two rules ensure that no acknowledged write is lost:
+:class:`~cratepy.storage.replica.global_checkpoint.GlobalCheckpoint`. Two rules ensure that no acknowledged write is
+lost:
 
 - Every copy in the cluster state's ``in_sync`` set is tracked, even if it does not respond or has no node. Only the
   master can remove it from the set, and until then the global checkpoint does not advance.

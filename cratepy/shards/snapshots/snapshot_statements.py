@@ -74,7 +74,8 @@ class SnapshotStatements:
         library = await self._get_library(plan.repository)
         if await self._repositories.run_in_thread(library.head_keys_named, plan.name):
             raise SnapshotAlreadyExists(
-                f"[{plan.repository}:{plan.name}] Invalid snapshot name [{plan.name}], snapshot with the same name already exists"
+                f"[{plan.repository}:{plan.name}] Invalid snapshot name [{plan.name}], "
+                "snapshot with the same name already exists"
             )
         snapshot = RunningSnapshot(
             id=self._clock.new_id(),
@@ -187,7 +188,8 @@ class SnapshotStatements:
         ended = state.restores.get(command.restore.id)
         if ended is not None and ended.state == "FAILURE":
             raise RestoreFailed(
-                f"[{ended.repository}:{ended.snapshot}] {ended.reason}. None of its rows was kept: RESTORE can be repeated when the "
+                f"[{ended.repository}:{ended.snapshot}] {ended.reason}. None of its rows was kept: "
+                "RESTORE can be repeated when the "
                 "reason is gone, or for the other tables by name"
             )
 

@@ -104,5 +104,6 @@ class RepositoryVerifier:
             library.store.get(request.proof, bytes_max=limits.KIB)
         except ObjectMissing:
             raise RepositoryUnverified(
-                "it does not see what another node has written there: the location has to be the same place on all nodes"
+                "it does not see what another node has written there: the location has to be the same place on "
+                "all nodes"
             ) from None

@@ -338,5 +338,6 @@ def split_name(parts: tuple[str, ...]) -> tuple[str | None, str]:
             return schema, name
         case _:
             raise SQLParseError(
-                "Table with more than 3 QualifiedName parts is not supported. Only <catalog>.<schema>.<tableName> works."
+                "Table with more than 3 QualifiedName parts is not supported. "
+                "Only <catalog>.<schema>.<tableName> works."
             )

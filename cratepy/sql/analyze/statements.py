@@ -23,7 +23,8 @@ from cratepy.types.data_types import DataType
 
 #: CrateDB's messages (``VersioningValidationException``) for misuse of version columns in an UPDATE or DELETE.
 SEQ_NO_USAGE: Final = (
-    '"_seq_no" and "_primary_term" columns can only be used together in the WHERE clause with equals comparisons and if '
+    '"_seq_no" and "_primary_term" columns can only be used together in the '
+    "WHERE clause with equals comparisons and if "
     "there are also equals comparisons on primary key columns"
 )
 VERSION_USAGE: Final = (

@@ -114,7 +114,9 @@ def _parse(text: str, tokens: list[Token], name: str) -> exp.Expr | None:
 
 
 def _type_nesting(tokens: list[Token], type_tokens: Container[TokenType]) -> int:
-    """Return how deeply brackets after type names are nested. sqlglot reads each as a type first, and builds no node."""
+    """Return how deeply brackets after type names are nested. sqlglot reads each as a type first, and
+    builds no node.
+    """
     depths, deepest = [0], 0
     for before, token in itertools.pairwise(tokens):
         if token.token_type in (TokenType.L_PAREN, TokenType.L_BRACKET):

@@ -160,7 +160,10 @@ def _scan_text(scan: Scan | SystemScan) -> str:
     if isinstance(scan, ExternalScan):
         if isinstance(scan.origin, ForeignQuery):
             return f"ForeignCollect[{scan.table} | [{_join_names(scan.columns)}] | {condition} | {scan.origin.sql}]"
-        return f"FileCollect[{mask_secrets(', '.join(scan.origin.uris))} | [{_join_names(scan.columns)}] | {condition}{limit}]"
+        return (
+            f"FileCollect[{mask_secrets(', '.join(scan.origin.uris))} | [{_join_names(scan.columns)}] | "
+            f"{condition}{limit}]"
+        )
     return f"Collect[{scan.table} | [{_join_names(scan.columns)}] | {condition}{limit}]"
 
 
@@ -271,7 +274,10 @@ def _partition_lines(phase: Phase, state: ClusterState) -> list[str]:
         if source.part_of in read:
             read[source.part_of].add(source.table_uuid)
     return [
-        f"reads {len(uuids)} of {len(partitions_of(state, uuid).by_oid)} partitions of {state.tables[uuid].definition.name}"
+        (
+            f"reads {len(uuids)} of {len(partitions_of(state, uuid).by_oid)} partitions of "
+            f"{state.tables[uuid].definition.name}"
+        )
         for uuid, uuids in read.items()
     ]
 

@@ -3,8 +3,8 @@ safe.
 
 Operations whose result could differ stay local: the order of strings, which follows the remote collation, and the
 equality of timestamps, which have microseconds there. Constants are sent as parameters. Columns whose remote type
-differs from the declared one are converted when the scan runs (``execution.external.foreign_types``). This module loads all of
-sqlglot, so it is imported only once a foreign table exists.
+differs from the declared one are converted when the scan runs (``execution.external.foreign_types``). This module loads
+all of sqlglot, so it is imported only once a foreign table exists.
 """
 
 from __future__ import annotations

@@ -1,8 +1,8 @@
 """Plans the materialized WITH queries that a query reads, as subplans that run before it.
 
 Each subplan returns only the columns that its optimized readers still need. It names each by its index among all
-columns of the WITH query, which is the ``source`` by which a :class:`~cratepy.model.plan.relations.MaterializedScan` finds
-it.
+columns of the WITH query, which is the ``source`` by which a :class:`~cratepy.model.plan.relations.MaterializedScan`
+finds it.
 """
 
 from __future__ import annotations

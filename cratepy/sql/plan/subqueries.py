@@ -177,9 +177,11 @@ def _rewrite_filter(relation: Filter, subqueries: Subqueries) -> Relation:
 
 
 def _filter_before_knn_match(joined: Relation, subqueries: Subqueries) -> Relation:
-    """Turn a semi or anti join above a ``analyze_knn_match`` into a filter, which the scan applies before it picks k rows.
+    """Turn a semi or anti join above a ``analyze_knn_match`` into a filter, which the scan applies before it picks k
+    rows.
 
-    As a join it would drop some of the k rows afterwards. This needs a single equality with a subquery that can run first.
+    As a join it would drop some of the k rows afterwards. This needs a single equality with a subquery that can run
+    first.
     """
     match joined:
         case Filter(child=Join() as join):

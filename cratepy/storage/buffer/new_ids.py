@@ -1,8 +1,8 @@
 """Checks quickly whether all ids of a batch are new, which is the usual case for an insert.
 
 If the check is inconclusive, the caller looks up each id. For a few hundred ids, sets and one search per segment are
-faster than both single lookups (0.7 µs, plus 0.5 per segment) and :func:`cratepy.storage.read.lookup.find_rows`, which also
-computes locations.
+faster than both single lookups (0.7 µs, plus 0.5 per segment) and :func:`cratepy.storage.read.lookup.find_rows`, which
+also computes locations.
 """
 
 from __future__ import annotations

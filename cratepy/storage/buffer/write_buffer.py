@@ -8,8 +8,8 @@ to it. Row numbers start at 0 and never change. Small batches are merged into la
 batches slow down neither a refresh nor waste memory. Tuple rows stay tuples until they become a segment.
 
 Deletes and the rows of small batches are indexed in a dict by id. The rows of large batches
-(:class:`~cratepy.storage.buffer.ids.IdArray`) are indexed in a hash table, where a row is valid unless it is marked dead. If
-both have an id, the dict entry is newer.
+(:class:`~cratepy.storage.buffer.ids.IdArray`) are indexed in a hash table, where a row is valid unless it is marked
+dead. If both have an id, the dict entry is newer.
 """
 
 from __future__ import annotations

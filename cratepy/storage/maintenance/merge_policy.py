@@ -2,7 +2,8 @@
 
 Only adjacent segments are merged, so rows stay in the order they were written. The policy follows Lucene's
 LogByteSizeMergePolicy (levels by the logarithm of size), which also preserves order. Sizes count live bytes only, so
-deleted rows make a segment smaller and its next merge cheaper. :mod:`cratepy.storage.maintenance.merger` runs the merges.
+deleted rows make a segment smaller and its next merge cheaper. :mod:`cratepy.storage.maintenance.merger` runs the
+merges.
 """
 
 from __future__ import annotations

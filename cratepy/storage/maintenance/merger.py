@@ -1,8 +1,8 @@
 """Runs the merges of a shard copy concurrently with its writes, refreshes and flushes, and implements OPTIMIZE.
 
-:mod:`cratepy.storage.maintenance.merge_policy` chooses the segments. A merge holds the maintenance lock only to choose its sources and
-to publish the result. In between it reads immutable segments and writes a private one, calling ``pause`` after each
-block so that the caller can throttle it.
+:mod:`cratepy.storage.maintenance.merge_policy` chooses the segments. A merge holds the maintenance lock only to choose
+its sources and to publish the result. In between it reads immutable segments and writes a private one, calling
+``pause`` after each block so that the caller can throttle it.
 
 Rows can be deleted during a merge, either by a refresh or pending in the write buffer. Both kinds are translated to the
 new segment's rows when it is published. A failure before then loses only the partial files: a full disk or an index

@@ -1,6 +1,7 @@
 """Performs the file operations of refresh, merge and flush, and maps deleted rows into new segments.
 
-:mod:`cratepy.storage.maintenance.maintainer` and :mod:`cratepy.storage.maintenance.merger` decide when these run and what readers see.
+:mod:`cratepy.storage.maintenance.maintainer` and :mod:`cratepy.storage.maintenance.merger` decide when these run and
+what readers see.
 """
 
 from __future__ import annotations

@@ -65,7 +65,8 @@ class Claim:
         """Raise RepositoryFailed if others may consider the claim expired."""
         if self._was_late or self._is_late:
             raise RepositoryFailed(
-                f"this node was too slow to say that it uses the repository (every {limits.REPOSITORY_CLAIM_RENEWED_S:g} s)"
+                "this node was too slow to say that it uses the repository (every "
+                f"{limits.REPOSITORY_CLAIM_RENEWED_S:g} s)"
             )
 
     def other_claims(self, kind: ClaimKind) -> list[str]:

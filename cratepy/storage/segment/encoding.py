@@ -79,7 +79,8 @@ class ColumnChunk(msgspec.Struct, frozen=True, array_like=True):
     checksum: int = 0
     #: The size after zstd decompression, or 0 if the bytes are not compressed.
     raw_size: int = 0
-    #: The distinct-count sketch; see :mod:`cratepy.storage.segment.sketches`. Earlier versions do not write it and ignore it.
+    #: The distinct-count sketch; see :mod:`cratepy.storage.segment.sketches`. Earlier versions do not write it and
+    #: ignore it.
     sketch: bytes = b""
 
 

@@ -2,8 +2,8 @@
 
 A thousand keys of a large table hit only a few rows in each block, where even creating an array per block costs more
 than reading the rows one by one. If a column chunk must be decompressed first, the result is None and the caller reads
-cell by cell. The blocks must verify their checksums before anything is read here. See :mod:`cratepy.storage.segment.encoding`
-for the encodings.
+cell by cell. The blocks must verify their checksums before anything is read here. See
+:mod:`cratepy.storage.segment.encoding` for the encodings.
 """
 
 from __future__ import annotations

@@ -1,4 +1,5 @@
-"""Writes the files of a segment. :mod:`cratepy.storage.segment.segment` and docs/architecture/storage.md describe the format.
+"""Writes the files of a segment. :mod:`cratepy.storage.segment.segment` and docs/architecture/storage.md describe the
+format.
 
 Nothing is durable before :func:`sync_segment`, except the deletes files.
 """

@@ -94,7 +94,10 @@ def _read_null(row: int) -> None:
 
 
 class StoredBlock:
-    """One block of a segment; the on-disk counterpart of :class:`~cratepy.storage.segment.blocks.Block`. Thread-safe."""
+    """One block of a segment; the on-disk counterpart of :class:`~cratepy.storage.segment.blocks.Block`.
+
+    Thread-safe.
+    """
 
     __slots__ = ("_checked", "_columns", "_valid_utf8", "chunks", "index", "readers", "row_count")
 
@@ -252,7 +255,8 @@ class StoredBlock:
             if checksum_of(data) != chunk.checksum:
                 name = self.schema.names[column_index]
                 raise SegmentDamaged(
-                    f"{self._columns.path} is damaged: the checksum of column {name} of block {self.index} does not match"
+                    f"{self._columns.path} is damaged: the checksum of column {name} of block {self.index} does "
+                    "not match"
                 )
             self._checked[column_index] = 1
         return chunk

@@ -1,6 +1,7 @@
 """Writes and reads translog files: the write-ahead log of everything written to a shard since its last flush.
 
-There is one file per generation, and a flush starts the next. :mod:`cratepy.storage.translog.records` defines the payloads.
+There is one file per generation, and a flush starts the next. :mod:`cratepy.storage.translog.records` defines the
+payloads.
 
   file    magic (8) | format (u32) | generation (u64) | file id (16) | crc32c (u32) | record | … | zeros
   record  magic (u32) | payload length (u32) | crc32c (u32) | synced (u64) | payload

@@ -7,12 +7,16 @@ from pathlib import Path
 import psycopg2
 from dbt.cli.main import dbtRunner
 
-INCREMENTAL = "{{ config(materialized='incremental', unique_key='id', incremental_strategy='%s') }} SELECT * FROM {{ ref('warm') }}"
+INCREMENTAL = (
+    "{{ config(materialized='incremental', unique_key='id', incremental_strategy='%s') }} SELECT * "
+    "FROM {{ ref('warm') }}"
+)
 FILES = {
     "profiles.yml": f"""
 plant:
   outputs:
-    default: {{type: postgres, host: 127.0.0.1, port: {os.environ["PGPORT"]}, user: crate, password: '', dbname: crate, schema: dbt}}
+    default: {{type: postgres, host: 127.0.0.1, port: {os.environ["PGPORT"]}, user: crate,
+      password: '', dbname: crate, schema: dbt}}
 """,
     "dbt_project.yml": """
 name: plant
@@ -22,11 +26,20 @@ models: {+persist_docs: {relation: true, columns: true}}
 """,
     "seeds/readings.csv": "id,value,day\n1,1.5,2024-01-01\n2,30.5,2024-01-02\n",
     "models/warm.sql": "SELECT * FROM {{ ref('readings') }} WHERE value > 20",
-    "models/totals.sql": "{{ config(materialized='table') }} SELECT count(*) AS n FROM {{ ref('merged') }} JOIN {{ ref('replaced') }} USING (id)",
+    "models/totals.sql": (
+        "{{ config(materialized='table') }} SELECT count(*) AS n FROM {{ ref('merged') }} "
+        "JOIN {{ ref('replaced') }} USING (id)"
+    ),
     "models/merged.sql": INCREMENTAL % "merge",
     "models/replaced.sql": INCREMENTAL % "delete+insert",
-    "models/schema.yml": "models: [{name: merged, description: warm days, columns: [{name: id, description: key, data_tests: [unique, not_null]}]}]",
-    "snapshots/history.yml": "snapshots: [{name: history, relation: ref('readings'), config: {unique_key: id, strategy: check, check_cols: all}}]",
+    "models/schema.yml": (
+        "models: [{name: merged, description: warm days, columns: [{name: id, description: key, data_tests: [unique, "
+        "not_null]}]}]"
+    ),
+    "snapshots/history.yml": (
+        "snapshots: [{name: history, relation: ref('readings'), config: {unique_key: id, strategy: check, "
+        "check_cols: all}}]"
+    ),
 }
 
 with tempfile.TemporaryDirectory() as directory:

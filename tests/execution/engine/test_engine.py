@@ -216,11 +216,23 @@ def test_objects_can_be_built_and_subscripted(engine: Engine) -> None:
         (cast(PEOPLE[2], INTEGER), errors.ValueConversionError, f"Cannot cast value `{2**62}` to type `integer`"),
         (call("op_*", PEOPLE[2], PEOPLE[2], result=BIGINT), errors.RowOverflow, "long overflow"),
         (call("op_*", PEOPLE[0], lit(2**31 - 1), result=INTEGER), errors.RowOverflow, "integer overflow"),
-        (call("op_/", lit(1), call("op_-", PEOPLE[0], PEOPLE[0], result=INTEGER), result=INTEGER), errors.RowDivisionByZero, "/ by zero"),
-        (call("op_%", lit(1), call("op_-", PEOPLE[0], PEOPLE[0], result=INTEGER), result=INTEGER), errors.RowDivisionByZero, "/ by zero"),
-        (call("sqrt", cast(call("op_-", lit(0), PEOPLE[0], result=INTEGER), DOUBLE), result=DOUBLE), errors.SQLParseError, "cannot take square root of a negative number"),
+        (
+            call("op_/", lit(1), call("op_-", PEOPLE[0], PEOPLE[0], result=INTEGER), result=INTEGER),
+            errors.RowDivisionByZero,
+            "/ by zero",
+        ),
+        (
+            call("op_%", lit(1), call("op_-", PEOPLE[0], PEOPLE[0], result=INTEGER), result=INTEGER),
+            errors.RowDivisionByZero,
+            "/ by zero",
+        ),
+        (
+            call("sqrt", cast(call("op_-", lit(0), PEOPLE[0], result=INTEGER), DOUBLE), result=DOUBLE),
+            errors.SQLParseError,
+            ("cannot take square root of a negative number"),
+        ),
     ],
-)  # fmt: skip
+)
 def test_a_failing_row_fails_the_query_with_our_own_error_message(
     engine: Engine, expression: Expression, error: type[errors.CrateError], message: str
 ) -> None:
@@ -255,7 +267,10 @@ DAYS = call("op_*", lit([0, 1, 0], INTERVAL), PEOPLE[0], result=INTERVAL)
         (aggregate("avg", cast(PEOPLE[0], NUMERIC), result=NUMERIC), "2"),
         (aggregate("sum", cast(PEOPLE[2], NUMERIC), result=NUMERIC), str(2**63 + 60)),
         (aggregate("array_agg", PEOPLE[0], result=INTEGERS), [1, 2, None, 4, 1]),
-        (aggregate("array_agg", PEOPLE[0], result=INTEGERS, order_by=(SortKey(PEOPLE[0], True, True),)), [None, 4, 2, 1, 1]),
+        (
+            aggregate("array_agg", PEOPLE[0], result=INTEGERS, order_by=(SortKey(PEOPLE[0], True, True),)),
+            [None, 4, 2, 1, 1],
+        ),
         (aggregate("string_agg", PEOPLE[1], lit("-", TEXT), result=TEXT), "x-y-x-z"),
         (aggregate("any_value", PEOPLE[1], result=TEXT), "x"),
         (aggregate("min_by", PEOPLE[1], PEOPLE[2], result=TEXT), "x"),
@@ -269,7 +284,7 @@ DAYS = call("op_*", lit([0, 1, 0], INTERVAL), PEOPLE[0], result=INTERVAL)
         (aggregate("hyperloglog_distinct", PEOPLE[0]), 3),
         (aggregate("bool_and", call("op_>", PEOPLE[0], lit(0)), result=BOOLEAN), True),
     ],
-)  # fmt: skip
+)
 def test_ungrouped_aggregates_return_the_expected_values(engine: Engine, expression: Any, expected: Any) -> None:
     ((found,),) = rows(engine, Aggregation(PEOPLE.leaf, (), (item(20, expression),)))
     assert found == pytest.approx(expected) if isinstance(expected, float) else found == expected
@@ -294,9 +309,12 @@ def test_a_sum_fails_only_if_its_final_result_overflows(engine: Engine) -> None:
         rows(engine, total)
     both = SetOperation(
         kind="union_all",
-        children=(Project(PEOPLE.leaf, (item(30, PEOPLE[2]),)), Values(rows=((lit(-(2**62), BIGINT),),), columns=(OutputColumn(31, "v", BIGINT),))),
+        children=(
+            Project(PEOPLE.leaf, (item(30, PEOPLE[2]),)),
+            Values(rows=((lit(-(2**62), BIGINT),),), columns=(OutputColumn(31, "v", BIGINT),)),
+        ),
         columns=(OutputColumn(32, "v", BIGINT),),
-    )  # fmt: skip
+    )
     summed = Aggregation(both, (), (item(33, aggregate("sum", Column(32, "v", BIGINT))),))
     assert rows(engine, summed) == [(2**62 + 60,)]
 
@@ -370,11 +388,24 @@ SAME = call("op_=", PEOPLE[0], PETS[0])
         ("inner", [("x", "p"), ("x", "q"), ("x", "s"), ("z", "p"), ("z", "s")]),
         ("left", [("x", "p"), ("x", "q"), ("x", "s"), ("y", None), ("z", "p"), ("z", "s"), (None, None)]),
         ("right", [("x", "p"), ("x", "q"), ("x", "s"), ("z", "p"), ("z", "s"), (None, "r"), (None, None)]),
-        ("full", [("x", "p"), ("x", "q"), ("x", "s"), ("y", None), ("z", "p"), ("z", "s"), (None, "r"), (None, None), (None, None)]),
+        (
+            "full",
+            [
+                ("x", "p"),
+                ("x", "q"),
+                ("x", "s"),
+                ("y", None),
+                ("z", "p"),
+                ("z", "s"),
+                (None, "r"),
+                (None, None),
+                (None, None),
+            ],
+        ),
         ("semi", [("x",), ("x",), ("z",)]),
         ("anti", [("y",), (None,)]),
     ],
-)  # fmt: skip
+)
 def test_null_join_keys_never_match(engine: Engine, kind: str, expected: list[Any]) -> None:
     join = Join(kind, PEOPLE.leaf, PETS.leaf, SAME)
     columns = [PEOPLE[1]] if kind in ("semi", "anti") else [PEOPLE[1], PETS[1]]

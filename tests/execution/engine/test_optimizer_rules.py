@@ -1,4 +1,6 @@
-"""The lists of optimizer rules agree with the installed DataFusion, so that a rule of a new version cannot run unnoticed."""
+"""The lists of optimizer rules agree with the installed DataFusion, so that a rule of a new version cannot run
+unnoticed.
+"""
 
 from __future__ import annotations
 

@@ -259,30 +259,39 @@ NOW = Call("now", (), TIMESTAMPTZ)
 HOUR_AGO = Call("op_-", (NOW, Literal([0, 0, 3_600_000_000], DataType("interval"))), TIMESTAMPTZ)
 
 
-@pytest.mark.parametrize(("predicate", "expected"), [
-    (compared("=", N, FIVE), [ColumnRange(SOURCE_N, 5, 5, False)]),
-    (compared("<", FIVE, N), [ColumnRange(SOURCE_N, 5, None, False)]),
-    (both(compared(">=", N, FIVE), compared("<", N, NINE)), [ColumnRange(SOURCE_N, 5, 9, False)]),
-    (either(compared("=", N, FIVE), compared("=", N, NINE)), [ColumnRange(SOURCE_N, 5, 9, False)]),
-    (either(compared("=", N, FIVE), compared("=", T, Literal("x", TEXT))), []),
-    (either(compared("=", N, FIVE), Call("op_isnull", (N,), BOOLEAN)), []),
-    (Call("op_not", (either(compared("<", N, FIVE), compared(">", N, NINE)),), BOOLEAN), [ColumnRange(SOURCE_N, 5, 9, False)]),
-    (Call("op_isnull", (N,), BOOLEAN), [ColumnRange(SOURCE_N, is_null=True)]),
-    (compared("<>", N, FIVE), [ColumnRange(SOURCE_N, is_null=False)]),
-    (InList(N, (NINE, FIVE)), [ColumnRange(SOURCE_N, 5, 9, False, frozenset({5, 9}))]),
-    (compared("=", N, Parameter(0, BIGINT)), [ColumnRange(SOURCE_N, 7, 7, False)]),
-    (compared("=", N, compared("=", N, FIVE)), []),
-    (like("abc%"), [ColumnRange(SOURCE_T, "abc", "abd", False)]),
-    (like("a\\%c_%"), [ColumnRange(SOURCE_T, "a%c", "a%d", False)]),
-    (like("\ud7ff%"), [ColumnRange(SOURCE_T, "\ud7ff", "\ue000", False)]),
-    (like("abc"), [ColumnRange(SOURCE_T, "abc", "abc", False)]),
-    (like("%abc"), [ColumnRange(SOURCE_T, is_null=False)]),
-    (compared(">", N, Literal(None, BIGINT)), [ColumnRange(SOURCE_N, is_null=True), ColumnRange(SOURCE_N, is_null=False)]),
-    (compared("<", TS, NOW), [ColumnRange(SOURCE_TS, None, 1_600_000_000_000, False)]),
-    (compared("=", N, Call("random", (), DOUBLE)), []),
-    (compared("=", Cast(N, TEXT), Literal("5", TEXT)), []),
-    (compared("<", Cast(N, DOUBLE), Literal(1e300, DOUBLE)), [ColumnRange(SOURCE_N, is_null=False)]),
-])  # fmt: skip
+@pytest.mark.parametrize(
+    ("predicate", "expected"),
+    [
+        (compared("=", N, FIVE), [ColumnRange(SOURCE_N, 5, 5, False)]),
+        (compared("<", FIVE, N), [ColumnRange(SOURCE_N, 5, None, False)]),
+        (both(compared(">=", N, FIVE), compared("<", N, NINE)), [ColumnRange(SOURCE_N, 5, 9, False)]),
+        (either(compared("=", N, FIVE), compared("=", N, NINE)), [ColumnRange(SOURCE_N, 5, 9, False)]),
+        (either(compared("=", N, FIVE), compared("=", T, Literal("x", TEXT))), []),
+        (either(compared("=", N, FIVE), Call("op_isnull", (N,), BOOLEAN)), []),
+        (
+            Call("op_not", (either(compared("<", N, FIVE), compared(">", N, NINE)),), BOOLEAN),
+            [ColumnRange(SOURCE_N, 5, 9, False)],
+        ),
+        (Call("op_isnull", (N,), BOOLEAN), [ColumnRange(SOURCE_N, is_null=True)]),
+        (compared("<>", N, FIVE), [ColumnRange(SOURCE_N, is_null=False)]),
+        (InList(N, (NINE, FIVE)), [ColumnRange(SOURCE_N, 5, 9, False, frozenset({5, 9}))]),
+        (compared("=", N, Parameter(0, BIGINT)), [ColumnRange(SOURCE_N, 7, 7, False)]),
+        (compared("=", N, compared("=", N, FIVE)), []),
+        (like("abc%"), [ColumnRange(SOURCE_T, "abc", "abd", False)]),
+        (like("a\\%c_%"), [ColumnRange(SOURCE_T, "a%c", "a%d", False)]),
+        (like("\ud7ff%"), [ColumnRange(SOURCE_T, "\ud7ff", "\ue000", False)]),
+        (like("abc"), [ColumnRange(SOURCE_T, "abc", "abc", False)]),
+        (like("%abc"), [ColumnRange(SOURCE_T, is_null=False)]),
+        (
+            compared(">", N, Literal(None, BIGINT)),
+            [ColumnRange(SOURCE_N, is_null=True), ColumnRange(SOURCE_N, is_null=False)],
+        ),
+        (compared("<", TS, NOW), [ColumnRange(SOURCE_TS, None, 1_600_000_000_000, False)]),
+        (compared("=", N, Call("random", (), DOUBLE)), []),
+        (compared("=", Cast(N, TEXT), Literal("5", TEXT)), []),
+        (compared("<", Cast(N, DOUBLE), Literal(1e300, DOUBLE)), [ColumnRange(SOURCE_N, is_null=False)]),
+    ],
+)
 def test_a_filter_yields_the_expected_column_ranges(predicate: Expression, expected: list[ColumnRange]) -> None:
     scan = Scan(table_uuid="table-1", table=SCAN.table, columns=SCAN_COLUMNS, filter=predicate)
     assert list(column_ranges(scan, context(7))) == expected

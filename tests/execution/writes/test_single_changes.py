@@ -84,7 +84,26 @@ async def outcome(cluster: Cluster, plan: Any, given: StatementContext) -> Any:
         return type(error), error.message
 
 
-VALUES = [None, "x", "", "é" * 5, "123456", "x" * 40_000, True, 0, -1, 2**15, 2**31, 2**63, 1.5, float("inf"), 86_400_001, [1], [None], []]  # fmt: skip
+VALUES = [
+    None,
+    "x",
+    "",
+    "é" * 5,
+    "123456",
+    "x" * 40_000,
+    True,
+    0,
+    -1,
+    2**15,
+    2**31,
+    2**63,
+    1.5,
+    float("inf"),
+    86_400_001,
+    [1],
+    [None],
+    [],
+]
 
 
 @pytest.mark.parametrize("name", TYPES)
@@ -202,7 +221,11 @@ def test_an_update_that_loses_a_race_reads_the_row_again(
     async def main() -> None:
         async with open_cluster(tmp_path) as cluster:
             await fill(cluster)
-            stale = next(rows for s in cluster.first.store.shards() if (rows := read(s, ["1"], ["_seq_no", "_primary_term", "c1", "c2", "c3"]))[0])  # fmt: skip
+            stale = next(
+                rows
+                for s in cluster.first.store.shards()
+                if (rows := read(s, ["1"], ["_seq_no", "_primary_term", "c1", "c2", "c3"]))[0]
+            )
             writes = cluster.first.writes
             assert (await writes.update(update(by_key(1), ("n", literal(50, BIGINT))), context())).rowcount == 1
             seen: list[int] = []

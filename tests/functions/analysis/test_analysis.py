@@ -71,7 +71,12 @@ def test_tokenizers_match_lucene(name: str, settings: dict[str, str], text: str,
         ("truncate", {"length": "2"}, ["abc"], [("ab", 0)]),
         ("unique", {}, ["a", "b", "a"], [("a", 0), ("b", 1)]),
         ("limit", {"max_token_count": "1"}, ["a", "b"], [("a", 0)]),
-        ("synonym", {"synonyms": "[\"usa,us\",\"tv => television\"]"}, ["usa", "tv"], [("usa", 0), ("us", 0), ("television", 1)]),
+        (
+            "synonym",
+            {"synonyms": '["usa,us","tv => television"]'},
+            ["usa", "tv"],
+            [("usa", 0), ("us", 0), ("television", 1)],
+        ),
         ("shingle", {}, ["a", "b"], [("a", 0), ("a b", 0), ("b", 1)]),
         ("edge_ngram", {"max_gram": "2"}, ["abc"], [("a", 0), ("ab", 0)]),
         ("elision", {}, ["l'avion", "aujourd'hui"], [("avion", 0), ("aujourd'hui", 1)]),
@@ -79,7 +84,7 @@ def test_tokenizers_match_lucene(name: str, settings: dict[str, str], text: str,
         ("cjk_bigram", {}, ["漢", "字", "化", "x"], [("漢字", 0), ("字化", 1), ("x", 3)]),
         ("reverse", {}, ["ab"], [("ba", 0)]),
     ],
-)  # fmt: skip
+)
 def test_token_filters_match_lucene(
     name: str, settings: dict[str, str], words: list[str], expected: list[tuple[str, int]]
 ) -> None:

@@ -55,8 +55,20 @@ def test_invalid_types_options_and_values_are_rejected(
 
 @pytest.mark.parametrize(
     ("specification", "clauses", "count"),
-    [("2", 3, 2), ("5", 3, 3), ("-1", 3, 2), ("-5", 3, 0), ("75%", 4, 3), ("75%", 3, 2), ("-25%", 5, 4), ("3<90%", 3, 3),
-     ("3<90%", 10, 9), ("2<-25% 9<-3", 2, 2), ("2<-25% 9<-3", 4, 3), ("2<-25% 9<-3", 12, 9)],
-)  # fmt: skip
+    [
+        ("2", 3, 2),
+        ("5", 3, 3),
+        ("-1", 3, 2),
+        ("-5", 3, 0),
+        ("75%", 4, 3),
+        ("75%", 3, 2),
+        ("-25%", 5, 4),
+        ("3<90%", 3, 3),
+        ("3<90%", 10, 9),
+        ("2<-25% 9<-3", 2, 2),
+        ("2<-25% 9<-3", 4, 3),
+        ("2<-25% 9<-3", 12, 9),
+    ],
+)
 def test_minimum_should_match_is_computed_as_in_elasticsearch(specification: str, clauses: int, count: int) -> None:
     assert minimum_count(specification, clauses) == count

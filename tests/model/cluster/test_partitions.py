@@ -66,7 +66,10 @@ def _with_partitions(ddl: str, *values: tuple[str | None, ...]) -> ClusterState:
 
 
 KEYED = _with_partitions(
-    "CREATE TABLE t (id text, day int, v int, PRIMARY KEY (day, id)) CLUSTERED BY (id) INTO 5 SHARDS PARTITIONED BY (day)",
+    (
+        "CREATE TABLE t (id text, day int, v int, PRIMARY KEY (day, id)) CLUSTERED BY (id) INTO 5 SHARDS "
+        "PARTITIONED BY (day)"
+    ),
     ("1",),
     ("2",),
 )

@@ -81,9 +81,17 @@ def test_numbers_beyond_64_bits_are_numerics() -> None:
 
 
 def test_query_flags_are_read_as_in_cratedb() -> None:
-    assert [has_query_flag(q, "types") for q in ("types", "types=", "types=true", "types=1", "types=TRUE", "foo", "types&x")] == [
-        True, True, True, False, False, False, True,
-    ]  # fmt: skip
+    assert [
+        has_query_flag(q, "types") for q in ("types", "types=", "types=true", "types=1", "types=TRUE", "foo", "types&x")
+    ] == [
+        True,
+        True,
+        True,
+        False,
+        False,
+        False,
+        True,
+    ]
 
 
 @pytest.mark.parametrize(
@@ -91,7 +99,8 @@ def test_query_flags_are_read_as_in_cratedb() -> None:
     [
         ("2020-01-01T10:00:00Z", TIMESTAMPTZ, 1577872800000), (1577872800000, TIMESTAMPTZ, 1577872800000),
         ("5", INTEGER, 5), (5, TEXT, "5"), (5, DOUBLE, 5.0), (5.0, INTEGER, 5), (True, TEXT, "true"),
-        (1.5, NUMERIC, "1.5"), (None, INTEGER, None), ([1, 2], array_of(DOUBLE), [1.0, 2.0]), ({"a": 1}, OBJECT, {"a": 1}),
+        (1.5, NUMERIC, "1.5"), (None, INTEGER, None), ([1, 2], array_of(DOUBLE), [1.0, 2.0]),
+        ({"a": 1}, OBJECT, {"a": 1}),
         ("true", BOOLEAN, True),
     ],
 )  # fmt: skip

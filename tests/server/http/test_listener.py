@@ -112,7 +112,8 @@ def test_replies_match_those_of_cratedb() -> None:
         assert wire.ask('{"stmt":"set a = 1"}') == (200, '{"cols":[],"rows":[[]],"rowcount":0,"duration":0.5}')
         assert wire.ask('{"stmt":"  "}') == (200, '{"cols":[],"rows":[],"rowcount":0,"duration":0.5}')
         assert wire.ask('{"stmt":"select 1; select 2"}') == (
-            400, '{"error":{"message":"ParsingException[line 1:11: mismatched input \'select\' expecting <EOF>]","code":4000}}',
+            400, ('{"error":{"message":"ParsingException[line 1:11: mismatched input \'select\' expecting '
+            '<EOF>]","code":4000}}'),
         )  # fmt: skip
         assert wire.ask('{"stmt":"select nosuch"}') == (
             404, '{"error":{"message":"ColumnUnknownException[Column nosuch unknown]","code":4043}}',
@@ -125,7 +126,8 @@ def test_replies_match_those_of_cratedb() -> None:
         assert wire.ask(both)[1].startswith('{"error":{"message":"SQLParseException[request body contains args and')
         assert wire.ask('{"stmt":"select 1 as a","bulk_args":[]}') == (200, '{"cols":[],"duration":0.5,"results":[]}')
         assert wire.ask('{"stmt":"select $1 as x","bulk_args":[[1]]}') == (
-            400, '{"error":{"message":"UnsupportedFeatureException[Bulk operations for statements that return result sets'
+            400, '{"error":{"message":"UnsupportedFeatureException[Bulk operations for statements that return '
+            'result sets'
                  ' is not supported]","code":4004}}',
         )  # fmt: skip
         status, body = wire.ask('{"stmt":"select nosuch"}', path="/_sql?error_trace=true")

@@ -104,7 +104,8 @@ async def _watch_copies(world: World, end: float) -> None:
                 for name in led.group.in_sync.intersection(complete, copies):
                     if copies[name].is_replica and copies[name].replication.logged_seq_no < led.group.global_checkpoint:
                         raise Violation(
-                            f"{process.name} calls operation {led.group.global_checkpoint} of shard {number} confirmed, and complete "
+                            f"{process.name} calls operation {led.group.global_checkpoint} of shard {number} "
+                            "confirmed, and complete "
                             f"copy {name} ends at {copies[name].replication.logged_seq_no}"
                         )
 

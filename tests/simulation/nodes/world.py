@@ -218,7 +218,10 @@ def _simulated_repositories() -> Iterator[None]:
 
 
 def _list_objects(store: DirectoryStore, folder: str) -> Iterator[StoredObject]:
-    """List a repository on the simulated disk. The product walks real directories, because it needs the files' times."""
+    """List a repository on the simulated disk.
+
+    The product walks real directories, because it needs the files' times.
+    """
     disk, root = store._files, store._path
     assert isinstance(disk, SimulatedDisk)
     for path, inode in sorted(disk._names.items()):

@@ -33,7 +33,8 @@ from tests.sql.analyze.helpers import EMPTY, TABLES, analysis, error_of, types_o
         ("select id['x'] from t", "ColumnUnknownException[Column id['x'] unknown]"),
         (
             "select {a=1}['b']",
-            'ColumnUnknownException[The return type `OBJECT(DYNAMIC) AS ("a" INTEGER)` of the expression `{a = 1}` does '
+            'ColumnUnknownException[The return type `OBJECT(DYNAMIC) AS ("a" INTEGER)` of the expression `{a = '
+            "1}` does "
             "not contain the key `b`]",
         ),
         (
@@ -100,7 +101,10 @@ from tests.sql.analyze.helpers import EMPTY, TABLES, analysis, error_of, types_o
         ),
         (
             "drop table sys.nodes",
-            'OperationOnInaccessibleRelationException[The relation "sys.nodes" doesn\'t support or allow DROP operations]',
+            (
+                'OperationOnInaccessibleRelationException[The relation "sys.nodes" doesn\'t support or allow DROP '
+                "operations]"
+            ),
         ),
         ("kill 'nosuch'", "SQLParseException[Can not parse job ID: 'nosuch']"),
         ("set global nosuch = 1", "SQLParseException[Setting 'nosuch' is not supported]"),
@@ -124,7 +128,10 @@ from tests.sql.analyze.helpers import EMPTY, TABLES, analysis, error_of, types_o
         ),
         (
             "set global indices.recovery.max_bytes_per_sec = 'x'",
-            "SQLParseException[failed to parse setting [indices.recovery.max_bytes_per_sec] with value [x] as a size in bytes]",
+            (
+                "SQLParseException[failed to parse setting [indices.recovery.max_bytes_per_sec] with value [x] as a "
+                "size in bytes]"
+            ),
         ),
         (
             "set global transient \"logger.io.crate\" = 'nolevel'",
@@ -137,7 +144,8 @@ from tests.sql.analyze.helpers import EMPTY, TABLES, analysis, error_of, types_o
         # Ours: CrateDB's error class with our own message.
         (
             "set global cluster.graceful_stop.min_availability = 'some'",
-            "SQLParseException[Failed to parse value [some] for setting [cluster.graceful_stop.min_availability] must be one of "
+            "SQLParseException[Failed to parse value [some] for setting [cluster.graceful_stop.min_availability] "
+            "must be one of "
             "[none, primaries, full]]",
         ),
         (

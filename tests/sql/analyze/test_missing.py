@@ -13,7 +13,10 @@ from tests.sql.analyze.helpers import error_of
         ("drop repository nosuch", "RepositoryMissingException[[nosuch] missing]"),
         ("alter repository nosuch set (a = 1)", "RepositoryMissingException[[nosuch] missing]"),
         ("drop snapshot nosuch.snap", "RepositoryMissingException[[nosuch] missing]"),
-        ("drop function s.nosuch(int, array(text))", "UserDefinedFunctionUnknownException[Cannot resolve user defined function: 's.nosuch(integer, text_array)']"),
+        ("drop function s.nosuch(int, array(text))", ("UserDefinedFunctionUnknownException[Cannot resolve user defined "
+        "function: "
+        "'s.nosuch(integer, "
+        "text_array)']")),
         ("drop publication nosuch", "PublicationUnknownException[Publication 'nosuch' unknown]"),
         ("alter publication nosuch add table t", "PublicationUnknownException[Publication 'nosuch' unknown]"),
         ("drop subscription nosuch", "SubscriptionUnknownException[Subscription 'nosuch' unknown]"),
@@ -21,11 +24,19 @@ from tests.sql.analyze.helpers import error_of
         ("drop foreign table nosuch", "RelationUnknown[Relation 'doc.nosuch' unknown]"),
         ("drop blob table nosuch", "RelationUnknown[Relation 'blob.nosuch' unknown]"),
         ("drop function nosuch", "ParsingException[line 1:21: mismatched input '<EOF>' expecting '(']"),
-        ("drop repository if exists nosuch", "ParsingException[line 1:17: mismatched input 'if' expecting an identifier]"),
-        ("drop user mapping for crate server s", "ResourceNotFoundException[No user mapping found for user `crate` and server `s`]"),
-        ("select * from lateral (select 1) x", "UnsupportedFeatureException[LATERAL is not supported for subqueries, only for functions]"),
-        ("select * from sys.nodes n, lateral (select n.id) x", "UnsupportedFeatureException[LATERAL is not supported for subqueries, only for functions]"),
-        ("declare c binary cursor for select 1", "UnsupportedFeatureException[BINARY mode in DECLARE is not supported]"),
+        ("drop repository if exists nosuch", ("ParsingException[line 1:17: mismatched input 'if' expecting an "
+        "identifier]")),
+        ("drop user mapping for crate server s", ("ResourceNotFoundException[No user mapping found for user "
+        "`crate` and "
+        "server `s`]")),
+        ("select * from lateral (select 1) x", ("UnsupportedFeatureException[LATERAL is not supported for subqueries, "
+        "only for functions]")),
+        ("select * from sys.nodes n, lateral (select n.id) x", ("UnsupportedFeatureException[LATERAL is not "
+        "supported for "
+        "subqueries, "
+        "only for functions]")),
+        ("declare c binary cursor for select 1", ("UnsupportedFeatureException[BINARY mode in DECLARE is not "
+        "supported]")),
     ],
 )  # fmt: skip
 def test_a_missing_object_or_feature_gives_the_expected_error(text: str, error: str) -> None:

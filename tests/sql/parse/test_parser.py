@@ -37,7 +37,10 @@ def expression(text: str) -> tree.Node:
         "select 1 is distinct from 2, 1 between symmetric 2 and 0, null is unknown, 1 isnull",
         "select extract(day from ts), trim(leading 'x' from y), substring(a from 1 for 2), position('a' in 'b')",
         "select interval '1' day, interval '1-2' year to month, ts at time zone 'UTC'",
-        "select sum(x) filter (where y) over w from t window w as (partition by a order by b rows between 1 preceding and current row)",
+        (
+            "select sum(x) filter (where y) over w from t window w as (partition by a order by b rows between 1 "
+            "preceding and current row)"
+        ),
         "select lag(x) ignore nulls over (order by y groups 1 preceding) from t",
         "with recursive r (n) as (select 1 union all select n + 1 from r) select * from r",
         "select * from a join b using (id) left join c on a.id = c.id, d cross join e",

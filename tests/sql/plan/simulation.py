@@ -203,7 +203,10 @@ class Oracle:
 
     def _keys(self, keys: Sequence[SortKey]) -> str:
         return ", ".join(
-            f"{self._e(k.expression)} {'DESC' if k.is_descending else 'ASC'} NULLS {'FIRST' if k.nulls_first else 'LAST'}"
+            (
+                f"{self._e(k.expression)} {'DESC' if k.is_descending else 'ASC'} NULLS "
+                f"{'FIRST' if k.nulls_first else 'LAST'}"
+            )
             for k in keys
         )
 

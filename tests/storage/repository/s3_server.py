@@ -193,7 +193,8 @@ class _Handler(BaseHTTPRequestHandler):
         keys = sorted(key for key in self.state.objects if key.startswith(prefix) and key > after)
         page = keys[:PAGE]
         told = "".join(
-            f"<Contents><Key>{quote(key) if query.get('encoding-type') == 'url' else escape(key)}</Key><LastModified>{modified.isoformat()}</LastModified>"
+            f"<Contents><Key>{quote(key) if query.get('encoding-type') == 'url' else escape(key)}</Key>"
+            f"<LastModified>{modified.isoformat()}</LastModified>"
             f"<ETag>x</ETag><Size>{len(data)}</Size></Contents>"
             for key in page
             for data, modified in (self.state.objects[key],)
@@ -201,5 +202,6 @@ class _Handler(BaseHTTPRequestHandler):
         more = f"<NextContinuationToken>{escape(page[-1])}</NextContinuationToken>" if len(keys) > PAGE else ""
         is_cut = str(len(keys) > PAGE).lower()
         return (
-            f"<ListBucketResult {_SPACE}><Name>{BUCKET}</Name><IsTruncated>{is_cut}</IsTruncated>{more}{told}</ListBucketResult>"
+            "<ListBucketResult "
+            f"{_SPACE}><Name>{BUCKET}</Name><IsTruncated>{is_cut}</IsTruncated>{more}{told}</ListBucketResult>"
         ).encode()

@@ -101,7 +101,9 @@ def test_integers_round_trip(name: str, nulls: int) -> None:
     check(pa.array(values, pa.timestamp("ms")), TIMESTAMPTZ)
 
 
-@pytest.mark.parametrize(("data_type", "low", "high"), [(BYTE, -128, 127), (SMALLINT, -(2**15), 2**15 - 1), (INTEGER, -(2**31), 2**31 - 1)])  # fmt: skip
+@pytest.mark.parametrize(
+    ("data_type", "low", "high"), [(BYTE, -128, 127), (SMALLINT, -(2**15), 2**15 - 1), (INTEGER, -(2**31), 2**31 - 1)]
+)
 def test_narrow_integers_round_trip(data_type: DataType, low: int, high: int) -> None:
     chance = random.Random(1)
     for values in (
@@ -118,7 +120,11 @@ def test_narrow_integers_round_trip(data_type: DataType, low: int, high: int) ->
 def test_random_integers_round_trip() -> None:
     chance = random.Random(2)
     for _ in range(200):
-        rows, low, span = chance.choice((1, 2, 63, 64, 65, 128, 129, 500)), chance.randint(-(2**62), 2**62), chance.choice((0, 1, 255, 256, 65535, 65536, 2**32 - 1, 2**32, 2**61))  # fmt: skip
+        rows, low, span = (
+            chance.choice((1, 2, 63, 64, 65, 128, 129, 500)),
+            chance.randint(-(2**62), 2**62),
+            chance.choice((0, 1, 255, 256, 65535, 65536, 2**32 - 1, 2**32, 2**61)),
+        )
         rising = chance.random() < 0.3
         values: list[int | None] = [chance.randint(low, low + span) for _ in range(rows)]
         if rising:
@@ -139,7 +145,9 @@ def test_floats_round_trip_bit_for_bit(rows: int, data_type: DataType) -> None:
     check(pa.array([-0.0] * rows, stored_type(data_type)), data_type)
 
 
-@pytest.mark.parametrize("values", [[True] * 70, [False], [True, False] * 9, [None, True], [None] * 3, [None, False, True]])  # fmt: skip
+@pytest.mark.parametrize(
+    "values", [[True] * 70, [False], [True, False] * 9, [None, True], [None] * 3, [None, False, True]]
+)
 def test_booleans_round_trip(values: list[bool | None]) -> None:
     check(pa.array(values, pa.bool_()), BOOLEAN)
 
@@ -240,7 +248,9 @@ def test_ids_that_equal_the_key_as_a_string_take_no_space(key: pa.Array) -> None
     assert (piece.encoding, piece.source, data) == (Encoding.SAME, "c1", b"")
 
 
-@pytest.mark.parametrize(("ids", "key"), [(["1", "3"], [1, 2]), (["01"], [1]), (["+1"], [1]), (["1"], [None]), (["a"], [1]), (["٣"], [3])])  # fmt: skip
+@pytest.mark.parametrize(
+    ("ids", "key"), [(["1", "3"], [1, 2]), (["01"], [1]), (["+1"], [1]), (["1"], [None]), (["a"], [1]), (["٣"], [3])]
+)
 def test_ids_that_differ_from_the_key_as_a_string_are_stored(ids: list[str], key: list[int | None]) -> None:
     check(pa.array(ids), TEXT, is_id=True, key=("c1", pa.array(key, pa.int64())))
 

@@ -174,7 +174,9 @@ def test_match_types_and_options_find_the_expected_rows(tmp_path: Path, query: M
         (match("x", kind="some"), "invalid MATCH type 'some' for type 'text'"),
         (match("x", ("analyzer", "nosuch")), r"No analyzer found for \[nosuch\]"),
         (match("x " * 5000), "5000 words in a MATCH are more than 1024"),
-        (MatchQuery(sources=(IndexedSource("c2", float("nan")),), text="x"), "a boost must be a number from 0 to 1e\\+09, not nan"),
+        (MatchQuery(sources=(IndexedSource("c2", float("nan")),), text="x"), ("a boost must be a number from 0 to "
+        "1e\\+09, "
+        "not nan")),
     ],
 )  # fmt: skip
 def test_invalid_queries_are_refused(tmp_path: Path, query: MatchQuery, message: str) -> None:

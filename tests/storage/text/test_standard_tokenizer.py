@@ -10,9 +10,42 @@ from cratepy.functions.analysis.tokenizers import split_standard
 from cratepy.storage.text.standard_tokenizer import separate_column_words
 
 _PIECES = st.sampled_from(
-    ["a", "B", "1", "23", ".", "'", ":", ",", ";", " ", "_", "-", "é", "×", "÷", "Ж", "ß", "漢", "か", "👍", "\x00", "\n", "\u00a0",
-     "\u2019", "x" * 254, "y" * 300, "1" * 256, "·", "ª", "\u0301", "ก", "İ", "ŉ"]
-)  # fmt: skip
+    [
+        "a",
+        "B",
+        "1",
+        "23",
+        ".",
+        "'",
+        ":",
+        ",",
+        ";",
+        " ",
+        "_",
+        "-",
+        "é",
+        "×",
+        "÷",
+        "Ж",
+        "ß",
+        "漢",
+        "か",
+        "👍",
+        "\x00",
+        "\n",
+        "\u00a0",
+        "\u2019",
+        "x" * 254,
+        "y" * 300,
+        "1" * 256,
+        "·",
+        "ª",
+        "\u0301",
+        "ก",
+        "İ",
+        "ŉ",
+    ]
+)
 _TEXTS = st.lists(st.none() | st.lists(_PIECES, max_size=12).map("".join) | st.text(max_size=20), max_size=12)
 
 

@@ -2,11 +2,13 @@
 
 There are three implementations of an aggregate. The first that has the right semantics is used:
 
-- The engine's own aggregate: a template from :mod:`cratepy.functions.aggregate.aggregates`, or one of ``_CUSTOM_RENDERERS`` where
+- The engine's own aggregate: a template from :mod:`cratepy.functions.aggregate.aggregates`, or one of
+  ``_CUSTOM_RENDERERS`` where
   more than the arguments has to be rendered (an inner ORDER BY, an extra condition).
 - Each group's values are collected into a list, and a kernel processes the lists of all groups at once
   (:mod:`cratepy.functions.aggregate.array_collectors`). Constant arguments are not collected.
-- The same lists are passed to Python (:mod:`cratepy.functions.aggregate.collectors`), a few groups at a time. Python objects take
+- The same lists are passed to Python (:mod:`cratepy.functions.aggregate.collectors`), a few groups at a time. Python
+  objects take
   much more memory than the engine has accounted for, so input that would exceed its limit is refused.
 """
 

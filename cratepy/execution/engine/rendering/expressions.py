@@ -393,7 +393,8 @@ def _render_call(expression: Call, ctx: RenderContext) -> str:
         otherwise = default[0] if default else Literal(None, expression.type)
         return _render_case(Case((Branch(condition, value),), otherwise, expression.type), ctx)
     if (tests := expand_quantified_like(expression)) is not None:
-        return f"({join_conditions([render(test, ctx) for test in tests], 'OR' if '_any_' in expression.function else 'AND')})"
+        operator = "OR" if "_any_" in expression.function else "AND"
+        return f"({join_conditions([render(test, ctx) for test in tests], operator)})"
     if expression.function.startswith(("op_any_", "op_all_")):
         quantified = _render_quantified(expression, ctx)
         if quantified is not None:
@@ -639,7 +640,10 @@ def _date_trunc_template(expression: Call, arguments: list[str], ctx: RenderCont
 #: Patterns that Rust's regex interprets as we do: characters, simple classes, groups, and repetitions of anything but
 #: groups.
 _COMMON_PATTERN: Final = re.compile(
-    r"(?:(?:[\w ./:,;=@#%&'-]|\\[.?*+()|\[\]]|\[\^?(?:\w-\w|[\w ./:,;=@#%?])++\])(?:[*+?]\??)?|\((?:\?:)?|\)\??|[|^$])++",
+    (
+        r"(?:(?:[\w ./:,;=@#%&'-]|\\[.?*+()|\[\]]|\[\^?(?:\w-\w|[\w ./:,;=@#%?])++\])(?:[*+?]\??)?|\((?:\?:)?|\)\??|"
+        r"[|^$])++"
+    ),
     re.ASCII,
 )
 _COMMON_CHARS_MAX: Final = 200

@@ -1,8 +1,8 @@
 """Renders a relation tree as one SQL query for the engine: nested SELECTs whose columns are named ``c<id>``.
 
 The tree must have no OuterColumns (``decorrelate`` removes them), and its leaves must be numbered inputs. What the SQL
-refers to is collected in a :class:`~cratepy.execution.engine.rendering.expressions.RenderContext`. SQL text is our interface to DataFusion
-because it is readable in EXPLAIN and is DataFusion's best-tested interface.
+refers to is collected in a :class:`~cratepy.execution.engine.rendering.expressions.RenderContext`. SQL text is our
+interface to DataFusion because it is readable in EXPLAIN and is DataFusion's best-tested interface.
 
 The engine discards the order of a subquery, so a sort is carried outwards (see :class:`_Select`) until an operator
 above it makes the order meaningless. The engine also draws wrong conclusions from the orders that it knows of, and
@@ -226,7 +226,10 @@ class Renderer:
         For the columns in ``keys``, also hide whether they are constant.
         """
         select = self._wrap(select)
-        source = f"(SELECT {', '.join(_opaque_columns(select, keys)) or '1 AS none'} FROM {select.source}) AS {self._new_alias()}"
+        source = (
+            f"(SELECT {', '.join(_opaque_columns(select, keys)) or '1 AS none'} "
+            f"FROM {select.source}) AS {self._new_alias()}"
+        )
         return replace(select, source=source, exposes_order=False)
 
     def _drop_order(self, select: _Select) -> _Select:

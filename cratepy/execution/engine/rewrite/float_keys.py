@@ -1,7 +1,7 @@
 """Rewrites a fragment so that its sorts, groups, set operations and windows use the comparison keys of floats.
 
-:mod:`cratepy.functions.scalar.comparison_keys` says why. Comparisons and aggregates get their keys when they are rendered.
-Rows keep their own values, so a -0.0 is returned as -0.0, also as the key of a group.
+:mod:`cratepy.functions.scalar.comparison_keys` says why. Comparisons and aggregates get their keys when they are
+rendered. Rows keep their own values, so a -0.0 is returned as -0.0, also as the key of a group.
 """
 
 from __future__ import annotations

@@ -404,7 +404,8 @@ def _warnings(progress: CopyProgress, options: CopyOptions) -> tuple[str, ...]:
     assert file.first is not None
     rows = progress.rows_written + progress.rows_failed
     return (
-        f"{progress.rows_failed} of {rows} rows could not be written; the first is in line {file.first_line} of {file.uri}: "
+        f"{progress.rows_failed} of {rows} rows could not be written; the first is in line {file.first_line} of "
+        f"{file.uri}: "
         f"{file.first.message}",
         *doubts,
     )

@@ -172,5 +172,6 @@ def invalid_character_error(text: str, line: int, encoding: Encoding) -> CrateEr
     # Where windows-1252 has quotes, dashes and the euro sign, Latin-1 has only control characters.
     likely = "windows-1252" if any(escaped < "\udca0" for escaped in _ESCAPED.findall(text, offset)) else "latin1"
     return NotUtf8(
-        f"Byte {byte} of line {line} (0x{ord(found.group()) - 0xDC00:02X}) is not UTF-8; say encoding = '{likely}', or which one it is"
+        f"Byte {byte} of line {line} (0x{ord(found.group()) - 0xDC00:02X}) is not UTF-8; "
+        f"say encoding = '{likely}', or which one it is"
     )

@@ -23,8 +23,8 @@ from cratepy.records import dataclass
 _OPTIONS: Final = frozenset(
     {
         "bulk_size", "fail_fast", "wait_for_completion", "shared", "num_readers", "compression", "overwrite_duplicates",
-        "empty_string_as_null", "delimiter", "format", "header", "skip", "encoding", "decimal_separator", "date_order", "null_string",
-        "comment", "escape", "auto_detect", "ignore_errors", "filename", "hive_partitioning",
+        "empty_string_as_null", "delimiter", "format", "header", "skip", "encoding", "decimal_separator", "date_order",
+        "null_string", "comment", "escape", "auto_detect", "ignore_errors", "filename", "hive_partitioning",
         "unquoted_empty_as_null", "validation", *BUCKET_OPTIONS,
     }
 )  # fmt: skip

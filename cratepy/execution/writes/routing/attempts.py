@@ -279,7 +279,8 @@ def check_write_reply(reply: ShardWritten, shard_batch: ShardBatch, node_id: str
 def unknown_outcome(shard_batch: ShardBatch) -> OutcomeUnknown:
     """Return the error for a shard batch whose primary was lost with the write in flight."""
     return OutcomeUnknown(
-        f"The node with the primary of [{shard_batch.writes.definition.name}][{shard_batch.shard}] went away with the write in flight; "
+        f"The node with the primary of [{shard_batch.writes.definition.name}][{shard_batch.shard}] went away with "
+        "the write in flight; "
         "it may or may not have been done"
     )
 

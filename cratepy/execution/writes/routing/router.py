@@ -4,8 +4,8 @@ The result is a `WriteReport`: each row was written, rejected by its shard (dupl
 with its shard. Inserts, updates, deletes and COPY share this module so that they handle stale routing in the same way.
 
 A local primary is written directly, without encoding or another task. Other nodes get ``shard/write`` requests, with
-retries (:mod:`cratepy.execution.writes.routing.attempts`). A single row needs no task at all, wherever its shard is; see
-`WriteRouter.write_row_nowait`.
+retries (:mod:`cratepy.execution.writes.routing.attempts`). A single row needs no task at all, wherever its shard is;
+see `WriteRouter.write_row_nowait`.
 """
 
 from __future__ import annotations

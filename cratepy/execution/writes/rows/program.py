@@ -1,9 +1,9 @@
 """Compiles a write's plan into a write program: the steps that turn the supplied values into complete rows.
 
-The steps themselves are in :mod:`~cratepy.execution.writes.rows.steps`. `WriteProgram` is the columnar path, which handles
-blocks of any content. `RowInsert` and `RowChange` are the single-row path, which takes microseconds and uses no Arrow,
-engine or thread. They are compiled for one version of the table. When they return None, the row takes the columnar
-path, with the same outcome.
+The steps themselves are in :mod:`~cratepy.execution.writes.rows.steps`. `WriteProgram` is the columnar path, which
+handles blocks of any content. `RowInsert` and `RowChange` are the single-row path, which takes microseconds and uses no
+Arrow, engine or thread. They are compiled for one version of the table. When they return None, the row takes the
+columnar path, with the same outcome.
 """
 
 from __future__ import annotations

@@ -4,8 +4,8 @@
 
 The single-row form of a step either does the same as the columnar form or raises, which sends the row to the columnar
 path. Only the columnar form produces error messages. Single-row forms are compiled once per plan and table version, and
-None means that the step needs the columnar path. Ids are computed in :mod:`~cratepy.execution.writes.rows.identity`, and
-lengths are checked in :mod:`~cratepy.execution.writes.rows.lengths`.
+None means that the step needs the columnar path. Ids are computed in :mod:`~cratepy.execution.writes.rows.identity`,
+and lengths are checked in :mod:`~cratepy.execution.writes.rows.lengths`.
 """
 
 from __future__ import annotations

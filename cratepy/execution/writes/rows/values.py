@@ -210,7 +210,7 @@ def _check_integer(low: int, high: int, value: Any) -> int:
 
 
 def _convert_date(value: Any) -> int:
-    return checked_date(_check_integer(*INTEGER_RANGES["date"], value) // DAY_MS * DAY_MS)
+    return checked_date(_check_integer(*INTEGER_RANGES[TypeKind.DATE], value) // DAY_MS * DAY_MS)
 
 
 def _convert_double(value: Any) -> float:

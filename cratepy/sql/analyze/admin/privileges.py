@@ -2,8 +2,8 @@
 
 Statements on relations are checked when their names are resolved (``catalog.relation`` and ``catalog.table``). Every
 kind of statement is listed here nevertheless, so that none can be forgotten. These checks precede the analysis, so that
-its errors reveal nothing to a user who may not run the statement. :mod:`cratepy.model.plan.authorization` later checks what
-the finished plan would change.
+its errors reveal nothing to a user who may not run the statement. :mod:`cratepy.model.plan.authorization` later checks
+what the finished plan would change.
 """
 
 from __future__ import annotations

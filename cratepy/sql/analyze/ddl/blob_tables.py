@@ -17,7 +17,8 @@ from cratepy.sql.parse.parser import parse
 from cratepy.sql.parse.statement_tree import CreateTableNode
 
 _LAYOUT: Final = """CREATE TABLE layout (
-    digest TEXT, last_modified TIMESTAMPTZ, part TEXT, size BIGINT, content TEXT INDEX OFF STORAGE WITH (columnstore = false),
+    digest TEXT, last_modified TIMESTAMPTZ, part TEXT, size BIGINT,
+    content TEXT INDEX OFF STORAGE WITH (columnstore = false),
     PRIMARY KEY (digest, part)
 ) CLUSTERED BY (digest)"""
 

@@ -95,7 +95,8 @@ def drop_sequences(context: Context, node: statement_tree.DropNode) -> DropSeque
     for sequence in found:
         if sequence.owner is not None:
             raise DependentObjects(
-                f"Sequence {sequence.name} belongs to column {sequence.column} of {sequence.table} and cannot be dropped alone"
+                f"Sequence {sequence.name} belongs to column {sequence.column} of {sequence.table} and cannot be "
+                "dropped alone"
             )
     return DropSequences(keys=tuple(sequence.key for sequence in found), cascade=node.cascade)
 

@@ -56,7 +56,10 @@ def analyze_copy_stream(context: Context, node: statement_tree.CopyStreamNode) -
     written = ", ".join(map(quoted_name, names))
     parameters = ", ".join(f"${number}" for number in range(1, len(names) + 1))
     return CopyStreamPlan(
-        statement=f"INSERT INTO {quoted_name(table.name.schema, table.name.name)} ({written}){overriding} VALUES ({parameters})",
+        statement=(
+            f"INSERT INTO {quoted_name(table.name.schema, table.name.name)} ({written}){overriding} "
+            f"VALUES ({parameters})"
+        ),
         is_from_client=True,
         format=copy_format,
         columns=names,

@@ -273,7 +273,8 @@ def _analyze_value(
     except ColumnUnknown as error:
         if isinstance(node, tree.Name):
             raise UnsupportedFeature(
-                "Columns cannot be used in this context. Maybe you wanted to use a string literal which requires single "
+                "Columns cannot be used in this context. Maybe you wanted to use a string literal which requires "
+                "single "
                 f"quotes: '{node.parts[-1]}'"
             ) from error
         raise

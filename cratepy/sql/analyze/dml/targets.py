@@ -280,7 +280,8 @@ def _check_updatable(table: TableDefinition, name: str, shown: str) -> None:
             and name in stored_expressions.referenced_column_names(column.generated_sql)
         ):
             raise ColumnValidation(
-                f"Validation failed for {name}: Updating a column which is referenced in a partitioned by generated column "
+                f"Validation failed for {name}: Updating a column which is referenced in a partitioned by "
+                "generated column "
                 "expression is not supported"
             )
 

@@ -112,7 +112,8 @@ def _subcolumn_type(context: Context, column: ColumnDef) -> DataType:
         raise UnsupportedFeature(f"Sub-column {column.name} of an object cannot have a sequence")
     if column.type is None:
         raise SQLParseError(
-            f"Column [{column.name}]: data type needs to be provided or column should be defined as a generated expression"
+            f"Column [{column.name}]: data type needs to be provided or column should be defined as a generated "
+            "expression"
         )
     return resolve_type_name(context, column.type)
 
@@ -251,7 +252,8 @@ def _conversion_error(literal: Literal, target: DataType) -> ConversionError:
             wanted = target.field(name)
             if wanted is not None and not _fits(part, literal.type.field(name), wanted):
                 return ConversionError(
-                    f"Cannot cast object element `{name}` with value `{format_for_message(part)}` to type `{wanted.name}`"
+                    f"Cannot cast object element `{name}` with value `{format_for_message(part)}` to type "
+                    f"`{wanted.name}`"
                 )
     if isinstance(value, list) and literal.type.element is not None and target.element is not None:
         # Naming the offending element is more helpful than naming the whole array.

@@ -1,8 +1,8 @@
 """Analyzes MATCH and ``analyze_knn_match`` predicates into boolean columns of a scan.
 
-A MATCH over columns of one table becomes a virtual column of that table's scan (``model.plan.relations.TextMatch``). Every
-rule that moves predicates therefore treats it like any other boolean, under OR and NOT, in joins and in subqueries. The
-optimizer turns the matches that every row must satisfy into full-text index queries.
+A MATCH over columns of one table becomes a virtual column of that table's scan (``model.plan.relations.TextMatch``).
+Every rule that moves predicates therefore treats it like any other boolean, under OR and NOT, in joins and in
+subqueries. The optimizer turns the matches that every row must satisfy into full-text index queries.
 
 A column without a full-text index is compared for equality, as in CrateDB, whose plain index has one term per value. A
 MATCH on a shape is ``intersects``, ``within`` or ``disjoint``, evaluated row by row because shapes have no index. Error

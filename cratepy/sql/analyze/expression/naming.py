@@ -160,7 +160,10 @@ def _format_predicate(
             word = "IS NOT DISTINCT FROM" if node.is_negated else "IS DISTINCT FROM"
             return f"({format_syntax_node(node.left, qualify)} {word} {format_syntax_node(node.right, qualify)})"
         case tree.Between():
-            text = f"({format_syntax_node(node.operand, qualify)} BETWEEN {format_syntax_node(node.low, qualify)} AND {format_syntax_node(node.high, qualify)})"
+            text = (
+                f"({format_syntax_node(node.operand, qualify)} BETWEEN {format_syntax_node(node.low, qualify)} "
+                f"AND {format_syntax_node(node.high, qualify)})"
+            )
             return _format_negation(text, node.is_negated)
         case tree.InItems():
             items = ", ".join(format_syntax_node(item, qualify) for item in node.items)
@@ -173,7 +176,10 @@ def _format_predicate(
             word = "ILIKE" if node.is_insensitive else "LIKE"
             escape = "" if node.escape is None else f" ESCAPE {format_syntax_node(node.escape, qualify)}"
             return _format_negation(
-                f"({format_syntax_node(node.operand, qualify)} {word} {format_syntax_node(node.pattern, qualify)}{escape})",
+                (
+                    f"({format_syntax_node(node.operand, qualify)} {word} "
+                    f"{format_syntax_node(node.pattern, qualify)}{escape})"
+                ),
                 node.is_negated,
             )
         case tree.Quantified():

@@ -41,7 +41,8 @@ def extract_session_calls(context: Context, query: tree.Query) -> tuple[tree.Que
                 types, needed, _ = SESSION_CALLS[name]
                 if not needed <= len(arguments) <= len(types):
                     raise FunctionUnknown(
-                        f"Invalid arguments in: {format_syntax_node(item.expression)}. Valid types: ({', '.join(types)})"
+                        f"Invalid arguments in: {format_syntax_node(item.expression)}. Valid types: "
+                        f"({', '.join(types)})"
                     )
                 cast = tuple(map(tree.CastNode, arguments, map(tree.TypeName, types)))
                 items[index] = tree.SelectItem(tree.Function(("json_build_array",), cast), item.alias or name)

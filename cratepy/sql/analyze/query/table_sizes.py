@@ -21,7 +21,8 @@ SIZE_FUNCTIONS: Final = frozenset({"pg_relation_size", "pg_table_size", "pg_tota
 SIZES: Final = RelationName("pg_catalog", "_table_sizes")
 #: The column names start with "#", so that they cannot shadow a name of the query that contains the call.
 _SIZES_SQL: Final = """
-    SELECT c.oid AS "#oid", s.schema_name AS "#schema", s.table_name AS "#table", sum(s.size) AS "#bytes", sum(s.num_docs) AS "#rows"
+    SELECT c.oid AS "#oid", s.schema_name AS "#schema", s.table_name AS "#table", sum(s.size) AS "#bytes",
+    sum(s.num_docs) AS "#rows"
     FROM sys.shards s
     JOIN pg_catalog.pg_namespace n ON n.nspname = s.schema_name
     JOIN pg_catalog.pg_class c ON c.relnamespace = n.oid AND c.relname = s.table_name

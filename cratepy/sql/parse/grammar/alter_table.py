@@ -145,7 +145,8 @@ def _parse_add_constraint(cursor: Cursor, name: tuple[str, ...]) -> AlterTableNo
     if cursor.take_words("primary", "key"):
         columns = ", ".join(parse_column_list(cursor))
         cursor.unenforced.append(
-            f"PRIMARY KEY ({columns}) is not enforced: the key determines the shard of each row, so only CREATE TABLE can set it"
+            f"PRIMARY KEY ({columns}) is not enforced: the key determines the shard of each row, "
+            "so only CREATE TABLE can set it"
         )
     elif cursor.take("unique"):
         record_unenforced_unique(cursor, f"({', '.join(parse_column_list(cursor))})")

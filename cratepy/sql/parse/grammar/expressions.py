@@ -25,8 +25,8 @@ from cratepy.sql.parse.tree import Node, Query
 
 _COMPARISONS: Final = {
     "=": "=", "<>": "<>", "!=": "<>", "<": "<", "<=": "<=", ">": ">", ">=": ">=", "~": "~", "~*": "~*", "!~": "!~",
-    "!~*": "!~*", "<<": "<<", "~~": "like", "~~*": "ilike", "!~~": "not like", "!~~*": "not ilike", "@>": "@>", "<@": "<@",
-    ">>": ">>", "&<": "&<", "&>": "&>", "-|-": "-|-", "=>": "=>",
+    "!~*": "!~*", "<<": "<<", "~~": "like", "~~*": "ilike", "!~~": "not like", "!~~*": "not ilike", "@>": "@>",
+    "<@": "<@", ">>": ">>", "&<": "&<", "&>": "&>", "-|-": "-|-", "=>": "=>",
 }  # fmt: skip
 _PREDICATE_WORDS: Final = frozenset(
     {"is", "in", "between", "like", "ilike", "not", "operator", "isnull", "notnull", "collate"}

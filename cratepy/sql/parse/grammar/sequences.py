@@ -11,7 +11,8 @@ from cratepy.sql.parse.statement_tree import NoOperation, SequenceClauses, Seque
 from cratepy.sql.parse.tokens import Cursor
 
 SERIAL_TYPES: Final = {
-    "smallserial": "smallint", "serial2": "smallint", "serial": "integer", "serial4": "integer", "bigserial": "bigint", "serial8": "bigint",
+    "smallserial": "smallint", "serial2": "smallint", "serial": "integer", "serial4": "integer", "bigserial": "bigint",
+    "serial8": "bigint",
 }  # fmt: skip
 
 

@@ -1,8 +1,8 @@
 """Chooses the nodes that read the shards of a scan or the rows of a system table, from one cluster state's routing.
 
-A query reads one copy of every shard (:mod:`cratepy.model.cluster.copy_selection`). A copy that is still being opened can be
-chosen, and execution waits for it. If a shard has neither on a live node, the whole query fails, because a result
-without its rows would be wrong.
+A query reads one copy of every shard (:mod:`cratepy.model.cluster.copy_selection`). A copy that is still being opened
+can be chosen, and execution waits for it. If a shard has neither on a live node, the whole query fails, because a
+result without its rows would be wrong.
 """
 
 from __future__ import annotations

@@ -181,7 +181,9 @@ def group_distinct_unions(relation: Relation) -> Relation:
 
 
 def _with_exact_counts(aggregation: Aggregation) -> Aggregation:
-    """Apply ``rewrite_as_count_distinct`` to each aggregate, which turns an approximate distinct count into an exact one."""
+    """Apply ``rewrite_as_count_distinct`` to each aggregate, which turns an approximate distinct count into an exact
+    one.
+    """
     items = []
     for item in aggregation.aggregates:
         assert isinstance(item.expression, Aggregate)

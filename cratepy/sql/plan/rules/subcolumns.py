@@ -3,7 +3,8 @@
 ``o['a']['b']`` above a scan of ``o`` becomes a scan column with the source ``c5['a']['b']``. Filters, groups and sorts
 on object fields then never decode JSON, and block statistics apply to them. The whole object is still read where it is
 needed. A subscript is pushed down as far as its object is passed through unchanged; elsewhere (above a GROUP BY of the
-object, or a set operation) it stays a subscript. ``model.catalog.subcolumns`` decides which subscripts have a sub-column.
+object, or a set operation) it stays a subscript. ``model.catalog.subcolumns`` decides which subscripts have a
+sub-column.
 """
 
 from __future__ import annotations

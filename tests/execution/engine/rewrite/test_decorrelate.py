@@ -68,10 +68,14 @@ SOURCES: dict[str, Relation] = {
     "inequality": LESS,
     "equality and more": BOTH,
     "a filter on the outer row alone": ALWAYS,
-    "a join": Join("inner", EQUAL, Project(PEOPLE.leaf, (item(40, PEOPLE[1]),)), call("op_<", PETS[1], Column(40, "x40", TEXT))),
+    "a join": Join(
+        "inner", EQUAL, Project(PEOPLE.leaf, (item(40, PEOPLE[1]),)), call("op_<", PETS[1], Column(40, "x40", TEXT))
+    ),
     "a join of two": Join("cross", EQUAL, Aggregation(LESS, (), (item(41, aggregate("count")),)), None),
     "a left join": Join("left", LESS, Filter(OTHER.leaf, call("op_=", OTHER[0], AGE)), call("op_=", PETS[0], OTHER[0])),
-    "a condition of a join": Join("inner", PETS.leaf, Project(PEOPLE.leaf, (item(44, PEOPLE[0]),)), call("op_=", Column(44, "x44", INTEGER), AGE)),
+    "a condition of a join": Join(
+        "inner", PETS.leaf, Project(PEOPLE.leaf, (item(44, PEOPLE[0]),)), call("op_=", Column(44, "x44", INTEGER), AGE)
+    ),
     "a computed column": Project(PETS.leaf, (item(10, call("op_+", PETS[0], AGE, result=INTEGER)), item(11, PETS[1]))),
     "an aggregation with keys": Project(
         Aggregation(LESS, (item(45, PETS[1]),), (item(46, aggregate("max", PETS[0], result=INTEGER)),)),
@@ -89,7 +93,8 @@ SOURCES: dict[str, Relation] = {
         (item(10, PETS[0]), item(11, call("op_||", PETS[1], Column(49, "x49", BIGINT), result=TEXT))),
     ),
     "literal rows": Values(
-        rows=((AGE, lit("a", TEXT)), (lit(4), NAME)), columns=(OutputColumn(10, "x10", INTEGER), OutputColumn(11, "x11", TEXT))
+        rows=((AGE, lit("a", TEXT)), (lit(4), NAME)),
+        columns=(OutputColumn(10, "x10", INTEGER), OutputColumn(11, "x11", TEXT)),
     ),
     "a subquery of its own": Filter(
         Apply(
@@ -97,14 +102,18 @@ SOURCES: dict[str, Relation] = {
             left=LESS,
             right=Filter(
                 Project(PEOPLE.leaf, (item(50, PEOPLE[0]), item(51, PEOPLE[1]))),
-                call("op_and", call("op_=", Column(50, "x50", INTEGER), OuterColumn(10, "x10", INTEGER)), call("op_<>", Column(51, "x51", TEXT), NAME)),
+                call(
+                    "op_and",
+                    call("op_=", Column(50, "x50", INTEGER), OuterColumn(10, "x10", INTEGER)),
+                    call("op_<>", Column(51, "x51", TEXT), NAME),
+                ),
             ),
             id=52,
             name="e",
         ),
         Column(52, "e", BOOLEAN),
     ),
-}  # fmt: skip
+}
 SOURCES["a window"] = Project(
     WindowCalculation(LESS, (item(49, Window("count", (), BIGINT)),)),
     (item(10, PETS[0]), item(11, PETS[1]), item(53, Column(49, "x49", BIGINT))),

@@ -100,7 +100,8 @@ def test_digit_strings_are_dates_if_all_can_be_and_otherwise_milliseconds() -> N
     ("text", "value"),
     [
         ("1.0", 1), ("-7.", -7), (" 8 ", 8), ("1 234", 1234), ("1\u202f234\u202f567", 1234567), ("1'000", 1000),
-        ("1,234,567", 1234567), ("\u22125", -5), ("+5", 5), ("007", 7), ("(1,234,567)", -1234567), ("3-", -3), ("\uff11\uff12", 12),
+        ("1,234,567", 1234567), ("\u22125", -5), ("+5", 5), ("007", 7), ("(1,234,567)", -1234567), ("3-", -3),
+        ("\uff11\uff12", 12),
     ],
 )  # fmt: skip
 def test_integers_are_read_in_all_their_notations(text: str, value: int) -> None:

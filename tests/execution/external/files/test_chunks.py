@@ -42,8 +42,25 @@ CSV: Final = (
 )
 JSON: Final = '{"id":1,"name":"Zoë","n":5,"ok":true}\n{"id":2,"n":null}\n\n[{"id":3},\n{"id":4,"name":"x"}]\n'
 PIECES: Final = (
-    b'"', b'""', b",", b"\n", b"\r", b"\r\n", b";", b"\xff", b"\xc3", b"\0", b" ", b'"\n', b',"', b'",', b"{", b"}", b"[", b"null\n"
-)  # fmt: skip
+    b'"',
+    b'""',
+    b",",
+    b"\n",
+    b"\r",
+    b"\r\n",
+    b";",
+    b"\xff",
+    b"\xc3",
+    b"\0",
+    b" ",
+    b'"\n',
+    b',"',
+    b'",',
+    b"{",
+    b"}",
+    b"[",
+    b"null\n",
+)
 CHANGES: Final = st.lists(
     st.tuples(st.integers(0, 400), st.one_of(st.sampled_from(PIECES), st.integers(1, 6))), max_size=5
 )

@@ -78,17 +78,37 @@ def test_every_encoding_and_dialect_gives_the_same_rows(
     ("name", "data", "ids", "words"),
     [
         ("open.csv", 'id,name\n1,"Ann\n2,Bob\n3,Cid\n', [2, 3], "line 2 of |A quote opens in line 2 and never closes"),
-        ("stray.csv", 'id,name\n1,"Ann"s\n2,"Bob"\n3,5" pipe\n', [2, 3], "A quote opens in line 2 and does not close at"),
+        (
+            "stray.csv",
+            'id,name\n1,"Ann"s\n2,"Bob"\n3,5" pipe\n',
+            [2, 3],
+            ("A quote opens in line 2 and does not close at"),
+        ),
         ("latin.csv", "id,name\n1,Zoë\n2,Bob\n".encode("latin1"), [2], "Byte 5 of line 2 (0xEB) is not UTF-8; say enc"),
         ("latin.json", '{"id":1,"name":"é"}\n{"id":2}\n'.encode("latin1"), [2], "line 1 (0xE9) is not UTF-8; say enc"),
         ("surrogate.json", '{"id":1,"name":"\\ud800"}\n{"id":2}\n', [2], "line 1"),
         ("twice.csv", "id,name,name\n1,a,b\n", [], "line 1, the header, has the name 'name' twice"),
-        ("title.csv", "Sales,,\n,,\nid,name,n\n1,a,2\n", [], "line 1 was taken for the header; say skip = 2 if it is line 3"),
+        (
+            "title.csv",
+            "Sales,,\n,,\nid,name,n\n1,a,2\n",
+            [],
+            ("line 1 was taken for the header; say skip = 2 if it is line 3"),
+        ),
         ("more.csv", "id,name,other\n1,a,b\n", [], "Column other unknown; to leave it out, list the columns to import"),
         ("nomark.csv", PLAIN.encode("utf-16-le"), [], "looks like UTF-16 without a byte-order mark"),
         ("begun.csv.gz", b"\x1f\x8b\x08", [], "the file ends too early"),
-        ("deep.json", '{"id":1,"name":' + "[" * 3000 + "]" * 3000 + '}\n{"id":2}\n', [2], "line 1 of|nested too deeply"),
-        ("nan.json", '{"id":1,"name":NaN}\n{"id":2,"n":NaN}\n', [1], "line 2 of|Cannot cast value `NaN` to type `integer`"),
+        (
+            "deep.json",
+            '{"id":1,"name":' + "[" * 3000 + "]" * 3000 + '}\n{"id":2}\n',
+            [2],
+            "line 1 of|nested too deeply",
+        ),
+        (
+            "nan.json",
+            '{"id":1,"name":NaN}\n{"id":2,"n":NaN}\n',
+            [1],
+            ("line 2 of|Cannot cast value `NaN` to type `integer`"),
+        ),
         ("null.json", 'null\n{"id":2}\nnull\n', [2], "2 of 3 rows|line 1 of|the line is not an object"),
         ("later.json", '{"id":1}\nnull\n', [1], "1 of 2 rows|line 2 of|the line is not an object"),
         ("cut.csv", codecs.BOM_UTF16_LE + PLAIN.encode("utf-16-le")[:-15], [1], "the file ends too early"),
@@ -96,7 +116,7 @@ def test_every_encoding_and_dialect_gives_the_same_rows(
         ("book.csv", b"PK\x03\x04" + bytes(99), [], "an Excel workbook; unpack it, or save the sheet as CSV"),
         ("unnamed.csv", "id,name,\n1,Ann,\n2,Bob,x\n", [1], "`x` stands where the header, line 1, has no name"),
     ],
-)  # fmt: skip
+)
 def test_unreadable_content_is_reported_and_the_rest_is_loaded(
     tmp_path: Path, name: str, data: str | bytes, ids: list[int], words: str
 ) -> None:

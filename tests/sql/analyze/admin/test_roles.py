@@ -61,22 +61,45 @@ def test_options_are_changed_and_removed() -> None:
     [
         ("create user u with (nosuch = 1)", "SQLParseException[Setting 'nosuch' is not supported]"),
         ("create user u with (server_version = '1')", "SQLParseException[Setting 'server_version' is not supported]"),
-        ("create user u with (jwt = {iss = 'x'})", "SQLParseException[JWT property 'username' must have a non-null value]"),
-        ("create user u with (jwt = {who = 'x'})", "SQLParseException[Only 'iss', 'username' and 'aud' JWT properties are allowed, got 'who']"),
-        ("create role r with (password = 'x')", "UnsupportedFeatureException[Creating a ROLE with a password is not allowed, use CREATE USER instead]"),
+        (
+            "create user u with (jwt = {iss = 'x'})",
+            ("SQLParseException[JWT property 'username' must have a non-null value]"),
+        ),
+        (
+            "create user u with (jwt = {who = 'x'})",
+            ("SQLParseException[Only 'iss', 'username' and 'aud' JWT properties are allowed, got 'who']"),
+        ),
+        (
+            "create role r with (password = 'x')",
+            ("UnsupportedFeatureException[Creating a ROLE with a password is not allowed, use CREATE USER instead]"),
+        ),
         ("create user u with", "ParsingException[line 1:19: mismatched input '<EOF>' expecting {'(', 'PASSWORD'}]"),
         ("alter user u", "ParsingException[line 1:13: mismatched input '<EOF>' expecting 'RESET']"),
         ("grant reading on table t to u", "SQLParseException[Unknown privilege type 'reading']"),
         ("grant dml on table t, gone to u", "RelationUnknown[Relation 'gone' unknown]"),
-        ("grant dql on view t to u", "OperationOnInaccessibleRelationException[Expected doc.t to be a VIEW securable but got a relation of type BASE_TABLE]"),
-        ("grant dql on schema information_schema to u", "UnsupportedFeatureException[GRANT/DENY/REVOKE Privileges on information_schema is not supported]"),
+        (
+            "grant dql on view t to u",
+            (
+                "OperationOnInaccessibleRelationException[Expected doc.t to be a VIEW securable but got a "
+                "relation "
+                "of type "
+                "BASE_TABLE]"
+            ),
+        ),
+        (
+            "grant dql on schema information_schema to u",
+            ("UnsupportedFeatureException[GRANT/DENY/REVOKE Privileges on information_schema is not supported]"),
+        ),
         ("grant dql on schema a.b to u", "SQLParseException[A schema has one name, not 'a.b']"),
         ("deny r to u", "SQLParseException[Roles can be granted and revoked, not denied]"),
-        ("grant select on table t to u", "ParsingException[line 1:7: mismatched input 'select' expecting an identifier]"),
+        (
+            "grant select on table t to u",
+            ("ParsingException[line 1:7: mismatched input 'select' expecting an identifier]"),
+        ),
         ("grant dql from u", "ParsingException[line 1:11: mismatched input 'from' expecting 'TO']"),
         ("set session authorization eve", "RoleUnknownException[Role 'eve' does not exist]"),
     ],
-)  # fmt: skip
+)
 def test_the_analyzer_refuses_invalid_statements(text: str, error: str) -> None:
     assert error_of(text) == error
 

@@ -47,7 +47,8 @@ def test_settings_are_stored_in_canonical_form(written: str, kept: SettingValue)
 
 @pytest.mark.parametrize(("written", "message"), [
     ("nosuch = 1", 'Invalid property "nosuch" passed to [ALTER | CREATE] TABLE statement'),
-    ("\"translog.flush_threshold_size\" = 'x'", "failed to parse setting [translog.flush_threshold_size] with value [x]"),
+    ("\"translog.flush_threshold_size\" = 'x'", ("failed to parse setting [translog.flush_threshold_size] with "
+    "value [x]")),
     ("\"translog.sync_interval\" = '50ms'", "must be >= [100ms]"),
     ("\"translog.durability\" = 'foo'", "must be one of [REQUEST, ASYNC] but was: foo"),
     ("refresh_interval = 'abc'", "failed to parse [abc] as a time value"),

@@ -98,24 +98,37 @@ def test_drop_column_if_exists_of_a_missing_column_changes_nothing() -> None:
         ("drop column nosuch", "ColumnUnknownException[Column nosuch unknown]"),
         ("drop column o['nosuch']", "ColumnUnknownException[Column o['nosuch'] unknown]"),
         ("drop column _id", "SQLParseException[Dropping a system column is not allowed]"),
-        ("drop column id", "UnsupportedFeatureException[Dropping column: id which is part of the PRIMARY KEY is not allowed]"),
-        ("drop column a", "UnsupportedFeatureException[Cannot drop column `a`. It's used in generated column `g`: (a + o['x'])]"),
-        ('drop column "Q"""', "UnsupportedFeatureException[Dropping column: Q\" which is used in CHECK CONSTRAINT: both is not allowed]"),
+        ("drop column id", ("UnsupportedFeatureException[Dropping column: id which is part of the PRIMARY KEY is not "
+        "allowed]")),
+        ("drop column a", ("UnsupportedFeatureException[Cannot drop column `a`. It's used in generated column `g`: "
+        "(a + o['x'])]")),
+        ('drop column "Q"""', ("UnsupportedFeatureException[Dropping column: Q\" which is used in CHECK CONSTRAINT: "
+        "both is not allowed]")),
         ("drop column f", "UnsupportedFeatureException[Dropping column: f which is part of INDEX: ix is not allowed]"),
         ("drop column b, drop b", 'SQLParseException[Column "b" specified more than once]'),
-        ("drop column o['x']", "UnsupportedFeatureException[Dropping a part of an object column is not supported: o['x']]"),
+        ("drop column o['x']", ("UnsupportedFeatureException[Dropping a part of an object column is not supported: "
+        "o['x']]")),
         ("rename column nosuch to x", "ColumnUnknownException[Column nosuch unknown]"),
         ("rename column a to b", "SQLParseException[Cannot rename column to a name that is in use]"),
         ("rename column a to ix", "SQLParseException[Cannot rename column to a name that is in use]"),
         ("rename column a to _id", 'InvalidColumnNameException["_id" conflicts with system column]'),
-        ("rename column o['x'] to x", "SQLParseException[Cannot rename a column to a name that has different column level: o['x'], x]"),
-        ("drop constraint nosuch", "SQLParseException[Cannot find a CHECK CONSTRAINT named [nosuch], available constraints are: [doc_w_a_check_"),
+        ("rename column o['x'] to x", ("SQLParseException[Cannot rename a column to a name that has different column "
+        "level: "
+        "o['x'], x]")),
+        ("drop constraint nosuch", ("SQLParseException[Cannot find a CHECK CONSTRAINT named [nosuch], "
+        "available constraints are: "
+        "[doc_w_a_check_")),
         ("alter column nosuch set default 1", "ColumnUnknownException[Column nosuch unknown]"),
         ("alter column a set default 'x'", "SQLParseException[Cannot cast `'x'` of type `text` to type `integer`]"),
         ("alter column g set default 1", "UnsupportedFeatureException[Generated column `g` cannot have a DEFAULT]"),
         ("alter column a type bigint", "UnsupportedFeatureException[Column a cannot change from integer to bigint"),
-        ("add column n int check (a > 0)", "UnsupportedFeatureException[CHECK constraint on column `n` cannot refer to column `a`."),
-        ("add column n int constraint both check (n > 0)", "SQLParseException[a check constraint of the same name is already declared [both]]"),
+        ("add column n int check (a > 0)", ("UnsupportedFeatureException[CHECK constraint on column `n` cannot "
+        "refer to "
+        "column `a`.")),
+        ("add column n int constraint both check (n > 0)", ("SQLParseException[a check constraint of the same name is "
+        "already "
+        "declared "
+        "[both]]")),
     ],
 )  # fmt: skip
 def test_invalid_changes_give_the_expected_errors(text: str, error: str) -> None:

@@ -97,40 +97,123 @@ def test_show_create_table_prints_a_statement_that_recreates_the_table() -> None
     ("text", "error"),
     [
         ("create table t (a int)", "RelationAlreadyExists[Relation 'doc.t' already exists.]"),
-        ("create table x (a)", "SQLParseException[Column [a]: data type needs to be provided or column should be defined as a generated expression]"),
+        (
+            "create table x (a)",
+            (
+                "SQLParseException[Column [a]: data type needs to be provided or column should be "
+                "defined as a "
+                "generated "
+                "expression]"
+            ),
+        ),
         ("create table x (a int, a text)", 'SQLParseException[column "a" specified more than once]'),
         ("create table x (a int, primary key (b))", "ColumnUnknownException[Column b unknown]"),
-        ("create table x (a object primary key)", 'UnsupportedFeatureException[Cannot use columns of type "object" as primary key]'),
-        ("create table x (a int primary key, b int) clustered by (b)", "SQLParseException[Clustered by column `b` must be part of primary keys: [a]]"),
-        ("create table x (a int) clustered into 0 shards", "SQLParseException[num_shards in CLUSTERED clause must be greater than 0]"),
-        ("create table x (a int) clustered into 2000 shards", "SQLParseException[Failed to parse value [2000] for setting [number_of_shards] must be <= 1024]"),
-        ("create table x (a int default b, b int)", "UnsupportedFeatureException[Cannot reference columns in DEFAULT expression of `a`. Maybe you wanted to use a string literal with single quotes instead: 'b']"),
+        (
+            "create table x (a object primary key)",
+            ('UnsupportedFeatureException[Cannot use columns of type "object" as primary key]'),
+        ),
+        (
+            ("create table x (a int primary key, b int) clustered by (b)"),
+            ("SQLParseException[Clustered by column `b` must be part of primary keys: [a]]"),
+        ),
+        (
+            "create table x (a int) clustered into 0 shards",
+            ("SQLParseException[num_shards in CLUSTERED clause must be greater than 0]"),
+        ),
+        (
+            "create table x (a int) clustered into 2000 shards",
+            ("SQLParseException[Failed to parse value [2000] for setting [number_of_shards] must be <= 1024]"),
+        ),
+        (
+            "create table x (a int default b, b int)",
+            (
+                "UnsupportedFeatureException[Cannot reference columns in DEFAULT "
+                "expression "
+                "of `a`. "
+                "Maybe you wanted to use a string literal with single quotes instead: 'b']"
+            ),
+        ),
         ("create table x (a int default 'x')", "SQLParseException[Cannot cast `'x'` of type `text` to type `integer`]"),
-        ("create table x (a int, b as c + 1, c as a + 1)", "ColumnValidationException[Validation failed for b: Generated column cannot be based on generated column `c`]"),
+        (
+            "create table x (a int, b as c + 1, c as a + 1)",
+            (
+                "ColumnValidationException[Validation failed for b: Generated column cannot be "
+                "based on "
+                "generated "
+                "column `c`]"
+            ),
+        ),
         ("create table x (a interval)", "UnsupportedFeatureException[Type `interval` does not support storage]"),
-        ("create table x (a numeric)", "UnsupportedFeatureException[NUMERIC storage is only supported if precision and scale are specified]"),
-        ("create table x (\"a.b\" int)", 'InvalidColumnNameException["a.b" contains a dot]'),
+        (
+            "create table x (a numeric)",
+            ("UnsupportedFeatureException[NUMERIC storage is only supported if precision and scale are specified]"),
+        ),
+        ('create table x ("a.b" int)', 'InvalidColumnNameException["a.b" contains a dot]'),
         ("create table x (_id int)", 'InvalidColumnNameException["_id" conflicts with system column]'),
-        ("create table x (a int) with (nosuch = 1)", 'SQLParseException[Invalid property "nosuch" passed to [ALTER | CREATE] TABLE statement]'),
-        ("create table x (a int) with (refresh_interval = 'abc')", "SQLParseException[failed to parse [abc] as a time value]"),
+        (
+            "create table x (a int) with (nosuch = 1)",
+            ('SQLParseException[Invalid property "nosuch" passed to [ALTER | CREATE] TABLE statement]'),
+        ),
+        (
+            "create table x (a int) with (refresh_interval = 'abc')",
+            ("SQLParseException[failed to parse [abc] as a time value]"),
+        ),
         ("create table x (a int) partitioned by (b)", "ColumnUnknownException[Column b unknown]"),
-        ("create table x (a int) partitioned by (a, a)", 'SQLParseException[Column "a" is specified more than once in PARTITIONED BY clause]'),
-        ("create table x (a int primary key, b int) partitioned by (b)", "SQLParseException[Cannot use non primary key column 'b' in PARTITIONED BY clause if primary key is set on table]"),
-        ("create table x (a int, b object) partitioned by (b)", "SQLParseException[Cannot use column b of type object in PARTITIONED BY clause]"),
-        ("create table x (a int, b array(int)) partitioned by (b)", "SQLParseException[Cannot use column b of type integer_array in PARTITIONED BY clause]"),
-        ("create table x (a int, b text index using fulltext) partitioned by (b)", "SQLParseException[Cannot use column b with fulltext index in PARTITIONED BY clause]"),
-        ("create table x (a int, b text) clustered by (b) partitioned by (b)", "SQLParseException[Cannot use CLUSTERED BY column `b` in PARTITIONED BY clause]"),
+        (
+            "create table x (a int) partitioned by (a, a)",
+            ('SQLParseException[Column "a" is specified more than once in PARTITIONED BY clause]'),
+        ),
+        (
+            ("create table x (a int primary key, b int) partitioned by (b)"),
+            (
+                "SQLParseException[Cannot use non primary key column 'b' in "
+                "PARTITIONED BY clause if primary key is set on table]"
+            ),
+        ),
+        (
+            "create table x (a int, b object) partitioned by (b)",
+            ("SQLParseException[Cannot use column b of type object in PARTITIONED BY clause]"),
+        ),
+        (
+            "create table x (a int, b array(int)) partitioned by (b)",
+            ("SQLParseException[Cannot use column b of type integer_array in PARTITIONED BY clause]"),
+        ),
+        (
+            ("create table x (a int, b text index using fulltext) partitioned by (b)"),
+            ("SQLParseException[Cannot use column b with fulltext index in PARTITIONED BY clause]"),
+        ),
+        (
+            ("create table x (a int, b text) clustered by (b) partitioned by (b)"),
+            ("SQLParseException[Cannot use CLUSTERED BY column `b` in PARTITIONED BY clause]"),
+        ),
         ("create table sys.x (a int)", "SQLParseException[Cannot create relation in read-only schema: sys]"),
-        ("create table \"a.b\" (a int)", "InvalidRelationName[Relation name 'doc.a.b' is invalid. Name can't contain '.']"),
-        ("create table x (a int check (b > 0), b int)", "UnsupportedFeatureException[CHECK constraint on column `a` cannot refer to column `b`. Use full path to refer to a sub-column or a table check constraint instead]"),
+        (
+            'create table "a.b" (a int)',
+            ("InvalidRelationName[Relation name 'doc.a.b' is invalid. Name can't contain '.']"),
+        ),
+        (
+            "create table x (a int check (b > 0), b int)",
+            (
+                "UnsupportedFeatureException[CHECK constraint on column `a` cannot "
+                "refer to "
+                "column `b`. "
+                "Use full path to refer to a sub-column or a table check constraint instead]"
+            ),
+        ),
         ("drop view nosuch", "RelationUnknown[Relations not found: doc.nosuch]"),
-        ("alter table t rename to u", "SQLParseException[Cannot rename table doc.t to doc.u, table doc.u already exists]"),
+        (
+            "alter table t rename to u",
+            ("SQLParseException[Cannot rename table doc.t to doc.u, table doc.u already exists]"),
+        ),
         ("alter table t rename to s.x", "SQLParseException[Target table name must not include a schema]"),
         ("alter cluster swap table t to nosuch", "RelationUnknown[Relation 'nosuch' unknown]"),
-        ("alter cluster swap table t to u with (x = 1)", "SQLParseException[Invalid options for ALTER CLUSTER SWAP TABLE: x]"),
+        (
+            "alter cluster swap table t to u with (x = 1)",
+            ("SQLParseException[Invalid options for ALTER CLUSTER SWAP TABLE: x]"),
+        ),
         ("create table x as select 1, 1", 'SQLParseException[column "1" specified more than once]'),
     ],
-)  # fmt: skip
+)
 def test_invalid_ddl_gives_the_expected_errors(text: str, error: str) -> None:
     assert error_of(text) == error
 
@@ -198,7 +281,8 @@ def test_ddl_is_never_cached() -> None:
 def test_column_subcolumn_and_named_indexes_are_defined() -> None:
     table = definition(
         "create table x (a text index using fulltext, b text index using fulltext with (analyzer = 'english'),"
-        " c text index off, d text index using nosuch, o object as (t text index using fulltext with (analyzer = 'stop')),"
+        " c text index off, d text index using nosuch, o object as (t text index using fulltext with (analyzer = "
+        "'stop')),"
         " index ft using fulltext (a, o['t']) with (analyzer = 'german'), index pl using plain (c))"
     )
     assert [(c.name, c.index, c.analyzer) for c in table.columns] == [
@@ -249,7 +333,10 @@ def test_show_create_table_prints_indexes() -> None:
         ("a int, index i using fulltext (nosuch)", "ColumnUnknownException[Column nosuch unknown]"),
         (
             "a int, index i using fulltext (a)",
-            "SQLParseException[INDEX source columns require `string` types. Cannot use `a` (integer) as source for `i`]",
+            (
+                "SQLParseException[INDEX source columns require `string` types. "
+                "Cannot use `a` (integer) as source for `i`]"
+            ),
         ),
         ("a text, index a using fulltext (a)", 'SQLParseException[column "a" specified more than once]'),
         (

@@ -52,14 +52,35 @@ def test_constraints_are_renamed_and_dropped_with_their_column() -> None:
 @pytest.mark.parametrize(
     ("text", "error"),
     [
-        ("create table x (o array(object as (a int not null)))", "UnsupportedFeatureException[Constraints inside arrays of objects are not supported: o['a']]"),
-        ("create table x (o object as (a array(object as (b int default 1))))", "UnsupportedFeatureException[Constraints inside arrays of objects are not supported: o['a']['b']]"),
-        ("create table x (o object as (a int, b int as a + 1))", "UnsupportedFeatureException[Generated parts of object columns are not supported: o['b']]"),
-        ("create table x (o object as (a int default 'x'))", "SQLParseException[Cannot cast `'x'` of type `text` to type `integer`]"),
-        ("create table x (b int, o object as (a int check (b > 1)))", "UnsupportedFeatureException[CHECK constraint on column `o['a']` cannot refer to column `b`."),
-        ("alter table p add column o['z'] int not null", "UnsupportedFeatureException[Constraints on parts of object columns cannot be added: o['z']]"),
-        ("alter table p add column q object as (a int default 1)", "UnsupportedFeatureException[Constraints on parts of object columns cannot be added: q['a']]"),
+        (
+            "create table x (o array(object as (a int not null)))",
+            ("UnsupportedFeatureException[Constraints inside arrays of objects are not supported: o['a']]"),
+        ),
+        (
+            "create table x (o object as (a array(object as (b int default 1))))",
+            ("UnsupportedFeatureException[Constraints inside arrays of objects are not supported: o['a']['b']]"),
+        ),
+        (
+            "create table x (o object as (a int, b int as a + 1))",
+            ("UnsupportedFeatureException[Generated parts of object columns are not supported: o['b']]"),
+        ),
+        (
+            "create table x (o object as (a int default 'x'))",
+            ("SQLParseException[Cannot cast `'x'` of type `text` to type `integer`]"),
+        ),
+        (
+            "create table x (b int, o object as (a int check (b > 1)))",
+            ("UnsupportedFeatureException[CHECK constraint on column `o['a']` cannot refer to column `b`."),
+        ),
+        (
+            "alter table p add column o['z'] int not null",
+            ("UnsupportedFeatureException[Constraints on parts of object columns cannot be added: o['z']]"),
+        ),
+        (
+            "alter table p add column q object as (a int default 1)",
+            ("UnsupportedFeatureException[Constraints on parts of object columns cannot be added: q['a']]"),
+        ),
     ],
-)  # fmt: skip
+)
 def test_unsupported_subcolumn_constraints_are_refused(text: str, error: str) -> None:
     assert error_of(text, with_tables(TABLE)).startswith(error)

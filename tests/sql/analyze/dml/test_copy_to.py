@@ -41,14 +41,36 @@ def test_columns_are_arrays_unless_objects_are_asked_for() -> None:
     ("text", "error"),
     [
         ("copy nosuch to directory '/d'", "RelationUnknown[Relation 'nosuch' unknown]"),
-        ("copy sys.nodes to directory '/d'", 'OperationOnInaccessibleRelationException[The relation "sys.nodes" doesn\'t support or allow COPY TO operations]'),
+        (
+            "copy sys.nodes to directory '/d'",
+            (
+                'OperationOnInaccessibleRelationException[The relation "sys.nodes" doesn\'t support '
+                "or allow "
+                "COPY TO "
+                "operations]"
+            ),
+        ),
         ("copy t (nosuch) to directory '/d'", "ColumnUnknownException[Column nosuch unknown]"),
-        ("copy t to directory '/d' with (format = 'xml')", "SQLParseException[Unsupported setting value: xml. Supported values are: csv, json_array, json_object, parquet]"),
-        ("copy t to directory '/d' with (format = 'json_array')", "UnsupportedFeatureException[Output format not supported without specifying columns.]"),
+        (
+            "copy t to directory '/d' with (format = 'xml')",
+            (
+                "SQLParseException[Unsupported setting value: xml. Supported values are: csv, "
+                "json_array, "
+                "json_object, "
+                "parquet]"
+            ),
+        ),
+        (
+            "copy t to directory '/d' with (format = 'json_array')",
+            ("UnsupportedFeatureException[Output format not supported without specifying columns.]"),
+        ),
         ("copy t to directory '/d' with (nosuch = 1)", "SQLParseException[Setting 'nosuch' is not supported]"),
-        ("copy t to '/d'", "UnsupportedFeatureException[Using COPY TO without specifying a DIRECTORY is not supported]"),
+        (
+            "copy t to '/d'",
+            ("UnsupportedFeatureException[Using COPY TO without specifying a DIRECTORY is not supported]"),
+        ),
         ("copy t (id, o['k']) from '/d'", "ParsingException[line 1:14: mismatched input '[' expecting ')']"),
     ],
-)  # fmt: skip
+)
 def test_an_invalid_copy_gives_the_expected_error(text: str, error: str) -> None:
     assert error_of(text, TABLES) == error

@@ -92,29 +92,66 @@ def test_many_literal_rows_are_checked_like_few() -> None:
 @pytest.mark.parametrize(
     ("text", "error"),
     [
-        ("insert into w values (5, 'x', 1, 'v', 1.5, 10, null, 9)", "Number of target columns (id, a, n, v, r, g, o) of insert statement doesn't match number of source columns (col1, col2, col3, col4, col5, col6, col7, col8)"),
-        ("insert into w (id, a) values (5)", "Number of target columns (id, a) of insert statement doesn't match number of source columns (col1)"),
+        (
+            "insert into w values (5, 'x', 1, 'v', 1.5, 10, null, 9)",
+            (
+                "Number of target columns (id, a, n, v, r, g, o) of insert statement doesn't match "
+                "number of "
+                "source "
+                "columns (col1, col2, col3, col4, col5, col6, col7, col8)"
+            ),
+        ),
+        (
+            "insert into w (id, a) values (5)",
+            ("Number of target columns (id, a) of insert statement doesn't match number of source columns (col1)"),
+        ),
         ("insert into w (a) values ('nokey')", "Column `id` is required but is missing from the insert statement"),
         ("insert into w (id) values (null)", "A primary key value must not be NULL"),
         ("insert into w (id, nosuch) values (1, 2)", "Column nosuch unknown"),
         ("insert into w (id, id) values (1, 2)", 'column "id" specified more than once'),
         ("insert into w (id, _id) values (1, 'x')", '"_id" Cannot write to system column'),
-        ("insert into w (id, a) values (1, [1])", "Cannot convert VALUES element in row 1 of type `integer_array` to `text` for `a`"),
-        ("insert into w (id, a) values (1, a)", "Columns cannot be used in this context. Maybe you wanted to use a string literal which requires single quotes: 'a'"),
+        (
+            "insert into w (id, a) values (1, [1])",
+            ("Cannot convert VALUES element in row 1 of type `integer_array` to `text` for `a`"),
+        ),
+        (
+            "insert into w (id, a) values (1, a)",
+            (
+                "Columns cannot be used in this context. Maybe you wanted to use a string literal which "
+                "requires "
+                "single "
+                "quotes: 'a'"
+            ),
+        ),
         ("insert into w (id, v) values (1, 'abcd')", "'abcd' is too long for the text type of length: 3"),
         ("insert into w (id, n) values ('x', 1)", "Cannot cast `'x'` of type `text` to type `integer`"),
         ("insert into w (id) values (1) on conflict (nosuch) do nothing", "Column nosuch unknown"),
-        ("insert into w (id) values (1) on conflict (a) do nothing", "Conflict target (a) did not match the primary key columns ([id])"),
-        ("insert into w (id) values (1) on conflict (id) do update set id = 5", "Validation failed for id: Updating a primary key is not supported"),
+        (
+            ("insert into w (id) values (1) on conflict (a) do nothing"),
+            ("Conflict target (a) did not match the primary key columns ([id])"),
+        ),
+        (
+            ("insert into w (id) values (1) on conflict (id) do update set id = 5"),
+            "Validation failed for id: Updating a primary key is not supported",
+        ),
         ("insert into w (id) values (1) on conflict (id) do update set a = other.a", "Relation 'doc.other' unknown"),
-        ("insert into sys.nodes (id) values ('x')", 'The relation "sys.nodes" doesn\'t support or allow INSERT operations'),
+        (
+            "insert into sys.nodes (id) values ('x')",
+            ('The relation "sys.nodes" doesn\'t support or allow INSERT operations'),
+        ),
         ("update w set id = 1", "Validation failed for id: Updating a primary key is not supported"),
         ("update w set nosuch = 1", "Column nosuch unknown"),
         ("update w set n = 'x'", "Validation failed for n: Cannot cast expression `'x'` of type `text` to `bigint`"),
         ("update w set n = count(*)", "Function count is not a scalar function: it cannot be used in SET"),
-        ("delete from w where _seq_no = 1", '"_seq_no" and "_primary_term" columns can only be used together in the WHERE clause with equals comparisons and if there are also equals comparisons on primary key columns'),
+        (
+            "delete from w where _seq_no = 1",
+            (
+                '"_seq_no" and "_primary_term" columns can only be used together in the '
+                "WHERE clause with equals comparisons and if there are also equals comparisons on primary key columns"
+            ),
+        ),
     ],
-)  # fmt: skip
+)
 def test_invalid_writes_give_the_expected_errors(text: str, error: str) -> None:
     assert error_of(text, STATE).split("[", 1)[1].removesuffix("]") == error
 

@@ -16,7 +16,8 @@ from cratepy.types.data_types import DOUBLE, TEXT
 from tests.sql.analyze.helpers import analysis, error_of, with_tables
 
 STATE = with_tables(
-    "create table d (id int primary key, title text index using fulltext, body text index using fulltext with (analyzer ="
+    "create table d (id int primary key, title text index using fulltext, "
+    "body text index using fulltext with (analyzer ="
     " 'english'), tag text, off text index off, n int, o object as (t text index using fulltext, n int), g geo_shape,"
     " words array(text) index using fulltext, bare array(text),"
     " index ft using fulltext (title, tag, o['t']) with (analyzer = 'english'), index pl using plain (tag))",
@@ -197,7 +198,10 @@ def test_an_update_does_not_read_the_columns_it_searches() -> None:
         ),
         (
             "select 1 from d where exists (select 1 from e where match(d.title, (select 'x')))",
-            "UnsupportedFeatureException[A subquery as the query term of MATCH must be in the same query as the matched table]",
+            (
+                "UnsupportedFeatureException[A subquery as the query term of MATCH must be in the same query as the "
+                "matched table]"
+            ),
         ),
         (
             "select 1 from d where match(title, 'x') using best_fields with (nosuch = $1)",
@@ -226,7 +230,10 @@ def test_an_update_does_not_read_the_columns_it_searches() -> None:
         ),
         (
             "select 1 from d where match(g, 'POINT (1 2)') using phrase",
-            "SQLParseException[invalid MATCH type 'phrase' for type 'geo_shape'. Valid types are: [disjoint, intersects, within]]",
+            (
+                "SQLParseException[invalid MATCH type 'phrase' for type 'geo_shape'. Valid types are: [disjoint, "
+                "intersects, within]]"
+            ),
         ),
         (
             "select 1 from d where match((g, title), 'POINT (1 2)')",

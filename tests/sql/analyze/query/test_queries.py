@@ -10,12 +10,16 @@ from tests.sql.analyze.helpers import plan_of
 
 QUERIES = {
     "filter": "SELECT id, a FROM t WHERE id = 1",
-    "group_having_order": "SELECT a, count(*), avg(n) FROM t WHERE d > 1 GROUP BY a HAVING count(*) > 1 ORDER BY 3 DESC, a LIMIT 5",
+    "group_having_order": (
+        "SELECT a, count(*), avg(n) FROM t WHERE d > 1 GROUP BY a HAVING count(*) > 1 ORDER BY 3 DESC, a LIMIT 5"
+    ),
     "distinct": "SELECT DISTINCT a FROM t ORDER BY a",
     "order_hidden_column": "SELECT a FROM t ORDER BY n + 1 DESC NULLS LAST LIMIT 3 OFFSET 1",
     "left_join": "SELECT t.id, u.g FROM t LEFT JOIN u ON t.id = u.id AND u.w > 3",
     "join_using": "SELECT * FROM u JOIN t USING (id)",
-    "correlated_scalar_and_exists": "SELECT id, (SELECT max(w) FROM u WHERE u.id < t.id) FROM t WHERE EXISTS (SELECT 1 FROM u WHERE u.id = t.id)",
+    "correlated_scalar_and_exists": (
+        "SELECT id, (SELECT max(w) FROM u WHERE u.id < t.id) FROM t WHERE EXISTS (SELECT 1 FROM u WHERE u.id = t.id)"
+    ),
     "in_and_all": "SELECT id FROM t WHERE id IN (SELECT id FROM u) AND n > ALL (SELECT w FROM u)",
     "window": "SELECT a, row_number() OVER (PARTITION BY a ORDER BY n DESC) FROM t",
     "window_over_groups": "SELECT a, sum(count(*)) OVER () FROM t GROUP BY a",

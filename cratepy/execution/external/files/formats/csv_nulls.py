@@ -1,7 +1,7 @@
 """Implements ``unquoted_empty_as_null``: an empty cell of a CSV file is NULL, and ``""`` is an empty string.
 
-This is how PostgreSQL and COPY TO write CSV. The parsers do not report whether a cell was quoted, so the empty cells are
-filled with a marker first, which the options name as a null string. That also keeps the rows that hold only NULLs.
+This is how PostgreSQL and COPY TO write CSV. The parsers do not report whether a cell was quoted, so the empty cells
+are filled with a marker first, which the options name as a null string. That also keeps the rows that hold only NULLs.
 """
 
 from __future__ import annotations

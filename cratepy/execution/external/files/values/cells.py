@@ -149,7 +149,8 @@ def _warn_if_january_1970(parsed: ParsedBlock, name: str, numbers: pa.Array) -> 
     number = january_1970_example(numbers)
     if number is not None:
         parsed.warnings[name] = (
-            f"the times of column {name} are numbers like {number}, read as milliseconds since 1970: all in January 1970"
+            f"the times of column {name} are numbers like {number}, read as milliseconds since 1970: "
+            "all in January 1970"
         )
 
 

@@ -28,7 +28,10 @@ _TIME: Final = r"[T ]([01]\d|2[0-3]):[0-5]\d(:[0-5]\d(\.\d{1,9})?)?"
 _PATTERNS: Final = {
     BOOLEAN: "(?i:true|false)",
     BIGINT: r"-?(0|[1-9]\d{0,18})",
-    DOUBLE: r"-?(0|[1-9]\d*)|[+-]?((0|[1-9]\d*)\.\d*|\.\d+)([eE][+-]?\d{1,3})?|-?\d[eE][+-]\d{1,3}|(?i:nan|-?inf(inity)?)",
+    DOUBLE: (
+        r"-?(0|[1-9]\d*)|[+-]?((0|[1-9]\d*)\.\d*|\.\d+)([eE][+-]?\d{1,3})?|-?\d[eE][+-]\d{1,3}|(?i:nan|"
+        r"-?inf(inity)?)"
+    ),
     DATE: _DAY,
     TIMESTAMP: f"{_DAY}({_TIME})?",
     TIMESTAMPTZ: rf"{_DAY}({_TIME}(Z|[+-]\d\d(:?\d\d)?)?)?",
