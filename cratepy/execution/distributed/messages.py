@@ -35,7 +35,7 @@ class RunPlan(msgspec.Struct, frozen=True, kw_only=True):
     context: StatementContext
     #: True if all participating nodes partition strings by the engine's hash and exchange the sort keys of a top-k
     #: phase. Earlier versions do neither.
-    has_current_nodes: bool = False
+    engine_hash_and_top_k: bool = msgspec.field(default=False, name="has_current_nodes")
 
 
 class StartRun(msgspec.Struct, frozen=True, kw_only=True):

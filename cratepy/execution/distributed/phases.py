@@ -443,7 +443,7 @@ def _partitioning(phase: Phase, run: QueryContext) -> Partitioning | None:
         return None
     # Both sides of a join have keys of the same kinds, so they choose the same hash function.
     kinds = {column.type.kind for column in output_columns(phase.relation) if column.id in phase.output.keys}
-    is_engines = run.plan.has_current_nodes and TypeKind.TEXT in kinds and kinds <= IDENTICAL_KINDS
+    is_engines = run.plan.engine_hash_and_top_k and TypeKind.TEXT in kinds and kinds <= IDENTICAL_KINDS
     return Partitioning(phase.output.keys, count, by_engine=is_engines)
 
 

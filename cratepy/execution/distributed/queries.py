@@ -48,6 +48,7 @@ from cratepy.execution.scan.table_counts import TableCounts
 from cratepy.execution.scan.top_k import TopKPlan, TopKSearch, as_top_k_plan, create_top_k_search
 from cratepy.model.plan.plans import MATERIALIZED_FOR_STEPS, QueryPlan, StatementContext, direct_leaf
 from cratepy.model.plan.relations import ExchangeInput, ExternalScan, KeyRead, RowCount
+from cratepy.protocols.node.capabilities import Capability
 from cratepy.shards.lifecycle.searchable_copies import SearchableCopies
 
 if TYPE_CHECKING:
@@ -216,12 +217,14 @@ class QueryRunner:
         if missing:
             raise missing_shards_error(self._services.name_of(self._services.node_id), missing, self._cluster.state)
         oldest = min(self._transport.message_version(node_id) for phase in phases for node_id in phase.nodes)
-        if oldest < 4:
+        if oldest < Capability.BOUND_OPERANDS:
             phases = inline_bound_operands(phases)
         return QueryContext(
             id=job.next_run_id(),
             handler_id=self._services.node_id,
-            plan=RunPlan(phases=phases, context=context, has_current_nodes=oldest >= 3),
+            plan=RunPlan(
+                phases=phases, context=context, engine_hash_and_top_k=oldest >= Capability.ENGINE_HASH_AND_TOP_K
+            ),
             shards=shards,
             materialized=materialized,
         )

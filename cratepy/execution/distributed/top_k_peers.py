@@ -35,7 +35,7 @@ def exchanges_top_k_keys(phase: Phase, plan: RunPlan) -> bool:
     while isinstance(relation, Project):
         relation = relation.child
     match relation:
-        case Limit(Sort(Scan() as scan)) if len(phase.nodes) > 1 and plan.has_current_nodes:
+        case Limit(Sort(Scan() as scan)) if len(phase.nodes) > 1 and plan.engine_hash_and_top_k:
             count = limit_end(relation, plan.context) or 0
             values = count * (len(output_columns(scan)) - len(referenced_column_ids(relation)))
             return 0 < count <= limits.TOP_ROWS_MAX and (values >= _VALUES_MIN or forces_optimizations(plan.context))

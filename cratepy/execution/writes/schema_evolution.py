@@ -8,7 +8,6 @@ column or key another type.
 from __future__ import annotations
 
 from collections.abc import Callable, Collection, Sequence
-from typing import Final
 
 import trio
 
@@ -29,13 +28,11 @@ from cratepy.model.catalog.guessed_types import find_widened
 from cratepy.model.catalog.schema import ColumnDefinition, Keys, TableDefinition
 from cratepy.model.cluster.commands import AddColumns, CreatePartitions, NewPartition
 from cratepy.model.cluster.partitions import PartitionValues, tables_with_shards
+from cratepy.protocols.node.capabilities import Capability
 from cratepy.shards.primary.write_requests import LARGE_INTEGERS, LargeIntegers
 from cratepy.storage.shard import Shard
 from cratepy.storage.store import ShardStore
 from cratepy.types.data_types import DataType
-
-#: The first message version at which a node widens inferred types and preserves their flags.
-_MESSAGES_NEEDED: Final = 4
 
 
 def definition_of(cluster: ClusterService, table_uuid: str, name: object) -> TableDefinition:
@@ -50,7 +47,7 @@ def has_older_nodes(cluster: ClusterService) -> bool:
     """Return True if a connected node is too old to widen inferred types."""
     transport = cluster.transport
     return any(
-        transport.message_version(node) < _MESSAGES_NEEDED and transport.is_connected(node)
+        transport.message_version(node) < Capability.TYPE_WIDENING and transport.is_connected(node)
         for node in cluster.state.nodes
     )
 

@@ -11,17 +11,14 @@ from typing import Final, TypeVar
 
 import msgspec
 
+from cratepy.protocols.node.capabilities import PROTOCOL_LEVEL
 from cratepy.protocols.node.frames import PROTOCOL_VERSION, FrameError
 
 T = TypeVar("T")
 _REQUEST_HEAD: Final = struct.Struct(">IB")
 
 
-#: The feature level of this node, which lets two versions share a cluster. Level 2 reads single rows as tuples
-#: (``shard/write`` with a schema). Level 3 runs plans with ``has_current_nodes``. Level 4 applies the command
-#: ``CopiesFound`` as master, runs plans with bound operands, widens guessed types, and answers
-#: ``shard/large_integers``.
-MESSAGES: Final = 4
+MESSAGES: Final = PROTOCOL_LEVEL
 
 
 class Hello(msgspec.Struct, frozen=True, kw_only=True):
@@ -50,7 +47,7 @@ class Welcome(msgspec.Struct, frozen=True, kw_only=True):
     node_id: str
     ephemeral_id: str
     earlier_node_age_s: float | None = None
-    #: The node's feature level (see :data:`MESSAGES`). Nodes that omit it are at level 1.
+    #: The node's protocol level (see ``capabilities.py``). Nodes that omit it are at level 1.
     messages: int = 1
 
 

@@ -9,7 +9,7 @@ from __future__ import annotations
 
 import logging
 from collections.abc import Mapping
-from typing import TYPE_CHECKING, Final
+from typing import TYPE_CHECKING
 
 import trio
 
@@ -18,6 +18,7 @@ from cratepy.cluster.allocation.shard_copies import lacks_primary
 from cratepy.errors import CrateError
 from cratepy.model.cluster.commands import CopiesFound, FoundCopy
 from cratepy.model.cluster.state import ClusterState, ShardRouting
+from cratepy.protocols.node.capabilities import Capability
 from cratepy.shards.lifecycle.workers import Workers
 from cratepy.storage.replica.incoming import INCOMING_SUFFIX
 
@@ -27,8 +28,6 @@ if TYPE_CHECKING:
 
 logger = logging.getLogger(__name__)
 
-#: The lowest protocol level at which a master understands ``CopiesFound``.
-_MESSAGES_NEEDED: Final = 4
 #: Table uuid, shard number and primary term. The disk is searched once for each.
 _LostPrimary = tuple[str, int, int]
 
@@ -65,7 +64,7 @@ class FoundCopyReporter:
 
         Return False if the report has to be retried.
         """
-        if self._cluster.transport.message_version(state.master_id or "") < _MESSAGES_NEEDED:
+        if self._cluster.transport.message_version(state.master_id or "") < Capability.COPIES_FOUND:
             return False
         try:
             found = await self._workers.run_file_io(self._find_copies, lost)

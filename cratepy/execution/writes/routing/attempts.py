@@ -33,6 +33,7 @@ from cratepy.model.catalog.schema import TableDefinition
 from cratepy.model.cluster.partitions import unknown_partition_error
 from cratepy.model.cluster.state import ClusterState, ShardRouting
 from cratepy.model.cluster.table_health import has_active_copies
+from cratepy.protocols.node.capabilities import Capability
 from cratepy.records import dataclass
 from cratepy.shards.primary.local_primary import may_decide_writes
 from cratepy.shards.primary.primary_routing import newer_than
@@ -76,7 +77,7 @@ class WriteRequestBuilder:
         writes, schema = shard_batch.writes, None
         rows = writes.rows
         if isinstance(rows, TupleRow):
-            if self._cluster.transport.message_version(target.node_id) >= 2:
+            if self._cluster.transport.message_version(target.node_id) >= Capability.TUPLE_ROWS:
                 schema, encoded = self._schemas.encode(rows.schema), rows.serialize()
             else:
                 encoded = encode_rows(rows.batch())

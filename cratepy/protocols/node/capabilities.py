@@ -1,0 +1,25 @@
+"""Names what a node can do that nodes of earlier versions cannot, so that two versions can share a cluster.
+
+In the handshake a node announces one number, its protocol level, and it has every capability up to that level. To add a
+capability, append a member with the next number, and use the new message or plan only with nodes that have it. The
+numbers are sent between nodes and never change.
+"""
+
+from __future__ import annotations
+
+from enum import IntEnum
+from typing import Final
+
+
+class Capability(IntEnum):
+    """Something that a peer may not understand. The value is the first protocol level that has it."""
+
+    TUPLE_ROWS = 2  # Reads a single row as a tuple (``shard/write`` with a schema).
+    ENGINE_HASH_AND_TOP_K = 3  # Partitions strings by the engine's hash, and exchanges the sort keys of a top-k phase.
+    COPIES_FOUND = 4  # Applies the command ``CopiesFound`` as master.
+    BOUND_OPERANDS = 4  # Runs plans with bound operands.
+    TYPE_WIDENING = 4  # Widens inferred types, preserves their flags and answers ``shard/large_integers``.
+
+
+#: The protocol level of this node.
+PROTOCOL_LEVEL: Final = int(max(Capability))
