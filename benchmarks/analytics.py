@@ -14,8 +14,8 @@ import pyarrow as pa
 import pyarrow.parquet
 
 from benchmarks.common import Claim, cratepy_node
-from demo.answers import difference
-from demo.data import DATASETS, prepare, read_source
+from harness.answers import difference
+from harness.flights import DATASETS, prepare, read_source
 
 COPIES = 10
 RUNS = 7

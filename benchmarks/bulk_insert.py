@@ -9,8 +9,9 @@ from typing import Any
 
 import asyncpg
 
-from benchmarks.common import Claim, cratepy_node, postgres_server
-from demo.processes import Node
+from benchmarks.common import Claim, cratepy_node
+from harness.postgres import postgres_server
+from harness.processes import Node
 
 BATCH = 1_000
 BATCHES = 30

@@ -13,7 +13,7 @@ import pyarrow.parquet
 
 from benchmarks import engines, hits
 from benchmarks.common import Claim, cratepy_node
-from demo.processes import Node
+from harness.processes import Node
 
 ROWS = 2_000_000
 _SEARCHED, _SITE = "searchphrase <> ''", "counterid = 62 AND isrefresh = 0 AND dontcounthits = 0"

@@ -34,7 +34,7 @@ from cratepy.model.catalog.names import RelationName
 from cratepy.model.catalog.schema import ColumnDefinition, TableDefinition
 from cratepy.model.cluster.commands import CreateTable, SetClusterSettings
 from cratepy.types.data_types import INTEGER
-from demo.processes import Cluster, Node, SqlError
+from harness.processes import Cluster, Node, SqlError
 from tests.simulation.cluster import SimulatedCluster
 
 ROUNDS = int(os.environ.get("ROUNDS", "20"))

@@ -1,25 +1,20 @@
-"""Provides what the benchmarks share: a cratepy node, a PostgreSQL server, pgbench, and the printing of results."""
+"""Provides what the benchmarks share: a cratepy node, pgbench, and the printing of results."""
 
 from __future__ import annotations
 
 import contextlib
 import glob
 import os
-import pwd
 import re
-import shutil
 import statistics
 import subprocess
 import tempfile
-import threading
-from collections.abc import Callable, Iterator, Sequence
+from collections.abc import Iterator, Sequence
 from dataclasses import dataclass
 from pathlib import Path
 from typing import Final
 
-import psutil
-
-from demo.processes import Cluster, Node, free_ports
+from harness.processes import Cluster, Node
 
 PGBENCH_SECONDS: Final = int(os.environ.get("BENCH_SECONDS", "6"))
 
@@ -70,46 +65,6 @@ def cratepy_node() -> Iterator[Node]:
         Cluster(Path(directory), size=1, settings=(f"path.repo={directory}/repos",)) as cluster,
     ):
         yield cluster.nodes[0]
-
-
-@dataclass(frozen=True)
-class Postgres:
-    """A running PostgreSQL server with default settings."""
-
-    port: int
-
-    @property
-    def dsn(self) -> str:
-        return f"host=127.0.0.1 port={self.port} user=postgres dbname=postgres"
-
-
-@contextlib.contextmanager
-def postgres_server() -> Iterator[Postgres]:
-    """Run PostgreSQL from Debian's package with its data in a temporary directory, as the user postgres
-    if we are root.
-    """
-    found = sorted(glob.glob("/usr/lib/postgresql/*/bin"))
-    if not found:
-        raise SystemExit("the benchmarks compare with PostgreSQL: apt-get install -y postgresql")
-    binaries, (port,) = found[-1], free_ports(1)
-    as_user = ["setpriv", "--reuid=postgres", "--regid=postgres", "--clear-groups"] if os.geteuid() == 0 else []
-    directory = tempfile.mkdtemp(prefix="bench-pg-")
-    if as_user:
-        owner = pwd.getpwnam("postgres")
-        os.chown(directory, owner.pw_uid, owner.pw_gid)
-    data = f"{directory}/data"
-    try:
-        run = [*as_user, f"{binaries}/initdb", "-D", data, "-A", "trust", "-U", "postgres"]
-        subprocess.run(run, check=True, stdout=subprocess.DEVNULL, cwd="/")
-        options = f"-p {port} -c listen_addresses=127.0.0.1 -c unix_socket_directories={directory}"
-        control = [*as_user, f"{binaries}/pg_ctl", "-D", data, "-l", f"{directory}/log", "-w"]
-        subprocess.run([*control, "-o", options, "start"], check=True, stdout=subprocess.DEVNULL, cwd="/")
-        try:
-            yield Postgres(port)
-        finally:
-            subprocess.run([*control, "-m", "fast", "stop"], check=True, stdout=subprocess.DEVNULL, cwd="/")
-    finally:
-        shutil.rmtree(directory, ignore_errors=True)
 
 
 @dataclass(frozen=True)
@@ -164,24 +119,3 @@ def pgbench(
         ]
     quantiles = statistics.quantiles(times, n=100) if len(times) > 1 else [times[0]] * 99
     return PgbenchResult(quantiles[49], quantiles[98], float(rate[1]), len(times))
-
-
-@contextlib.contextmanager
-def peak_memory_mib(node: Node) -> Iterator[Callable[[], float]]:
-    """Yield a function that returns the node's peak memory so far, in MiB.
-
-    Mapped files are excluded, because the system can reclaim them.
-    """
-    assert node.process is not None
-    process, is_over, seen = psutil.Process(node.process.pid), threading.Event(), [0]
-
-    def watch() -> None:
-        while not is_over.wait(0.01):
-            memory = process.memory_info()
-            seen[0] = max(seen[0], memory.rss - memory.shared)
-
-    threading.Thread(target=watch, daemon=True).start()
-    try:
-        yield lambda: seen[0] / 2**20
-    finally:
-        is_over.set()

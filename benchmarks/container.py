@@ -16,8 +16,8 @@ from functools import partial
 from pathlib import Path
 
 from benchmarks import clicks, engines
-from benchmarks.common import Claim, peak_memory_mib
-from demo.processes import Cluster
+from benchmarks.common import Claim
+from harness.processes import Cluster, peak_memory_mib
 
 ROWS = int(os.environ.get("BENCH_ROWS", "30000000"))
 LIMIT_MIB = 2048

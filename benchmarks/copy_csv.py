@@ -9,7 +9,8 @@ from pathlib import Path
 
 import psycopg
 
-from benchmarks.common import Claim, cratepy_node, postgres_server
+from benchmarks.common import Claim, cratepy_node
+from harness.postgres import postgres_server
 
 ROWS = 500_000
 COLUMNS = (

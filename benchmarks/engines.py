@@ -16,7 +16,7 @@ import pyarrow.parquet
 
 from benchmarks.analytics import difference
 from benchmarks.common import Claim
-from demo.processes import Node
+from harness.processes import Node
 
 PEERS = Path(".drivers/peers").resolve()
 RUNS = 3

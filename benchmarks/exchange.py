@@ -12,7 +12,7 @@ import psutil
 
 from benchmarks import clicks, engines, hits
 from benchmarks.common import Claim
-from demo.processes import Cluster
+from harness.processes import Cluster
 
 RUNS = 5
 QUERIES = {

@@ -13,7 +13,8 @@ import time
 import psycopg
 
 from benchmarks import clicks, engines
-from benchmarks.common import PGBENCH_SECONDS, Claim, cratepy_node, postgres_server
+from benchmarks.common import PGBENCH_SECONDS, Claim, cratepy_node
+from harness.postgres import postgres_server
 
 SMALL = {
     "read by key": "SELECT * FROM small WHERE id = 1",

@@ -17,7 +17,8 @@ import pyarrow.csv
 import pyarrow.parquet
 
 from benchmarks.analytics import compare_query
-from benchmarks.common import Claim, cratepy_node, peak_memory_mib
+from benchmarks.common import Claim, cratepy_node
+from harness.processes import peak_memory_mib
 
 ROWS = 2_000_000
 QUERY = "SELECT site, count(*), avg(value) FROM read_{0}('{1}/{2}.{0}') WHERE level > 2 GROUP BY site"

@@ -12,8 +12,8 @@ from functools import partial
 from pathlib import Path
 
 from benchmarks import engines
-from benchmarks.common import Claim, peak_memory_mib
-from demo.processes import Cluster, Node
+from benchmarks.common import Claim
+from harness.processes import Cluster, Node, peak_memory_mib
 
 ROWS = (1_000_000, int(os.environ.get("BENCH_ROWS", "30000000")))
 LIMIT_MIB = 2048

@@ -9,7 +9,7 @@ from pathlib import Path
 import psutil
 
 from benchmarks.common import Claim
-from demo.processes import Cluster, polls
+from harness.processes import Cluster, polls
 
 
 def run() -> list[Claim]:

@@ -9,7 +9,7 @@ from concurrent.futures import ThreadPoolExecutor
 from typing import Final
 
 from benchmarks.common import Claim, cratepy_node
-from demo.processes import Node, polls
+from harness.processes import Node, polls
 
 ROWS: Final = int(os.environ.get("BENCH_ROWS", "3000000"))
 COLUMNS: Final = "(id BIGINT PRIMARY KEY, a DOUBLE PRECISION, s TEXT)"

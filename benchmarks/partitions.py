@@ -12,7 +12,7 @@ import time
 from typing import Final
 
 from benchmarks.common import Claim, cratepy_node
-from demo.processes import Node, polls
+from harness.processes import Node, polls
 
 PARTITIONS: Final = int(os.environ.get("BENCH_PARTITIONS", "1000"))
 ROUNDS: Final = 40

@@ -17,7 +17,7 @@ import duckdb
 
 from benchmarks import clicks, copy_csv, engines, tpch
 from benchmarks.common import Claim
-from demo.processes import Cluster, Node, checked_out
+from harness.processes import Cluster, Node, checked_out
 
 LATEST_RELEASE = "d204bc2"
 COMMIT = os.environ.get("BENCH_COMMIT", LATEST_RELEASE)

@@ -28,7 +28,7 @@ from cratepy.model.catalog.schema import ColumnDefinition, TableDefinition
 from cratepy.model.cluster.commands import CreateTable
 from cratepy.model.cluster.state import ClusterState, NodeInfo
 from cratepy.types.data_types import INTEGER
-from demo.processes import Cluster, Node, SqlError, polls
+from harness.processes import Cluster, Node, SqlError, polls
 
 KILLS = 5
 BATCH = "INSERT INTO batches SELECT g, 'some name', 1.5 FROM generate_series(1, 1000) g"

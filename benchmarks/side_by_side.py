@@ -18,7 +18,8 @@ import psutil
 import psycopg
 from psycopg.pq import ExecStatus
 
-from benchmarks.common import PGBENCH_SECONDS, Claim, cratepy_node, pgbench, postgres_server
+from benchmarks.common import PGBENCH_SECONDS, Claim, cratepy_node, pgbench
+from harness.postgres import postgres_server
 
 TURNS: Final = 3
 TURN_SECONDS: Final = max(1, round(PGBENCH_SECONDS / TURNS))

@@ -14,7 +14,7 @@ from pathlib import Path
 from typing import Final
 
 from benchmarks.common import Claim, cratepy_node
-from demo.processes import Node
+from harness.processes import Node
 
 ROWS: Final = int(os.environ.get("BENCH_ROWS", "3000000"))
 ROUNDS: Final = 3

@@ -12,7 +12,7 @@ import pyarrow.parquet
 
 from benchmarks import engines
 from benchmarks.common import Claim, cratepy_node
-from demo.processes import Node
+from harness.processes import Node
 
 DATA = Path(".demo/tpch").resolve()
 KEYS = {

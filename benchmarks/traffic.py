@@ -22,7 +22,7 @@ from typing import Any, Final
 
 import psycopg
 
-from demo.processes import Cluster, Node, SqlError, polls
+from harness.processes import Cluster, Node, SqlError, polls
 
 _ROWS: Final = 200
 _PAUSE_S: Final = 0.002

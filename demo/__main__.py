@@ -17,14 +17,11 @@ from collections.abc import Iterator, Sequence
 from pathlib import Path
 from typing import Any, Final
 
-import duckdb
-import psycopg
-
-from demo.answers import difference
-from demo.data import DATASETS, Dataset, prepare
 from demo.loss import kill_a_node
-from demo.processes import Cluster, Node
 from demo.tour import TOUR, Stop
+from harness.answers import ask_http, ask_postgres, difference
+from harness.flights import DATASETS, Dataset, load, open_oracle, prepare
+from harness.processes import Cluster, Node
 
 DATA_DIRECTORY: Final = Path(".demo")
 SHARDS: Final = 6
@@ -57,7 +54,7 @@ def _run(directory: Path, files: dict[str, Path], *, is_check: bool) -> int:
     with Cluster(directory) as cluster:
         print(f"three nodes formed a cluster in {time.perf_counter() - started:.1f} s")
         for dataset in DATASETS:
-            load(cluster.nodes[0], dataset, files[dataset.name], shards=SHARDS)
+            _load(cluster.nodes[0], dataset, files[dataset.name])
         passed, failed = _tour(cluster, files)
         survived, lost = kill_a_node(cluster)
         passed, failed = passed + survived, failed + lost
@@ -68,22 +65,13 @@ def _run(directory: Path, files: dict[str, Path], *, is_check: bool) -> int:
     return 0
 
 
-def load(node: Node, dataset: Dataset, file: Path, *, shards: int, schema: str = "doc", is_quiet: bool = False) -> int:
-    """Create a table and load it from its file, with a progress bar. Return the number of rows loaded."""
-    node.sql(dataset.create.format(shards=shards), schema=schema)
+def _load(node: Node, dataset: Dataset, file: Path) -> None:
+    """Create a table and load it from its file, with a progress bar."""
     started = time.perf_counter()
-    statement = f"COPY {dataset.name} FROM ? WITH (format = '{dataset.format}'{dataset.options}) RETURN SUMMARY"
-    with _progress(node, dataset, file) if not is_quiet else contextlib.nullcontext():
-        reply = node.sql(statement, [file.resolve().as_uri()], schema=schema, timeout_s=600)
-    summary = dict(zip(reply["cols"], reply["rows"][0], strict=True))
-    if summary["error_count"]:
-        raise RuntimeError(f"{dataset.name}: {summary['error_count']} rows failed: {summary['errors']}")
-    node.sql(f"REFRESH TABLE {dataset.name}", schema=schema)
-    rows = int(summary["success_count"])
-    if not is_quiet:
-        seconds = time.perf_counter() - started
-        print(f"\r  {dataset.name:<9} {_bar(1.0)} {rows:>7,} rows in {seconds:5.2f} s ({dataset.format})   ")
-    return rows
+    with _progress(node, dataset, file):
+        rows = load(node, dataset, file, shards=SHARDS)
+    seconds = time.perf_counter() - started
+    print(f"\r  {dataset.name:<9} {_bar(1.0)} {rows:>7,} rows in {seconds:5.2f} s ({dataset.format})   ")
 
 
 @contextlib.contextmanager
@@ -139,35 +127,6 @@ def _tour(cluster: Cluster, files: dict[str, Path]) -> tuple[int, int]:
             verdicts.append(f"{name} {milliseconds:.1f} ms, {verdict}")
         print("   " + " · ".join(verdicts))
     return passed, failed
-
-
-def open_oracle(files: dict[str, Path]) -> duckdb.DuckDBPyConnection:
-    """Return a DuckDB connection with the same files loaded as tables."""
-    oracle = duckdb.connect()
-    oracle.execute("SET TimeZone = 'UTC'")
-    readers = {"csv": "read_csv('{}', sample_size = -1)", "json": "read_json('{}')", "parquet": "read_parquet('{}')"}
-    for name, file in files.items():
-        oracle.execute(f"CREATE TABLE {name} AS SELECT * FROM {readers[file.suffix[1:]].format(file)}")
-    return oracle
-
-
-def ask_postgres(node: Node, sql: str, *, schema: str = "doc") -> tuple[list[str], list[tuple[Any, ...]], float]:
-    """Run the query over the PostgreSQL protocol, and return its column names, rows and duration in milliseconds."""
-    address = f"host=127.0.0.1 port={node.psql_port} user=crate dbname={schema}"
-    with psycopg.connect(address, autocommit=True) as connection:
-        started = time.perf_counter()
-        cursor = connection.execute(sql)
-        rows = cursor.fetchall()
-        milliseconds = (time.perf_counter() - started) * 1000
-        return [column.name for column in cursor.description or ()], rows, milliseconds
-
-
-def ask_http(node: Node, sql: str, *, schema: str = "doc") -> tuple[list[str], list[tuple[Any, ...]], float]:
-    """Run the query over HTTP, and return its column names, rows and duration in milliseconds."""
-    started = time.perf_counter()
-    reply = node.sql(sql, schema=schema)
-    milliseconds = (time.perf_counter() - started) * 1000
-    return reply["cols"], [tuple(row) for row in reply["rows"]], milliseconds
 
 
 def _plan(node: Node, stop: Stop) -> list[str]:

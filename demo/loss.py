@@ -7,7 +7,7 @@ from __future__ import annotations
 import threading
 import time
 
-from demo.processes import Cluster, Node, SqlError, polls
+from harness.processes import Cluster, Node, SqlError, polls
 
 _ASKED = "SELECT carrier, count(*) FROM flights GROUP BY carrier ORDER BY 2 DESC LIMIT 1"
 

@@ -15,7 +15,7 @@ from typing import Any, Final, NamedTuple
 
 import psycopg
 
-from demo.processes import Node
+from harness.processes import Node
 
 #: Longer than any fault lasts. A reply that takes longer is a failure in itself.
 ANSWER_TIMEOUT_S: Final = 60.0

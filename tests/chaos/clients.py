@@ -15,7 +15,7 @@ from collections import Counter
 from collections.abc import Callable, Mapping, Sequence, Set
 from typing import Final, Self
 
-from demo.processes import Node, polls
+from harness.processes import Node, polls
 from tests.chaos.answers import Answer, HttpClient, NotConnected, PostgresClient, Refused, Unknown
 from tests.chaos.history import History, Row
 from tests.chaos.linearizability import NEVER, Add, Call, CompareAndSet, Delete, Operation, Read, Write

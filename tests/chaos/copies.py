@@ -11,7 +11,7 @@ from collections import defaultdict
 from collections.abc import Collection, Sequence
 from typing import Any
 
-from demo.processes import Cluster, SqlError, polls
+from harness.processes import Cluster, SqlError, polls
 from tests.chaos.faults import RECOVERY_TIMEOUT_S, first_ready, wait_green
 from tests.netns.network import Network
 

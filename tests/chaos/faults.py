@@ -17,7 +17,7 @@ from dataclasses import dataclass
 from pathlib import Path
 from typing import Final
 
-from demo.processes import Cluster, Node, SqlError, polls, tail
+from harness.processes import Cluster, Node, SqlError, polls, tail
 from tests.netns.network import Network
 
 #: The number of replicas of each table. No more data directories are lost at a time than the smaller number tolerates.

@@ -15,7 +15,7 @@ from collections.abc import Iterable
 from dataclasses import asdict, dataclass, field
 from pathlib import Path
 
-from demo.processes import Node
+from harness.processes import Node
 from tests.chaos.linearizability import NEVER, Add, Call, CompareAndSet, Read, Write, find_violation
 
 #: A row: the table and the key.

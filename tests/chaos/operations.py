@@ -26,7 +26,7 @@ from dataclasses import dataclass
 from pathlib import Path
 from typing import Any, Final, Self
 
-from demo.processes import Node, polls
+from harness.processes import Node, polls
 from tests.chaos.answers import Answer, HttpClient, NotConnected, Refused, Unknown
 from tests.chaos.clients import Clients, counters_of
 from tests.chaos.faults import RECOVERY_TIMEOUT_S

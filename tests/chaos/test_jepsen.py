@@ -12,7 +12,7 @@ from typing import Final
 
 import pytest
 
-from demo.processes import Cluster
+from harness.processes import Cluster
 from tests.chaos.clients import Clients
 from tests.chaos.copies import differing_copies
 from tests.chaos.faults import Fault, Round, run_round, wait_green

@@ -5,7 +5,7 @@ from pathlib import Path
 import psycopg
 import pytest
 
-from demo.processes import Cluster
+from harness.processes import Cluster
 
 HERE = Path(__file__).parent
 INSTALLED = HERE.parents[1] / ".drivers" / "clients"

@@ -26,7 +26,7 @@ from cratepy.model.catalog.names import RelationName
 from cratepy.model.cluster.commands import CreateTable, DropTable, SetClusterSettings, ShardsStarted, StartedCopy
 from cratepy.model.cluster.state import ClusterState
 from cratepy.storage.io.filesystem import SyncFailed
-from demo.processes import free_ports
+from harness.processes import free_ports
 from tests.cluster.states import definition, node
 
 T = RelationName("doc", "t")

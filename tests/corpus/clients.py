@@ -12,7 +12,7 @@ from typing import Any, Protocol
 
 from psycopg import pq
 
-from demo.processes import Node
+from harness.processes import Node
 from tests.corpus.answers import Answer, Failure, Rows
 
 #: The number of prepared statements that a client keeps. The corpus has too many to keep them all.

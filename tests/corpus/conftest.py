@@ -14,7 +14,7 @@ from queue import SimpleQueue
 
 import pytest
 
-from demo.processes import Cluster
+from harness.processes import Cluster
 from tests.corpus.configurations import NODES, AllConfigurations, PairwiseConfigurations
 from tests.corpus.executors import differences
 from tests.corpus.records import Record

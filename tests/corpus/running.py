@@ -10,7 +10,7 @@ from dataclasses import dataclass
 from itertools import count
 
 from cratepy.model.settings.access_paths import CLOSED_PATHS, AccessPath
-from demo.processes import Node
+from harness.processes import Node
 from tests.corpus.answers import Answer, Rows, problem
 from tests.corpus.clients import Client, connect
 from tests.corpus.configurations import Configurations, Deployment, SessionOptions

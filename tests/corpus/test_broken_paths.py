@@ -9,7 +9,7 @@ from pathlib import Path
 import pytest
 
 from cratepy.model.settings.access_paths import AccessPath
-from demo.processes import Cluster
+from harness.processes import Cluster
 from tests.corpus.broken import PLACES
 from tests.corpus.configurations import WRITERS, Deployment, SessionOptions
 from tests.corpus.executors import differences

@@ -14,7 +14,7 @@ from dataclasses import dataclass, field
 from pathlib import Path
 from typing import Final
 
-from demo.processes import Cluster, SqlError, polls
+from harness.processes import Cluster, SqlError, polls
 from tests.crash.killing import strace_refusal
 
 _CLIENTS: Final = 3

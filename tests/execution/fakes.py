@@ -52,7 +52,7 @@ from cratepy.shards.lifecycle.workers import Workers
 from cratepy.storage.segment.column_cache import ColumnCache
 from cratepy.storage.store import ShardStore
 from cratepy.types.data_types import BIGINT
-from demo.processes import free_ports
+from harness.processes import free_ports
 
 TABLE = RelationName("doc", "t")
 TABLE_UUID = "table-1"

@@ -9,8 +9,8 @@ import tempfile
 from collections.abc import Iterator
 from pathlib import Path
 
-from benchmarks.common import postgres_server
-from demo.processes import Cluster
+from harness.postgres import postgres_server
+from harness.processes import Cluster
 from tests.fuzz.checking import Checker
 from tests.fuzz.databases import SHARDS, open_ours, open_postgres
 

@@ -19,7 +19,7 @@ from pathlib import Path
 from types import FrameType, TracebackType
 from typing import Any, Final, Self
 
-from demo.processes import Node, SqlError
+from harness.processes import Node, SqlError
 
 _SUBNET: Final = "10.231.77"
 _SECRET: Final = "only for this test network"

@@ -13,7 +13,7 @@ from collections.abc import Callable
 from pathlib import Path
 from typing import Final
 
-from demo.processes import Node, SqlError
+from harness.processes import Node, SqlError
 from tests.netns.network import Network, network
 
 #: The limits promised with default settings: to replace a silent node, for a minority to refuse, and to re-form the

@@ -7,7 +7,7 @@ from pathlib import Path
 
 import pytest
 
-from demo.processes import Cluster
+from harness.processes import Cluster
 from tests.processes.web import request
 
 ROOT = Path(__file__).parents[2]

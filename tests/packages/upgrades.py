@@ -8,7 +8,7 @@ from pathlib import Path
 
 import psutil
 
-from demo.processes import Cluster, SqlError, checked_out, polls
+from harness.processes import Cluster, SqlError, checked_out, polls
 from tests.processes.web import request
 
 FIRST_FORMAT, WITH_REPLICAS, LATEST_RELEASE = "790f2d3", "c5023aa", "d204bc2"

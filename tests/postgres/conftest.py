@@ -1,7 +1,7 @@
 import psycopg
 import pytest
 
-from demo.processes import Cluster
+from harness.processes import Cluster
 
 
 @pytest.fixture(scope="package")

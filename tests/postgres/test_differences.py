@@ -3,7 +3,7 @@
 import pytest
 from psycopg import OperationalError, errors
 
-from demo.processes import SqlError, polls
+from harness.processes import SqlError, polls
 
 UNENFORCED = [
     "CREATE TEMP TABLE u (id INT PRIMARY KEY, name TEXT UNIQUE)",

@@ -10,7 +10,7 @@ import pyarrow.parquet as pq
 import pytest
 
 from cratepy.protocols.http.requests import RequestParser
-from demo.processes import SqlError
+from harness.processes import SqlError
 from tests.processes.web import request
 
 

@@ -5,7 +5,7 @@ from concurrent.futures import ThreadPoolExecutor
 import psycopg
 import pytest
 
-from demo.processes import Cluster, polls
+from harness.processes import Cluster, polls
 from tests.processes.test_peer_recovery import wait_until_green
 
 

@@ -9,7 +9,7 @@ from psycopg import errors
 from cratepy.functions.scalar.enums_and_composites import encode_sort_key
 from cratepy.types.data_types import TEXT, array_of, row_of
 from cratepy.types.user_type_values import format_composite, parse_composite
-from demo.processes import SqlError
+from harness.processes import SqlError
 from tests.processes.test_clients import with_asyncpg
 
 TEXTS = st.none() | st.text(' a,"\\(){}\nNUL')

@@ -41,7 +41,7 @@ def transcript(dsn, script, *, binary=False):
 
 
 if __name__ == "__main__":
-    from benchmarks.common import postgres_server
+    from harness.postgres import postgres_server
 
     with postgres_server() as postgres:
         for path in SCRIPTS:

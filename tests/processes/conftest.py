@@ -10,9 +10,8 @@ from pathlib import Path
 import duckdb
 import pytest
 
-from demo.__main__ import load, open_oracle
-from demo.data import DATASETS, prepare
-from demo.processes import Cluster
+from harness.flights import DATASETS, load, open_oracle, prepare
+from harness.processes import Cluster
 
 #: The number of shards of the tables in each schema. Query results must not depend on it.
 SHARD_COUNTS = {"one": 1, "three": 3, "seven": 7}
@@ -49,5 +48,5 @@ def flights(cluster: Cluster, flights_files: dict[str, Path]) -> Cluster:
     for number, (schema, shards) in enumerate(SHARD_COUNTS.items()):
         for dataset in DATASETS:
             file = flights_files[dataset.name]
-            load(cluster.nodes[number % 3], dataset, file, shards=shards, schema=schema, is_quiet=True)
+            load(cluster.nodes[number % 3], dataset, file, shards=shards, schema=schema)
     return cluster

@@ -8,7 +8,7 @@ from pathlib import Path
 
 import pytest
 
-from demo.processes import Cluster, Node, SqlError, polls
+from harness.processes import Cluster, Node, SqlError, polls
 
 
 def _wait(what: str, is_true: object) -> None:

@@ -5,9 +5,8 @@ from __future__ import annotations
 import duckdb
 import pytest
 
-from demo.__main__ import ask_http, ask_postgres
-from demo.answers import difference
-from demo.processes import Cluster
+from harness.answers import ask_http, ask_postgres, difference
+from harness.processes import Cluster
 from tests.processes.conftest import SHARD_COUNTS
 from tests.processes.statements import STATEMENTS
 

@@ -14,7 +14,7 @@ from typing import Any
 import psycopg
 import pytest
 
-from demo.processes import Cluster, Node, SqlError, free_ports, polls
+from harness.processes import Cluster, Node, SqlError, free_ports, polls
 
 
 def error_of(node: Node, statement: str, *args: Any) -> tuple[int, int, str]:

@@ -6,7 +6,7 @@ import random
 
 import pytest
 
-from demo.processes import SqlError
+from harness.processes import SqlError
 from tests.processes.web import request
 
 

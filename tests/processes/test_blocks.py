@@ -6,7 +6,7 @@ import threading
 
 import pytest
 
-from demo.processes import Cluster, SqlError
+from harness.processes import Cluster, SqlError
 
 
 def test_a_write_block_stops_writers_on_all_nodes_and_can_be_removed(cluster: Cluster) -> None:

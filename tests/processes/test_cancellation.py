@@ -13,7 +13,7 @@ import psutil
 import psycopg
 import pytest
 
-from demo.processes import Cluster, Node, SqlError, polls
+from harness.processes import Cluster, Node, SqlError, polls
 
 #: After a cancellation the nodes get this long to stop …
 GRACE_S = 0.1

@@ -7,7 +7,7 @@ from pathlib import Path
 
 import pytest
 
-from demo.processes import Cluster, SqlError, polls
+from harness.processes import Cluster, SqlError, polls
 
 
 def test_columns_are_renamed_and_dropped_while_all_nodes_write(cluster: Cluster) -> None:

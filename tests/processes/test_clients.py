@@ -17,7 +17,7 @@ import crate.client
 import psycopg
 import pytest
 
-from demo.processes import Cluster, Node
+from harness.processes import Cluster, Node
 
 needs_psql = pytest.mark.skipif(
     shutil.which("psql") is None, reason="psql is not installed (Debian: postgresql-client)"

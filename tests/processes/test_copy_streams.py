@@ -14,7 +14,7 @@ import asyncpg
 import psycopg
 import pytest
 
-from demo.processes import Cluster, Node, SqlError
+from harness.processes import Cluster, Node, SqlError
 
 
 @pytest.fixture(scope="module")

@@ -8,7 +8,7 @@ from pathlib import Path
 
 import pytest
 
-from demo.processes import Cluster, SqlError
+from harness.processes import Cluster, SqlError
 
 COLUMNS = (
     "id INTEGER PRIMARY KEY, t TEXT, d DOUBLE PRECISION, r REAL, n NUMERIC(10, 2), ts TIMESTAMP, dt DATE, "

@@ -6,7 +6,7 @@ import threading
 from itertools import chain
 from pathlib import Path
 
-from demo.processes import Cluster, SqlError
+from harness.processes import Cluster, SqlError
 from tests.processes.guides import sql_blocks
 
 

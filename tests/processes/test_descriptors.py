@@ -12,7 +12,7 @@ import socket
 import psycopg
 import pytest
 
-from demo.processes import Cluster, polls
+from harness.processes import Cluster, polls
 
 #: The descriptors allowed beyond those of an idle node, for this test's clients and shards.
 MORE = 120

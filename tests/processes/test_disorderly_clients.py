@@ -15,7 +15,7 @@ from pathlib import Path
 
 import pytest
 
-from demo.processes import Cluster, Node
+from harness.processes import Cluster, Node
 from tests.protocols.postgres.test_decoder import frame
 from tests.server.postgres.test_listener import SYNC, Wire, execute, parse, plain_bind
 

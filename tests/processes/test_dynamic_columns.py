@@ -10,7 +10,7 @@ from typing import Any
 
 import pytest
 
-from demo.processes import Cluster, Node, SqlError
+from harness.processes import Cluster, Node, SqlError
 
 
 @pytest.fixture(scope="module")

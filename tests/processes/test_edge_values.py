@@ -18,7 +18,7 @@ import pyarrow as pa
 import pyarrow.parquet as pq
 import pytest
 
-from demo.processes import Cluster, Node
+from harness.processes import Cluster, Node
 
 _ROWS: Final = 13
 _TEXTS: Final = [

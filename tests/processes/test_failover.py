@@ -6,7 +6,7 @@ import signal
 import time
 from pathlib import Path
 
-from demo.processes import Cluster, SqlError, is_alive, polls
+from harness.processes import Cluster, SqlError, is_alive, polls
 from tests.processes.test_peer_recovery import wait_until_green
 
 #: The documented upper bound. The usual time is a fraction of it.

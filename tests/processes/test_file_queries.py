@@ -14,7 +14,7 @@ import pyarrow.parquet as pq
 import pytest
 from moto.server import ThreadedMotoServer
 
-from demo.processes import Cluster, SqlError, polls
+from harness.processes import Cluster, SqlError, polls
 from tests.processes.web import request
 
 EXPORT = (

@@ -6,7 +6,7 @@ from pathlib import Path
 
 import psycopg
 
-from demo.processes import Cluster
+from harness.processes import Cluster
 
 
 def test_skipped_rows_are_reported_over_both_protocols(cluster: Cluster, tmp_path: Path) -> None:

@@ -19,7 +19,7 @@ import asyncpg
 import pytest
 
 from cratepy.execution.external.database_client import DatabaseAddress, connect
-from demo.processes import SqlError
+from harness.processes import SqlError
 
 
 def _sized(data):

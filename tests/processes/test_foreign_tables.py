@@ -6,8 +6,8 @@ import socket
 import psycopg
 import pytest
 
-from benchmarks.common import postgres_server
-from demo.processes import SqlError
+from harness.postgres import postgres_server
+from harness.processes import SqlError
 
 TABLE = """CREATE TABLE far.orders AS
 SELECT g AS id, 'k' || g % 4 AS kind, (g / 4.0)::numeric(10, 2) AS price, nullif(g % 5, 0)::float8 AS weight,

@@ -14,7 +14,7 @@ from pathlib import Path
 import psycopg
 import pytest
 
-from demo.processes import Cluster, Node, SqlError, polls
+from harness.processes import Cluster, Node, SqlError, polls
 
 STATES = "SELECT DISTINCT state FROM sys.shards WHERE table_name = 'filled'"
 

@@ -17,7 +17,7 @@ import pytest
 from psycopg import pq
 
 from cratepy.model.catalog.sql_text import quote_literal
-from demo.processes import Cluster, Node, SqlError
+from harness.processes import Cluster, Node, SqlError
 from tests.processes.test_peer_recovery import wait_until_green
 from tests.processes.web import request
 

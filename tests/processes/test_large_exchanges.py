@@ -3,7 +3,7 @@
 import psycopg
 import pytest
 
-from demo.processes import polls
+from harness.processes import polls
 from tests.processes.test_large_scans import figure
 
 

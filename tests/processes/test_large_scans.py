@@ -10,10 +10,9 @@ import psutil
 import psycopg
 import pytest
 
-from benchmarks.common import peak_memory_mib
 from cratepy import limits
-from demo.answers import difference
-from demo.processes import Cluster, polls
+from harness.answers import difference
+from harness.processes import Cluster, peak_memory_mib, polls
 
 ROWS = 400_000
 SETUP = (

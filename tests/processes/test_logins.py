@@ -23,7 +23,7 @@ import pytest
 from cryptography.hazmat.primitives.asymmetric import rsa
 
 from cratepy.records import dataclass
-from demo.processes import START_TIMEOUT_S, Node, free_ports, polls, tail
+from harness.processes import START_TIMEOUT_S, Node, free_ports, polls, tail
 
 PASSWORD = "cörrect horse"
 DRIVERS = Path(__file__).parents[2] / ".drivers"

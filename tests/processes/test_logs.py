@@ -6,7 +6,7 @@ from typing import Any
 
 import pytest
 
-from demo.processes import Cluster
+from harness.processes import Cluster
 
 OBJECTS: list[Any] = [{"http.status": 200, "n": 1}, {"http.status": "timeout"}, 5, {"n": "x"}, {"http.status": 404}]
 

@@ -9,7 +9,7 @@ from pathlib import Path
 
 import pytest
 
-from demo.processes import Cluster, Node, SqlError, polls
+from harness.processes import Cluster, Node, SqlError, polls
 
 
 def freeze(node: Node, how: int) -> None:

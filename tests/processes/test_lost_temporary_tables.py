@@ -10,7 +10,7 @@ from typing import Any
 import psycopg
 import pytest
 
-from demo.processes import Cluster
+from harness.processes import Cluster
 
 Connection = psycopg.Connection[Any]
 

@@ -4,7 +4,7 @@ from __future__ import annotations
 
 import pytest
 
-from demo.processes import Cluster, Node, SqlError
+from harness.processes import Cluster, Node, SqlError
 from tests.processes.test_peer_recovery import wait_until_green
 
 

@@ -19,7 +19,7 @@ from prometheus_client.parser import text_string_to_metric_families
 
 from cratepy import limits
 from cratepy.server.cli.commands.terminal import Progress
-from demo.processes import Cluster, polls
+from harness.processes import Cluster, polls
 from tests.processes.web import request
 
 

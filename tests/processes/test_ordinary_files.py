@@ -9,7 +9,7 @@ import pyarrow.parquet as pq
 import pytest
 
 from cratepy import limits
-from demo.processes import Cluster, SqlError
+from harness.processes import Cluster, SqlError
 from tests.processes.web import request
 
 YEAR_10000_MS = 253_402_300_800_000

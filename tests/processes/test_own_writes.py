@@ -13,7 +13,7 @@ from typing import Any
 import psycopg
 import pytest
 
-from demo.processes import Cluster, Node
+from harness.processes import Cluster, Node
 from tests.processes.test_peer_recovery import wait_until_green
 
 _OPTIONS = "CLUSTERED INTO 2 SHARDS WITH (refresh_interval = 0)"  # no automatic refresh

@@ -11,7 +11,7 @@ from pathlib import Path
 
 import pytest
 
-from demo.processes import Cluster, Node, SqlError, polls
+from harness.processes import Cluster, Node, SqlError, polls
 from tests.processes.test_peer_recovery import wait_until_green
 
 WRITERS = 6

@@ -9,7 +9,7 @@ from pathlib import Path
 
 import pytest
 
-from demo.processes import Cluster, Node, polls
+from harness.processes import Cluster, Node, polls
 from tests.chaos.clients import Clients
 from tests.chaos.history import History
 from tests.processes.test_peer_recovery import wait_until_green

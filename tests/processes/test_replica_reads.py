@@ -5,7 +5,7 @@ from __future__ import annotations
 import threading
 from pathlib import Path
 
-from demo.processes import Cluster, Node, polls
+from harness.processes import Cluster, Node, polls
 from tests.processes.test_peer_recovery import wait_until_green
 
 

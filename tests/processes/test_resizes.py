@@ -7,7 +7,7 @@ from concurrent.futures import ThreadPoolExecutor
 
 import pytest
 
-from demo.processes import Cluster, SqlError
+from harness.processes import Cluster, SqlError
 from tests.chaos.clients import Clients
 from tests.chaos.history import History
 from tests.processes.test_peer_recovery import wait_until_green

@@ -6,7 +6,7 @@ import time
 
 import pytest
 
-from demo.processes import SqlError
+from harness.processes import SqlError
 from tests.processes.waiting import wait_for
 
 DAY_MS = 86_400_000

@@ -14,7 +14,7 @@ from typing import Any
 import psycopg
 import pytest
 
-from demo.processes import Cluster, Node, SqlError
+from harness.processes import Cluster, Node, SqlError
 
 WORDS = [a + b for a in ("ba", "de", "fi", "go", "ku") for b in ("lan", "mer", "nop", "rist", "sut", "tav")]
 ROWS = 600

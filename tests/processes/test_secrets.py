@@ -7,7 +7,7 @@ import socket
 import psycopg
 import pytest
 
-from demo.processes import SqlError
+from harness.processes import SqlError
 
 STATEMENTS = [
     "CREATE USER masked WITH (password = $pw$hush1$pw$)",

@@ -7,7 +7,7 @@ import asyncio
 import asyncpg
 import pytest
 
-from demo.processes import Cluster, SqlError
+from harness.processes import Cluster, SqlError
 
 
 def test_a_generated_column_cannot_be_set_to_a_different_value(cluster: Cluster) -> None:

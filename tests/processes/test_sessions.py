@@ -9,7 +9,7 @@ from typing import Any
 
 import psycopg
 
-from demo.processes import Cluster, Node
+from harness.processes import Cluster, Node
 
 
 def _connect(node: Node) -> psycopg.Connection[Any]:

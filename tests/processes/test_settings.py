@@ -7,7 +7,7 @@ from pathlib import Path
 import psycopg
 import pytest
 
-from demo.processes import Cluster, SqlError
+from harness.processes import Cluster, SqlError
 
 LIMITS = ("http.max_content_length=300kb", "statement_max_length=280000")
 PORTS = ("http.publish_port=7777", "psql.publish_port=7778")

@@ -7,7 +7,7 @@ from pathlib import Path
 
 import psycopg
 
-from demo.processes import Cluster, free_ports
+from harness.processes import Cluster, free_ports
 
 _CLIENTS = 48
 

@@ -5,7 +5,7 @@ from __future__ import annotations
 import psycopg
 import pytest
 
-from demo.processes import Cluster, SqlError, polls
+from harness.processes import Cluster, SqlError, polls
 from tests.processes.test_cancellation import Running, jobs_like, wait_running
 
 

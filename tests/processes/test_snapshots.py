@@ -10,7 +10,7 @@ from pathlib import Path
 
 import pytest
 
-from demo.processes import Cluster, Node, SqlError, polls
+from harness.processes import Cluster, Node, SqlError, polls
 from tests.storage.repository.s3_server import ACCESS_KEY, BUCKET, SECRET_KEY, S3Server
 
 #: The URLs that are allowed for repositories.

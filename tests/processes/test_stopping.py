@@ -11,7 +11,7 @@ from typing import Any
 import psycopg
 import pytest
 
-from demo.processes import Cluster, Node
+from harness.processes import Cluster, Node
 
 
 def _asked(node: Node, answers: list[Any]) -> threading.Thread:

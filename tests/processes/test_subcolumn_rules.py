@@ -7,7 +7,7 @@ from pathlib import Path
 
 import pytest
 
-from demo.processes import Cluster, SqlError
+from harness.processes import Cluster, SqlError
 
 
 def test_every_write_applies_sub_column_defaults_and_constraints(cluster: Cluster, tmp_path: Path) -> None:

@@ -6,7 +6,7 @@ import os
 
 import pytest
 
-from demo.processes import Cluster, SqlError, polls
+from harness.processes import Cluster, SqlError, polls
 from tests.processes.guides import sql_blocks
 from tests.processes.test_peer_recovery import wait_until_green
 from tests.processes.waiting import wait_for

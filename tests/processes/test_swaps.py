@@ -7,7 +7,7 @@ from __future__ import annotations
 import itertools
 import threading
 
-from demo.processes import Cluster, Node
+from harness.processes import Cluster, Node
 from tests.processes.test_peer_recovery import wait_until_green
 
 _SWAPS = 10

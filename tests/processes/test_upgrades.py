@@ -22,7 +22,7 @@ from pathlib import Path
 import pytest
 
 from cratepy.storage.manifest import decode_manifest
-from demo.processes import Cluster, Node, SqlError
+from harness.processes import Cluster, Node, SqlError
 from tests.processes.test_peer_recovery import wait_until_green
 from tests.processes.web import request
 

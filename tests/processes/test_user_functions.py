@@ -5,7 +5,7 @@ import socket
 import psycopg
 import pytest
 
-from demo.processes import SqlError
+from harness.processes import SqlError
 
 
 @pytest.fixture(scope="module")

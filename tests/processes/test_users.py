@@ -11,7 +11,7 @@ from typing import Any
 import psycopg
 import pytest
 
-from demo.processes import Cluster, Node, polls
+from harness.processes import Cluster, Node, polls
 
 PASSWORD = "correct horse"
 

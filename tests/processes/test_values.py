@@ -10,7 +10,7 @@ from typing import Any
 import psycopg
 import pytest
 
-from demo.processes import Cluster, Node
+from harness.processes import Cluster, Node
 
 COLUMNS = "d, r, t, ts, b, n, i, dt, bo"
 #: The rows in their JSON form, in which a value that is not a JSON number is a string.

@@ -5,7 +5,7 @@ import pyarrow as pa
 import pyarrow.parquet as pq
 import pytest
 
-from demo.processes import SqlError, polls
+from harness.processes import SqlError, polls
 
 ROWS = 20_000
 VECTORS = np.random.default_rng(1).normal(size=(ROWS, 8)).astype(np.float32)

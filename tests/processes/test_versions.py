@@ -6,7 +6,7 @@ import threading
 
 import pytest
 
-from demo.processes import Cluster, Node, SqlError
+from harness.processes import Cluster, Node, SqlError
 
 KEYS_ONLY = "equals comparisons on primary key columns"
 

@@ -10,7 +10,7 @@ from typing import Any, Final
 
 import pytest
 
-from demo.processes import Cluster, Node, SqlError
+from harness.processes import Cluster, Node, SqlError
 
 TYPES: Final = [
     "BYTE", "INTEGER", "BIGINT", "REAL", "DOUBLE PRECISION", "NUMERIC(6, 2)", "BOOLEAN", "TEXT", "VARCHAR(3)",

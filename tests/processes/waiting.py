@@ -2,7 +2,7 @@
 
 from __future__ import annotations
 
-from demo.processes import SqlError, polls
+from harness.processes import SqlError, polls
 
 
 def wait_for(node, query, expected):

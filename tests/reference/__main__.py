@@ -1,7 +1,7 @@
 import tempfile
 from pathlib import Path
 
-from demo.processes import Cluster
+from harness.processes import Cluster
 from tests.reference.pages import DIRECTORY, pages
 
 with tempfile.TemporaryDirectory() as directory, Cluster(Path(directory), 1) as cluster:

@@ -1,12 +1,20 @@
-"""Compares the results of two databases: as multisets unless the order matters, and floats to a relative 1e-9."""
+"""Fetches query results over both protocols, and compares the results of two databases.
+
+Results are compared as multisets unless the order matters, and floats to a relative 1e-9.
+"""
 
 from __future__ import annotations
 
 import datetime
 import decimal
 import math
+import time
 from collections.abc import Sequence
 from typing import Any
+
+import psycopg
+
+from harness.processes import Node
 
 Row = tuple[Any, ...]
 
@@ -63,3 +71,22 @@ def _sort_key(row: Row) -> list[tuple[int, str]]:
         else:
             key.append((0 if value is not None else 2, str(value)))
     return key
+
+
+def ask_postgres(node: Node, sql: str, *, schema: str = "doc") -> tuple[list[str], list[tuple[Any, ...]], float]:
+    """Run the query over the PostgreSQL protocol, and return its column names, rows and duration in milliseconds."""
+    address = f"host=127.0.0.1 port={node.psql_port} user=crate dbname={schema}"
+    with psycopg.connect(address, autocommit=True) as connection:
+        started = time.perf_counter()
+        cursor = connection.execute(sql)
+        rows = cursor.fetchall()
+        milliseconds = (time.perf_counter() - started) * 1000
+        return [column.name for column in cursor.description or ()], rows, milliseconds
+
+
+def ask_http(node: Node, sql: str, *, schema: str = "doc") -> tuple[list[str], list[tuple[Any, ...]], float]:
+    """Run the query over HTTP, and return its column names, rows and duration in milliseconds."""
+    started = time.perf_counter()
+    reply = node.sql(sql, schema=schema)
+    milliseconds = (time.perf_counter() - started) * 1000
+    return reply["cols"], [tuple(row) for row in reply["rows"]], milliseconds

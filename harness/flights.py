@@ -9,10 +9,13 @@ from dataclasses import dataclass
 from pathlib import Path
 from typing import Final
 
+import duckdb
 import pyarrow as pa
 import pyarrow.compute as pc
 import pyarrow.csv
 import pyarrow.parquet
+
+from harness.processes import Node
 
 
 @dataclass(frozen=True)
@@ -110,3 +113,25 @@ def _write(table: pa.Table, file: Path, format: str) -> None:
         pa.csv.write_csv(text, file, pa.csv.WriteOptions(quoting_style="needed"))
     else:
         file.write_text("".join(json.dumps(row) + "\n" for row in table.to_pylist()), encoding="utf-8")
+
+
+def open_oracle(files: dict[str, Path]) -> duckdb.DuckDBPyConnection:
+    """Return a DuckDB connection with the same files loaded as tables."""
+    oracle = duckdb.connect()
+    oracle.execute("SET TimeZone = 'UTC'")
+    readers = {"csv": "read_csv('{}', sample_size = -1)", "json": "read_json('{}')", "parquet": "read_parquet('{}')"}
+    for name, file in files.items():
+        oracle.execute(f"CREATE TABLE {name} AS SELECT * FROM {readers[file.suffix[1:]].format(file)}")
+    return oracle
+
+
+def load(node: Node, dataset: Dataset, file: Path, *, shards: int, schema: str = "doc") -> int:
+    """Create a table and load it from its file. Return the number of rows loaded."""
+    node.sql(dataset.create.format(shards=shards), schema=schema)
+    statement = f"COPY {dataset.name} FROM ? WITH (format = '{dataset.format}'{dataset.options}) RETURN SUMMARY"
+    reply = node.sql(statement, [file.resolve().as_uri()], schema=schema, timeout_s=600)
+    summary = dict(zip(reply["cols"], reply["rows"][0], strict=True))
+    if summary["error_count"]:
+        raise RuntimeError(f"{dataset.name}: {summary['error_count']} rows failed: {summary['errors']}")
+    node.sql(f"REFRESH TABLE {dataset.name}", schema=schema)
+    return int(summary["success_count"])

@@ -1,0 +1,5 @@
+"""What the tests, the demo and the benchmarks share. It is not installed with cratepy.
+
+``processes`` starts nodes and clusters on loopback; start reading there. ``postgres`` starts a PostgreSQL server to
+compare with, ``flights`` provides the sample data, and ``answers`` fetches and compares query results.
+"""
