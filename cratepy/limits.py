@@ -897,6 +897,20 @@ TRACEPARENT_CHARS_MAX: Final = 64
 TRACES_TIMEOUT_S: Final = 2
 #: How often the event loop's delay is measured.
 LOOP_PROBE_INTERVAL_S: Final = 0.5
+#: sys.load_history keeps one hour of samples on each node.
+LOAD_SAMPLE_INTERVAL_MS: Final = 10_000
+LOAD_SAMPLES_MAX: Final = 360
+#: How many departed nodes are remembered, and how long one that does not vote is reported as missing.
+MISSING_NODES_MAX: Final = 100
+MISSING_NODE_KEPT_MS: Final = 24 * 3_600_000
+#: The number of tables or nodes that a row of sys.checks names.
+CHECK_NAMES_MAX: Final = 10
+#: The number of rows in the preview of an upload.
+UPLOAD_PREVIEW_ROWS: Final = 10
+#: The number of statements in the shell's history.
+SHELL_HISTORY_MAX: Final = 1_000
+#: A longer unknown name gets no suggestion, because comparing names takes quadratic time.
+SUGGESTED_NAME_CHARS_MAX: Final = 100
 #: The delay after which the command line shows the progress of a long operation, and how often it updates it.
 PROGRESS_AFTER_S: Final = 2.0
 PROGRESS_INTERVAL_S: Final = 0.5

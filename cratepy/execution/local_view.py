@@ -17,6 +17,7 @@ from cratepy.model.plan.plans import PreparePlan
 from cratepy.records import dataclass
 
 if TYPE_CHECKING:
+    from cratepy.cluster.missing_nodes import MissingNode
     from cratepy.errors import CrateError
     from cratepy.storage.repository.layout import SnapshotHead
     from cratepy.storage.shard import Shard
@@ -183,6 +184,8 @@ class LocalView:
     #: The open shard copies of this node. ``shard.stats()`` has their metrics, and ``state`` has their routing.
     shards: Callable[[], Sequence[Shard]]
     sessions: Callable[[], Sequence[SessionEntry]] = no_entries
+    load_samples: Callable[[], Sequence[Mapping[str, float]]] = no_entries
+    missing_nodes: Callable[[], Sequence[MissingNode]] = no_entries
     conflicts: Callable[[], Sequence[ConflictEntry]] = no_entries
     #: The directory of the node's shards, used for disk metrics.
     data_path: str = "/"

@@ -20,6 +20,7 @@ from msgspec.structs import replace
 
 from cratepy import limits
 from cratepy.clock import Clock
+from cratepy.cluster.missing_nodes import MissingNodeTracker
 from cratepy.cluster.service import ClusterService
 from cratepy.errors import (
     CLIENT_DISCONNECTED,
@@ -47,6 +48,7 @@ from cratepy.execution.results import BulkItem, Result, run_length_encode
 from cratepy.execution.routing_retry import Recompile, RoutingRetrier
 from cratepy.execution.scan.inline_searches import InlineSearches
 from cratepy.execution.sequences import Sequences
+from cratepy.execution.system.load_history import LoadHistory
 from cratepy.execution.system.tables import SystemTables
 from cratepy.execution.writes.inserts import StaleInBulk
 from cratepy.execution.writes.write_service import WriteService
@@ -156,6 +158,9 @@ class ExecutionService:
         self._refresher = Refresher(
             store=store, workers=self._workers, clock=clock, on_failed=self._shard_lifecycle.on_failed
         )
+        self._missing_nodes = MissingNodeTracker(clock)
+        cluster.add_applier(self._missing_nodes.apply)
+        self.load_history = LoadHistory(self._jobs.durations, clock)
         self._scrubber = Scrubber(store=store, clock=clock)
         self._killer = KillExecutor(cluster=cluster, jobs=self._jobs)
         self.alter_cluster = AlterClusterExecutor(
@@ -438,6 +443,8 @@ class ExecutionService:
             state=self._cluster.state,
             jobs=self._jobs.jobs,
             jobs_log=self._jobs.jobs_log,
+            load_samples=self.load_history.list_samples,
+            missing_nodes=partial(self._missing_nodes.find_missing, self._cluster.state),
             operations=self._jobs.operations,
             operations_log=self._jobs.operations_log,
             shards=self._store.shards,

@@ -348,6 +348,7 @@ class _Node:
         await nursery.start(self._execution.run)
         nursery.start_soon(self._statements.row_counts.run)
         nursery.start_soon(self._metrics.watch_event_loop)
+        nursery.start_soon(self._execution.load_history.run)
         nursery.start_soon(release_memory_periodically, self._statements.engine)
         nursery.start_soon(self._preload_engine)
         nursery.start_soon(RetentionSchedule(self._cluster, services).run)

@@ -65,6 +65,7 @@ def test_checks_and_health_can_be_read_without_a_master(tmp_path: Path) -> None:
         query = "SELECT health, description FROM sys.cluster_health"
         _wait("the master is missed", lambda: "No master" in left.sql(query)["rows"][0][1])
         assert left.sql(query)["rows"][0][0] == "RED"
-        assert left.sql("SELECT id FROM sys.checks ORDER BY id")["rows"] == [[2], [101], [102], [103], [104], [105]]
+        assert left.sql("SELECT id FROM sys.checks ORDER BY id")["rows"] == [[2], *([n] for n in range(101, 110))]
+        assert left.sql("SELECT id FROM sys.checks WHERE NOT passed AND id > 106")["rows"] == [[107]]
         rows = left.sql("SELECT DISTINCT node_id FROM sys.node_checks")["rows"]
         assert rows == left.sql("SELECT id FROM sys.nodes WHERE name = ?", [left.name])["rows"]

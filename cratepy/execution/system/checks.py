@@ -9,14 +9,19 @@ settings (node checks 1 to 3). Neither table needs a master: each node answers f
 from __future__ import annotations
 
 from collections import Counter
-from collections.abc import Iterable, Iterator, Mapping
+from collections.abc import Iterable, Iterator, Mapping, Sequence
+from datetime import UTC, datetime
 from typing import Final
 
 import psutil
 
 from cratepy import limits
+from cratepy.cluster.missing_nodes import MissingNode
+from cratepy.execution.system.information_schema import entries_with_shards
 from cratepy.execution.system.view import Provider, Row, SystemView
+from cratepy.model.catalog.schema import TableDefinition
 from cratepy.model.cluster.state import ClusterState, NodeInfo
+from cratepy.model.cluster.table_health import table_health, tolerated_node_failures, wanted_replicas
 from cratepy.model.cluster.watermarks import levels_reached
 from cratepy.records import dataclass
 
@@ -129,8 +134,62 @@ def _check_same_version(state: ClusterState) -> Check:
     return Check(105, LOW, text, len(versions) <= 1)
 
 
+def redundancy_checks(state: ClusterState, visible: ClusterState, missing: Sequence[MissingNode]) -> tuple[Check, ...]:
+    """Return the checks for missing nodes and replicas. They name only the tables that are in ``visible``."""
+    data_nodes = sum(node.is_data for node in state.nodes.values())
+    tables = list(entries_with_shards(visible))
+    return (
+        _check_missing_nodes(missing),
+        _check_fault_tolerance(state, missing),
+        _check_tables(
+            108,
+            "Every shard should have a started primary and all its replicas.",
+            [table for table in tables if table_health(visible, table.uuid).color != "GREEN"],
+        ),
+        _check_tables(
+            109,
+            f"A table should have fewer replicas than the cluster has data nodes ({data_nodes}), because each copy of "
+            "a shard needs its own node.",
+            [table for table in tables if wanted_replicas(table, data_nodes) >= data_nodes],
+        ),
+    )
+
+
+def _check_missing_nodes(missing: Sequence[MissingNode]) -> Check:
+    text = "All nodes should be in the cluster, unless they were decommissioned."
+    if missing:
+        text += f" Missing: {_list_names([_describe_missing(node) for node in missing])}."
+    return Check(106, HIGH, text, not missing)
+
+
+def _describe_missing(node: MissingNode) -> str:
+    if node.info is None or node.since_ms is None:
+        return node.id
+    return f"{node.info.name} since {datetime.fromtimestamp(node.since_ms / 1000, UTC):%Y-%m-%d %H:%M:%S} UTC"
+
+
+def _check_fault_tolerance(state: ClusterState, missing: Sequence[MissingNode]) -> Check:
+    tolerated = tolerated_node_failures(state)
+    text = (
+        "A cluster of several nodes should keep a majority of its voting nodes and a copy of every shard when any one "
+        f"node fails. The number of nodes that it can lose now is {tolerated}."
+    )
+    return Check(107, HIGH, text, tolerated > 0 or len(state.nodes) + len(missing) < 2)
+
+
+def _check_tables(check_id: int, rule: str, failing: Sequence[TableDefinition]) -> Check:
+    names = sorted({str(table.name) for table in failing})
+    return Check(check_id, MEDIUM, f"{rule} Affected tables: {_list_names(names)}." if names else rule, not names)
+
+
+def _list_names(names: Sequence[str]) -> str:
+    omitted = len(names) - limits.CHECK_NAMES_MAX
+    return ", ".join(names[: limits.CHECK_NAMES_MAX]) + (f" and {omitted} more" if omitted > 0 else "")
+
+
 def _cluster_check_rows(view: SystemView) -> Iterator[Row]:
-    for check in cluster_checks(view.state):
+    redundancy = redundancy_checks(view.whole_state, view.state, view.local.missing_nodes())
+    for check in (*cluster_checks(view.state), *redundancy):
         yield {
             "id": check.id,
             "severity": check.severity,

@@ -11,7 +11,7 @@ from cratepy.execution.system.view import Provider, Row, SystemView
 from cratepy.model.catalog.schema import SettingValue
 from cratepy.model.cluster.partitions import ident_of
 from cratepy.model.cluster.state import ClusterState
-from cratepy.model.cluster.table_health import table_health
+from cratepy.model.cluster.table_health import table_health, tolerated_node_failures
 from cratepy.model.settings.cluster_settings import CLUSTER_SETTINGS
 from cratepy.model.settings.session_settings import OPERATION_LIMIT
 
@@ -101,8 +101,16 @@ def _cluster_health(view: SystemView) -> Iterable[Row]:
             "missing_shards": sum(health.missing_primaries for health in healths),
             "underreplicated_shards": sum(health.missing_replicas for health in healths),
             "pending_tasks": view.local.pending_changes(),
+            "tolerated_node_failures": tolerated_node_failures(view.whole_state),
         },
     )
+
+
+def _missing_nodes(view: SystemView) -> Iterator[Row]:
+    for node in view.local.missing_nodes():
+        info = node.info
+        details = {} if info is None else {"name": info.name, "rest_url": f"{info.host}:{info.http_port}"}
+        yield {"id": node.id, "since": node.since_ms, **details}
 
 
 PROVIDERS: Final[Mapping[str, Provider]] = {
@@ -110,4 +118,5 @@ PROVIDERS: Final[Mapping[str, Provider]] = {
     "cluster": _cluster,
     "cluster_health": _cluster_health,
     "health": _health,
+    "missing_nodes": _missing_nodes,
 }

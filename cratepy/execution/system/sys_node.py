@@ -315,6 +315,12 @@ def _progress(local: LocalView, job_id: str) -> dict[str, Any] | None:
     return {"bytes": progress.bytes_done, "bytes_total": progress.bytes_total, "rows": progress.rows}
 
 
+def _load_history(view: SystemView) -> Iterator[Row]:
+    node = _node_reference(view.local)
+    for sample in view.local.load_samples():
+        yield {**sample, "node": node}
+
+
 def _jobs_log(view: SystemView) -> Iterator[Row]:
     for entry in view.local.jobs_log():
         job = entry.job
@@ -404,6 +410,7 @@ PROVIDERS: Final[Mapping[str, Provider]] = {
     "jobs": _jobs,
     "jobs_log": _jobs_log,
     "jobs_metrics": _jobs_metrics,
+    "load_history": _load_history,
     "nodes": _nodes,
     "operations": _operations,
     "operations_log": _operations_log,

@@ -32,6 +32,7 @@ PER_NODE_TABLES: Final = frozenset(
         "jobs",
         "jobs_log",
         "jobs_metrics",
+        "load_history",
         "nodes",
         "node_checks",
         "object_conflicts",

@@ -36,6 +36,24 @@ def table_health(state: ClusterState, table_uuid: str) -> TableHealth:
     )
 
 
+def tolerated_node_failures(state: ClusterState) -> int:
+    """Return how many nodes can fail at the same time, whichever they are, without an outage.
+
+    There is no outage while a majority of the voters and a started copy of every shard remain.
+    """
+    if state.master_id is None:
+        return 0
+    voters = state.coordination.committed_config
+    spare_voters = sum(voter in state.nodes for voter in voters) - (len(voters) // 2 + 1)
+    spare_copies = (
+        sum(copy.state == "started" for copy in shard.copies) - 1
+        for table in state.tables.values()
+        if not table.definition.is_hidden
+        for shard in table.routing
+    )
+    return max(0, min((spare_voters, *spare_copies)))
+
+
 def wanted_replicas(definition: TableDefinition, data_nodes: int) -> int:
     """Return the number of replicas that a table should have.
 

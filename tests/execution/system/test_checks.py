@@ -7,10 +7,12 @@ import pytest
 
 from cratepy import limits
 from cratepy.cluster.metadata.commands import apply
+from cratepy.cluster.missing_nodes import MissingNode
 from cratepy.execution.system import checks
-from cratepy.execution.system.checks import cluster_checks, node_checks
+from cratepy.execution.system.checks import cluster_checks, node_checks, redundancy_checks
 from cratepy.model.cluster.commands import CreatePartitions, CreateTable, NewPartition, SetClusterSettings
-from cratepy.model.cluster.state import ClusterState, Coordination
+from cratepy.model.cluster.state import ClusterState, Coordination, ShardCopy, ShardRouting, TableState
+from cratepy.model.cluster.table_health import tolerated_node_failures
 from cratepy.model.cluster.watermarks import is_above
 from tests.cluster.states import THREE, created, definition, node, with_nodes
 
@@ -138,3 +140,47 @@ def test_a_node_near_its_shard_limit_is_reported() -> None:
 def test_a_failing_disk_dangling_directories_and_a_missing_reserve_are_reported() -> None:
     assert failed_of_node(THREE, problem="a write failed", dangling=1) == [101, 102]
     assert failed_of_node(THREE, reserved=1) == [103]
+
+
+def with_table(state: ClusterState, replicas: str, *holders: str) -> ClusterState:
+    """Return the state with a master, and a table whose only shard has a started copy on each of the holders."""
+    copies = tuple(
+        ShardCopy(allocation_id=holder, node_id=holder, is_primary=holder == holders[0], state="started")
+        for holder in holders
+    )
+    table = replace(definition(shards=1), replicas=replicas)
+    routing = ShardRouting(shard=0, primary_term=1, in_sync=holders, copies=copies)
+    return replace(state, master_id="a", tables={table.uuid: TableState(table, (routing,))})
+
+
+@pytest.mark.parametrize(
+    ("voters", "absent", "replicas", "holders", "tolerated", "failing"),
+    [
+        ("a", "", "0-1", "a", 0, []),
+        ("a", "", "1", "a", 0, [108, 109]),
+        ("abc", "", "1", "ab", 1, []),
+        ("abc", "", "2", "abc", 1, []),
+        ("abc", "", "0", "a", 0, [107]),
+        ("abc", "", "1", "a", 0, [107, 108]),
+        ("abc", "c", "0-1", "ab", 0, [106, 107]),
+        ("abc", "c", "2", "ab", 0, [106, 107, 108, 109]),
+        ("abcde", "", "2", "abc", 2, []),
+        ("abcde", "", "1", "ab", 1, []),
+        ("abcde", "e", "2", "abc", 1, [106]),
+    ],
+)
+def test_fault_tolerance_is_limited_by_both_voters_and_shard_copies(
+    voters: str, absent: str, replicas: str, holders: str, tolerated: int, failing: list[int]
+) -> None:
+    state = with_table(cluster(*voters), replicas, *holders)
+    state = replace(state, nodes={key: member for key, member in state.nodes.items() if key != absent})
+    assert tolerated_node_failures(state) == tolerated
+    assert [c.id for c in redundancy_checks(state, state, list(map(MissingNode, absent))) if not c.passed] == failing
+
+
+def test_redundancy_checks_name_missing_nodes_and_only_visible_tables() -> None:
+    state, missing = with_table(cluster("a", "b"), "2", "a", "b"), [MissingNode("c", node("c"), 86_400_000)]
+    text = " ".join(check.description for check in redundancy_checks(state, state, missing))
+    assert "c since 1970-01-02 00:00:00 UTC" in text
+    assert text.count("doc.t") == 2
+    assert "doc.t" not in str(redundancy_checks(state, replace(state, tables={}), missing))

@@ -1,0 +1,62 @@
+"""Tracks the nodes that have left the cluster without being decommissioned.
+
+The cluster state lists only the current members, so each node records in memory the departures that it applies. After
+a restart a node still finds the missing voters in the voting configuration, but without their names and times.
+"""
+
+from __future__ import annotations
+
+from operator import attrgetter
+
+from cratepy import limits
+from cratepy.clock import Clock
+from cratepy.model.cluster.state import ClusterState, NodeInfo
+from cratepy.records import dataclass
+
+
+@dataclass(frozen=True, slots=True)
+class MissingNode:
+    """A node that should be a member and is not. ``info`` and ``since_ms`` are None if its departure was not seen."""
+
+    id: str
+    info: NodeInfo | None = None
+    since_ms: int | None = None
+
+
+class MissingNodeTracker:
+    """Records departures on the event loop. :meth:`find_missing` may be called from any thread."""
+
+    def __init__(self, clock: Clock) -> None:
+        self._clock = clock
+        #: The nodes that have left, with the time of each departure, oldest first.
+        self._departures: tuple[tuple[NodeInfo, int], ...] = ()
+
+    def apply(self, old: ClusterState, new: ClusterState) -> None:
+        """Record the nodes that have left between two states, and forget those that have returned or been replaced.
+
+        A joining node replaces the departed node with its id, or else with its name, or else the oldest with its roles.
+        """
+        if new.nodes is old.nodes:
+            return
+        retired = {*old.coordination.retired, *new.coordination.retired}
+        left = (node for node in old.nodes.values() if node.id not in new.nodes and node.id not in retired)
+        departures = [*self._departures, *((node, self._clock.wall_ms()) for node in left)]
+        joined = [node for node in new.nodes.values() if node.id not in old.nodes]
+        for key in attrgetter("id"), attrgetter("name"), attrgetter("is_data", "is_master_eligible"):
+            for node in list(joined):
+                replaced = next((entry for entry in departures if key(entry[0]) == key(node)), None)
+                if replaced is not None:
+                    departures.remove(replaced)
+                    joined.remove(node)
+        self._departures = tuple(departures[-limits.MISSING_NODES_MAX :])
+
+    def find_missing(self, state: ClusterState) -> list[MissingNode]:
+        """Return the absent voters, and the other nodes that have left within ``limits.MISSING_NODE_KEPT_MS``."""
+        coordination = state.coordination
+        voters = set(coordination.committed_config) - set(coordination.retired)
+        earliest_ms = self._clock.wall_ms() - limits.MISSING_NODE_KEPT_MS
+        missing = {node_id: MissingNode(node_id) for node_id in sorted(voters)}
+        for node, since_ms in self._departures:
+            if node.id in voters or since_ms > earliest_ms:
+                missing[node.id] = MissingNode(node.id, node, since_ms)
+        return [node for node in missing.values() if node.id not in state.nodes]
