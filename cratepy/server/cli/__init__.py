@@ -42,10 +42,15 @@ def main(arguments: Sequence[str] | None = None) -> int:
         return _start(parsed)
     if parsed.command == "node":
         return run_tool(parsed, SystemClock())
-    if parsed.command == "config":
-        return _list_settings(parsed.word)
-    if parsed.command in ("shell", "wait"):
-        return _run_client_command(parsed)
+    if parsed.command in ("config", "shell", "wait"):
+        try:
+            status = _list_settings(parsed.word) if parsed.command == "config" else _run_client_command(parsed)
+            sys.stdout.flush()
+        except BrokenPipeError:
+            # The reader has seen enough, as under `| head`. The rest is discarded, or Python would report it at exit.
+            os.dup2(os.open(os.devnull, os.O_WRONLY), sys.stdout.fileno())
+            return 128 + signal.SIGPIPE
+        return status
     parser.print_help()
     return 2
 
@@ -73,6 +78,7 @@ def _build_parser() -> argparse.ArgumentParser:
     shell = commands.add_parser("shell", help="send SQL to a node")
     shell.add_argument("-c", dest="script", metavar="SQL", help="run this SQL and exit")
     shell.add_argument("--json", action="store_true", help="print each result as a line of JSON")
+    shell.add_argument("--expanded", "-x", action="store_true", help="print one line for each column of a row")
     wait = commands.add_parser("wait", help="wait until a node is ready and all shards have their copies")
     wait.add_argument(
         "level", nargs="?", default="green", choices=("joined", "master", "primaries", "green"), help="default: green"
@@ -92,7 +98,6 @@ def _list_settings(word: str) -> int:
     from cratepy.server.cli.commands.settings_list import Setting, all_settings
     from cratepy.server.cli.commands.terminal import print_table
 
-    signal.signal(signal.SIGPIPE, signal.SIG_DFL)  # for `| head`
     found = [setting for setting in all_settings() if word in setting.name]
     print_table(Setting._fields, found)
     return 0 if found else 1
@@ -101,16 +106,16 @@ def _list_settings(word: str) -> int:
 def _run_client_command(parsed: argparse.Namespace) -> int:
     """Run the ``shell`` or ``wait`` command against a running node, and return the exit status."""
     from cratepy.server.cli.commands.client import NodeClient, RequestFailed
-    from cratepy.server.cli.commands.shell import run_shell
+    from cratepy.server.cli.commands.shell import Shell
     from cratepy.server.cli.commands.waiting import wait_until_ready
 
     login = parsed.url, parsed.user, os.environ.get("CRATEPY_PASSWORD", "")
     try:
         if parsed.command == "shell":
-            run_shell(NodeClient(*login), parsed.script, is_json=parsed.json)
+            Shell(NodeClient(*login), is_json=parsed.json, is_expanded=parsed.expanded).run(parsed.script)
         else:
             wait_until_ready(NodeClient(*login, limits.JOB_MESSAGE_TIMEOUT_S), parsed.level, parsed.timeout)
-    except (RequestFailed, CrateError, BrokenPipeError) as error:
+    except (RequestFailed, CrateError) as error:
         print(f"cratepy: {escape_unprintable(str(error))}", file=sys.stderr)
         return 1
     except KeyboardInterrupt:

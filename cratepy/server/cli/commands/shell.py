@@ -5,107 +5,187 @@ from __future__ import annotations
 import contextlib
 import datetime
 import getpass
-import importlib.util
 import re
 import sys
 import threading
-from collections.abc import Iterator
+from collections.abc import Callable, Iterator
 from typing import Any, Final
 
 import msgspec
 
 from cratepy import limits
 from cratepy.server.cli.commands.client import NodeClient, RequestFailed
-from cratepy.server.cli.commands.terminal import Progress, print_table
+from cratepy.server.cli.commands.terminal import Progress, print_records, print_table
 from cratepy.server.monitoring.logs import escape_unprintable
 from cratepy.server.session.splitting import is_blank, split_statements
 
-#: CrateDB's type ids of the two timestamp types and of date.
-_TIME_TYPE_IDS: Final = (11, 15, 24)
-_SHORTCUTS: Final = {
-    "\\dt": "SELECT table_schema, table_name FROM information_schema.tables "
-    "WHERE table_schema NOT IN ('sys', 'information_schema', 'pg_catalog') ORDER BY 1, 2;"
-}
+_PROMPTS: Final = ("cratepy> ", "     ... ")
+_HELP: Final = r"""A statement ends with a semicolon and may span several lines.
+
+  \dt        list the tables
+  \d TABLE   show a table's CREATE TABLE statement
+  \x         switch between tables and expanded output, which has one line per column
+  \?, help   show this help
+  \q, exit   leave the shell
+
+  Tab        complete a keyword, table or column
+  Up, Down   go through the history
+  Ctrl-R     search the history
+  Ctrl-C     cancel the running statement, or discard the input
+  Ctrl-D     leave the shell"""
+_COMMANDS: Final = ("\\dt", "\\d", "\\x", "\\?", "\\q")
+_COMMAND_WORDS: Final = {"help": "\\?", "exit": "\\q", "quit": "\\q"}
+#: For CrateDB's id of each time type, the number of characters of the ISO text that are shown, and the suffix.
+_TIME_FORMATS: Final = {11: (23, "+00"), 15: (23, ""), 24: (10, "")}
+_TABLES_QUERY: Final = (
+    "SELECT table_schema, table_name FROM information_schema.tables "
+    "WHERE table_schema NOT IN ('sys', 'information_schema', 'pg_catalog') ORDER BY 1, 2"
+)
+_CATALOG_QUERY: Final = (
+    "SELECT quote_ident(table_schema), quote_ident(table_name), table_schema = current_schema, "
+    "array_agg(quote_ident(column_name)) FROM information_schema.columns WHERE column_name NOT LIKE '%[%' "
+    "GROUP BY 1, 2, 3"
+)
 _COPY_PROGRESS_QUERY: Final = (
     "SELECT sum(progress['bytes']), sum(progress['bytes_total']) FROM sys.jobs WHERE username = current_user"
 )
-_json: Final = msgspec.json.Encoder(decimal_format="number").encode
+_to_json: Final = msgspec.json.Encoder(decimal_format="number").encode
 
 
-def run_shell(client: NodeClient, script: str | None, *, is_json: bool) -> None:
-    """Run ``script``, or else standard input, and stop at the first error.
+class Shell:
+    """Runs statements and backslash commands in one session, and prints their results."""
 
-    If there is no script and the input is a terminal, run interactively.
-    """
-    try:
-        client.request("/")
-    except RequestFailed as error:
-        if error.status != 401 or client.user is None or not sys.stdin.isatty():
-            raise
-        client.password = getpass.getpass()
-        client.request("/")
-    if script is None and sys.stdin.isatty():
-        _run_interactively(client, is_json)
-    else:
-        _run_script(client, sys.stdin.read() if script is None else script, is_json)
+    def __init__(self, client: NodeClient, *, is_json: bool, is_expanded: bool) -> None:
+        self._client, self._is_json, self._is_expanded = client, is_json, is_expanded
+        #: The names for completion, or None if they have not been loaded since the last statement.
+        self._catalog: dict[str, list[str]] | None = None
 
+    def run(self, script: str | None) -> None:
+        """Run the script or standard input up to the first error, or prompt for statements at a terminal."""
+        self._log_in()
+        with contextlib.suppress(EOFError):
+            if script is None and sys.stdin.isatty():
+                self._run_interactively()
+            else:
+                self._execute(sys.stdin.read() if script is None else script)
 
-def _run_interactively(client: NodeClient, is_json: bool) -> None:
-    if importlib.util.find_spec("readline"):
-        importlib.import_module("readline")
-    print("A semicolon ends a statement, Ctrl-C cancels it. \\dt lists tables, \\q quits.")
-    while True:
+    def _log_in(self) -> None:
         try:
-            text = input("cratepy> ").strip()
-            if text in ("\\q", "exit", "quit"):
-                return
-            text = _SHORTCUTS.get(text, text)
-            while not _is_complete(text):
-                text += "\n" + input("     ... ")
-            _run_script(client, text, is_json)
-        except EOFError:
-            return
-        except KeyboardInterrupt:
-            print()
+            self._client.request("/")
         except RequestFailed as error:
-            print(escape_unprintable(str(error)), file=sys.stderr)
+            if error.status != 401 or self._client.user is None or not sys.stdin.isatty():
+                raise
+            self._client.password = getpass.getpass()
+            self._client.request("/")
+
+    def _run_interactively(self) -> None:
+        read = self._create_prompt()
+        print("Type help for help. End a statement with a semicolon.")
+        while True:
+            try:
+                self._execute(read())
+            except KeyboardInterrupt:
+                print()
+            except RequestFailed as error:
+                print(escape_unprintable(str(error)), file=sys.stderr)
+
+    def _create_prompt(self) -> Callable[[], str]:
+        if not sys.stdout.isatty():
+            return _read_lines
+        from cratepy.server.cli.commands.line_editor import SqlCompleter, create_prompt
+
+        completer = SqlCompleter(_COMMANDS, self._load_catalog)
+        return create_prompt(_PROMPTS, is_complete=_is_complete, completer=completer)
+
+    def _load_catalog(self) -> dict[str, list[str]]:
+        """Return the columns of each table by its qualified name, and in the current schema by its bare name too."""
+        if self._catalog is None:
+            self._catalog = {}
+            with contextlib.suppress(RequestFailed):  # Keywords are still completed.
+                for schema, table, is_current, columns in self._client.sql(_CATALOG_QUERY)["rows"]:
+                    self._catalog[f"{schema}.{table}"] = columns
+                    if is_current:
+                        self._catalog[table] = columns
+        return self._catalog
+
+    def _execute(self, text: str) -> None:
+        """Run a backslash command or the statements of a script. Raise EOFError if the command is to quit."""
+        match _parse_command(text):
+            case None:
+                for _, statement in split_statements(text):
+                    self._run_statement(statement)
+            case ("\\dt" | "\\d", ""):
+                self._run_statement(_TABLES_QUERY)
+            case ("\\d", table):
+                self._run_statement(f"SHOW CREATE TABLE {table}")
+            case ("\\x", ""):
+                self._is_expanded = not self._is_expanded
+                print(f"Expanded output is {'on' if self._is_expanded else 'off'}.")
+            case ("\\?", ""):
+                print(_HELP)
+            case ("\\q", ""):
+                raise EOFError
+            case _:
+                raise RequestFailed(f"unknown command {text.strip()}; type help for the list of commands")
+
+    def _run_statement(self, statement: str) -> None:
+        self._catalog = None
+        with _show_progress(self._client, statement):
+            reply = self._client.sql(statement)
+        for warning in reply.get("warnings", ()):
+            print(escape_unprintable(str(warning)), file=sys.stderr)
+        if self._is_json:
+            print(_to_json(reply).decode())
+            return
+        if reply["cols"]:
+            rows = [list(map(_format_value, row, reply["col_types"])) for row in reply["rows"]]
+            (print_records if self._is_expanded else print_table)(reply["cols"], rows)
+        count = reply["rowcount"]
+        print(f"{count:,} row{'s' * (count != 1)}" if count >= 0 else "done", f"in {reply['duration']:,.0f} ms")
+
+
+def _parse_command(text: str) -> tuple[str, str] | None:
+    """Return the backslash command in the text and its argument, or None if the text is SQL."""
+    text = text.strip().rstrip("; ")
+    name, _, argument = _COMMAND_WORDS.get(text.lower(), text).partition(" ")
+    return (name, argument.strip()) if name.startswith("\\") else None
+
+
+def _read_lines() -> str:
+    """Read one statement without line editing, for when the output is redirected."""
+    text = input(_PROMPTS[0])
+    while not _is_complete(text):
+        text += "\n" + input(_PROMPTS[1])
+    return text
 
 
 def _is_complete(text: str) -> bool:
-    """Return True if the input ends with a complete statement, outside any quotes.
+    """Return True if the text is a backslash command, or ends with a semicolon outside quotes and comments.
 
-    It tests whether an appended word, with or without a closing quote, would start a new statement.
+    The latter holds if an appended word would start a new statement, even a word that closes a quotation.
     """
     words = ("next", "next'", 'next"', "next$$")
-    return all(
+    return _parse_command(text) is not None or all(
         is_blank(last.removesuffix(word)) for word in words for _, last in split_statements(f"{text}\n{word}")[-1:]
     )
 
 
-def _run_script(client: NodeClient, script: str, is_json: bool) -> None:
-    for _, statement in split_statements(script):
-        with _show_progress(client, statement):
-            answer = client.sql(statement)
-        for warning in answer.get("warnings", ()):
-            print(escape_unprintable(str(warning)), file=sys.stderr)
-        if is_json:
-            print(_json(answer).decode())
-            continue
-        if answer["cols"]:
-            print_table(answer["cols"], [list(map(_format_cell, row, answer["col_types"])) for row in answer["rows"]])
-        count = answer["rowcount"]
-        print(f"{count:,} row{'s' * (count != 1)}" if count >= 0 else "done", f"in {answer['duration']:,.0f} ms")
-
-
-def _format_cell(value: Any, type_id: Any) -> str:
+def _format_value(value: Any, type_id: Any) -> str:
     if value is None:
         return "NULL"
-    if type_id in _TIME_TYPE_IDS:
-        with contextlib.suppress(OverflowError):  # Beyond the year 9999, show the number.
-            return str(datetime.datetime(1970, 1, 1) + datetime.timedelta(milliseconds=value))[
-                : 10 if type_id == 24 else 23
-            ]
-    return value if isinstance(value, str) else _json(value).decode()
+    value = _format_times(value, type_id)
+    return value if isinstance(value, str) else _to_json(value).decode()
+
+
+def _format_times(value: Any, type_id: Any) -> Any:
+    """Replace the milliseconds of a time value, or of those in an array, by text. Return other values unchanged."""
+    if isinstance(type_id, list):
+        return value and [_format_times(element, type_id[1]) for element in value]
+    if value is not None and type_id in _TIME_FORMATS:
+        length, suffix = _TIME_FORMATS[type_id]
+        with contextlib.suppress(OverflowError):  # Outside the years 1 to 9999 the number is shown.
+            return str(datetime.datetime(1970, 1, 1) + datetime.timedelta(milliseconds=value))[:length] + suffix
+    return value
 
 
 @contextlib.contextmanager

@@ -26,6 +26,17 @@ def print_table(names: Sequence[str], rows: Sequence[Sequence[str]]) -> None:
         print("  ".join(map(str.ljust, line, widths)).rstrip())
 
 
+def print_records(names: Sequence[str], rows: Sequence[Sequence[str]]) -> None:
+    """Print each row as a block with one line for each column."""
+    labels = list(map(escape_unprintable, names))
+    width = max(map(len, labels))
+    for number, row in enumerate(rows, 1):
+        print(f"-[ row {number} ]-")
+        for label, cell in zip(labels, row, strict=True):
+            for name, line in itertools.zip_longest([label], cell.split("\n"), fillvalue=""):
+                print(f"{name:{width}}  {escape_unprintable(line)}".rstrip())
+
+
 class Progress:
     """A progress display that stays silent for the first seconds.
 

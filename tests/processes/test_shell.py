@@ -1,0 +1,94 @@
+"""Tests ``cratepy shell`` against a real node, at a pseudo-terminal and in pipes."""
+
+import json
+import os
+import re
+import select
+import subprocess
+import sys
+
+import pytest
+
+from cratepy import limits
+from cratepy.server.cli.commands.line_editor import StatementHistory
+from demo.processes import Cluster
+
+
+@pytest.fixture(scope="module")
+def shell(tmp_path_factory):
+    """Return the command line that starts a shell."""
+    with Cluster(tmp_path_factory.mktemp("shell"), 1) as cluster:
+        node = cluster.nodes[0]
+        node.sql("CREATE TABLE measurements AS SELECT 1234 AS temperature")
+        node.sql("REFRESH TABLE measurements")
+        yield [sys.executable, "-m", "cratepy", "shell", "--url", node.url]
+
+
+def converse(shell, home, *steps):
+    """Type the keys of each step at a terminal, and wait until the output matches the step's pattern."""
+    ours, theirs = os.openpty()
+    environment = {**os.environ, "XDG_STATE_HOME": str(home), "TERM": "xterm", "PROMPT_TOOLKIT_NO_CPR": "1"}
+    with subprocess.Popen(shell, stdin=theirs, stdout=theirs, stderr=theirs, env=environment) as process:
+        os.close(theirs)
+        try:
+            for keys, expected in (("", "Type help.*cratepy>"), *steps):
+                os.write(ours, keys.encode())
+                output = b""
+                while not re.search(expected.encode(), output, re.DOTALL):
+                    assert select.select([ours], [], [], 60)[0], (keys, output)
+                    output += os.read(ours, 65536)
+            os.write(ours, b"exit\r")
+            assert process.wait(60) == 0
+        finally:
+            process.kill()
+            os.close(ours)
+
+
+def test_the_shell_has_help_completion_and_a_history_without_secrets(shell, tmp_path):
+    converse(
+        shell,
+        tmp_path,
+        ("help\r", "Ctrl-R.*cratepy>"),
+        ("\\x\r", "is on.*cratepy>"),
+        ("\\d measurements\r", "CLUSTERED INTO.*cratepy>"),
+        ("\\nothing\r", "unknown command.*cratepy>"),
+        ("CREATE USER ann WITH (password = 'sesame');\r", " ms.*cratepy>"),
+        ("SELECT *\rFROM meas\t", "urements"),
+        (" m WHERE m.temp\t", "erature"),
+        (" > 0;\r", "temperature  1234.*cratepy>"),
+    )
+    history = tmp_path / "cratepy/history"
+    assert "sesame" not in history.read_text()
+    assert history.stat().st_mode & 0o777 == 0o600
+    converse(shell, tmp_path, ("\x12m.temp", "measurements"), ("\r\r", "-\r\n1234.*cratepy>"))
+
+
+def test_the_history_file_is_bounded_and_may_be_damaged_or_unwritable(tmp_path):
+    path = tmp_path / "history"
+    path.write_text("".join(json.dumps(f"SELECT\n{n}") + "\n" for n in range(2 * limits.SHELL_HISTORY_MAX)) + '"torn')
+    assert StatementHistory(path).load_history_strings()[0] == f"SELECT\n{2 * limits.SHELL_HISTORY_MAX - 1}"
+    assert len(path.read_text().splitlines()) == limits.SHELL_HISTORY_MAX
+    unwritable = StatementHistory(path / "below_a_file")
+    unwritable.append_string("SELECT 1")
+    assert unwritable.get_strings() == ["SELECT 1"]
+
+
+def test_expanded_output_shows_which_timestamps_have_a_time_zone(shell):
+    query = "SELECT '2026-03-01 13:00+01'::timestamptz AS zoned, 0::timestamp t, [0::timestamptz, NULL] a, e'x\\ny' s"
+    assert subprocess.check_output([*shell, "-x", "-c", query], text=True).splitlines()[:-1] == [
+        "-[ row 1 ]-",
+        "zoned  2026-03-01 12:00:00+00",
+        "t      1970-01-01 00:00:00",
+        'a      ["1970-01-01 00:00:00+00",null]',
+        "s      x",
+        "       y",
+    ]
+
+
+@pytest.mark.parametrize("rows", [1, 20_000])
+def test_a_closed_pipe_ends_the_shell_silently(shell, rows):
+    reading, writing = os.pipe()
+    os.close(reading)
+    done = subprocess.run([*shell, "-c", f"SELECT generate_series(1, {rows})"], stdout=writing, stderr=subprocess.PIPE)
+    os.close(writing)
+    assert (done.returncode, done.stderr) == (141, b"")
