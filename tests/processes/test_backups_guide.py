@@ -9,15 +9,11 @@ import re
 from pathlib import Path
 
 from demo.processes import Cluster, Node
+from tests.processes.guides import sql_blocks
 from tests.storage.repository.s3_server import SECRET_KEY, S3Server
 
 GUIDE = Path(__file__).parents[2] / "docs" / "operations" / "backups.md"
 READINGS = [[number, f"value {number}"] for number in range(1, 4)]
-
-
-def _statements() -> list[str]:
-    blocks = re.findall(r"^```sql\n(.*?)^```", GUIDE.read_text(), re.DOTALL | re.MULTILINE)
-    return [statement.strip() for block in blocks for statement in block.split(";\n") if statement.strip()]
 
 
 def _check(node: Node) -> None:
@@ -29,7 +25,7 @@ def _check(node: Node) -> None:
 def test_each_procedure_of_the_guide_does_what_it_says(tmp_path: Path) -> None:
     (directory,) = re.findall(r"^path.repo: (.*)$", GUIDE.read_text(), re.MULTILINE)
     settings = (f"path.repo={tmp_path}{directory}",)
-    statements = _statements()
+    statements = [statement for block in sql_blocks("operations/backups.md") for statement in block]
     there = next(place for place, text in enumerate(statements) if "readonly = true" in text)
     with Cluster(tmp_path / "old", size=1, settings=settings) as old, S3Server() as server:
         node = old.nodes[0]

@@ -71,7 +71,7 @@ def _newcomer(cluster: Cluster, directory: Path, name: str) -> Node:
 
 def test_the_guide_names_every_procedure_tested_here() -> None:
     text = GUIDE.read_text()
-    for section in ("Adding a node", "Restarting one node", "Taking a node out", "Replacing a node", "lost for ever"):
+    for section in ("Adding a node", "Rolling restarts", "Removing a node", "Replacing a node", "a lost majority"):
         assert section in text
 
 

@@ -11,7 +11,6 @@ import re
 import shutil
 import subprocess
 import sys
-import textwrap
 from collections.abc import Iterator
 from contextlib import contextmanager
 from pathlib import Path
@@ -20,6 +19,7 @@ import psycopg
 import pytest
 
 from demo.processes import START_TIMEOUT_S, free_ports, polls, tail
+from tests.processes.guides import blocks
 
 GUIDE = Path(__file__).parents[2] / "docs" / "operations" / "security.md"
 PASSWORD = "a long sentence is fine"
@@ -38,9 +38,9 @@ class Newcomer:
 
     def example(self, language: str, first_words: str) -> str:
         """Return the guide's code block that contains these words, with this machine's addresses substituted."""
-        blocks = re.findall(rf"^ *```{language}\n(.*?)^ *```", GUIDE.read_text(), re.DOTALL | re.MULTILINE)
-        (found,) = (textwrap.dedent(block) for block in blocks if first_words in block)
+        (found,) = (block for block in blocks("operations/security.md", language) if first_words in block)
         for theirs, ours in (
+            ("\\\n", ""),  # One command on each line.
             ("10.0.0.1:4200", f"127.0.0.1:{self.http}"),
             ("port=5432", f"port={self.psql}"),
             ("10.0.0.1", "127.0.0.1"),
@@ -121,6 +121,7 @@ def test_from_first_start_to_a_locked_down_node(tmp_path: Path) -> None:
     with newcomer.node(newcomer.example("yaml", "10.0.0.0/8")):
         newcomer.as_crate("CREATE TABLE logs.salaries (a INT); CREATE TABLE logs.events (a INT)")
         newcomer.as_crate(newcomer.example("sql", "CREATE ROLE readers"))
+        newcomer.as_crate(newcomer.example("sql", "jwt ="))
         ann = f"psql 'host=127.0.0.1 port={newcomer.psql} user=ann dbname=crate' -At -c "
         assert newcomer.run(f"{ann} 'SELECT count(*) FROM events'", "another one") == "0\n"
         assert newcomer.run(f"{ann} 'SHOW statement_timeout'", "another one") == "30s\n"
