@@ -33,8 +33,10 @@ from benchmarks import (
     watching,
 )
 from benchmarks.common import Claim, print_claims
+from benchmarks.machine_data import report as machine_data
 
 BENCHMARKS = {
+    "machine_data": machine_data.run,
     "point_read": point_read.run,
     "single_insert": single_insert.run,
     "unnest_insert": unnest_insert.run,

@@ -1,0 +1,86 @@
+"""Starts the versions that are compared, talks to them over HTTP, and measures their processor time."""
+
+from __future__ import annotations
+
+import contextlib
+import http.client
+import shutil
+import time
+from collections.abc import Callable, Iterator, Sequence
+from concurrent.futures import ThreadPoolExecutor
+from dataclasses import dataclass
+from pathlib import Path
+from typing import Any
+
+import orjson
+import psutil
+
+from harness.processes import Cluster, Node, checked_out
+
+
+@contextlib.contextmanager
+def running(directory: Path, *, commit: str | None) -> Iterator[Node]:
+    """Run one node of a commit, or of the working tree, on the data that ``directory`` may already hold."""
+    cluster = Cluster(directory, size=1)
+    (node,) = cluster.nodes
+    # A node opens only a data directory of its own cluster, so the name must not depend on the ports.
+    node.settings = ("cluster.name=machine-data", *(one for one in node.settings if "cluster.name=" not in one))
+    if commit is not None:
+        directory.mkdir(parents=True, exist_ok=True)
+        shutil.rmtree(directory / "source", ignore_errors=True)
+        node.prefix = checked_out(commit, directory / "source")
+    with cluster:
+        yield node
+
+
+class Client:
+    """One persistent HTTP connection."""
+
+    def __init__(self, node: Node) -> None:
+        self._connection = http.client.HTTPConnection(node.host, node.http_port, timeout=600)
+
+    def post(self, body: bytes) -> Any:
+        """Send an encoded request to ``/_sql`` and return the decoded reply. Raises if any row was refused."""
+        self._connection.request("POST", "/_sql", body, {"Content-Type": "application/json"})
+        reply = orjson.loads(self._connection.getresponse().read())
+        if "error" in reply or any(result["rowcount"] < 0 for result in reply.get("results", ())):
+            raise RuntimeError(str(reply)[:500])
+        return reply
+
+    def rows(self, statement: str) -> list[list[Any]]:
+        return self.post(orjson.dumps({"stmt": statement}))["rows"]
+
+    def close(self) -> None:
+        self._connection.close()
+
+
+@dataclass(frozen=True)
+class Cost:
+    """The wall time and the node's processor time of ``count`` rows or queries."""
+
+    count: int
+    wall_s: float
+    cpu_s: float
+
+    @property
+    def per_second(self) -> float:
+        return self.count / self.wall_s
+
+    @property
+    def cpu_us(self) -> float:
+        return self.cpu_s / self.count * 1e6
+
+
+def cpu_seconds(node: Node) -> float:
+    """Return the processor time of the node and of the processes that it has started."""
+    assert node.process is not None
+    process = psutil.Process(node.process.pid)
+    return sum(sum(one.cpu_times()[:4]) for one in (process, *process.children(recursive=True)))
+
+
+def measure(node: Node, workers: Sequence[Callable[[], int]]) -> Cost:
+    """Run the workers concurrently. Each returns the number of rows or queries that it has sent."""
+    began, cpu_before = time.perf_counter(), cpu_seconds(node)
+    with ThreadPoolExecutor(len(workers)) as pool:
+        count = sum(pool.map(lambda work: work(), workers))
+    return Cost(count, time.perf_counter() - began, cpu_seconds(node) - cpu_before)
