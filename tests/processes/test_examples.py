@@ -1,0 +1,131 @@
+"""Tests that the manual's examples print what the pages show, and that its lists are complete."""
+
+import json
+import re
+import shutil
+
+import psycopg
+import pytest
+
+from cratepy.errors import CLIENT_ERRORS
+from cratepy.functions.analysis.catalog import BUILTIN_ANALYZERS, CHAR_FILTER_NAMES, TOKEN_FILTER_NAMES, TOKENIZER_NAMES
+from demo.processes import Cluster
+from tests.fuzz.servers import postgres_dsn
+from tests.processes.examples import ROOT, check_page, text_rows
+
+PAGES = [
+    "README.md",
+    "docs/getting-started.md",
+    "docs/clients.md",
+    "docs/http.md",
+    "docs/errors.md",
+    "docs/table-design.md",
+    "docs/objects-and-arrays.md",
+    "docs/full-text-search.md",
+    "docs/geo.md",
+    "docs/system-tables.md",
+]
+
+
+@pytest.fixture(scope="module")
+def node(tmp_path_factory):
+    with Cluster(tmp_path_factory.mktemp("examples"), size=1) as cluster:
+        yield cluster.nodes[0]
+
+
+@pytest.fixture(scope="module")
+def postgres():
+    with postgres_dsn() as dsn:
+        if dsn is None:
+            pytest.skip("needs Debian's postgresql")
+        yield dsn
+
+
+def read(page):
+    return (ROOT / page).read_text()
+
+
+def table_rows(page, header):
+    """Return the cells, without their backticks, of all tables in the page whose header starts with ``header``."""
+    tables = re.findall(rf"^\| {re.escape(header)} \|.*\n.*\n((?:\|.*\n)+)", read(page), re.MULTILINE)
+    assert tables
+    return [[cell.strip("`") for cell in line[2:-2].split(" | ")] for table in tables for line in table.splitlines()]
+
+
+@pytest.mark.parametrize("page", PAGES)
+def test_the_examples_print_what_the_page_shows(node, page, tmp_path):
+    text = read(page)
+    if "\ncurl " in text and not shutil.which("curl"):
+        pytest.skip("needs curl")
+    check_page(text, node, tmp_path)
+
+
+@pytest.mark.parametrize(
+    "text",
+    [
+        "```sql\nSELECT 1 AS a;\n```\n\n```text\na\n-\n2\n```\n",
+        "```python\nprint('127.0.0.1:4200'[:3])\n```\n\n```text\n128\n```\n",
+        "```sh\nfalse 127.0.0.1:4200\n```\n",
+        "```sh\necho '{\"error\": 1}' # 127.0.0.1:4200\n```\n",
+    ],
+)
+def test_a_wrong_example_is_noticed(node, text, tmp_path):
+    with pytest.raises(AssertionError):
+        check_page(text, node, tmp_path)
+
+
+def test_rows_are_piped_from_postgres_as_shown(node, postgres, tmp_path):
+    with psycopg.connect(postgres, autocommit=True) as connection:
+        connection.execute("CREATE TABLE customers AS SELECT 1 AS id, 'Ada' AS name")
+    check_page(read("docs/moving.md"), node, tmp_path, {"OLD": postgres})
+    assert node.sql("SELECT name FROM customers WHERE id = 1")["rows"] == [["Ada"]]
+
+
+@pytest.mark.parametrize(
+    ("page", "header", "column"),
+    [("docs/moving.md", "Expression | CrateDB", 2), ("docs/objects-and-arrays.md", "Expression | Result", 1)],
+)
+def test_the_listed_expressions_give_the_listed_json(node, page, header, column):
+    rows = table_rows(page, header)
+    answers = {row[0]: node.sql(f"SELECT {row[0]}")["rows"][0][0] for row in rows}
+    assert answers == {row[0]: json.loads(row[column]) for row in rows}
+
+
+@pytest.mark.parametrize(("server", "column"), [("postgres", 1), ("node", 2)])
+def test_the_differences_from_postgres_are_as_listed(request, server, column):
+    def answer(expression):
+        try:
+            return text_rows(connection.execute(f"SELECT {expression}"))[0][0] or "an empty string"
+        except psycopg.DataError:
+            return "an error"
+
+    rows, running = table_rows("docs/moving.md", "Expression | PostgreSQL"), request.getfixturevalue(server)
+    with psycopg.connect(running if server == "postgres" else running.dsn, autocommit=True) as connection:
+        connection.execute("SET TIME ZONE 'UTC'")
+        assert {row[0]: answer(row[0]) for row in rows} == {row[0]: row[column] for row in rows}
+
+
+def test_every_error_code_is_listed_once_with_each_of_its_sqlstates():
+    listed = [(int(code), sqlstate) for code, sqlstate, _ in table_rows("docs/errors.md", "Code | SQLSTATE")]
+    assert sorted(listed) == sorted({(error.code, error.sqlstate) for error in CLIENT_ERRORS.values()})
+
+
+@pytest.mark.parametrize(
+    ("header", "names"),
+    [
+        ("Analyzer", BUILTIN_ANALYZERS),
+        ("Tokenizer", TOKENIZER_NAMES),
+        ("Token filter", TOKEN_FILTER_NAMES),
+        ("Character filter", set(CHAR_FILTER_NAMES) - {"htmlStrip"}),
+    ],
+)
+def test_every_analyzer_and_component_is_listed(header, names):
+    cells = [re.sub(r"\(.*?\)", "", row[0]) for row in table_rows("docs/full-text-search.md", header)]
+    assert set(re.findall(r"\w+", " ".join(cells))) == set(names)
+
+
+def test_the_index_links_to_every_page_of_the_manual():
+    docs = ROOT / "docs"
+    pages = {str(page.relative_to(docs)) for page in docs.rglob("*.md")} - {"README.md"}
+    linked = set(re.findall(r"\]\(([\w./-]+)\)", read("docs/README.md")))
+    assert {page for page in pages - linked if not page.startswith(("architecture/", "decisions/"))} == set()
