@@ -19,7 +19,7 @@ from typing import Any
 
 import psycopg
 
-from demo.processes import Node
+from harness.processes import Node
 
 ROOT = Path(__file__).parents[2]
 _EXAMPLE = re.compile(

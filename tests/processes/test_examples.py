@@ -8,8 +8,13 @@ import psycopg
 import pytest
 
 from cratepy.errors import CLIENT_ERRORS
-from cratepy.functions.analysis.catalog import BUILTIN_ANALYZERS, CHAR_FILTER_NAMES, TOKEN_FILTER_NAMES, TOKENIZER_NAMES
-from demo.processes import Cluster
+from cratepy.functions.analysis.analyzers import (
+    BUILTIN_ANALYZERS,
+    CHAR_FILTER_NAMES,
+    TOKEN_FILTER_NAMES,
+    TOKENIZER_NAMES,
+)
+from harness.processes import Cluster
 from tests.fuzz.servers import postgres_dsn
 from tests.processes.examples import ROOT, check_page, text_rows
 

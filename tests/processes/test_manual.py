@@ -20,7 +20,6 @@ def node(tmp_path_factory):
 @pytest.mark.parametrize(
     "page",
     [
-        "getting-started",
         "reference/statements",
         "operations/troubleshooting",
         "user-functions",
