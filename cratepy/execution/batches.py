@@ -15,10 +15,10 @@ import numpy as np
 import pyarrow as pa
 
 from cratepy import limits
-from cratepy.functions.result_sizes import reserve
 from cratepy.model.plan.relations import OutputColumn
 from cratepy.types import lazy_compute as pc
 from cratepy.types.arrow import arrow_schema, to_arrow
+from cratepy.types.memory_checks import reserve
 
 #: Strings of up to this many bytes are stored inline in their 16-byte view (Arrow columnar format, "Variable-size
 #: Binary View").

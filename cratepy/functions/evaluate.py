@@ -14,9 +14,10 @@ from typing import Any, Final, assert_never
 
 from cratepy.errors import CircuitBreaking, CrateError
 from cratepy.functions.registry import declaration_of
-from cratepy.functions.result_sizes import with_size_check
 from cratepy.functions.scalar.operators import any_of, make_comparator
 from cratepy.functions.signatures import Declaration
+from cratepy.functions.size_prediction import with_size_check
+from cratepy.model.catalog.oids import SYSTEM_RELATIONS
 from cratepy.model.plan.expressions import (
     BIND,
     BOUND_OPERAND,
@@ -77,14 +78,14 @@ def _evaluate_cast(expression: Cast, row: Row, context: StatementContext) -> Any
     source = expression.argument.type
     if not expression.is_try:
         value = evaluate_expression(expression.argument, row, context)
-        return convert(value, source, expression.type, is_implicit=expression.is_implicit)
+        return convert(value, source, expression.type, is_implicit=expression.is_implicit, relations=SYSTEM_RELATIONS)
     try:
         value = evaluate_expression(expression.argument, row, context)
     except CircuitBreaking:
         raise
     except CrateError:
         return None
-    return try_convert(value, source, expression.type)
+    return try_convert(value, source, expression.type, SYSTEM_RELATIONS)
 
 
 def _evaluate_call(expression: Call, row: Row, context: StatementContext) -> Any:

@@ -9,61 +9,26 @@ from __future__ import annotations
 
 import re
 from collections.abc import Callable, Mapping
-from types import NoneType
 from typing import Any, Final
 
-import msgspec
-
 from cratepy import limits
-from cratepy.errors import SQLParseError, StatementTooComplex
-from cratepy.types.arrow import is_text
+from cratepy.errors import SQLParseError
 from cratepy.types.data_types import DataType, TypeKind, innermost
+from cratepy.types.memory_checks import check_result, nested_too_deeply
+from cratepy.types.value_sizes import (
+    ELEMENT_BYTES,
+    OBJECT_BYTES,
+    WIDE_CHARACTER_BYTES,
+    count_leaves,
+    has_variable_size,
+    parsed_bytes,
+    value_bytes,
+)
 
-#: An element of an array in Arrow: a number or the view of a text.
-_ELEMENT_BYTES: Final = 16
-#: A small Python object, including its slot in a list or a dictionary.
-_OBJECT_BYTES: Final = 80
-#: A value of a decoded JSON document, in the copies that a function makes of it.
-_JSON_VALUE_BYTES: Final = 400
-#: A character beyond ASCII takes two to four bytes in UTF-8.
-_WIDE_CHARACTER_BYTES: Final = 3
 #: A number, a time or an interval as text.
 _SCALAR_TEXT_BYTES: Final = 24
-_FIXED_SIZE: Final = frozenset({int, float, bool, NoneType})
-_DOCUMENT_KINDS: Final = frozenset(
-    {TypeKind.JSON, TypeKind.JSONB, TypeKind.OBJECT, TypeKind.GEO_SHAPE, TypeKind.RECORD}
-)
 #: The width and the precision of a specifier of ``format``.
 _FORMAT_SIZES: Final = re.compile(r"%(?:\d+\$)?[-#+ 0,(<]*+(\d{0,9})(?:\.(\d{1,9}))?")
-
-
-def has_variable_size(data_type: DataType) -> bool:
-    """Return True if values of the type can be of any size."""
-    return data_type.kind in (TypeKind.ARRAY, TypeKind.UNDEFINED, TypeKind.FLOAT_VECTOR) or is_text(data_type)
-
-
-def value_bytes(value: Any) -> int:
-    """Estimate the bytes that a SQL value takes in Arrow. Values of a fixed size count as 0."""
-    if isinstance(value, str):
-        return len(value) if value.isascii() else _WIDE_CHARACTER_BYTES * len(value)
-    if isinstance(value, list):
-        kinds = set(map(type, value)) - _FIXED_SIZE
-        if not kinds:
-            return _ELEMENT_BYTES * len(value)
-        if kinds == {str}:
-            texts = [item for item in value if type(item) is str]
-            width = 1 if all(map(str.isascii, texts)) else _WIDE_CHARACTER_BYTES
-            return _ELEMENT_BYTES * len(value) + width * sum(map(len, texts))
-    elif not isinstance(value, dict):
-        return 0
-    # The encoder walks a nested value many times faster than Python would.
-    try:
-        text = msgspec.json.encode(value)
-    except RecursionError:
-        raise StatementTooComplex("A value is nested too deeply") from None
-    except UnicodeEncodeError:
-        return 0  # The code that uses the value reports the invalid string.
-    return len(text) + _ELEMENT_BYTES * (text.count(b",") + text.count(b"["))
 
 
 def parses_json(name: str, arguments: tuple[DataType, ...]) -> bool:
@@ -74,22 +39,6 @@ def parses_json(name: str, arguments: tuple[DataType, ...]) -> bool:
     )
 
 
-def parsed_bytes(value: Any) -> int:
-    """Estimate the bytes of the Python objects that a text of JSON, an array or a shape becomes when it is parsed."""
-    if isinstance(value, list):
-        return sum(map(parsed_bytes, value)) if set(map(type, value)) - _FIXED_SIZE else 0
-    if not isinstance(value, str):
-        return 0
-    return 4 * len(value) + _JSON_VALUE_BYTES * sum(map(value.count, ",[{("))
-
-
-def parsed_input_bytes(text: bytes, separators: bytes) -> int:
-    """Estimate the bytes that parsing a request or a line of a file takes: copies of it, and an object
-    for each value.
-    """
-    return (6 if text.isascii() else 12) * len(text) + _OBJECT_BYTES * sum(map(text.count, set(separators)))
-
-
 def aggregate_growth_bytes(name: str, constants: tuple[Any, ...], *, groups: int, values: int) -> int:
     """Predict how many bytes the constant arguments of an aggregate add to the values that it has gathered."""
     if name == "string_agg":
@@ -97,30 +46,10 @@ def aggregate_growth_bytes(name: str, constants: tuple[Any, ...], *, groups: int
     return value_bytes(constants[0]) * groups if name == "percentile" else 0
 
 
-def cast_bytes(value: Any, target: DataType) -> tuple[int, int]:
-    """Predict the bytes of the result of a cast, and the bytes of the objects that parsing its source needs."""
-    leaf = innermost(target)
-    is_parsed = target.element is not None or leaf.named is not None or leaf.kind in _DOCUMENT_KINDS - {TypeKind.JSON}
-    is_parsed = is_parsed or leaf.kind in (TypeKind.GEO_POINT, TypeKind.INTERVAL)
-    work = parsed_bytes(value) if is_parsed and isinstance(value, str) else 0
-    if leaf.kind not in (TypeKind.CHARACTER, TypeKind.BIT) or leaf.length is None:
-        size = len(value) if isinstance(value, str) and has_variable_size(target) else 0
-        is_escaped_bytea = target.kind == TypeKind.BYTEA and size and not value.startswith("\\x")
-        return 2 * size if is_escaped_bytea else size, work
-    if target.element is None:
-        return leaf.length, work
-    return leaf.length * (value.count(",") + 1 if isinstance(value, str) else _count_leaves(value)), work
-
-
 def check_text_length(name: str, characters: int) -> None:
     """Raise SQLParseError if ``repeat``, ``replace`` or ``regexp_replace`` would make too many characters."""
     if characters > limits.TEXT_RESULT_CHARS_MAX:
         raise SQLParseError(f"result of {name} exceeds the limit of {limits.TEXT_RESULT_CHARS_MAX} characters")
-
-
-def _count_leaves(value: Any) -> int:
-    """Count the non-NULL scalars in a possibly nested list."""
-    return sum(map(_count_leaves, value)) if isinstance(value, list) else int(value is not None)
 
 
 def _predict_repeat(text: str, count: int) -> int:
@@ -143,12 +72,12 @@ def _predict_padding(text: str, length: int, fill: str = " ") -> int:
     The length is capped, because those functions reject larger ones.
     """
     is_ascii = text.isascii() and fill.isascii()
-    return min(length, limits.PADDED_CHARS_MAX) * (1 if is_ascii else _WIDE_CHARACTER_BYTES)
+    return min(length, limits.PADDED_CHARS_MAX) * (1 if is_ascii else WIDE_CHARACTER_BYTES)
 
 
 def _predict_filled_up(given: Any, length: int) -> int:
     """Predict the bytes of a string, or an array of strings, after padding each to ``length``."""
-    return value_bytes(given) + _count_leaves(given) * length
+    return value_bytes(given) + count_leaves(given) * length
 
 
 def _predict_concat_ws(separator: str | None, *texts: str | None) -> int:
@@ -168,7 +97,7 @@ def _predict_string_to_array(text: str | None, delimiter: str | None, _null: str
     if not text:
         return 0
     parts = len(text) if delimiter is None else text.count(delimiter) + 1 if delimiter else 1
-    return value_bytes(text) + _ELEMENT_BYTES * parts
+    return value_bytes(text) + ELEMENT_BYTES * parts
 
 
 def _predict_format(template: str | None, *values: Any) -> int:
@@ -191,7 +120,7 @@ def _predict_format(template: str | None, *values: Any) -> int:
 def _predict_array_set(array: list[Any] | None, index: Any, value: Any) -> int:
     """Predict the bytes of the result of array_set. The index is capped, because array_set rejects larger ones."""
     last = max(filter(None, index), default=0) if isinstance(index, list) else index or 0
-    return value_bytes(array) + value_bytes(value) + _ELEMENT_BYTES * min(last, limits.ARRAY_SET_INDEX_MAX)
+    return value_bytes(array) + value_bytes(value) + ELEMENT_BYTES * min(last, limits.ARRAY_SET_INDEX_MAX)
 
 
 def _predict_pretty_json(text: str) -> int:
@@ -225,7 +154,7 @@ PREDICTIONS: Final[Mapping[str, Callable[..., int]]] = {
 }
 
 
-def _objects_per_item(place: int, bytes_each: int = _OBJECT_BYTES) -> Callable[..., int]:
+def _objects_per_item(place: int, bytes_each: int = OBJECT_BYTES) -> Callable[..., int]:
     """Return a predictor of the temporary bytes of a function that makes a Python object per character or element of
     the argument at ``place``.
     """
@@ -236,12 +165,12 @@ def _predict_array_objects(*values: Any) -> int:
     """Predict the temporary bytes of a function that makes Python objects for the elements of all its
     array arguments.
     """
-    return sum(3 * (_OBJECT_BYTES * len(v) + value_bytes(v)) for v in values if isinstance(v, list))
+    return sum(3 * (OBJECT_BYTES * len(v) + value_bytes(v)) for v in values if isinstance(v, list))
 
 
 def _predict_parts(text: str | None, delimiter: str | None, _null: str | None = None) -> int:
     """Predict the temporary bytes of the Python strings that string_to_array makes."""
-    return (_predict_string_to_array(text, delimiter) - value_bytes(text)) // _ELEMENT_BYTES * _OBJECT_BYTES
+    return (_predict_string_to_array(text, delimiter) - value_bytes(text)) // ELEMENT_BYTES * OBJECT_BYTES
 
 
 #: Maps a function that makes a Python object for each character, word or element to the bytes of these objects.
@@ -249,10 +178,10 @@ WORK_PREDICTIONS: Final[Mapping[str, Callable[..., int]]] = {
     **dict.fromkeys(("initcap", "parse_ident", "parse_uri", "parse_url", "format"), _objects_per_item(0)),
     **dict.fromkeys(("array_unique", "array_difference", "array_overlap", "array_to_string"), _predict_array_objects),
     **dict.fromkeys(("_array_op_@>", "_array_op_<@"), _predict_array_objects),
-    "date_format": lambda *values: _OBJECT_BYTES * sum(len(value) for value in values if isinstance(value, str)),
-    "to_char": _objects_per_item(1, 2 * _OBJECT_BYTES),
+    "date_format": lambda *values: OBJECT_BYTES * sum(len(value) for value in values if isinstance(value, str)),
+    "to_char": _objects_per_item(1, 2 * OBJECT_BYTES),
     "translate": _objects_per_item(1, 8),
-    "decode": lambda text, form: 4 * len(text) + 2 * _OBJECT_BYTES * text.count("\\"),
+    "decode": lambda text, form: 4 * len(text) + 2 * OBJECT_BYTES * text.count("\\"),
     "string_to_array": _predict_parts,
 }
 
@@ -267,3 +196,43 @@ NON_GROWING_FUNCTIONS: Final = frozenset(
 
 #: Engine built-ins that copy their string arguments. The other built-ins return views or numbers.
 COPYING_IN_ENGINE: Final = frozenset({"op_||", "concat", "lower", "upper", "reverse", "translate", "split_part"})
+
+
+def with_size_check(
+    name: str, compute: Callable[..., Any], arguments: tuple[DataType, ...], result: DataType
+) -> Callable[..., Any]:
+    """Wrap a row function so that it refuses results that are too large, and values that are nested too deeply.
+
+    A function that this module does not list is taken to make about as much as its arguments hold together.
+    """
+    is_parsing = parses_json(name, arguments)
+    predict_work = WORK_PREDICTIONS.get(name)
+    if not (is_parsing or predict_work) and (name in NON_GROWING_FUNCTIONS or not has_variable_size(result)):
+        return compute
+    predict = PREDICTIONS.get(name)
+    large_bytes = limits.LARGE_VALUE_BYTES
+    is_shrinking = name in NON_GROWING_FUNCTIONS or not has_variable_size(result)
+
+    def checked(*values: Any) -> Any:
+        given = largest = 0
+        for value in values:
+            size = len(value) if type(value) is str and value.isascii() else value_bytes(value)
+            given += size
+            if size > largest:
+                largest = size
+        expected = 0 if is_shrinking else given if predict is None else predict(*values)
+        if expected >= large_bytes or given >= large_bytes:
+            work = sum(map(parsed_bytes, values)) if is_parsing else 0
+            work += predict_work(*values) if predict_work else 0
+            check_result(name, expected, largest_argument=largest, work_bytes=work)
+        try:
+            made = compute(*values)
+        except RecursionError:
+            raise nested_too_deeply(name) from None
+        # Quoting and escaping grow a value by a small factor that is not predicted. It must not compound in nested
+        # calls.
+        if given >= large_bytes and not is_shrinking and (size := value_bytes(made)) > expected:
+            check_result(name, size, largest_argument=largest)
+        return made
+
+    return checked

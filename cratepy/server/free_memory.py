@@ -12,7 +12,7 @@ import trio
 
 from cratepy import limits, machine
 from cratepy.execution.engine.engine import Engine
-from cratepy.functions.result_sizes import release_free_memory
+from cratepy.types.memory_checks import release_free_memory
 
 #: A node that uses less than this fraction of one processor counts as idle.
 _IDLE_SHARE: Final = 0.25

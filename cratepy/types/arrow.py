@@ -11,14 +11,13 @@ from __future__ import annotations
 
 import decimal
 import math
-from collections.abc import Callable
-from typing import Any, Final
+from collections.abc import Callable, Iterable
+from typing import Any, Final, Protocol
 
 import msgspec
 import pyarrow as pa
 
 from cratepy.errors import NumericOverflow
-from cratepy.model.plan.relations import OutputColumn
 from cratepy.types.data_types import CONSTRUCTED_KINDS, ORDERED_AS_TEXT, DataType, TypeKind, decimal_digits
 from cratepy.types.sortable_numbers import decode_sortable, encode_sortable
 
@@ -107,7 +106,17 @@ def is_text(data_type: DataType) -> bool:
     return data_type.kind in TEXT_KINDS or (data_type.kind == TypeKind.NUMERIC and decimal_digits(data_type) is None)
 
 
-def arrow_schema(columns: tuple[OutputColumn, ...]) -> pa.Schema:
+class TypedColumn(Protocol):
+    """A column of a plan, as far as Arrow needs to know it."""
+
+    @property
+    def id(self) -> int: ...
+
+    @property
+    def type(self) -> DataType: ...
+
+
+def arrow_schema(columns: Iterable[TypedColumn]) -> pa.Schema:
     """Return the Arrow schema of execution batches with these columns.
 
     Fields are named ``c<id>``, so names never collide.

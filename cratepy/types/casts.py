@@ -20,19 +20,18 @@ import msgspec
 
 from cratepy import limits
 from cratepy.errors import CircuitBreaking, CrateError, RelationUnknown, UnsupportedFeature, ValueConversionError
-from cratepy.functions.catalog.oid_names import format_type, system_relation_name, system_relation_oid, type_oid_of_name
-from cratepy.functions.result_sizes import check_result, nested_too_deeply
-from cratepy.functions.size_prediction import cast_bytes
-from cratepy.model.catalog.oids import procedure_oid
 from cratepy.types import parsing, shapes
 from cratepy.types.arrow import json_text
 from cratepy.types.canonical_strings import jsonb_text, parse_bytea, parse_jsonb, parse_time_of_day, time_text
 from cratepy.types.data_types import JSON, JSON_TEXT_KINDS, NUMERIC, TEXT, DataType, TypeKind
 from cratepy.types.float_format import float_text
+from cratepy.types.memory_checks import check_result, nested_too_deeply
 from cratepy.types.parsing import Unparsable
-from cratepy.types.pg_types import is_procedure, procedure_text
+from cratepy.types.pg_names import NO_RELATIONS, RelationNames, format_type, type_oid_of_name
+from cratepy.types.pg_types import is_procedure, procedure_oid, procedure_text
 from cratepy.types.time_formatting import interval_text, timetz_text
 from cratepy.types.timestamp_format import date_text, timestamp_text
+from cratepy.types.value_sizes import cast_bytes
 from cratepy.types.values import (
     DATE_DAYS_MAX,
     DAY_MS,
@@ -64,18 +63,25 @@ _MS_PER_S: Final = 1000
 _MAY_PAD: Final = frozenset({TypeKind.CHARACTER, TypeKind.BIT, TypeKind.ARRAY})
 
 
-def convert(value: Any, source: DataType, target: DataType, *, is_implicit: bool = False) -> Any:
+def convert(
+    value: Any,
+    source: DataType,
+    target: DataType,
+    *,
+    is_implicit: bool = False,
+    relations: RelationNames = NO_RELATIONS,
+) -> Any:
     """Cast a value from ``source`` to ``target``. NULL stays NULL.
 
     Raises ValueConversionError, or CircuitBreaking if the result is too large. An implicit cast rejects a string that
-    is too long, while an explicit cast truncates it.
+    is too long, while an explicit cast truncates it. ``relations`` gives the names for a cast to or from ``regclass``.
     """
     if value is None or source == target:
         return value
     try:
         if target.kind in _MAY_PAD or (type(value) is str and len(value) >= limits.LARGE_VALUE_BYTES):
             _check_size(value, source, target)
-        return _convert(value, source, target, is_implicit=is_implicit)
+        return _convert(value, source, target, is_implicit, relations)
     except RecursionError:
         raise nested_too_deeply(f"a cast to {target.kind}") from None
     except (
@@ -95,16 +101,16 @@ def _check_size(value: Any, source: DataType, target: DataType) -> None:
         check_result(f"a cast from {source.kind} to {target.name}", size, largest_argument=given, work_bytes=work)
 
 
-def try_convert(value: Any, source: DataType, target: DataType) -> Any:
+def try_convert(value: Any, source: DataType, target: DataType, relations: RelationNames = NO_RELATIONS) -> Any:
     """Cast a value, returning None if the cast fails. The elements of an array are cast one by one in the same way."""
     if isinstance(value, list) and source.kind == TypeKind.ARRAY and target.kind == TypeKind.ARRAY:
         assert source.element is not None
         assert target.element is not None
         inner, element = source.element, target.element
         _check_size(value, source, target)
-        return [try_convert(item, inner, element) for item in value]
+        return [try_convert(item, inner, element, relations) for item in value]
     try:
-        return convert(value, source, target)
+        return convert(value, source, target, relations=relations)
     except CircuitBreaking:
         raise  # The value is valid, so NULL would be a wrong answer.
     except CrateError:
@@ -117,13 +123,13 @@ def conversion_error(value: Any, source: DataType, target: DataType) -> ValueCon
     return ValueConversionError(f"Cannot cast value `{shown}` to type `{target.name}`")
 
 
-def _convert(value: Any, source: DataType, target: DataType, *, is_implicit: bool) -> Any:
+def _convert(value: Any, source: DataType, target: DataType, is_implicit: bool, relations: RelationNames) -> Any:
     """Dispatch the cast of a non-NULL value by the kind of the target type."""
     kind = target.kind
     if kind == TypeKind.ARRAY:
-        return _to_array(value, source, target, is_implicit=is_implicit)
+        return _to_array(value, source, target, is_implicit, relations)
     if kind in _TEXTS:
-        text = cast_to_text(value, source)
+        text = cast_to_text(value, source, relations)
         # The padding of a character(n) is not part of its text.
         text = text.rstrip(" ") if source.kind == TypeKind.CHARACTER else text
         return fit_text(text, target, is_implicit=is_implicit)
@@ -137,6 +143,11 @@ def _convert(value: Any, source: DataType, target: DataType, *, is_implicit: boo
         return _from_jsonb(value, target)
     if kind in _OBJECTS:
         return _to_document(value, source, target, is_implicit=is_implicit)
+    if kind == TypeKind.REGCLASS and source.kind in _TEXTS and not value.lstrip("-").isdigit():
+        oid = relations.oid_of(value)
+        if oid is None:
+            raise RelationUnknown(f"Relation '{value}' unknown")
+        return oid
     return _SCALAR[kind](value, source, target)
 
 
@@ -158,7 +169,7 @@ def fit_text(text: str, target: DataType, *, is_implicit: bool) -> str:
 # --- to text ---------------------------------------------------------------------------------------------------------
 
 
-def cast_to_text(value: Any, source: DataType) -> str:
+def cast_to_text(value: Any, source: DataType, relations: RelationNames = NO_RELATIONS) -> str:
     """Return the value as a cast to text formats it: ``true`` is ``t``, and a timestamp is its date and time in UTC."""
     kind = source.kind
     if isinstance(value, str):
@@ -178,7 +189,7 @@ def cast_to_text(value: Any, source: DataType) -> str:
     if kind == TypeKind.REGPROC:
         return procedure_text(value)
     if kind == TypeKind.REGCLASS:
-        return system_relation_name(value) or str(value)
+        return relations.name_of(value) or str(value)
     if isinstance(value, dict | list):
         return json_text(value)
     return str(value)
@@ -368,12 +379,7 @@ def _to_catalog_id(value: Any, source: DataType, target: DataType) -> Any:
         if oid is None:
             raise Unparsable(value)
         return oid
-    if target.kind == TypeKind.REGPROC:
-        return _lookup_procedure_oid(value)
-    oid = system_relation_oid(value)
-    if oid is None:
-        raise RelationUnknown(f"Relation '{value}' unknown")
-    return oid
+    return _lookup_procedure_oid(value)
 
 
 def _lookup_procedure_oid(text: str) -> int:
@@ -426,13 +432,13 @@ _SCALAR: Final[dict[TypeKind, Callable[[Any, DataType, DataType], Any]]] = {
 # --- to arrays, objects, json ----------------------------------------------------------------------------------------
 
 
-def _to_array(value: Any, source: DataType, target: DataType, *, is_implicit: bool) -> list[Any]:
+def _to_array(value: Any, source: DataType, target: DataType, is_implicit: bool, relations: RelationNames) -> list[Any]:
     assert target.element is not None
     element = target.element
     if source.kind == TypeKind.ARRAY:
         assert source.element is not None
         inner = source.element
-        return [convert(item, inner, element, is_implicit=is_implicit) for item in value]
+        return [convert(item, inner, element, is_implicit=is_implicit, relations=relations) for item in value]
     if source.kind == TypeKind.OIDVECTOR:
         return [convert(item, DataType(TypeKind.INTEGER), element, is_implicit=is_implicit) for item in value]
     if not isinstance(value, str):
@@ -443,17 +449,17 @@ def _to_array(value: Any, source: DataType, target: DataType, *, is_implicit: bo
         if not isinstance(items, list):
             raise Unparsable(value)
         return [cast_json_value(item, element, is_implicit=is_implicit) for item in items]
-    return [_cast_array_item(item, element, is_implicit=is_implicit) for item in parsing.parse_array(value)]
+    return [_cast_array_item(item, element, is_implicit, relations) for item in parsing.parse_array(value)]
 
 
-def _cast_array_item(item: Any, element: DataType, *, is_implicit: bool) -> Any:
+def _cast_array_item(item: Any, element: DataType, is_implicit: bool, relations: RelationNames) -> Any:
     """Cast one element of a parsed array literal, which may be a nested list, to the element type."""
     if isinstance(item, list) and element.kind == TypeKind.ARRAY:
         assert element.element is not None
-        return [_cast_array_item(inner, element.element, is_implicit=is_implicit) for inner in item]
+        return [_cast_array_item(inner, element.element, is_implicit, relations) for inner in item]
     if isinstance(item, list):
         raise Unparsable(str(item))
-    return convert(item, TEXT, element, is_implicit=is_implicit)
+    return convert(item, TEXT, element, is_implicit=is_implicit, relations=relations)
 
 
 def _decode_json(text: str) -> Any:

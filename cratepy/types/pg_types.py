@@ -6,11 +6,10 @@ them come from here. Source: src/include/catalog/pg_type.dat of PostgreSQL 15.
 
 from __future__ import annotations
 
+import zlib
 from functools import cache
 from importlib import resources
 from typing import Any, Final
-
-from cratepy.model.catalog.oids import procedure_oid
 
 #: The columns of the file, in order.
 _FIELDS: Final = (
@@ -41,6 +40,11 @@ def pg_type_facts() -> tuple[dict[str, Any], ...]:
                 row[name] = None if name in _PROCEDURES and value == "-" else value
         rows.append(row)
     return tuple(rows)
+
+
+def procedure_oid(name: str) -> int:
+    """Return the oid of a function, as given by ``'name'::regproc`` and shown in pg_proc."""
+    return zlib.crc32(name.encode()) & 0x7FFF_FFFF
 
 
 @cache

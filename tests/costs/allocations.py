@@ -12,7 +12,7 @@ import pytest
 
 from cratepy import limits, machine
 from cratepy.errors import CrateError
-from cratepy.functions.result_sizes import NODE_MEMORY
+from cratepy.types.memory_checks import NODE_MEMORY
 
 
 @dataclass(frozen=True, slots=True)

@@ -26,8 +26,6 @@ from cratepy.execution.results import Result
 from cratepy.execution.rows.executor import RowInput, try_run_in_python
 from cratepy.execution.writes.rows.row_expressions import evaluate
 from cratepy.functions.registry import SCALARS
-from cratepy.functions.result_sizes import batch_bytes_max
-from cratepy.functions.size_prediction import has_variable_size
 from cratepy.model.plan.expressions import Call, Column, Expression, SortKey, Window
 from cratepy.model.plan.relations import (
     Aggregation,
@@ -45,6 +43,8 @@ from cratepy.model.plan.relations import (
 from cratepy.server.net.slices import rows_per_slice
 from cratepy.server.session.cursors import Cursor
 from cratepy.types.data_types import BIGINT, BOOLEAN, DOUBLE, INTEGER, INTERVAL, TEXT, TIMESTAMP, array_of
+from cratepy.types.memory_checks import batch_bytes_max
+from cratepy.types.value_sizes import has_variable_size
 from tests.costs.allocations import small_node
 from tests.costs.test_function_sizes import calls_of
 from tests.execution.engine.tables import CONTEXT, aggregate, call, cast, item, lit

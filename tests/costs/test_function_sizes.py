@@ -21,12 +21,12 @@ from cratepy.errors import CircuitBreaking, FunctionUnknown
 from cratepy.functions import size_prediction
 from cratepy.functions.evaluate import NO_COLUMNS, evaluate_expression
 from cratepy.functions.registry import SCALARS, can_cast, declaration_of, resolve
-from cratepy.functions.result_sizes import value_bytes_max
 from cratepy.functions.signatures import Declaration
-from cratepy.functions.size_prediction import has_variable_size, value_bytes
 from cratepy.model.plan.expressions import Call, Cast, Literal
 from cratepy.types.casts import convert, try_convert
 from cratepy.types.data_types import INTEGER, JSONB, NUMERIC, OBJECT, TEXT, TYPE_NAMES, DataType, array_of
+from cratepy.types.memory_checks import value_bytes_max
+from cratepy.types.value_sizes import has_variable_size, value_bytes
 from tests.costs.allocations import measure, small_node
 from tests.execution.engine.tables import CONTEXT
 

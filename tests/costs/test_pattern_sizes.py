@@ -8,11 +8,11 @@ import pytest
 from cratepy import limits
 from cratepy.functions.analysis.budget import BoundedRegex
 from cratepy.functions.evaluate import row_function
-from cratepy.functions.result_sizes import TooLargeForEventLoop, call_on_event_loop
 from cratepy.functions.scalar.text import patterns
 from cratepy.functions.scalar.text.pattern_kernels import regex_match_kernel
 from cratepy.functions.scalar.text.pattern_sizes import ITEM_BYTES, compile_bounded
 from cratepy.types.data_types import BOOLEAN, TEXT
+from cratepy.types.memory_checks import TooLargeForEventLoop, call_on_event_loop
 from tests.costs.allocations import measure, small_node
 
 #: Without the check each takes 100 to 300 MB: enough to fail, and too little to endanger the machine.

@@ -9,9 +9,9 @@ import pytest
 from cratepy import errors
 from cratepy.functions.evaluate import NO_COLUMNS, evaluate_expression
 from cratepy.functions.registry import resolve
-from cratepy.model.catalog.oids import procedure_oid
 from cratepy.model.plan.expressions import Call, Literal
 from cratepy.model.plan.plans import StatementContext
+from cratepy.types.pg_types import procedure_oid
 from tests.functions.facts import facts, same, type_of, value_from
 
 CONTEXT = StatementContext(job_id="", handler_id="", user="crate", text="", now_ms=1_700_000_000_000)

@@ -62,7 +62,6 @@ from cratepy.execution.local_operators import run_operators as run_operators
 from cratepy.execution.local_view import LocalView
 from cratepy.execution.scan.reduction import reduce_scans
 from cratepy.execution.scan.sources import Leaf, LocalSources, leaves, read_leaf
-from cratepy.functions.result_sizes import nested_too_deeply
 from cratepy.model.plan.plans import Broadcast, HashPartition, Output, Phase
 from cratepy.model.plan.relations import (
     Aggregation,
@@ -79,6 +78,7 @@ from cratepy.model.plan.relations import (
 from cratepy.records import dataclass
 from cratepy.shards.lifecycle.workers import Workers
 from cratepy.types.data_types import IDENTICAL_KINDS, TypeKind
+from cratepy.types.memory_checks import nested_too_deeply
 
 if TYPE_CHECKING:
     from cratepy.execution.system.tables import SystemTables

@@ -1,4 +1,4 @@
-"""Applies the size limits of :mod:`cratepy.functions.result_sizes` to whole batches inside the engine.
+"""Applies the size limits of :mod:`cratepy.types.memory_checks` to whole batches inside the engine.
 
 A text column is an array of views, and many views may refer to the same bytes: a constant, or one side of a join.
 Such a batch is small until a function copies it, so sizes here count the bytes that each row refers to.
@@ -16,8 +16,8 @@ from cratepy import limits
 from cratepy.errors import CircuitBreaking
 from cratepy.execution.batches import copied_bytes, widest_row_bytes
 from cratepy.functions.kernel_utils import to_numbers
-from cratepy.functions.result_sizes import batch_bytes_max, check_result, reserve
 from cratepy.types import lazy_compute as pc
+from cratepy.types.memory_checks import batch_bytes_max, check_result, reserve
 
 #: The number of rows per batch in the last attempt to run a fragment.
 NARROWEST_BATCH_ROWS: Final = 4

@@ -24,8 +24,7 @@ from cratepy.errors import (
 from cratepy.execution.engine.substitution import map_expression
 from cratepy.functions.can_raise import TOTAL_FUNCTIONS
 from cratepy.functions.evaluate import NO_COLUMNS, children, evaluate_expression, has_columns, is_foldable
-from cratepy.functions.result_sizes import row_bytes_max
-from cratepy.functions.size_prediction import value_bytes
+from cratepy.model.catalog.oids import SYSTEM_RELATIONS
 from cratepy.model.plan.compile_budget import leave_event_loop, spend
 from cratepy.model.plan.expressions import Call, Case, Cast, Expression, Literal, Parameter
 from cratepy.model.plan.plans import StatementContext
@@ -33,6 +32,8 @@ from cratepy.types.arrow import is_text
 from cratepy.types.casts import convert
 from cratepy.types.data_types import DataType, TypeKind, innermost
 from cratepy.types.literal_format import literal_text, type_text
+from cratepy.types.memory_checks import row_bytes_max
+from cratepy.types.value_sizes import value_bytes
 
 #: An empty context for folding. Expressions that depend on the statement are not folded.
 _NO_STATEMENT: Final = StatementContext(job_id="", handler_id="", user="", text="", now_ms=0)
@@ -137,7 +138,13 @@ def _try_fold(expression: Expression, large: _LargeValues) -> Expression:
 
 def _cast_literal(expression: Cast, argument: Literal) -> Any:
     try:
-        return convert(argument.value, argument.type, expression.type, is_implicit=expression.is_implicit)
+        return convert(
+            argument.value,
+            argument.type,
+            expression.type,
+            is_implicit=expression.is_implicit,
+            relations=SYSTEM_RELATIONS,
+        )
     except ValueConversionError as error:
         if not error.message.startswith("Cannot cast value") or expression.type.kind == TypeKind.OBJECT:
             raise

@@ -48,7 +48,6 @@ from cratepy.execution.engine.substitution import substitute_columns
 from cratepy.execution.engine.window.frame_sizes import with_frame_sizes
 from cratepy.execution.engine.window.window_stages import split_windows
 from cratepy.functions.evaluate import children, evaluate_expression
-from cratepy.functions.result_sizes import require_worker_thread
 from cratepy.functions.scalar.engine_casts import arrow_cast
 from cratepy.model.plan.expressions import Column, Expression
 from cratepy.model.plan.plans import StatementContext
@@ -64,6 +63,7 @@ from cratepy.model.settings.access_paths import AccessPath, is_open
 from cratepy.model.settings.session_settings import OPERATION_LIMIT
 from cratepy.records import dataclass
 from cratepy.types.arrow import arrow_schema, arrow_type, from_arrow
+from cratepy.types.memory_checks import require_worker_thread
 
 if TYPE_CHECKING:
     from datafusion import SessionContext

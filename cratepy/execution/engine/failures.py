@@ -23,7 +23,7 @@ from cratepy.errors import (
     StatementTooComplex,
 )
 from cratepy.execution.engine.batch_sizes import BatchTooLarge
-from cratepy.functions.result_sizes import batch_bytes_max
+from cratepy.types.memory_checks import batch_bytes_max
 
 _log = logging.getLogger(__name__)
 

@@ -18,7 +18,6 @@ from cratepy.errors import CircuitBreaking
 from cratepy.execution.engine.kernels import encode_values
 from cratepy.functions.evaluate import NO_COLUMNS, evaluate_expression, has_columns, is_volatile, subexpressions
 from cratepy.functions.registry import is_table_function, table_function_of
-from cratepy.functions.result_sizes import reserve
 from cratepy.model.plan.expressions import Call, Expression, Literal, OuterColumn
 from cratepy.model.plan.plans import StatementContext
 from cratepy.model.plan.relations import (
@@ -44,6 +43,7 @@ from cratepy.records import dataclass
 from cratepy.storage.operations import ColumnRange
 from cratepy.types.arrow import arrow_schema
 from cratepy.types.data_types import BIGINT, TypeKind
+from cratepy.types.memory_checks import reserve
 
 #: The name of the dummy column in an input without columns. A batch without columns loses its row count.
 ROW_MARKER: Final = "none"

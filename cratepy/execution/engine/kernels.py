@@ -21,11 +21,11 @@ from cratepy.errors import CrateError, RowOverflow
 from cratepy.execution.engine.batch_sizes import BatchTooLarge, with_batch_check
 from cratepy.execution.engine.partitioning import take
 from cratepy.functions.kernel_utils import PartialResult, is_repeated, value_codes
-from cratepy.functions.result_sizes import batch_bytes_max
-from cratepy.functions.size_prediction import value_bytes
 from cratepy.model.catalog.catalog_objects import UserFunction
 from cratepy.types.arrow import arrow_type, from_arrow, is_text, to_arrow
 from cratepy.types.data_types import DataType, TypeKind, decimal_digits
+from cratepy.types.memory_checks import batch_bytes_max
+from cratepy.types.value_sizes import value_bytes
 
 if TYPE_CHECKING:
     from datafusion import ScalarUDF

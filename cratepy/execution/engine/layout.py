@@ -11,8 +11,8 @@ from cratepy.execution.engine.batch_sizes import NARROWEST_BATCH_ROWS
 from cratepy.execution.engine.inputs import EngineInput, FragmentInput, ParquetFiles, unread_bytes
 from cratepy.execution.engine.sessions import ExecutionMode, SessionOptions
 from cratepy.execution.engine.trees import nodes
-from cratepy.functions.size_prediction import has_variable_size
 from cratepy.model.plan.relations import Aggregation, Apply, Join, ProjectSet, Relation, SetOperation, WindowCalculation
+from cratepy.types.value_sizes import has_variable_size
 
 #: Inputs with fewer rows run in one partition, because starting threads would cost more than it saves.
 ONE_PARTITION_ROWS_MAX: Final = 16_384

@@ -7,12 +7,12 @@ from typing import Any
 from cratepy import limits
 from cratepy.execution.engine.constants import compute_constants
 from cratepy.execution.rows.executor import is_normalized, normalize_values
-from cratepy.functions.result_sizes import TooLargeForEventLoop, call_on_event_loop
-from cratepy.functions.size_prediction import value_bytes
 from cratepy.model.plan.expressions import Cast, Expression, Literal, Parameter
 from cratepy.model.plan.plans import Plan, QueryPlan, StatementContext
 from cratepy.model.plan.relations import Project, Relation, Values
 from cratepy.model.settings.access_paths import AccessPath, is_open
+from cratepy.types.memory_checks import TooLargeForEventLoop, call_on_event_loop
+from cratepy.types.value_sizes import value_bytes
 
 
 def is_constant_query(plan: Plan) -> bool:

@@ -23,8 +23,6 @@ from cratepy.execution.engine.inputs import FragmentInput
 from cratepy.execution.engine.kernels import collect_within_limit, encode_values
 from cratepy.functions.evaluate import evaluate_expression, subexpressions
 from cratepy.functions.registry import declaration_of
-from cratepy.functions.result_sizes import TooLargeForEventLoop, call_on_event_loop, check_result
-from cratepy.functions.size_prediction import value_bytes
 from cratepy.model.plan.expressions import Aggregate, Call, Column, Expression, OuterColumn, SortKey, Window
 from cratepy.model.plan.plans import StatementContext
 from cratepy.model.plan.relations import (
@@ -47,6 +45,8 @@ from cratepy.model.settings.access_paths import AccessPath, is_open
 from cratepy.records import dataclass
 from cratepy.types.arrow import from_arrow
 from cratepy.types.data_types import BIGINT, DataType, TypeKind
+from cratepy.types.memory_checks import TooLargeForEventLoop, call_on_event_loop, check_result
+from cratepy.types.value_sizes import value_bytes
 from cratepy.types.values import INTEGER_RANGES
 
 Row = tuple[Any, ...]

@@ -25,7 +25,6 @@ from cratepy.model.catalog.oids import (
     SUPERUSER_OID,
     constraint_oid,
     default_oid,
-    procedure_oid,
     schema_oid,
     system_relation_oids,
 )
@@ -36,6 +35,7 @@ from cratepy.model.catalog.subcolumns import get_key_column, split_path
 from cratepy.model.catalog.system_tables import required_system_columns, system_tables
 from cratepy.model.catalog.temporary_schemas import is_temporary
 from cratepy.types.data_types import DataType, TypeKind, type_facts, type_oid
+from cratepy.types.pg_types import procedure_oid
 
 _IDENTITIES: Final = {"serial": "", "by default": "d", "always": "a"}
 _INTERNAL_LANGUAGE: Final = 12

@@ -12,7 +12,6 @@ from dataclasses import field
 from typing import Final
 
 from cratepy.errors import ConversionError, NothingDrawn, RelationUnknown, SchemaUnknown
-from cratepy.functions.catalog.oid_names import format_type, type_oid_of_name
 from cratepy.functions.signatures import Declaration, signatures
 from cratepy.model.catalog.catalog_facts import CatalogFacts
 from cratepy.model.catalog.catalog_objects import ForeignTable, UserFunction
@@ -28,6 +27,7 @@ from cratepy.model.cluster.visibility import filter_visible
 from cratepy.model.plan.plans import StatementContext
 from cratepy.records import dataclass
 from cratepy.types.data_types import TypeKind
+from cratepy.types.pg_names import format_type, type_oid_of_name
 
 # --- definitions as text ---------------------------------------------------------------------------------------------
 

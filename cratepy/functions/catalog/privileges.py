@@ -15,10 +15,10 @@ from cratepy.errors import FunctionUnknown, RoleUnknown, SQLParseError
 from cratepy.functions.catalog.pg_functions import find_relation_name, find_schema_name, split_qualified_name
 from cratepy.functions.signatures import Declaration, signatures
 from cratepy.model.catalog.names import CATALOG_NAME, SUPERUSER
-from cratepy.model.catalog.oids import DATABASE_OID, procedure_oid, role_oid
+from cratepy.model.catalog.oids import DATABASE_OID, role_oid
 from cratepy.model.catalog.roles import Access, Permission, Role
 from cratepy.model.plan.plans import StatementContext
-from cratepy.types.pg_types import is_procedure
+from cratepy.types.pg_types import is_procedure, procedure_oid
 
 #: For each kind of object, PostgreSQL's privileges and the permission that each maps to. None means every role has it.
 _PRIVILEGES: Final[dict[str, dict[str, Permission | None]]] = {

@@ -14,13 +14,13 @@ from typing import Any, Final
 from cratepy import CRATEDB_VERSION, POSTGRES_VERSION, __version__
 from cratepy.clock import SystemClock
 from cratepy.errors import SettingUnknown, SQLParseError
-from cratepy.functions.catalog.oid_names import type_name
 from cratepy.functions.signatures import Declaration, signatures
 from cratepy.model.catalog.names import CATALOG_NAME, DEFAULT_SCHEMA, SUPERUSER
 from cratepy.model.catalog.oids import schema_oid
 from cratepy.model.catalog.temporary_schemas import is_temporary
 from cratepy.model.settings.session_settings import DEFINITIONS, SILENT_SETTINGS
 from cratepy.types.data_types import DataType
+from cratepy.types.pg_names import type_name
 
 #: PostgreSQL's numbers of encodings.
 _ENCODINGS: Final = {0: "SQL_ASCII", 6: "UTF8"}

@@ -12,10 +12,10 @@ import numpy as np
 import pyarrow as pa
 
 from cratepy.functions.kernel_utils import PartialResult, as_large_string, is_repeated, null_mask, to_mask, to_numbers
-from cratepy.functions.result_sizes import batch_bytes_max
 from cratepy.functions.signatures import ArrowMaker
 from cratepy.types import lazy_compute as pc
 from cratepy.types.data_types import IDENTICAL_KINDS, DataType, TypeKind
+from cratepy.types.memory_checks import batch_bytes_max
 
 #: Arrow's names of the comparisons.
 COMPARISONS: Final = {

@@ -6,14 +6,14 @@ import operator
 from collections.abc import Callable, Iterable, Iterator, Sequence
 from typing import Any, Final
 
-from cratepy.functions.result_sizes import check_result
 from cratepy.functions.scalar import json_documents as documents
 from cratepy.functions.scalar.json_documents import document_to_sql_value, expect, to_document
 from cratepy.functions.signatures import Declaration, signatures
-from cratepy.functions.size_prediction import parsed_bytes
 from cratepy.functions.table_functions import Columns, Row, TableFunctionDeclaration
 from cratepy.types.canonical_strings import jsonb_text
 from cratepy.types.data_types import JSON, JSONB, TEXT, DataType
+from cratepy.types.memory_checks import check_result
+from cratepy.types.value_sizes import parsed_bytes
 
 
 def _declare_scalar(name: str, types: str, compute: Callable[..., Any], *, takes_null: bool = False) -> Declaration:

@@ -15,6 +15,7 @@ from cratepy.model.catalog.catalog_objects import ForeignTable
 from cratepy.model.catalog.names import SUPERUSER, RelationName
 from cratepy.model.catalog.system_tables import system_tables
 from cratepy.model.cluster.state import ClusterState
+from cratepy.types.pg_names import RelationNames
 
 #: PostgreSQL's oids of its catalog tables (src/include/catalog).
 PG_CATALOG_OIDS: Final = {
@@ -48,11 +49,6 @@ def default_oid(table_oid: int, column: int) -> int:
     return 0x6000_0000 | (zlib.crc32(f"{table_oid}/{column}".encode()) & 0x1FFF_FFFF)
 
 
-def procedure_oid(name: str) -> int:
-    """Return the oid of a function, as given by ``'name'::regproc`` and shown in pg_proc."""
-    return zlib.crc32(name.encode()) & 0x7FFF_FFFF
-
-
 def role_oid(name: str) -> int:
     """Return the oid of a user or role. It is the same on every node."""
     return SUPERUSER_OID if name == SUPERUSER else 0x4000_0000 | (zlib.crc32(f"role {name}".encode()) & 0x3FFF_FFFF)
@@ -76,6 +72,29 @@ def system_relation_oids() -> dict[RelationName, int]:
         known = PG_CATALOG_OIDS.get(name.name) if name.schema == "pg_catalog" else None
         oids[name] = known or _FIRST_SYSTEM_OID + position
     return oids
+
+
+def system_relation_oid(name: str) -> int | None:
+    """Return the oid of a system table by its qualified or unqualified name, or None if it is unknown."""
+    schema, _, table = name.replace('"', "").rpartition(".")
+    schemas = (schema,) if schema else ("pg_catalog", "sys", "information_schema")
+    for candidate in schemas:
+        oid = system_relation_oids().get(RelationName(candidate, table))
+        if oid is not None:
+            return oid
+    return None
+
+
+def system_relation_name(oid: int) -> str | None:
+    """Return the name that ``regclass`` prints for a system table, or None if the oid is not one."""
+    for name, known in system_relation_oids().items():
+        if known == oid:
+            return name.name if name.schema == "pg_catalog" else str(name)
+    return None
+
+
+#: The names of the system tables, for casts to and from ``regclass``.
+SYSTEM_RELATIONS: Final = RelationNames(system_relation_oid, system_relation_name)
 
 
 def relation_oid(state: ClusterState, name: RelationName) -> int | None:

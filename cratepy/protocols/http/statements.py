@@ -16,7 +16,6 @@ import orjson
 from cratepy import limits
 from cratepy.errors import RequestError, SQLParseError
 from cratepy.functions.exact_values import has_large_integer
-from cratepy.functions.result_sizes import nested_too_deeply, reserve_for_parsing
 from cratepy.protocols.http import json_numbers
 from cratepy.records import dataclass
 from cratepy.types.data_types import (
@@ -33,6 +32,7 @@ from cratepy.types.data_types import (
     bounded_numeric,
     common_type,
 )
+from cratepy.types.memory_checks import nested_too_deeply, reserve_for_parsing
 
 _KEYS: Final = frozenset({"stmt", "args", "bulk_args"})
 #: Words in the JSON parser's messages that name a cause which is hard to see in the body itself.

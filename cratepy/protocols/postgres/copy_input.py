@@ -13,8 +13,8 @@ from typing import Final, Protocol
 
 from cratepy import limits
 from cratepy.errors import BadCopyData
-from cratepy.functions.result_sizes import reserve_for_parsing
 from cratepy.model.plan.copy_format import CopyFormat
+from cratepy.types.memory_checks import reserve_for_parsing
 
 Row = list[bytes | None]
 

@@ -20,7 +20,6 @@ import msgspec
 import numpy as np
 
 from cratepy.errors import ConversionError, CrateError, ProtocolViolation, UnsupportedFeature
-from cratepy.functions.result_sizes import reserve_for_parsing
 from cratepy.model.plan.parameter_columns import ParameterColumn
 from cratepy.protocols.postgres.binary import (
     JSONB_VERSION,
@@ -37,6 +36,7 @@ from cratepy.protocols.postgres.repeated_binds import RepeatedColumn
 from cratepy.protocols.postgres.text_columns import text_column_reader
 from cratepy.types.canonical_strings import PARSERS, bytea_text, time_text
 from cratepy.types.data_types import JSON_TEXT_KINDS, TEXT, DataType, TypeKind, type_oid
+from cratepy.types.memory_checks import reserve_for_parsing
 from cratepy.types.parameter_parsing import date_ms, interval_value, ip_text, timestamp_ms, timetz_value
 from cratepy.types.parsing import ARRAY_PADDING, strip_array_bounds, unescape_array_item
 from cratepy.types.user_type_values import EMPTY, Bounds, cast_to_user_type, format_composite, format_range

@@ -21,7 +21,6 @@ import trio
 from cratepy import limits
 from cratepy.errors import CrateError, InternalError, NotJoined, ParsingError, Unauthorized, UnsupportedFeature
 from cratepy.execution.results import BulkItem, Result, run_length_encode
-from cratepy.functions.result_sizes import nested_too_deeply
 from cratepy.model.catalog.roles import Access
 from cratepy.protocols.http import replies
 from cratepy.protocols.http.requests import (
@@ -48,6 +47,7 @@ from cratepy.server.net.open_connections import OpenConnections
 from cratepy.server.net.slices import rows_per_slice
 from cratepy.server.net.sockets import ClientGone, ClientSocket
 from cratepy.server.session.session import BULK_PLANS, Session, SessionServices
+from cratepy.types.memory_checks import nested_too_deeply
 
 _log = logging.getLogger(__name__)
 

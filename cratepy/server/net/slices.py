@@ -10,7 +10,7 @@ import pyarrow as pa
 from cratepy import limits
 from cratepy.errors import CircuitBreaking
 from cratepy.execution.batches import batch_bytes
-from cratepy.functions.result_sizes import row_bytes_max
+from cratepy.types.memory_checks import row_bytes_max
 
 
 def rows_per_slice(batch: pa.RecordBatch, size_bytes: int) -> int:

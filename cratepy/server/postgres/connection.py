@@ -35,7 +35,6 @@ from cratepy.errors import (
     UnsupportedFeature,
 )
 from cratepy.execution.results import Result
-from cratepy.functions.result_sizes import nested_too_deeply
 from cratepy.model.plan.plans import (
     CompiledStatement,
     CopyFromPlan,
@@ -72,6 +71,7 @@ from cratepy.server.postgres.fast_path import ExtendedFastPath
 from cratepy.server.postgres.portals import Portal, PreparedStatement, check_result_formats
 from cratepy.server.postgres.results import copy_with_notices, send_all, send_portal_rows, write_notices
 from cratepy.server.session.session import Session, check_parameter_count, command_tag
+from cratepy.types.memory_checks import nested_too_deeply
 
 _log = logging.getLogger(__name__)
 #: The reply to nearly every read by key.

@@ -50,7 +50,6 @@ from cratepy.functions.aggregate.frame_aggregates import aggregate_frames
 from cratepy.functions.evaluate import NO_COLUMNS, evaluate_expression, has_columns, is_volatile
 from cratepy.functions.kernel_utils import to_numbers
 from cratepy.functions.registry import aggregate_of, window_of
-from cratepy.functions.result_sizes import check_result
 from cratepy.functions.scalar.arithmetic import decimal_quotient
 from cratepy.functions.scalar.comparison_keys import FLOAT_KINDS, canonicalize_nan, comparison_key, may_hold_floats
 from cratepy.functions.scalar.engine_casts import arrow_cast, arrow_name
@@ -59,6 +58,7 @@ from cratepy.model.plan.expressions import Aggregate, Expression, FrameBound, Li
 from cratepy.types import lazy_compute as pc
 from cratepy.types.arrow import arrow_type, from_arrow, is_text
 from cratepy.types.data_types import INTERVAL, NUMERIC, DataType, TypeKind, array_of, decimal_digits
+from cratepy.types.memory_checks import check_result
 from cratepy.types.numeric_bounds import bounded_result
 from cratepy.types.values import decimal_of, numeric_text, order_key
 

@@ -57,14 +57,13 @@ from cratepy.execution.engine.rendering.string_copies import TextCopy, describe_
 from cratepy.functions import can_raise
 from cratepy.functions.evaluate import NO_COLUMNS, evaluate_expression, has_columns, is_volatile, row_function
 from cratepy.functions.registry import declaration_of, table_function_of
-from cratepy.functions.result_sizes import row_bytes_max
 from cratepy.functions.scalar.cast_kernels import cast_name, find_cast_kernel
 from cratepy.functions.scalar.comparison_keys import canonicalize_nan, comparison_key
 from cratepy.functions.scalar.engine_casts import arrow_cast, arrow_name, native_cast
 from cratepy.functions.scalar.text.patterns import compile_like, expand_quantified_like
 from cratepy.functions.scalar.text.strings import is_native_split_part
-from cratepy.functions.size_prediction import value_bytes
 from cratepy.functions.user_functions import USER_FUNCTION, planned_function
+from cratepy.model.catalog.oids import SYSTEM_RELATIONS
 from cratepy.model.plan.expressions import (
     BIND,
     Aggregate,
@@ -101,6 +100,8 @@ from cratepy.types.data_types import (
     decimal_digits,
     numeric_of,
 )
+from cratepy.types.memory_checks import row_bytes_max
+from cratepy.types.value_sizes import value_bytes
 
 if TYPE_CHECKING:
     from datafusion import ScalarUDF
@@ -365,10 +366,12 @@ def _render_cast(expression: Cast, ctx: RenderContext) -> str:
     fast = find_cast_kernel(source, target, is_implicit=expression.is_implicit and not expression.is_try)
 
     def convert_value(value: Any) -> Any:
-        return convert(value, source, target, is_implicit=expression.is_implicit)
+        return convert(value, source, target, is_implicit=expression.is_implicit, relations=SYSTEM_RELATIONS)
 
     def make() -> Callable[..., Any]:
-        compute = (lambda value: try_convert(value, source, target)) if expression.is_try else convert_value
+        compute = (
+            (lambda value: try_convert(value, source, target, SYSTEM_RELATIONS)) if expression.is_try else convert_value
+        )
         slow = row_kernel(cast_name(source, target), compute, (source,), target, ctx.status, takes_null=False)
         slow = once_per_distinct_value(slow) if target.element is None else slow
         return slow if fast is None else fallback_kernel(fast, slow, target)

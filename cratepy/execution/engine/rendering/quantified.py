@@ -20,10 +20,10 @@ from cratepy.errors import CircuitBreaking
 from cratepy.execution.engine.batch_sizes import check_batch
 from cratepy.execution.engine.kernels import encode_values
 from cratepy.functions.scalar.comparison_keys import FLOAT_KINDS, comparison_keys_of_array
-from cratepy.functions.size_prediction import value_bytes
 from cratepy.types import lazy_compute as pc
 from cratepy.types.arrow import arrow_type
 from cratepy.types.data_types import DataType, TypeKind
+from cratepy.types.value_sizes import value_bytes
 
 #: Constant arrays with more elements are kept out of the engine's SQL and plan, which cost 10 µs per element.
 ITEMS_INLINE_MAX: Final = 256

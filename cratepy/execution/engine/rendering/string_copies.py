@@ -10,10 +10,11 @@ from collections.abc import Callable
 from typing import Final
 
 from cratepy.functions.evaluate import has_columns, is_volatile
-from cratepy.functions.size_prediction import COPYING_IN_ENGINE, has_variable_size
+from cratepy.functions.size_prediction import COPYING_IN_ENGINE
 from cratepy.model.plan.expressions import Call, Cast, Expression
 from cratepy.records import dataclass
 from cratepy.types.data_types import TypeKind
+from cratepy.types.value_sizes import has_variable_size
 
 #: The assumed size of a number or a time converted to a string.
 _SHORT_TEXT_BYTES: Final = 32

@@ -44,9 +44,9 @@ from cratepy.execution.external.files.formats.parquet_rows import may_match
 from cratepy.execution.external.files.formats.parquet_sizes import choose_batch_rows, dictionary_columns
 from cratepy.execution.external.files.options import CopyOptions
 from cratepy.execution.external.files.sources import SourceFile
-from cratepy.functions.result_sizes import reserve_for_parsing
 from cratepy.records import dataclass
 from cratepy.storage.operations import ColumnRange
+from cratepy.types.memory_checks import reserve_for_parsing
 
 _GZIP: Final = b"\x1f\x8b"
 _ZSTD: Final = b"\x28\xb5\x2f\xfd"

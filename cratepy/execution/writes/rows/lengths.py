@@ -14,11 +14,11 @@ import pyarrow as pa
 
 from cratepy import limits
 from cratepy.errors import BadRequest, ConversionError, CrateError, SQLParseError, UnsupportedFeature
-from cratepy.functions.result_sizes import check_result, reserve
 from cratepy.model.catalog.schema import ColumnDefinition
 from cratepy.types import lazy_compute as pc
 from cratepy.types.casts import format_for_message
 from cratepy.types.data_types import TypeKind
+from cratepy.types.memory_checks import check_result, reserve
 
 #: A character has at most four bytes.
 _SAFE_CHARACTERS: Final = limits.TEXT_BYTES_MAX // 4

@@ -47,7 +47,6 @@ from cratepy.execution.writes.rows.steps import (
 from cratepy.execution.writes.rows.values import ValueConverter, convert_raw, exact_types
 from cratepy.functions.evaluate import evaluate_expression
 from cratepy.functions.exact_values import raw_value
-from cratepy.functions.result_sizes import TooLargeForEventLoop, call_on_event_loop
 from cratepy.model.catalog.names import RelationName
 from cratepy.model.catalog.schema import ColumnDefinition
 from cratepy.model.catalog.sequences import SequenceDefinition
@@ -58,6 +57,7 @@ from cratepy.model.plan.relations import Item
 from cratepy.records import dataclass
 from cratepy.storage.buffer.tuple_rows import TupleRow
 from cratepy.types.data_types import UNDEFINED, DataType, Field, TypeKind, innermost
+from cratepy.types.memory_checks import TooLargeForEventLoop, call_on_event_loop
 
 #: The Python types of raw values, which a column of inferred type accepts without a cast.
 _RAW_TYPES: Final = frozenset[type]({bool, int, float, decimal.Decimal, str, list, dict})

@@ -20,11 +20,11 @@ from cratepy.execution.engine.engine import PYTHON_ROWS_MAX, Engine
 from cratepy.execution.engine.substitution import map_expression
 from cratepy.functions.evaluate import subexpressions
 from cratepy.functions.registry import resolve
-from cratepy.functions.result_sizes import TooLargeForEventLoop, call_on_event_loop, reserve
 from cratepy.model.plan.expressions import Call, Column, Expression, Parameter
 from cratepy.model.plan.plans import StatementContext
 from cratepy.model.plan.relations import Item
 from cratepy.types.arrow import arrow_type
+from cratepy.types.memory_checks import TooLargeForEventLoop, call_on_event_loop, reserve
 
 _Result = TypeVar("_Result")
 _Arguments = TypeVarTuple("_Arguments")

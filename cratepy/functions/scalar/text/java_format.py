@@ -15,6 +15,7 @@ from typing import Any, Final
 
 from cratepy import limits
 from cratepy.errors import SQLParseError
+from cratepy.model.catalog.oids import SYSTEM_RELATIONS
 from cratepy.types import intervals
 from cratepy.types.casts import cast_to_text
 from cratepy.types.data_types import DataType, TypeKind
@@ -107,10 +108,10 @@ def _format_general(value: Any, data_type: DataType, conversion: str) -> str:
         return str(value).lower() if isinstance(value, bool) else "true"
     if conversion == "h":
         digest = 0
-        for character in cast_to_text(value, data_type):
+        for character in cast_to_text(value, data_type, SYSTEM_RELATIONS):
             digest = (31 * digest + ord(character)) & 0xFFFFFFFF
         return format(digest, "x")
-    return str(value).lower() if isinstance(value, bool) else cast_to_text(value, data_type)
+    return str(value).lower() if isinstance(value, bool) else cast_to_text(value, data_type, SYSTEM_RELATIONS)
 
 
 def _format_code_point(code: int) -> str:

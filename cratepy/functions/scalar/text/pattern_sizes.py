@@ -14,7 +14,7 @@ import regex
 from regex import _regex_core
 
 from cratepy import limits
-from cratepy.functions.result_sizes import check_result
+from cratepy.types.memory_checks import check_result
 
 #: The package's type stubs do not describe its parser.
 _PARSER: Final[Any] = _regex_core

@@ -25,7 +25,6 @@ import regex
 
 from cratepy import limits
 from cratepy.errors import SQLParseError
-from cratepy.functions.result_sizes import check_result, require_worker_thread
 from cratepy.functions.scalar.operators import all_of, any_of
 from cratepy.functions.scalar.text.pattern_kernels import (
     match_with_re2,
@@ -39,6 +38,7 @@ from cratepy.functions.signatures import Declaration, signatures
 from cratepy.functions.size_prediction import check_text_length
 from cratepy.model.plan.expressions import Call, Column, Literal
 from cratepy.types.data_types import BOOLEAN, TEXT, DataType
+from cratepy.types.memory_checks import check_result, require_worker_thread
 
 _PATTERNS_CACHED: Final = 512
 _LIKE_TESTS_MAX: Final = 64

@@ -11,8 +11,8 @@ from typing import Any
 import pyarrow as pa
 
 from cratepy.functions.kernel_utils import PartialResult, as_large_string, constant_value_of, string_scalar, to_mask
-from cratepy.functions.result_sizes import batch_bytes_max
 from cratepy.types import lazy_compute as pc
+from cratepy.types.memory_checks import batch_bytes_max
 
 
 def replace_kernel(texts: pa.Array, olds: pa.Array, news: pa.Array) -> pa.Array | None:

@@ -12,8 +12,8 @@ from typing import Any, Final
 import pyarrow as pa
 
 from cratepy import limits
-from cratepy.functions.result_sizes import batch_bytes_max, check_result
 from cratepy.types import lazy_compute as pc
+from cratepy.types.memory_checks import batch_bytes_max, check_result
 
 _VALUE_BYTES: Final = 8
 

@@ -1,4 +1,4 @@
-"""Converts between the names and oids of built-in types and system relations, for PostgreSQL's catalog functions.
+"""Converts between the names and oids of built-in types, for PostgreSQL's catalog functions.
 
 It follows PostgreSQL's ``format_type`` and ``to_regtype``, with the oids of CrateDB's types.
 """
@@ -6,10 +6,9 @@ It follows PostgreSQL's ``format_type`` and ``to_regtype``, with the oids of Cra
 from __future__ import annotations
 
 import functools
-from typing import Final
+from collections.abc import Callable
+from typing import Final, NamedTuple
 
-from cratepy.model.catalog.names import RelationName
-from cratepy.model.catalog.oids import system_relation_oids
 from cratepy.types.data_types import TYPE_FACTS, TYPE_NAMES, DataType, TypeKind, array_of, type_oid
 from cratepy.types.pg_types import pg_type_facts
 
@@ -56,6 +55,16 @@ _ARRAY_OIDS: Final[dict[int, int]] = {
     **{facts.array_oid: facts.oid for facts in TYPE_FACTS.values() if facts.array_oid != facts.oid},
 }
 _TYPMOD_HEADER: Final = 4
+
+
+class RelationNames(NamedTuple):
+    """Looks up relations for casts to and from ``regclass``. Both functions return None for an unknown relation."""
+
+    oid_of: Callable[[str], int | None]
+    name_of: Callable[[int], str | None]
+
+
+NO_RELATIONS: Final = RelationNames(lambda _name: None, lambda _oid: None)
 
 
 def format_type(oid: int | None, typmod: int | None) -> str | None:
@@ -113,25 +122,6 @@ def type_oid_of_name(name: str) -> int | None:
     """Return the oid of a type by its PostgreSQL or CrateDB name, or None if it is unknown."""
     plain = name.strip().lower().removeprefix("pg_catalog.").strip('"')
     return _oids_by_type_name().get(plain)
-
-
-def system_relation_oid(name: str) -> int | None:
-    """Return the oid of a system table by its qualified or unqualified name, or None if it is unknown."""
-    schema, _, table = name.replace('"', "").rpartition(".")
-    schemas = (schema,) if schema else ("pg_catalog", "sys", "information_schema")
-    for candidate in schemas:
-        oid = system_relation_oids().get(RelationName(candidate, table))
-        if oid is not None:
-            return oid
-    return None
-
-
-def system_relation_name(oid: int) -> str | None:
-    """Return the name that ``regclass`` prints for a system table, or None if the oid is not one."""
-    for name, known in system_relation_oids().items():
-        if known == oid:
-            return name.name if name.schema == "pg_catalog" else str(name)
-    return None
 
 
 def type_name(data_type: DataType) -> str:

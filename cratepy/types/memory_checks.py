@@ -1,0 +1,156 @@
+"""Checks the size of every result of a function or a cast against the node's memory.
+
+Row functions call this module through ``functions.size_prediction.with_size_check``, casts through
+:func:`check_result`, and Arrow kernels and the engine's own functions through ``execution.engine.batch_sizes``. There
+are two checks:
+
+* One value may not be larger than :func:`value_bytes_max`. Its size is predicted before it is allocated.
+* Many large values together, of one statement or of several, may not fill the node. :func:`reserve` compares the
+  memory that the process really uses with ``memory.limit``, so no caller has to report when a value is freed.
+
+Values below ``limits.LARGE_VALUE_BYTES`` pass both checks with one comparison.
+"""
+
+from __future__ import annotations
+
+import ctypes
+import gc
+from collections.abc import Callable
+from contextvars import ContextVar
+from typing import Final, TypeVar, TypeVarTuple
+
+import pyarrow as pa
+
+from cratepy import limits, machine
+from cratepy.errors import CircuitBreaking, StatementTooComplex
+from cratepy.types.value_sizes import parsed_input_bytes
+
+_Result = TypeVar("_Result")
+_Arguments = TypeVarTuple("_Arguments")
+#: Parsing takes up to a hundred times the input's size, so an input below memory / this fits in a fifth of the memory.
+_UNCOUNTED_INPUT_FRACTION: Final = 512
+
+
+class TooLargeForEventLoop(Exception):
+    """A computation under :func:`call_on_event_loop` met large values. The caller repeats it on a worker thread."""
+
+
+class _NodeMemory:
+    """The memory limit of the process, and the bytes that were reserved since its real use was last measured."""
+
+    __slots__ = ("limit_bytes", "unmeasured_bytes")
+
+    def __init__(self) -> None:
+        self.limit_bytes = 0
+        self.unmeasured_bytes = 0
+
+
+#: Memory belongs to the process, not to a statement. A limit of 0 means that no node has set one.
+NODE_MEMORY: Final = _NodeMemory()
+#: Holds the bytes that the computation on the event loop may still process; None outside of such a computation.
+_inline_budget: Final[ContextVar[list[int] | None]] = ContextVar("inline_budget", default=None)
+
+
+def value_bytes_max() -> int:
+    """Return the size of the largest value that a function may make."""
+    return share_of_memory(limits.VALUE_MEMORY_FRACTION, limits.VALUE_BYTES_MAX)
+
+
+def batch_bytes_max() -> int:
+    """Return the bytes that one function may make of one batch of rows."""
+    return share_of_memory(limits.KERNEL_BATCH_MEMORY_FRACTION, limits.KERNEL_BATCH_BYTES_MAX)
+
+
+def row_bytes_max() -> int:
+    """Return the bytes that the computed constants of a statement may take together."""
+    return share_of_memory(limits.KERNEL_BATCH_MEMORY_FRACTION, limits.RESULT_ROW_BYTES_MAX)
+
+
+def share_of_memory(fraction: int, bytes_max: int) -> int:
+    """Return one ``fraction``-th of the node's memory, but at most ``bytes_max``."""
+    return min(NODE_MEMORY.limit_bytes // fraction, bytes_max) if NODE_MEMORY.limit_bytes else bytes_max
+
+
+def check_result(
+    name: str, size: int, *, largest_argument: int = 0, work_bytes: int = 0, reserved_bytes: int = 0
+) -> None:
+    """Raise CircuitBreaking if a function may not make a value of ``size`` bytes, using ``work_bytes`` to make it.
+
+    A result that is no larger than an argument is always allowed, so that a stored value can be processed.
+    ``reserved_bytes`` is the part of a growing result that an earlier call has covered.
+    """
+    if size + work_bytes < limits.LARGE_VALUE_BYTES:
+        return
+    if size > max(value_bytes_max(), largest_argument):
+        raise CircuitBreaking(
+            f"The result of {name} would take {size} bytes, more than the limit of {value_bytes_max()} bytes "
+            "for one value"
+        )
+    reserve(name, size - reserved_bytes, work_bytes=work_bytes)
+
+
+def reserve_for_parsing(name: str, text: bytes, separators: bytes) -> None:
+    """Raise CircuitBreaking if the node lacks the memory to parse a long input whose values are split by
+    ``separators``.
+
+    A few compressed kilobytes can be a line of millions of values, and each value becomes a Python object.
+    """
+    # Counting the values of an input that is small compared with the node's memory would only slow bulk writes down.
+    if len(text) >= max(limits.LARGE_BATCH_BYTES, NODE_MEMORY.limit_bytes // _UNCOUNTED_INPUT_FRACTION):
+        reserve(name, 0, work_bytes=parsed_input_bytes(text, separators))
+
+
+def reserve(name: str, size: int, *, work_bytes: int = 0) -> None:
+    """Raise CircuitBreaking if the node lacks the memory for results of ``size`` bytes plus ``work_bytes`` of
+    temporaries.
+
+    Under :func:`call_on_event_loop`, raises TooLargeForEventLoop once the budget is used up.
+    """
+    if (budget := _inline_budget.get()) is not None:
+        budget[0] -= size + work_bytes
+        if budget[0] < 0:
+            raise TooLargeForEventLoop
+    needed = limits.RESULT_COPIES * size + work_bytes
+    # Threads may lose each other's additions. That only delays the next measurement a little.
+    NODE_MEMORY.unmeasured_bytes += needed
+    if not NODE_MEMORY.limit_bytes or NODE_MEMORY.unmeasured_bytes < limits.MEMORY_MEASURE_BYTES:
+        return
+    NODE_MEMORY.unmeasured_bytes = 0
+    used, allowed = machine.private_memory_bytes(), int(NODE_MEMORY.limit_bytes * limits.LARGE_VALUES_MEMORY_SHARE)
+    if needed <= allowed < used + needed:
+        # The frames of an earlier error may still hold large values, and allocators keep what was freed.
+        gc.collect()
+        release_free_memory()
+        used = machine.private_memory_bytes()
+    if used + needed > allowed:
+        raise CircuitBreaking(
+            f"Allocating {needed} bytes for {name} failed: the node uses {used} bytes, and large values may fill it "
+            f"up to the limit of {allowed} bytes (see the setting memory.limit)"
+        )
+
+
+def release_free_memory() -> None:
+    """Make Arrow's allocator and the C library give their free memory back to the system."""
+    pa.default_memory_pool().release_unused()
+    if trim := getattr(ctypes.CDLL(None), "malloc_trim", None):  # glibc's
+        trim(ctypes.c_size_t(0))
+
+
+def call_on_event_loop(compute: Callable[[*_Arguments], _Result], *arguments: *_Arguments) -> _Result:
+    """Call ``compute``, but raise TooLargeForEventLoop before its functions process more than a few megabytes."""
+    token = _inline_budget.set([limits.INLINE_VALUE_BYTES])
+    try:
+        return compute(*arguments)
+    finally:
+        _inline_budget.reset(token)
+
+
+def require_worker_thread() -> None:
+    """Raise TooLargeForEventLoop under :func:`call_on_event_loop`. For work that takes long without much memory."""
+    if _inline_budget.get() is not None:
+        raise TooLargeForEventLoop
+
+
+def nested_too_deeply(name: str) -> StatementTooComplex:
+    """Return the error for a value whose nesting has exhausted Python's stack."""
+    return StatementTooComplex(f"A value is nested too deeply for {name}")
