@@ -9,7 +9,7 @@ import sys
 import textwrap
 from pathlib import Path
 
-from demo.processes import Node
+from harness.processes import Node
 
 
 def blocks(page: str, language: str) -> list[str]:

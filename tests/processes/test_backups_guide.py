@@ -8,7 +8,7 @@ from __future__ import annotations
 import re
 from pathlib import Path
 
-from demo.processes import Cluster, Node
+from harness.processes import Cluster, Node
 from tests.processes.guides import sql_blocks
 from tests.storage.repository.s3_server import SECRET_KEY, S3Server
 

@@ -8,7 +8,7 @@ from pathlib import Path
 import pytest
 
 from cratepy.config import load_config
-from demo.processes import Cluster, Node, polls
+from harness.processes import Cluster, Node, polls
 from tests.processes.guides import blocks, run_shell, sql_blocks
 
 PAGE = "operations/clusters.md"

@@ -11,7 +11,7 @@ import pyarrow as pa
 import pyarrow.parquet as pq
 import pytest
 
-from demo.processes import Cluster, SqlError
+from harness.processes import Cluster, SqlError
 from tests.processes.guides import blocks, run_shell, sql_blocks
 
 needs_curl = pytest.mark.skipif(not shutil.which("curl"), reason="curl is not installed")

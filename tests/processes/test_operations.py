@@ -14,7 +14,7 @@ from typing import Any
 
 import pytest
 
-from demo.processes import Cluster, Node, SqlError, free_ports, polls
+from harness.processes import Cluster, Node, SqlError, free_ports, polls
 
 GUIDE = Path(__file__).parents[2] / "docs" / "operations" / "clusters.md"
 

@@ -18,7 +18,7 @@ from pathlib import Path
 import psycopg
 import pytest
 
-from demo.processes import START_TIMEOUT_S, free_ports, polls, tail
+from harness.processes import START_TIMEOUT_S, free_ports, polls, tail
 from tests.processes.guides import blocks
 
 GUIDE = Path(__file__).parents[2] / "docs" / "operations" / "security.md"
