@@ -11,7 +11,9 @@ from urllib.parse import parse_qsl, unquote
 
 from msgspec.structs import replace
 
+from cratepy import limits
 from cratepy.errors import BadRequest
+from cratepy.execution.multi_step import collect_rows
 from cratepy.execution.results import Result
 from cratepy.functions.catalog.pg_functions import split_qualified_name
 from cratepy.model.catalog.guessed_types import declared_type
@@ -19,6 +21,7 @@ from cratepy.model.catalog.names import quoted_name
 from cratepy.model.catalog.schema import TableDefinition
 from cratepy.model.catalog.sql_text import quote_literal
 from cratepy.protocols.http.requests import Request
+from cratepy.protocols.http.statements import has_query_flag
 from cratepy.server.session.nested_statements import run_text
 from cratepy.server.session.session import Session
 from cratepy.sql.analyze.catalog import CatalogView
@@ -33,9 +36,9 @@ _EXTENSIONS: Final = re.compile(
 
 
 async def upload(session: Session, request: Request) -> Result:
-    """Load the request body into the table that the path names.
+    """Load the request's body into a table. This needs the privileges of CREATE TABLE AS or INSERT.
 
-    This needs the privileges of CREATE TABLE AS or INSERT.
+    With the flag ``preview``, write nothing and return the first rows as they would be read.
     """
     if request.method not in ("POST", "PUT") or request.headers.get("content-type", "").startswith("multipart/"):
         raise BadRequest("The body of a POST or PUT has to be the file itself: curl --data-binary @file")
@@ -43,15 +46,30 @@ async def upload(session: Session, request: Request) -> Result:
     catalog = CatalogView(services.cluster.state, session.settings.search_path, session.user)
     parts, warnings = _resolve_table_name(unquote(request.path.removeprefix(UPLOAD_PATH)), catalog)
     uri, options = f"upload://{services.clock.new_id()}", dict(parse_qsl(request.query, keep_blank_values=True))
+    for name in ("preview", "types"):
+        if options.get(name) in ("", "true", "false"):  # These are flags of the request, not options of read_file.
+            del options[name]
+    options.setdefault("sample_size", "-1")
     types = {name.removeprefix("types."): options.pop(name) for name in list(options) if name.startswith("types.")}
     services.uploads[uri] = request.body
     try:
-        if catalog.find(parts) is None:
-            result = await run_text(
-                session, f"CREATE TABLE {quoted_name(*parts)} AS {_build_read_query(uri, options, types)}"
-            )
+        table = None if catalog.find(parts) is None else catalog.table(parts, "INSERT")
+        if table is None:
+            query = _build_read_query(uri, options, types)
+            head, stand_in = f"CREATE TABLE {quoted_name(*parts)} AS", "SELECT 1 AS a"
         else:
-            result = await _insert(session, catalog.table(parts, "INSERT"), uri, options, types)
+            query, targets = await _match_columns(session, table, uri, options, types)
+            into = f"{quoted_name(table.name.schema, table.name.name)} ({', '.join(map(quoted_name, targets))})"
+            head, stand_in = f"INSERT INTO {into}", f"VALUES ({', '.join('?' * len(targets))})"
+        if has_query_flag(request.query, "preview"):
+            # This reports a bad table name, unknown columns and missing privileges without reading the file again.
+            await session.compile(f"{head} {stand_in}")
+            result = await run_text(session, f"{query} LIMIT {limits.UPLOAD_PREVIEW_ROWS}")
+            rows = await collect_rows(result)
+            return Result(columns=result.columns, rows=rows, warnings=(*warnings, *result.notices, *result.warnings))
+        result = await run_text(session, f"{head} {query}")
+        if table is not None:
+            await services.execution.refresh_best_effort([table.uuid])
     finally:
         del services.uploads[uri]
     return Result(rowcount=result.rowcount, warnings=(*warnings, *result.notices, *result.warnings))
@@ -73,17 +91,16 @@ def _resolve_table_name(given: str, catalog: CatalogView) -> tuple[tuple[str, ..
     return stem_parts, (f"{given} is taken for the name of a file, so its rows go to the table {table}",)
 
 
-async def _insert(
+async def _match_columns(
     session: Session, table: TableDefinition, uri: str, options: dict[str, str], types: dict[str, str]
-) -> Result:
-    """Append the uploaded file to an existing table.
+) -> tuple[str, list[str]]:
+    """Return a query that reads the file's columns as the table's types, and the table's column for each of them.
 
-    Columns are matched by name and read with the table's types. A column with a guessed type never alters a value to
-    fit.
+    Columns are matched by name. A column with a guessed type is read so that no value changes.
     """
     from cratepy.execution.external.files.formats.csv_header import match_table_columns
 
-    described = await session.compile(_build_read_query(uri, {"sample_size": "-1", **options}, {}))
+    described = await session.compile(_build_read_query(uri, options, {}))
     names = [column.name for column in described.columns or ()]
     targets = match_table_columns(names, [column.name for column in table.columns])
     guessed: dict[str, str] = {}
@@ -96,10 +113,7 @@ async def _insert(
             types[name] = "text"
         else:
             types[name] = _type_sql(declared_type(column, column.type))
-    into = f"{quoted_name(table.name.schema, table.name.name)} ({', '.join(map(quoted_name, targets))})"
-    result = await run_text(session, f"INSERT INTO {into} {_build_read_query(uri, options, types, guessed)}")
-    await session.services.execution.refresh_best_effort([table.uuid])
-    return result
+    return _build_read_query(uri, options, types, guessed), list(targets)
 
 
 def _type_sql(kind: DataType) -> str:
