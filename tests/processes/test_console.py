@@ -11,11 +11,12 @@ import pytest
 from axe_playwright_python.sync_playwright import Axe
 from playwright.sync_api import expect, sync_playwright
 
-from demo.processes import Cluster
+from harness.processes import Cluster
 from tests.processes.web import request
 
 CONSOLE = Path(__file__).parents[2] / "cratepy/server/console"
 ENDLESS = "SELECT pg_sleep(200)"
+DESKTOP, PHONE = {"width": 1280, "height": 720}, {"width": 390, "height": 720}
 expect.set_options(timeout=30_000)
 
 
@@ -45,10 +46,14 @@ def node(tmp_path_factory):
 def sees(page, text, picture=None):
     expect(page.locator("main")).to_contain_text(text, use_inner_text=True)
     if picture:
-        page.screenshot(path=f".demo/screenshots/{picture}.png")
-        found = Axe().run(page)
-        assert not found.violations_count, found.generate_report()
-        assert page.evaluate("document.documentElement.scrollWidth <= innerWidth")
+        size = page.viewport_size
+        for name, checked in {"desktop": DESKTOP, "phone": PHONE}.items():
+            page.set_viewport_size(checked)
+            found = Axe().run(page)
+            assert not found.violations_count, found.generate_report()
+            assert page.evaluate("document.documentElement.scrollWidth <= innerWidth")
+            page.screenshot(path=f".demo/screenshots/{picture}-{name}.png", full_page=True)
+        page.set_viewport_size(size)
 
 
 def press(page, name, role="button"):
@@ -90,6 +95,7 @@ def test_every_view_renders_on_an_empty_node(page, node):
             "No statement",
             "superuser",
             re.compile("checks pass|What to do"),
+            "Drop a CSV",
         ),
         1,
     ):
@@ -116,7 +122,7 @@ def test_results_are_shown_as_exact_plain_text(page, node):
         ['<img src=x>;"]', "9007199254740993", "[1]"],
     ]
     press(page, "Chart")
-    expect(page.locator(".share")).to_have_count(2)
+    expect(page.locator(".meter")).to_have_count(2)
     page.get_by_role("textbox", name="Statements").press("Control+a")
     page.keyboard.type("SELECT * FROM notes WHERE rema", delay=10)
     expect(page.get_by_role("listbox")).to_contain_text("remark")
@@ -126,15 +132,109 @@ def test_results_are_shown_as_exact_plain_text(page, node):
 
 def test_the_console_shows_a_million_rows_a_chart_and_a_plan(page, node):
     page.goto(f"{node.url}/#sql")
-    press(page, "Light or dark")
+    press(page, "Switch theme")
     run(page, "SELECT (n * 60000::bigint)::timestamp AS t, n % 977 AS v, [n] FROM generate_series(1, 1000000) g(n)")
     sees(page, "first 10,000 rows")
     press(page, "Next")
     sees(page, "Page 2 of 200", "million")
     press(page, "Chart")
-    sees(page, "By t", "chart")
+    sees(page, "v by t", "chart")
     run(page, "EXPLAIN ANALYZE SELECT n % 7, count(*) FROM generate_series(1, 200000) g(n) GROUP BY 1 ORDER BY 2")
     sees(page, "Aggregate: rows=7", "plan")
+
+
+def test_the_sql_view_has_a_schema_tree_and_charts_each_series(page, node):
+    node.sql("CREATE TABLE weather (ts timestamptz, station text, id int, celsius double precision)")
+    node.sql("""INSERT INTO weather SELECT 1767225600000 + h * 3600000::bigint,
+        (['Basel', 'Graz', 'Kiel', 'Oslo', 'Porto'])[s], s,
+        round(3 * s + 4 * sin(h / 3.8 + s / 3.0) + sin(h / 17.0 * s), 1)
+        FROM generate_series(0, 95) a(h), generate_series(1, 5) b(s)""")
+    node.sql("REFRESH TABLE weather")
+    page.goto(f"{node.url}/#sql")
+    editor, tree = page.get_by_role("textbox", name="Statements"), page.get_by_role("region", name="Schemas")
+    tree.get_by_text("weather").click()
+    editor.press_sequentially("SELECT ts, station, ")
+    press(page, "celsius double precision")
+    page.keyboard.insert_text(" FROM ")
+    press(page, "Insert table name")
+    page.reload()
+    expect(editor).to_have_text("SELECT ts, station, celsius FROM doc.weather")
+    tree.get_by_text("weather").click()
+    press(page, "Run")
+    sees(page, "480 rows", "typed-columns")
+    expect(page.get_by_role("columnheader")).to_have_text(
+        ["ts timestamptz", "station text", "celsius double precision"]
+    )
+    expect(page.get_by_role("cell").nth(1)).to_have_css("text-align", "left")
+    expect(page.get_by_role("cell").nth(2)).to_have_css("text-align", "right")
+    stations = ("Basel", "Graz", "Kiel", "Oslo", "Porto")
+    unaligned = "(ts::bigint + id)::timestamptz AS ts, station"
+    for columns, names in {"ts, id": "12345", unaligned: stations, "ts, station": stations}.items():
+        run(page, f"SELECT {columns}, celsius FROM weather ORDER BY 1, 2")
+        sees(page, f"SELECT {columns}, celsius FROM weather ORDER BY 1, 2\n\n480 rows")
+        press(page, "Chart")
+        expect(page.locator(".u-label")).to_have_text(["ts", *names])
+    sees(page, "celsius by ts", "series")
+    run(page, "SELECT ts, celsius FROM weather")
+    expect(page.get_by_role("columnheader")).to_have_count(2)
+    press(page, "Chart")
+    sees(page, "several rows for the same ts")
+    run(page, "CREATE USER eve WITH (password = 'hidden') AND")
+    sees(page, "CREATE USER eve")
+    assert "hidden" not in page.evaluate("JSON.stringify(sessionStorage)")
+
+
+def test_a_dropped_file_is_previewed_and_imported(page, node):
+    def drop(content):
+        make = "text => { const t = new DataTransfer(); t.items.add(new File([text], 'Meter Readings.csv')); return t }"
+        page.dispatch_event("main", "drop", {"dataTransfer": page.evaluate_handle(make, content)})
+
+    page.goto(f"{node.url}/#tables")
+    sees(page, "Tables")
+    drop("Meter,Day,Power (kWh)\n1,01/02/2026,2.5\n2,03/04/2026,3\n")
+    headers = page.get_by_role("group", name="First rows").get_by_role("columnheader")
+    expect(headers).to_contain_text(["meter bigint", "day", "power_kwh double precision"])
+    expect(page.locator(".box.YELLOW").first).to_contain_text("day")
+    page.get_by_label("Options").fill("date_order => 'dmy'")
+    expect(page.get_by_role("cell", name="2026-02-01")).to_be_visible()
+    page.get_by_label("Type of meter").select_option("text")
+    expect(headers.first).to_have_text("meter text")
+    sees(page, "Nothing has been written yet", "import")
+    assert not node.sql("SELECT 1 FROM information_schema.tables WHERE table_name = 'meter_readings'")["rows"]
+    press(page, "Create table")
+    sees(page, "Imported 2 rows into doc.meter_readings")
+    drop("Meter,Voltage\n3,230\n")
+    expect(page.get_by_role("alert")).to_contain_text("voltage")
+    expect(page.get_by_role("button", name="Append to table")).to_be_disabled()
+    page.get_by_label("Drop a CSV").set_input_files(
+        {"name": "meter_readings.csv", "mimeType": "text/csv", "buffer": b"Meter,Power (kWh)\n3,4\n"}
+    )
+    press(page, "Append to table")
+    sees(page, "Imported 1 row")
+    assert node.sql("SELECT meter, power_kwh FROM meter_readings ORDER BY 1")["rows"] == [
+        ["1", 2.5],
+        ["2", 3],
+        ["3", 4],
+    ]
+
+
+def test_partitions_are_dates_and_the_slowest_statement_is_listed_first(page, node):
+    node.sql("CREATE TABLE monthly (a int, month timestamptz) CLUSTERED INTO 1 SHARDS PARTITIONED BY (month)")
+    node.sql("INSERT INTO monthly VALUES (1, '2026-02-01'), (2, '1999-12-01')")
+    page.goto(f"{node.url}/#tables?name=monthly")
+    sees(page, 'CREATE TABLE IF NOT EXISTS "doc"."monthly"', "table")
+    expect(page.get_by_role("group", name="Partitions").locator("td:first-child")).to_have_text(
+        ["1999-12-01", "2026-02-01"]
+    )
+    node.sql("SELECT 'the latest'")
+    press(page, "Statements", "link")
+    rows = page.get_by_role("group", name="Finished").locator("tbody tr")
+    expect(rows.first).to_contain_text("the latest")
+    press(page, "Slowest")
+    expect(rows.first).not_to_contain_text("the latest")
+    durations = [int(re.sub(r"\D", "", text)) for text in rows.locator("td:first-child").all_inner_texts()]
+    assert durations == sorted(durations, reverse=True)
+    sees(page, "Finished", "finished")
 
 
 def test_a_statement_can_be_cancelled_or_killed(page, node):
@@ -143,7 +243,7 @@ def test_a_statement_can_be_cancelled_or_killed(page, node):
     press(page, "Cancel")
     sees(page, "Cancelled")
     run(page, ENDLESS)
-    press(page, "Running", "link")
+    press(page, "Statements", "link")
     sees(page, "Kill", "running")
     page.on("dialog", lambda dialog: dialog.accept())
     press(page, "Kill")
@@ -170,7 +270,7 @@ def test_a_user_sees_only_permitted_views_and_tables(page, node):
         page.get_by_label("Password").fill(password)
         press(page, "Log in")
         sees(page, text, picture)
-    expect(page.locator("nav a")).to_have_text(["SQL", "Tables"])
+    expect(page.locator("nav a")).to_have_text(["SQL", "Tables", "Import"])
     press(page, "Tables", "link")
     expect(page.locator("tbody a")).to_have_text(["doc.hers"])
     assert "sésame" not in page.evaluate("JSON.stringify([localStorage, sessionStorage, document.cookie])")
@@ -181,12 +281,13 @@ def test_a_thousand_tables_and_a_long_name_fit_on_a_phone(page, node):
     for name in (long, *(f"t{number}" for number in range(1000))):
         node.sql(f"CREATE TABLE {name} (a int, p int) PARTITIONED BY (p)")
     node.sql(f"INSERT INTO {long} VALUES (1, 7)")
-    page.set_viewport_size({"width": 390, "height": 720})
+    page.set_viewport_size(PHONE)
     page.goto(f"{node.url}/#tables")
     sees(page, "Page 1 of 21", "phone")
     page.get_by_label("Filter Tables").fill("a_long")
     press(page, f"doc.{long}", "link")
-    sees(page, '{"p":7}', "phone-table")
+    sees(page, 'PARTITIONED BY ("p")', "phone-table")
+    expect(page.get_by_role("group", name="Partitions").get_by_role("cell").first).to_have_text("7")
     press(page, "Query this table", "link")
     sees(page, "LIMIT 100")
     press(page, "Run")
@@ -198,17 +299,31 @@ def test_the_console_reports_a_killed_node(page, tmp_path):
         first, _, last = cluster.nodes
         first.sql("CREATE TABLE readings (a int) WITH (number_of_replicas = 2)")
         page.goto(first.url)
-        sees(page, "The data is safe")
+        sees(page, "The cluster can lose 1 node")
         last.kill()
-        sees(page, "copies are missing", "lost-overview")
+        sees(page, "1 node is missing. All rows can be read. The cluster cannot lose another node")
+        expect(page.get_by_role("row", name="node-3")).to_contain_text(re.compile(r"Missing since 2\d{3}-"))
+        sees(page, "CPU in % of one core", "lost-overview")
         for view, text in {
             "Shards": "Reason",
-            "Checks": "Bring lost nodes back",
+            "Checks": re.compile(
+                r"Missing: node-3 since.*fewer replicas than the cluster has data nodes \(2\)", re.DOTALL
+            ),
             "Tables": "doc.readings",
             "Users": "superuser",
-            "Running": "No statement",
+            "Statements": "CREATE TABLE readings",
+            "Import": "Drop a CSV",
+            "SQL": "readings",
         }.items():
             press(page, view, "link")
             sees(page, text, f"lost-{view.lower()}")
+        # The replica count now fits the remaining nodes, but that must not make the banner green.
+        first.sql("ALTER TABLE readings SET (number_of_replicas = '0-1')")
+        press(page, "Overview", "link")
+        expect(page.get_by_role("status")).to_have_text(re.compile("1 node is missing.*outage. See the checks"))
+        expect(page.get_by_role("status")).to_have_class("box YELLOW")
+        last.start()
+        sees(page, "The cluster is healthy", "healthy-overview")
+        press(page, "Tables", "link")
         first.kill()
         sees(page, "This node does not answer")

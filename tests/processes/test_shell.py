@@ -11,7 +11,7 @@ import pytest
 
 from cratepy import limits
 from cratepy.server.cli.commands.line_editor import StatementHistory
-from demo.processes import Cluster
+from harness.processes import Cluster
 
 
 @pytest.fixture(scope="module")

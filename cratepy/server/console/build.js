@@ -1,4 +1,4 @@
-// Bundles src/ into static/, which is committed: who installs cratepy needs no Node.
+// Bundles src/ into static/, which is committed so that installing cratepy does not need Node.js.
 import { createHash } from "node:crypto";
 import { readdirSync, readFileSync, writeFileSync } from "node:fs";
 import { basename } from "node:path";
@@ -28,6 +28,6 @@ writeFileSync(
   [...libraries].map((path) => `${path.replace("node_modules/", "")}\n\n${licence(path)}`).join("\n"),
 );
 
-// A test compares it with the sources.
+// A test compares this hash with the sources, to detect an outdated bundle.
 const sources = inputs.filter((path) => path.startsWith("src/")).map((path) => readFileSync(path));
 writeFileSync("static/sources.sha256", createHash("sha256").update(Buffer.concat(sources)).digest("hex"));

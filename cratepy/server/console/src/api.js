@@ -1,21 +1,22 @@
-// Everything the page knows comes from /_sql. The password is kept in memory only, and there is no cookie for another site to use.
+// Sends the console's requests to /_sql and /_upload. The password is kept in memory only, and no cookie is set, so
+// another site cannot act as the user.
 import { useEffect, useState } from "preact/hooks";
 
 const ROWS_MAX = 10_000;
 const CHARS_MAX = 32_000_000;
 const POLL_MS = 3000;
 const POLL_TIMEOUT_MS = 20_000;
-export const USERS_SCHEMAS = "table_schema NOT IN ('sys', 'information_schema', 'pg_catalog')";
-export const NOT_OURS = "stmt NOT LIKE 'SELECT /* console */%'";
+export const SYSTEM_SCHEMAS = ["sys", "information_schema", "pg_catalog"];
+export const NOT_FROM_CONSOLE = "stmt NOT LIKE 'SELECT /* console */%' AND stmt NOT LIKE 'SHOW /* console */%'";
 
-const headers = { "Content-Type": "application/json", "X-Requested-With": "cratepy-console" };
+const headers = { "X-Requested-With": "cratepy-console" };
 
 export function setCredentials(user, password) {
   headers.Authorization = "Basic " + btoa(String.fromCharCode(...new TextEncoder().encode(`${user}:${password}`)));
 }
 
-/** A number that JavaScript would round. */
-export class Exact {
+/** Holds the digits of a number that JavaScript would round. */
+export class ExactNumber {
   constructor(text) {
     this.text = text;
   }
@@ -27,13 +28,13 @@ export class Exact {
   }
 }
 
-const exactly = (_, value, context) =>
+const keepDigits = (_, value, context) =>
   typeof value == "number" && context?.source.length > 15 && String(value) != context.source
-    ? new Exact(context.source)
+    ? new ExactNumber(context.source)
     : value;
 
-/** Reads no more of a result than the page can hold. To hang up ends the statement. */
-async function bounded(response) {
+/** Reads a reply up to the row and size limits. Closing the connection there cancels the statement. */
+async function readBounded(response) {
   const reader = response.body.pipeThrough(new TextDecoderStream()).getReader();
   let text = "",
     depth = 0,
@@ -52,23 +53,23 @@ async function bounded(response) {
       else if (char == "[" && ++depth == 1) inRows = (text + chunk.value.slice(0, at)).endsWith('"rows":');
       else if (char == "[" && depth == 2 && inRows && (++rows > ROWS_MAX || end > CHARS_MAX)) {
         reader.cancel();
-        return (text + chunk.value).slice(0, end) + '],"isCut":true}';
+        return (text + chunk.value).slice(0, end) + '],"isTruncated":true}';
       }
     }
   }
   return text;
 }
 
-async function post(stmt, args, signal, flags) {
-  const response = await fetch(`_sql?${flags}`, {
+async function post(url, type, body, signal) {
+  const response = await fetch(url, {
     method: "POST",
-    headers,
+    headers: { ...headers, "Content-Type": type },
     signal,
-    body: JSON.stringify({ stmt, args }),
+    body,
   }).catch((error) => {
     throw error.name == "AbortError"
       ? error
-      : new Error("This node does not answer. Every other node has the same console.");
+      : new Error("This node does not answer. You can open the console on any other node.");
   });
   if (response.ok) return response;
   const text = await response.text();
@@ -76,42 +77,55 @@ async function post(stmt, args, signal, flags) {
   throw Object.assign(new Error(error.message), { status: response.status, code: error.code });
 }
 
-/** A statement of the user. */
-export const run = async (stmt, args, signal) =>
-  JSON.parse(await bounded(await post(stmt, args, signal, "types&refresh&early_warnings")), exactly);
+const postStatement = (stmt, args, signal, flags) =>
+  post(`_sql?${flags}`, "application/json", JSON.stringify({ stmt, args }), signal);
+const readResult = async (response) => JSON.parse(await readBounded(response), keepDigits);
 
-/** A query of the page: rows as objects. */
+/** Runs a statement that the user has entered. */
+export const run = (stmt, args, signal) =>
+  postStatement(stmt, args, signal, "types&refresh&early_warnings").then(readResult);
+
+/** Sends a file to a table. `options` are those of /_upload. */
+export const upload = (table, file, options, signal) =>
+  post(
+    `_upload/${encodeURIComponent(table)}?${new URLSearchParams(options)}`,
+    "application/octet-stream",
+    file,
+    signal,
+  ).then(readResult);
+
+/** Runs one of the console's own queries, and returns its rows as objects. */
 export async function select(stmt, args) {
-  const response = await post(
-    stmt.replace("SELECT", "SELECT /* console */"),
+  const response = await postStatement(
+    stmt.replace(" ", " /* console */ "),
     args,
     AbortSignal.timeout(POLL_TIMEOUT_MS),
     "",
   );
   const { cols, rows } = await response.json();
-  return rows.map((row) => Object.fromEntries(cols.map((name, place) => [name, row[place]])));
+  return rows.map((row) => Object.fromEntries(cols.map((name, index) => [name, row[index]])));
 }
 
-/** Asks again and again while the page is looked at. After an error there are no rows: old ones would look like the truth. */
-export function useRows(stmt, args = []) {
+/** Repeats a query while the page is visible. An error discards the rows, because they would look current. */
+export function useRows(stmt, args = [], intervalMs = POLL_MS) {
   const [state, setState] = useState({});
   useEffect(() => {
-    let timer, isOver;
+    let timer, isStopped;
     async function poll() {
       if (!document.hidden) {
         const next = await select(stmt, args).then(
           (rows) => ({ rows }),
           (error) => ({ error }),
         );
-        if (isOver) return;
+        if (isStopped) return;
         setState(next);
       }
-      timer = setTimeout(poll, POLL_MS);
+      timer = setTimeout(poll, intervalMs);
     }
     setState({});
     if (stmt) poll();
     return () => {
-      isOver = true;
+      isStopped = true;
       clearTimeout(timer);
     };
   }, [stmt, ...args]);

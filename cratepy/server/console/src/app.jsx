@@ -1,43 +1,45 @@
-// The frame: login, navigation, theme.
+// The entry point of the console: login, navigation and theme.
 import { render } from "preact";
 import { useEffect, useState } from "preact/hooks";
 import { select, setCredentials } from "./api.js";
-import { Problem } from "./parts.jsx";
+import { ErrorMessage } from "./components.jsx";
 import { Checks } from "./views/checks.jsx";
 import { Editor } from "./views/editor.jsx";
+import { Import } from "./views/import.jsx";
 import { Overview } from "./views/overview.jsx";
-import { Running } from "./views/running.jsx";
 import { Shards } from "./views/shards.jsx";
+import { Statements } from "./views/statements.jsx";
 import { Tables } from "./views/tables.jsx";
 import { Users } from "./views/users.jsx";
 import "./style.css";
 
-/** Title, component, and the tables of sys without which it is not offered. */
+/** Each view's title, its component, and the sys tables that a user must be able to read to see it. */
 const VIEWS = [
-  ["Overview", Overview, ["cluster_health", "nodes", "jobs_log"]],
+  ["Overview", Overview, ["cluster", "cluster_health", "nodes", "missing_nodes", "load_history"]],
   ["SQL", Editor, []],
   ["Tables", Tables, []],
   ["Shards", Shards, ["shards", "nodes", "allocations"]],
-  ["Running", Running, ["jobs"]],
+  ["Statements", Statements, ["jobs"]],
   ["Users", Users, ["users", "roles", "privileges"]],
   ["Checks", Checks, ["checks", "cluster_health", "node_checks", "nodes"]],
+  ["Import", Import, []],
 ];
 
-async function whoAmI() {
-  const rights = [...new Set(VIEWS.flatMap((view) => view[2]))].map(
+async function fetchUser() {
+  const privileges = [...new Set(["jobs_log", ...VIEWS.flatMap((view) => view[2])])].map(
     (table) => `has_table_privilege('sys.${table}', 'select') AS "${table}"`,
   );
-  const [{ name, ...reads }] = await select(`SELECT current_user AS name, ${rights}`);
+  const [{ name, ...reads }] = await select(`SELECT current_user AS name, ${privileges}`);
   return { name, reads };
 }
 
-function Login({ onLogin, problem }) {
-  const [error, setError] = useState(problem);
+function Login({ onLogin, startError }) {
+  const [error, setError] = useState(startError);
   useEffect(() => document.querySelector("input").focus(), []);
   function submit(event) {
     event.preventDefault();
     setCredentials(event.target.user.value, event.target.password.value);
-    whoAmI().then(onLogin, setError);
+    fetchUser().then(onLogin, setError);
   }
   return (
     <main class="login">
@@ -49,23 +51,23 @@ function Login({ onLogin, problem }) {
         <label>
           Password <input name="password" type="password" autocomplete="current-password" />
         </label>
-        <button class="first">Log in</button>
+        <button class="primary">Log in</button>
       </form>
-      <Problem error={error} />
+      <ErrorMessage error={error} />
     </main>
   );
 }
 
 function switchTheme() {
-  const now = localStorage.theme ?? (matchMedia("(prefers-color-scheme: dark)").matches ? "dark" : "light");
-  document.documentElement.style.colorScheme = localStorage.theme = now == "dark" ? "light" : "dark";
+  const current = localStorage.theme ?? (matchMedia("(prefers-color-scheme: dark)").matches ? "dark" : "light");
+  document.documentElement.style.colorScheme = localStorage.theme = current == "dark" ? "light" : "dark";
 }
 
 function Console({ user, onLogout }) {
   const [hash, setHash] = useState(location.hash);
   const views = VIEWS.filter((view) => view[2].every((table) => user.reads[table]));
-  const [wanted, query] = hash.slice(1).split("?");
-  const [title, View] = views.find(([name]) => name.toLowerCase() == wanted) ?? views[0];
+  const [requested, query] = hash.slice(1).split("?");
+  const [title, View] = views.find(([name]) => name.toLowerCase() == requested) ?? views[0];
   useEffect(() => {
     window.onhashchange = () => setHash(location.hash);
     window.onkeydown = (event) => {
@@ -93,34 +95,35 @@ function Console({ user, onLogout }) {
             </a>
           ))}
         </nav>
-        <button onClick={switchTheme}>Light or dark</button>
+        <button onClick={switchTheme}>Switch theme</button>
         <button onClick={onLogout}>Log out {user.name}</button>
       </header>
       <main>
         <h1>{title}</h1>
-        {View != Editor && <View user={user} query={new URLSearchParams(query)} />}
-        {/* It stays, so that statements go on while another view is looked at. */}
+        {View != Editor && View != Import && <View user={user} query={new URLSearchParams(query)} />}
+        {/* These views stay mounted, so that their work continues while another view is open. */}
         <Editor isShown={View == Editor} />
+        <Import isShown={View == Import} />
       </main>
     </>
   );
 }
 
-function App({ known, problem }) {
-  const [user, setUser] = useState(known);
+function App({ initialUser, startError }) {
+  const [user, setUser] = useState(initialUser);
   function logOut() {
     setCredentials("", "");
     sessionStorage.clear();
     setUser(null);
   }
-  return user ? <Console user={user} onLogout={logOut} /> : <Login onLogin={setUser} problem={problem} />;
+  return user ? <Console user={user} onLogout={logOut} /> : <Login onLogin={setUser} startError={startError} />;
 }
 
 document.documentElement.style.colorScheme = localStorage.theme ?? "";
-whoAmI()
+fetchUser()
   .then(
-    (known) => ({ known }),
-    (error) => ({ problem: error.status == 401 ? null : error }),
+    (initialUser) => ({ initialUser }),
+    (error) => ({ startError: error.status == 401 ? null : error }),
   )
   .then((start) => {
     document.body.replaceChildren();

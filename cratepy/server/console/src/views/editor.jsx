@@ -1,3 +1,4 @@
+// The SQL view: an editor, the schema tree and the results.
 import { autocompletion } from "@codemirror/autocomplete";
 import { defaultKeymap, history, historyKeymap } from "@codemirror/commands";
 import { PostgreSQL, sql } from "@codemirror/lang-sql";
@@ -7,25 +8,33 @@ import { EditorView, keymap, placeholder } from "@codemirror/view";
 import { classHighlighter } from "@lezer/highlight";
 import { useEffect, useRef, useState } from "preact/hooks";
 import { run, select } from "../api.js";
-import { statements } from "../text.js";
+import { splitStatements } from "../format.js";
 import { Result } from "./result.jsx";
+import { SchemaTree } from "./schema.jsx";
 
 const HISTORY_MAX = 50;
-const HISTORY_CHARS_MAX = 20_000;
+const STORED_CHARS_MAX = 20_000;
 const SECRETS = /password|secret|token|credential|_key|repository|subscription|:\/\//i;
 const language = new Compartment();
 
-async function learnCatalog(view) {
+/** Returns the tables that the user can see, each with its top-level columns in order. */
+async function fetchTables() {
+  const rows = await select(`SELECT table_schema AS schema, table_name AS name,
+    array_agg({name = column_name, type = data_type, position = ordinal_position}) AS columns
+    FROM information_schema.columns WHERE column_name NOT LIKE '%[%' GROUP BY 1, 2 ORDER BY 1, 2`);
+  for (const table of rows) table.columns.sort((a, b) => a.position - b.position);
+  return rows;
+}
+
+function configureCompletion(view, tables) {
   const schema = Object.create(null);
-  const escaped = (name) => name.replaceAll(".", "\\.");
-  const tables =
-    await select(`SELECT table_schema, table_name, array_agg(column_name) AS names FROM information_schema.columns
-    WHERE column_name NOT LIKE '%[%' GROUP BY 1, 2`).catch(() => []); // Then only keywords are completed.
-  for (const table of tables) schema[`${escaped(table.table_schema)}.${escaped(table.table_name)}`] = table.names;
-  function columnsOfNamedTables(context) {
+  const escape = (name) => name.replaceAll(".", "\\.");
+  const columnNames = (table) => table.columns.map((column) => column.name);
+  for (const table of tables) schema[`${escape(table.schema)}.${escape(table.name)}`] = columnNames(table);
+  function completeColumns(context) {
     const word = context.matchBefore(/[\w.]+/),
       words = new Set(context.state.doc.toString().split(/\W+/));
-    const names = tables.filter((table) => words.has(table.table_name)).flatMap((table) => table.names);
+    const names = tables.filter((table) => words.has(table.name)).flatMap(columnNames);
     return (
       word && {
         from: word.from,
@@ -35,23 +44,38 @@ async function learnCatalog(view) {
   }
   const support = sql({ dialect: PostgreSQL, schema, defaultSchema: "doc", upperCaseKeywords: true });
   view.dispatch({
-    effects: language.reconfigure([support, support.language.data.of({ autocomplete: columnsOfNamedTables })]),
+    effects: language.reconfigure([support, support.language.data.of({ autocomplete: completeColumns })]),
   });
 }
 
-const earlier = () => JSON.parse(sessionStorage.history ?? "[]");
+const loadHistory = () => JSON.parse(sessionStorage.history ?? "[]");
+const mayStore = (text) => text.length <= STORED_CHARS_MAX && !SECRETS.test(text);
 
-function remember(text) {
-  if (text.length <= HISTORY_CHARS_MAX && !SECRETS.test(text))
-    sessionStorage.history = JSON.stringify([...new Set([text, ...earlier()])].slice(0, HISTORY_MAX));
+function addToHistory(text) {
+  if (mayStore(text))
+    sessionStorage.history = JSON.stringify([...new Set([text, ...loadHistory()])].slice(0, HISTORY_MAX));
+}
+
+/** Keeps the editor's text across a reload. */
+function saveText({ docChanged, state }) {
+  if (!docChanged) return;
+  const text = state.doc.toString();
+  sessionStorage.editorText = mayStore(text) ? text : "";
 }
 
 export function Editor({ isShown }) {
-  const place = useRef(),
+  const container = useRef(),
     view = useRef(),
     running = useRef();
   const [results, setResults] = useState([]);
   const [isRunning, setRunning] = useState(false);
+  const [tables, setTables] = useState([]);
+
+  async function loadCatalog() {
+    const found = await fetchTables().catch(() => []); // Without the catalog, only keywords are completed.
+    setTables(found);
+    configureCompletion(view.current, found);
+  }
 
   async function execute(prefix = "") {
     const { state } = view.current,
@@ -59,10 +83,10 @@ export function Editor({ isShown }) {
     const script = state.sliceDoc(from, to) || state.doc.toString();
     if (running.current || !script.trim()) return;
     const { signal } = (running.current = new AbortController());
-    remember(script);
+    addToHistory(script);
     setResults([]);
     setRunning(true);
-    for (const text of statements(script).map((one) => prefix + one)) {
+    for (const text of splitStatements(script).map((one) => prefix + one)) {
       const result = await run(text, [], signal).catch((error) => ({
         error: signal.aborted ? new Error("Cancelled.") : error,
       }));
@@ -71,10 +95,15 @@ export function Editor({ isShown }) {
     }
     running.current = null;
     setRunning(false);
-    if (/\b(create|alter|drop)\b/i.test(script)) learnCatalog(view.current);
+    if (/\b(create|alter|drop)\b/i.test(script)) loadCatalog();
   }
 
-  function write(text) {
+  function insertText(text) {
+    view.current.dispatch(view.current.state.replaceSelection(text));
+    view.current.focus();
+  }
+
+  function replaceText(text) {
     view.current.dispatch({ changes: { from: 0, to: view.current.state.doc.length, insert: text } });
     view.current.focus();
   }
@@ -82,7 +111,8 @@ export function Editor({ isShown }) {
   useEffect(() => {
     if (!isShown) return;
     view.current ??= new EditorView({
-      parent: place.current,
+      parent: container.current,
+      doc: sessionStorage.editorText,
       extensions: [
         keymap.of([
           { key: "Mod-Enter", run: () => Boolean(execute()) },
@@ -96,14 +126,15 @@ export function Editor({ isShown }) {
         syntaxHighlighting(classHighlighter),
         placeholder("SELECT name FROM sys.nodes"),
         EditorView.lineWrapping,
+        EditorView.updateListener.of(saveText),
         EditorView.contentAttributes.of({ "aria-label": "Statements", tabindex: "0" }),
       ],
     });
-    // Other views leave a text here. A link cannot.
-    if (sessionStorage.draft) write(sessionStorage.draft);
+    // Other views pass a statement through sessionStorage. It is never read from the URL, which another site controls.
+    if (sessionStorage.draft) replaceText(sessionStorage.draft);
     delete sessionStorage.draft;
     view.current.focus();
-    learnCatalog(view.current);
+    loadCatalog();
   }, [isShown]);
   useEffect(
     () => () => {
@@ -114,36 +145,39 @@ export function Editor({ isShown }) {
   );
 
   return (
-    <div hidden={!isShown}>
-      <div ref={place} />
-      <div class="bar">
-        <button class="first" disabled={isRunning} onClick={() => execute()}>
-          Run
-        </button>
-        <button disabled={isRunning} onClick={() => execute("EXPLAIN (COSTS true) ")}>
-          Explain
-        </button>
-        <button disabled={isRunning} onClick={() => execute("EXPLAIN ANALYZE ")}>
-          Analyze
-        </button>
-        <button disabled={!isRunning} onClick={() => running.current?.abort()}>
-          Cancel
-        </button>
-        <select aria-label="History" value="" onChange={(event) => write(event.target.value)}>
-          <option value="" disabled>
-            History
-          </option>
-          {earlier().map((text) => (
-            <option value={text}>{text.slice(0, 80)}</option>
-          ))}
-        </select>
-        <span class="quiet" aria-live="polite">
-          {isRunning ? "Running… Esc cancels." : "Ctrl+Enter runs the selection, or all."}
-        </span>
+    <div class="workbench" hidden={!isShown}>
+      <div>
+        <div ref={container} />
+        <div class="bar">
+          <button class="primary" disabled={isRunning} onClick={() => execute()}>
+            Run
+          </button>
+          <button disabled={isRunning} onClick={() => execute("EXPLAIN (COSTS true) ")}>
+            Explain
+          </button>
+          <button disabled={isRunning} onClick={() => execute("EXPLAIN ANALYZE ")}>
+            Analyze
+          </button>
+          <button disabled={!isRunning} onClick={() => running.current?.abort()}>
+            Cancel
+          </button>
+          <select aria-label="History" value="" onChange={(event) => replaceText(event.target.value)}>
+            <option value="" disabled>
+              History
+            </option>
+            {loadHistory().map((text) => (
+              <option value={text}>{text.slice(0, 80)}</option>
+            ))}
+          </select>
+          <span class="quiet" aria-live="polite">
+            {isRunning ? "Running… Esc cancels." : "Ctrl+Enter runs the selection, or everything."}
+          </span>
+        </div>
+        {results.map((result) => (
+          <Result result={result} />
+        ))}
       </div>
-      {results.map((result) => (
-        <Result result={result} />
-      ))}
+      <SchemaTree tables={tables} onInsert={insertText} />
     </div>
   );
 }

@@ -1,97 +1,135 @@
-import { useEffect, useState } from "preact/hooks";
-import { NOT_OURS, useRows } from "../api.js";
-import { Lines, Problem, Section } from "../parts.jsx";
-import { bytes, count, plural } from "../text.js";
+// The Overview: the cluster's health, its nodes and the last hour of load.
+import { useRows } from "../api.js";
+import { ErrorMessage, LineChart, numeric, Section } from "../components.jsx";
+import { formatBytes, formatNumber, formatTime, plural } from "../format.js";
 
-const KINDS = ["SELECT", "INSERT", "UPDATE", "DELETE", "COPY", "DDL"];
-const POINTS_MAX = 200;
-// The log of a busy node, 10,000 statements, covers less than the ten seconds.
-const RATES = `SELECT kind, sum(n) AS n, sum(ms) AS ms, sum(n * 1000.0 / CASE WHEN logged > 9000 THEN greatest(span, 1) ELSE 10000 END) AS rate FROM (
-  SELECT kind, n, ms, sum(n) OVER (PARTITION BY id) AS logged, max(span) OVER (PARTITION BY id) AS span FROM (
-    SELECT node['id'] AS id, classification['type'] AS kind, count(*) AS n, sum(ended::bigint - started::bigint) AS ms, now()::bigint - min(ended)::bigint AS span
-    FROM sys.jobs_log WHERE ended > now() - INTERVAL '10 seconds' AND ${NOT_OURS} GROUP BY 1, 2) a) b GROUP BY kind`;
+const SAMPLE_MS = 10_000;
+const MIB = 1024 ** 2;
 
-function Health({ nodes }) {
-  const { rows: [cluster] = [], error } = useRows("SELECT * FROM sys.cluster_health");
-  const { rows: [single] = [] } = useRows(`SELECT count(DISTINCT table_schema || '.' || table_name) AS tables FROM (
-    SELECT table_schema, table_name, number_of_replicas FROM information_schema.tables UNION ALL
-    SELECT table_schema, table_name, number_of_replicas FROM information_schema.table_partitions) t WHERE number_of_replicas IN ('0', '0-0')`);
-  if (!cluster || !single || !nodes) return <Problem error={error} />;
-  const [colour, title, text] = verdict(cluster, single.tables, nodes);
+/** Returns the color, headline and explanation of the health banner. Green means that a node can fail without harm. */
+function assessHealth(health, nodes, missing) {
+  if (!nodes.some((node) => node.is_master))
+    return ["RED", "There is no master.", "Writes are refused until more than half of the voting nodes are back."];
+  const absent = missing.length
+    ? `${plural(missing.length, "node")} ${missing.length == 1 ? "is" : "are"} missing.`
+    : "";
+  if (health.missing_shards > 0)
+    return [
+      "RED",
+      "Some rows cannot be read.",
+      `${absent} No copy is available of ${plural(health.missing_shards, "shard")}.`.trim(),
+    ];
+  const tolerated = health.tolerated_node_failures;
+  const margin = tolerated
+    ? `The cluster can lose ${plural(tolerated, missing.length ? "more node" : "node")} and still read and write all rows.`
+    : `The cluster cannot lose ${missing.length ? "another" : "a"} node without an outage.`;
+  const replicas =
+    health.underreplicated_shards > 0 ? ` It is short of ${plural(health.underreplicated_shards, "replica")}.` : "";
+  if (absent) return ["YELLOW", absent, `All rows can be read. ${margin}${replicas}`];
+  if (replicas) return ["YELLOW", "Replicas are missing.", `All rows can be read. ${margin}${replicas}`];
+  if (nodes.length == 1)
+    return ["YELLOW", "All rows can be read.", "They are stored on one node only. Take snapshots, or add nodes."];
+  return tolerated ? ["GREEN", "The cluster is healthy.", margin] : ["YELLOW", "All rows can be read.", margin];
+}
+
+function Health({ health, nodes, missing }) {
+  const [color, headline, text] = assessHealth(health, nodes, missing);
   return (
-    <p role="status" class={`box ${colour}`}>
-      <b>{title}</b> {text} {cluster.health != "GREEN" && <a href="#shards">See the shards</a>}
+    <p role="status" class={`box ${color}`}>
+      <b>{headline}</b> {text} {color != "GREEN" && <a href="#checks">See the checks</a>}
     </p>
   );
 }
 
-function verdict(cluster, unreplicated, nodes) {
-  if (!nodes.some((node) => node.is_master))
-    return ["RED", "There is no master.", "Writes are refused until more than half of the voting nodes are back."];
-  if (cluster.missing_shards > 0)
-    return [
-      "RED",
-      "Some rows cannot be read.",
-      `${plural(cluster.missing_shards, "shard")} without any copy: bring the lost nodes back.`,
-    ];
-  if (cluster.underreplicated_shards > 0)
-    return [
-      "YELLOW",
-      "All rows can be read, but copies are missing.",
-      `${plural(cluster.underreplicated_shards, "replica")} still to be made: stop no other node.`,
-    ];
-  if (cluster.health != "GREEN") return [cluster.health, "The cluster needs attention.", cluster.description];
-  if (nodes.filter((node) => node.roles?.includes("data")).length < 2)
-    return ["YELLOW", "All rows can be read.", "They are on one node only: keep snapshots, or add nodes."];
-  if (unreplicated)
-    return [
-      "YELLOW",
-      "All rows can be read.",
-      `${plural(unreplicated, "table")} without replicas would lose rows with a disk.`,
-    ];
-  return ["GREEN", "The data is safe.", "Every row is on at least two nodes."];
-}
-
-function Statements() {
-  const { rows, error } = useRows(RATES);
-  const [points, setPoints] = useState([]);
-  useEffect(() => {
-    if (rows) setPoints([...points.slice(-POINTS_MAX), [Date.now(), rows]]);
-  }, [rows]);
-  const data = (value) => [
-    points.map(([time]) => time),
-    ...KINDS.map((kind) => points.map(([, found]) => value(found.find((row) => row.kind == kind)))),
-  ];
-  return error ? (
-    <Problem error={error} />
-  ) : (
-    <div class="beside">
-      <Lines label="Statements a second" names={KINDS} data={data((row) => row?.rate ?? 0)} />
-      <Lines label="Mean duration in ms" names={KINDS} data={data((row) => (row ? row.ms / row.n : null))} />
+function Load() {
+  const { rows, error } = useRows(
+    `SELECT node['name'] AS node, ended, seconds, reads, read_seconds, writes, write_seconds, failed, cpu_seconds, memory_bytes
+    FROM sys.load_history ORDER BY ended`,
+    [],
+    SAMPLE_MS,
+  );
+  if (!rows) return <ErrorMessage error={error} />;
+  if (!rows.length) return <p class="quiet">The first load sample is taken within ten seconds.</p>;
+  const byTime = Map.groupBy(rows, (row) => row.ended);
+  const nodes = [...new Set(rows.map((row) => row.node))].sort();
+  const sum = (samples, value) => samples.reduce((total, sample) => total + value(sample), 0);
+  const rate = (key) => (samples) => sum(samples, (sample) => sample[key] / sample.seconds);
+  const meanMs = (kind) => (samples) => {
+    const count = sum(samples, (sample) => sample[`${kind}s`]);
+    return count ? sum(samples, (sample) => 1000 * sample[`${kind}_seconds`]) / count : null;
+  };
+  const perNode = (value) =>
+    nodes.map((name) => [name, (samples) => samples.filter((sample) => sample.node == name).map(value)[0] ?? null]);
+  const chart = (label, series) => (
+    <LineChart
+      label={label}
+      height={150}
+      names={series.map(([name]) => name)}
+      data={[[...byTime.keys()], ...series.map(([, value]) => [...byTime.values()].map(value))]}
+    />
+  );
+  return (
+    <div class="charts">
+      {chart("Statements per second", [
+        ["Reads", rate("reads")],
+        ["Writes", rate("writes")],
+        ["Failed", rate("failed")],
+      ])}
+      {chart("Mean duration in ms", [
+        ["Reads", meanMs("read")],
+        ["Writes", meanMs("write")],
+      ])}
+      {chart(
+        "CPU in % of one core",
+        perNode((sample) => (100 * sample.cpu_seconds) / sample.seconds),
+      )}
+      {chart(
+        "Memory in MiB",
+        perNode((sample) => sample.memory_bytes / MIB),
+      )}
     </div>
   );
 }
 
+function NodeStatus({ node }) {
+  if (node.isMissing) return <span class="copy RED">Missing{node.since && ` since ${formatTime(node.since)}`}</span>;
+  // Without a master, the other nodes are listed as they were last known, without metrics.
+  if (!node.version) return <span class="copy YELLOW">Unknown</span>;
+  return <span class="copy GREEN">Up</span>;
+}
+
 export function Overview() {
-  const nodes =
-    useRows(`SELECT name, is_master, roles, rest_url, load['1'] AS load, os_info['available_processors'] AS processors,
-    heap['used'] AS memory, fs['total']['available'] AS free, fs['total']['size'] AS disk FROM sys.nodes ORDER BY name`);
-  if (nodes.error) return <Problem error={nodes.error} />;
+  const nodes = useRows(`SELECT name, is_master, rest_url, version['build_hash'] AS version, load['1'] AS load,
+    os_info['available_processors'] AS processors, heap['used'] AS memory, fs['total']['available'] AS free,
+    fs['total']['size'] AS disk FROM sys.nodes ORDER BY name`);
+  const missing = useRows("SELECT coalesce(name, id) AS name, rest_url, since FROM sys.missing_nodes ORDER BY 1");
+  const cluster = useRows("SELECT c.name, h.* FROM sys.cluster c, sys.cluster_health h");
+  const error = nodes.error ?? missing.error ?? cluster.error;
+  if (error) return <ErrorMessage error={error} />;
+  if (!nodes.rows || !missing.rows || !cluster.rows) return <p class="quiet">Loading…</p>;
+  const versionOf = (node) => node.version?.replace("cratepy-", "");
+  const versions = [...new Set(nodes.rows.map(versionOf).filter(Boolean))];
   return (
     <>
-      <Health nodes={nodes.rows} />
-      <Statements />
+      <p>
+        Cluster <b>{cluster.rows[0].name}</b>, cratepy {versions.join(" and ")}
+      </p>
+      <Health health={cluster.rows[0]} nodes={nodes.rows} missing={missing.rows} />
       <Section
         name="Nodes"
-        {...nodes}
+        rows={[...missing.rows.map((node) => ({ ...node, isMissing: true })), ...nodes.rows]}
         columns={{
           Node: (node) => node.name + (node.is_master ? " (master)" : ""),
+          Status: (node) => <NodeStatus node={node} />,
           Address: (node) => node.rest_url,
-          Load: (node) => `${count(node.load)} on ${plural(node.processors, "processor")}`,
-          Memory: (node) => bytes(node.memory),
-          Disk: (node) => `${bytes(node.free)} free of ${bytes(node.disk)}`,
+          Version: versionOf,
+          Load: (node) => node.processors && `${formatNumber(node.load)} on ${plural(node.processors, "processor")}`,
+          Memory: numeric((node) => formatBytes(node.memory)),
+          Disk: (node) => node.disk && `${formatBytes(node.free)} free of ${formatBytes(node.disk)}`,
         }}
       />
+      <h2>Load in the last hour</h2>
+      <Load />
     </>
   );
 }

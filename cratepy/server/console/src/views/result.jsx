@@ -1,9 +1,8 @@
-// One answer in the editor: rows, a chart of them, or a plan.
-import { useState } from "preact/hooks";
-import { Bar, Lines, Problem, Table } from "../parts.jsx";
-import { count, csv, isNumber, isTime, plural, shown } from "../text.js";
-
-const CELL_CHARS_MAX = 2000;
+// Shows the result of one statement: its rows, a chart of them, or a query plan.
+import { useMemo, useState } from "preact/hooks";
+import { Bar, ErrorMessage, ResultTable, Warnings } from "../components.jsx";
+import { formatNumber, plural, toCsv } from "../format.js";
+import { Chart, chooseAxes } from "./chart.jsx";
 
 function download(name, text) {
   const href = URL.createObjectURL(new Blob([text]));
@@ -11,114 +10,61 @@ function download(name, text) {
   URL.revokeObjectURL(href);
 }
 
-function cell(value, type) {
-  if (value == null) return <i class="quiet">NULL</i>;
-  const text = shown(value, type);
-  return text.length > CELL_CHARS_MAX ? text.slice(0, CELL_CHARS_MAX) + "…" : text;
-}
-
-/** Lines over a first column of times or numbers, else bars. */
-function Chart({
-  result: {
-    cols,
-    col_types: [type],
-    rows,
-  },
-  places,
-}) {
-  if (isTime(type) || isNumber(type)) {
-    const sorted = rows.filter((row) => row[0] != null).sort((one, other) => one[0] - other[0]);
-    const data = [0, ...places].map((place) =>
-      sorted.map((row) => (row[place] != null && isFinite(row[place]) ? Number(row[place]) : null)),
-    );
-    return (
-      <Lines
-        label={`By ${cols[0]}`}
-        x={cols[0]}
-        isTime={isTime(type)}
-        names={places.map((place) => cols[place])}
-        data={data}
-      />
-    );
-  }
-  function bars(place) {
-    const most = Math.max(...rows.map((row) => Math.abs(row[place]) || 0));
-    return [
-      cols[place],
-      (row) => (
-        <>
-          <Bar share={Math.abs(row[place]) / most} /> {cell(row[place])}
-        </>
-      ),
-    ];
-  }
-  return <Table name="Chart" rows={rows} columns={[[cols[0], (row) => cell(row[0], type)], ...places.map(bars)]} />;
-}
-
-/** The indented lines of EXPLAIN as a tree. */
+/** Shows the indented lines of EXPLAIN as a tree. */
 function Plan({ text }) {
-  const path = [{ depth: -1, below: [] }];
+  const path = [{ depth: -1, children: [] }];
   let longest = 0;
   for (const line of text.split("\n")) {
     const [, indent, name] = line.match(/^([ │├└]*)(.*)/);
-    const step = { depth: indent.length, name, ms: name.match(/(?:time|total)=([\d.]+) ms/)?.[1], below: [] };
+    const step = { depth: indent.length, name, ms: name.match(/(?:time|total)=([\d.]+) ms/)?.[1], children: [] };
     longest = Math.max(longest, step.ms ?? 0);
     while (path.at(-1).depth >= step.depth) path.pop();
-    path.at(-1).below.push(step);
+    path.at(-1).children.push(step);
     path.push(step);
   }
-  const drawn = (steps) =>
+  const renderSteps = (steps) =>
     steps.length > 0 && (
       <ul>
-        {steps.map(({ name, ms, below }) => {
+        {steps.map(({ name, ms, children }) => {
           const [, title, rest] = name.match(/^([^[:]*)(.*)/);
           return (
             <li>
               <div>
-                {ms && <Bar share={ms / longest} />} <b>{title}</b>
+                {ms && <Bar fraction={ms / longest} />} <b>{title}</b>
                 {rest}
               </div>
-              {drawn(below)}
+              {renderSteps(children)}
             </li>
           );
         })}
       </ul>
     );
-  return <div class="plan">{drawn(path[0].below)}</div>;
+  return <div class="plan">{renderSteps(path[0].children)}</div>;
 }
 
 function Rows({ result }) {
-  const { cols, col_types, rows } = result;
+  const { cols, rows } = result;
   const [isChart, setChart] = useState(false);
-  const places = [...cols.keys()].filter((place) => place > 0 && isNumber(col_types[place]));
+  const axes = useMemo(() => chooseAxes(result), [result]);
   return (
     <>
       <div class="bar">
-        {places.length > 0 && (
+        {axes.values.length > 0 && (
           <button aria-pressed={isChart} onClick={() => setChart(!isChart)}>
             Chart
           </button>
         )}
-        <button onClick={() => download("result.csv", csv(result))}>Export CSV</button>
+        <button onClick={() => download("result.csv", toCsv(result))}>Export CSV</button>
         <button onClick={() => download("result.json", JSON.stringify({ cols, rows }))}>Export JSON</button>
       </div>
-      {isChart ? (
-        <Chart result={result} places={places} />
-      ) : (
-        <Table
-          name="Result"
-          rows={rows}
-          empty="No rows."
-          columns={cols.map((name, place) => [name, (row) => cell(row[place], col_types[place])])}
-        />
-      )}
+      {isChart ? <Chart result={result} axes={axes} /> : <ResultTable name="Result" result={result} />}
     </>
   );
 }
 
 export function Result({ result }) {
-  const { text, error, cols = [], rows, rowcount, duration, isCut } = result;
-  // A result that was cut off lacks the complete list of warnings, which follows the rows.
+  const { text, error, cols = [], rows, rowcount, duration, isTruncated } = result;
+  // A truncated result lacks the complete list of warnings, which follows the rows.
   const warnings = result.warnings ?? result.early_warnings ?? [];
   const isPlan = /^explain/i.test(text) && cols.length == 1;
   return (
@@ -126,24 +72,22 @@ export function Result({ result }) {
       <h2>
         <code>{text.slice(0, 200)}</code>
       </h2>
-      <Problem error={error} />
-      {isCut && (
+      <ErrorMessage error={error} />
+      {isTruncated && (
         <p class="box YELLOW">
-          Only the first {plural(rows.length, "row")} are shown and exported. COPY TO writes all.
+          Only the first {plural(rows.length, "row")} are shown and exported. Use COPY TO to export all rows.
         </p>
       )}
       {/^(set(?!\s+global)|begin|declare|prepare|create\s+temp)/i.test(text) && (
         <p class="box YELLOW">
-          A browser has several sessions, so later statements may not see this. Use cratepy shell or psql.
+          A browser uses several sessions, so this may have no effect on later statements. Use cratepy shell or psql.
         </p>
       )}
-      {warnings.map((warning) => (
-        <p class="box YELLOW">{shown(warning)}</p>
-      ))}
-      {!error && !isCut && !isPlan && (
+      <Warnings warnings={warnings} />
+      {!error && !isTruncated && !isPlan && (
         <p class="quiet">
           {rowcount < 0 || /^(create|alter|drop|set|refresh)/i.test(text) ? "Done" : plural(rowcount, "row")} in{" "}
-          {count(Number(duration))} ms
+          {formatNumber(Number(duration))} ms
         </p>
       )}
       {isPlan ? rows.toReversed().map(([plan]) => <Plan text={plan} />) : cols.length > 0 && <Rows result={result} />}

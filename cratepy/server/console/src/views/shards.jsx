@@ -1,17 +1,18 @@
+// The Shards view: which node holds each shard copy, and why copies are unassigned.
 import { useRows } from "../api.js";
-import { Section, Table } from "../parts.jsx";
+import { numeric, Section, Table } from "../components.jsx";
 
-const COLOURS = { STARTED: "GREEN", UNASSIGNED: "RED" };
+const COLORS = { STARTED: "GREEN", UNASSIGNED: "RED" };
 
-function Copy({ copy, target }) {
-  const doing = {
+function ShardCopy({ copy, target }) {
+  const activity = {
     INITIALIZING: ` recovering ${Math.round(copy.percent ?? 0)} %`,
     RELOCATING: ` moving to ${target?.name ?? "another node"}`,
   };
   return (
-    <span class={`copy ${COLOURS[copy.state] ?? "YELLOW"}`}>
+    <span class={`copy ${COLORS[copy.state] ?? "YELLOW"}`}>
       {copy.primary ? <b>P{copy.id}</b> : `r${copy.id}`}
-      {doing[copy.state]}
+      {activity[copy.state]}
     </span>
   );
 }
@@ -21,23 +22,25 @@ export function Shards() {
   const { rows, error } =
     useRows(`SELECT schema_name || '.' || table_name || ' ' || partition_ident AS name, id, "primary", routing_state AS state,
     node['id'] AS node, relocating_node, recovery['size']['percent'] AS percent FROM sys.shards ORDER BY 1, 2`);
-  const isMissing = rows?.some((copy) => copy.state == "UNASSIGNED");
+  const hasUnassigned = rows?.some((copy) => copy.state == "UNASSIGNED");
   const reasons = useRows(
-    isMissing &&
+    hasUnassigned &&
       "SELECT table_schema || '.' || table_name AS name, explanation, count(*) AS copies FROM sys.allocations WHERE current_state = 'UNASSIGNED' GROUP BY 1, 2 ORDER BY 1",
   );
-  const isWell = ([, copies]) => copies.every((copy) => copy.state == "STARTED");
-  const tables = rows && [...Map.groupBy(rows, (copy) => copy.name)].sort((one, other) => isWell(one) - isWell(other));
+  const isHealthy = ([, copies]) => copies.every((copy) => copy.state == "STARTED");
+  const tables = rows && [...Map.groupBy(rows, (copy) => copy.name)].sort((a, b) => isHealthy(a) - isHealthy(b));
   const column = ({ id, name }) => [
     name,
     ([, copies]) =>
       copies
         .filter((copy) => (copy.state == "UNASSIGNED" ? null : copy.node) == id)
-        .map((copy) => <Copy copy={copy} target={nodes.find((node) => node.id == copy.relocating_node)} />),
+        .map((copy) => <ShardCopy copy={copy} target={nodes.find((node) => node.id == copy.relocating_node)} />),
   ];
   return (
     <>
-      <p class="quiet">P is a primary, r a replica. Tables with copies that are missing or under way come first.</p>
+      <p class="quiet">
+        P marks a primary and r a replica. Tables with unassigned or recovering shards are listed first.
+      </p>
       <Table
         name="Shards"
         rows={tables}
@@ -46,14 +49,18 @@ export function Shards() {
         columns={[
           ["Table", ([name]) => name],
           ...nodes.map(column),
-          ...(isMissing ? [column({ name: "On no node" })] : []),
+          ...(hasUnassigned ? [column({ name: "Unassigned" })] : []),
         ]}
       />
-      {isMissing && (
+      {hasUnassigned && (
         <Section
-          name="Why copies are on no node"
+          name="Why shards are unassigned"
           {...reasons}
-          columns={{ Table: (row) => row.name, Copies: (row) => row.copies, Reason: (row) => row.explanation }}
+          columns={{
+            Table: (row) => row.name,
+            "Shard copies": numeric((row) => row.copies),
+            Reason: (row) => row.explanation,
+          }}
         />
       )}
     </>

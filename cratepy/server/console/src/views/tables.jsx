@@ -1,8 +1,11 @@
-import { USERS_SCHEMAS, useRows } from "../api.js";
-import { Section, Table } from "../parts.jsx";
-import { bytes, count, quoted } from "../text.js";
+// The Tables view: the list of tables, and a page for each.
+import { SYSTEM_SCHEMAS, useRows } from "../api.js";
+import { ErrorMessage, numeric, Section, Table } from "../components.jsx";
+import { formatBytes, formatNumber, formatValue, quoteName, TIMESTAMPTZ } from "../format.js";
 
-/** The columns Rows and Size, of primaries, for who may read sys.shards. */
+export const tableLink = (schema, name) => `#tables?${new URLSearchParams({ schema, name })}`;
+
+/** Returns the Rows and Size columns, which count primaries only, if the user may read sys.shards. */
 function useSizes(user, key, where, args) {
   const { rows } = useRows(
     user.reads.shards &&
@@ -10,27 +13,61 @@ function useSizes(user, key, where, args) {
     args,
   );
   const sizes = new Map(rows?.map((row) => [row.key, row]));
-  return rows && { Rows: (row) => count(sizes.get(row.key)?.docs), Size: (row) => bytes(sizes.get(row.key)?.size) };
+  return (
+    rows && {
+      Rows: numeric((row) => formatNumber(sizes.get(row.key)?.docs)),
+      Size: numeric((row) => formatBytes(sizes.get(row.key)?.size)),
+    }
+  );
 }
 
-const COPIES = { Shards: (row) => row.number_of_shards, Replicas: (row) => row.number_of_replicas };
+const SHARD_COLUMNS = {
+  Shards: numeric((row) => row.number_of_shards),
+  Replicas: numeric((row) => row.number_of_replicas),
+};
 
-function One({ user, name }) {
+/** Formats a partition's value. Times arrive as milliseconds, and midnight is shown as the date alone. */
+function formatPartitionValue(value, dataType = "") {
+  if (value == null) return "NULL";
+  if (!/^(timestamp|date)/.test(dataType)) return formatValue(value);
+  return formatValue(value, TIMESTAMPTZ).replace("T00:00:00.000Z", "");
+}
+
+function Definition({ name }) {
+  const { rows, error } = useRows(`SHOW CREATE TABLE ${quoteName(...name)}`);
+  return (
+    <>
+      <h2>Definition</h2>
+      <ErrorMessage error={error} />
+      {rows && <pre class="box">{Object.values(rows[0])[0]}</pre>}
+    </>
+  );
+}
+
+function TablePage({ user, name }) {
   const where = "WHERE table_schema = ? AND table_name = ?";
   const columns = useRows(
-    `SELECT column_name, data_type, is_nullable, coalesce(generation_expression, column_default) AS made FROM information_schema.columns ${where} ORDER BY ordinal_position`,
+    `SELECT column_name, data_type, is_nullable, coalesce(generation_expression, column_default) AS expression FROM information_schema.columns ${where} ORDER BY ordinal_position`,
     name,
   );
   const partitions = useRows(
     `SELECT partition_ident AS key, "values", number_of_shards, number_of_replicas FROM information_schema.table_partitions ${where} ORDER BY 1`,
     name,
   );
+  const { rows: [table] = [] } = useRows(
+    `SELECT table_type, partitioned_by FROM information_schema.tables ${where}`,
+    name,
+  );
   const sizes = useSizes(user, "partition_ident", "schema_name = ? AND table_name = ?", name);
+  const keys = table?.partitioned_by ?? [];
+  const typeOf = (key) => columns.rows?.find((row) => row.column_name == key)?.data_type;
+  const compare = (a, b) =>
+    keys.reduce((order, key) => order || (a.values[key] > b.values[key]) - (a.values[key] < b.values[key]), 0);
   return (
     <>
       <h2>{name.join(".")}</h2>
       <p>
-        <a href="#sql" onClick={() => (sessionStorage.draft = `SELECT * FROM ${quoted(...name)} LIMIT 100`)}>
+        <a href="#sql" onClick={() => (sessionStorage.draft = `SELECT * FROM ${quoteName(...name)} LIMIT 100`)}>
           Query this table
         </a>
       </p>
@@ -41,24 +78,31 @@ function One({ user, name }) {
         columns={{
           Column: (row) => row.column_name,
           Type: (row) => row.data_type,
-          "May be NULL": (row) => ([true, "YES"].includes(row.is_nullable) ? "yes" : "no"),
-          "Default or generated": (row) => row.made,
+          Nullable: (row) => ([true, "YES"].includes(row.is_nullable) ? "yes" : "no"),
+          "Default or generated": (row) => row.expression,
         }}
       />
-      {partitions.rows?.length > 0 && (
+      {table && columns.rows && partitions.rows?.length > 0 && (
         <Section
           name="Partitions"
-          {...partitions}
-          columns={{ Values: (row) => JSON.stringify(row.values), ...COPIES, ...sizes }}
+          rows={partitions.rows
+            .map((row) => ({ ...row, labels: keys.map((key) => formatPartitionValue(row.values[key], typeOf(key))) }))
+            .sort(compare)}
+          columns={[
+            ...keys.map((key, index) => [key, (row) => row.labels[index]]),
+            ...Object.entries({ ...SHARD_COLUMNS, ...sizes }),
+          ]}
         />
       )}
+      {table?.table_type == "BASE TABLE" && <Definition name={name} />}
     </>
   );
 }
 
-function All({ user }) {
+function TableList({ user }) {
   const tables = useRows(
-    `SELECT table_schema || '.' || table_name AS key, table_schema, table_name, table_type, number_of_shards, number_of_replicas FROM information_schema.tables WHERE ${USERS_SCHEMAS} ORDER BY 1`,
+    `SELECT table_schema || '.' || table_name AS key, table_schema, table_name, table_type, number_of_shards, number_of_replicas FROM information_schema.tables WHERE table_schema <> ALL(?) ORDER BY 1`,
+    [SYSTEM_SCHEMAS],
   );
   const sizes = useSizes(user, "schema_name || '.' || table_name", "true");
   return (
@@ -67,16 +111,13 @@ function All({ user }) {
       {...tables}
       empty={
         <>
-          No tables yet. <a href="#sql">Make one</a>:{" "}
-          <code>CREATE TABLE t AS SELECT * FROM read_csv('/path/file.csv')</code>
+          No tables yet. <a href="#import">Import a file</a>, or <a href="#sql">run CREATE TABLE</a>.
         </>
       }
       columns={{
-        Name: (row) => (
-          <a href={`#tables?${new URLSearchParams({ schema: row.table_schema, name: row.table_name })}`}>{row.key}</a>
-        ),
+        Name: (row) => <a href={tableLink(row.table_schema, row.table_name)}>{row.key}</a>,
         Kind: (row) => row.table_type.replace("BASE ", "").toLowerCase(),
-        ...COPIES,
+        ...SHARD_COLUMNS,
         ...sizes,
       }}
     />
@@ -85,7 +126,7 @@ function All({ user }) {
 
 export const Tables = ({ user, query }) =>
   query.has("name") ? (
-    <One user={user} name={[query.get("schema") ?? "doc", query.get("name")]} />
+    <TablePage user={user} name={[query.get("schema") ?? "doc", query.get("name")]} />
   ) : (
-    <All user={user} />
+    <TableList user={user} />
   );
