@@ -14,16 +14,13 @@ from cratepy.model.cluster.commands import CreatePartitions, NewPartition
 from cratepy.model.cluster.routing import key_text
 from cratepy.model.cluster.state import ClusterState
 from cratepy.model.plan.plans import StatementContext
-from cratepy.model.plan.relations import Relation, Scan, children
+from cratepy.model.plan.relations import Scan, children
 from cratepy.sql.analyze.statements import AnalyzedQuery
-from cratepy.sql.plan.cost.estimates import UNKNOWN
-from cratepy.sql.plan.optimizer import optimize
+from tests.functions.partitions import CONTEXT, DAY, partitioned_scan
 from tests.sql.analyze.helpers import analysis, with_tables
 
-DAY = 86_400_000
 DDL = """CREATE TABLE t (ts timestamp, n int, kind text, month timestamp AS date_trunc('month', ts), tens int AS n / 10)
          PARTITIONED BY (month, tens, kind)"""
-CONTEXT = StatementContext(job_id="", handler_id="", user="", text="", now_ms=400 * DAY, parameters=(380 * DAY, "b"))
 GENERATOR = random.Random(5)
 ROWS = [
     (GENERATOR.choice([None, *range(0, 500 * DAY, 7 * DAY + 1)]), GENERATOR.choice([None, *range(-25, 40)]), kind)
@@ -46,16 +43,6 @@ def _with_rows() -> tuple[ClusterState, dict[tuple[str | None, ...], list[dict[s
         by_values.setdefault(values, []).append(row)
     new = tuple(NewPartition(f"part-{number}", values) for number, values in enumerate(by_values))
     return apply(state, CreatePartitions(table_uuid="table-0", partitions=new)), by_values
-
-
-def _scan(state: ClusterState, condition: str) -> Scan:
-    statement = analysis(f"SELECT 1 FROM t WHERE {condition}", state, types=(None, None)).statement
-    assert isinstance(statement, AnalyzedQuery)
-    # Skip constant folding, which would remove the scan of a condition that is never true.
-    relation: Relation = optimize(statement.relation, list, {}, UNKNOWN).relation
-    while not isinstance(relation, Scan):
-        (relation,) = children(relation)
-    return relation
 
 
 def _computed(expression: str, row: dict[str, Any]) -> Any:
@@ -121,7 +108,7 @@ def test_a_pruned_partition_has_no_matching_row() -> None:
     generator = random.Random(11)
     left = needed = 0
     for condition in (*TERMS, *(_condition(generator, 3) for _ in range(300))):
-        scan = _scan(STATE, condition)
+        scan = partitioned_scan(STATE, condition)
         wanted, found = _needed(scan), _left(scan)
         assert wanted <= found, condition
         assert found <= _left(scan, None), condition
@@ -145,8 +132,8 @@ def test_a_pruned_partition_has_no_matching_row() -> None:
 )
 def test_conditions_on_source_columns_prune_generated_partitions(condition: str, share: str) -> None:
     """The first condition keeps the same partitions as the second, which names the partition columns."""
-    assert _left(_scan(STATE, condition)) == _left(_scan(STATE, share))
+    assert _left(partitioned_scan(STATE, condition)) == _left(partitioned_scan(STATE, share))
 
 
 def test_parameters_prune_nothing_at_compile_time() -> None:
-    assert _left(_scan(STATE, "kind = $2"), None) == _left(_scan(STATE, "true"))
+    assert _left(partitioned_scan(STATE, "kind = $2"), None) == _left(partitioned_scan(STATE, "true"))

@@ -9,7 +9,7 @@ from cratepy.functions.evaluate import evaluate_expression
 from cratepy.functions.partition_pruning import partitions_before, remaining_partitions
 from cratepy.model.cluster.commands import CreatePartitions, NewPartition
 from cratepy.model.cluster.routing import key_text
-from tests.functions.test_partition_pruning import CONTEXT, _scan
+from tests.functions.partitions import CONTEXT, partitioned_scan
 from tests.sql.analyze.helpers import with_tables
 
 MINUTE = 60_000
@@ -32,7 +32,7 @@ def _partitioned(unit, zone, times):
     state = with_tables(
         f"CREATE TABLE t (ts timestamptz, p timestamptz AS date_trunc('{unit}', '{zone}', ts)) PARTITIONED BY (p)"
     )
-    (column,) = _scan(state, "ts > 0").partition_columns
+    (column,) = partitioned_scan(state, "ts > 0").partition_columns
     uuids = {time: key_text(evaluate_expression(column.generated, {1: time}, CONTEXT), column.type) for time in times}
     new = tuple(NewPartition(uuid, (uuid,)) for uuid in sorted(set(uuids.values())))
     return apply(state, CreatePartitions(table_uuid="table-0", partitions=new)), uuids
@@ -48,10 +48,10 @@ def test_pruning_and_retention_keep_every_row_near_a_clock_change(unit, zone, mo
     for bound in times:
         later = {uuid for time, uuid in uuids.items() if time >= bound}
         earlier = {uuid for time, uuid in uuids.items() if time <= bound}
-        scan = _scan(state, f"ts >= ({bound})::timestamptz")
+        scan = partitioned_scan(state, f"ts >= ({bound})::timestamptz")
         assert later <= set(remaining_partitions(state, table, scan, CONTEXT))
         assert earlier <= set(
-            remaining_partitions(state, table, _scan(state, f"ts <= ({bound})::timestamptz"), CONTEXT)
+            remaining_partitions(state, table, partitioned_scan(state, f"ts <= ({bound})::timestamptz"), CONTEXT)
         )
         assert later.isdisjoint(partitions_before(state, "table-0", scan.partition_columns, table.columns[0], bound))
 
@@ -60,6 +60,6 @@ def test_pruning_is_exact_away_from_clock_changes():
     noon = 1_720_000_800_000
     days = [noon + number * 1440 * MINUTE for number in range(5)]
     state, uuids = _partitioned("day", "Europe/Vienna", days)
-    scan = _scan(state, f"ts BETWEEN {days[2]}::timestamptz AND {days[3]}::timestamptz")
+    scan = partitioned_scan(state, f"ts BETWEEN {days[2]}::timestamptz AND {days[3]}::timestamptz")
     found = remaining_partitions(state, state.tables["table-0"].definition, scan, CONTEXT)
     assert found == [uuids[days[2]], uuids[days[3]]]

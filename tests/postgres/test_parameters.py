@@ -7,7 +7,7 @@ import json
 import pytest
 from psycopg.types.json import Json, Jsonb
 
-from tests.processes.test_clients import with_asyncpg
+from tests.processes.connections import with_asyncpg
 
 COLUMNS = "(id SERIAL PRIMARY KEY, b BYTEA, t TIME, a INET, j JSON, jb JSONB, bs BYTEA[])"
 DOCUMENTS = [{"a": [1.5, None]}, [1, "x"], "text", 7, None] * 20

@@ -6,7 +6,7 @@ import psycopg
 import pytest
 
 from harness.processes import Cluster, polls
-from tests.processes.test_peer_recovery import wait_until_green
+from tests.processes.waiting import wait_until_green
 
 
 def test_no_sequence_value_is_allocated_twice(tmp_path):

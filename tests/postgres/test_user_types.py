@@ -10,7 +10,7 @@ from cratepy.functions.scalar.enums_and_composites import encode_sort_key
 from cratepy.types.data_types import TEXT, array_of, row_of
 from cratepy.types.user_type_values import format_composite, parse_composite
 from harness.processes import SqlError
-from tests.processes.test_clients import with_asyncpg
+from tests.processes.connections import with_asyncpg
 
 TEXTS = st.none() | st.text(' a,"\\(){}\nNUL')
 KEYS = st.tuples(st.floats(allow_nan=False) | st.integers(), st.text(max_size=3), st.lists(st.integers(-11, 11)))

@@ -6,7 +6,7 @@ import sys
 
 import pytest
 
-from tests.processes.test_clients import with_asyncpg
+from tests.processes.connections import with_asyncpg
 from tests.processes.web import request
 
 

@@ -5,15 +5,14 @@ The tests measure the CPU time of the processes after the cancellation, not elap
 
 from __future__ import annotations
 
-import threading
 import time
-from collections.abc import Callable
 
 import psutil
 import psycopg
 import pytest
 
-from harness.processes import Cluster, Node, SqlError, polls
+from harness.processes import Cluster, SqlError
+from tests.processes.jobs import Running, jobs_like, wait_running
 
 #: After a cancellation the nodes get this long to stop …
 GRACE_S = 0.1
@@ -59,19 +58,6 @@ def cpu_seconds(cluster: Cluster) -> float:
     return total
 
 
-def jobs_like(node: Node, marker: str) -> list[str]:
-    rows = node.sql("SELECT id, stmt FROM sys.jobs WHERE stmt LIKE ?", [f"%{marker}%"])["rows"]
-    return [job for job, statement in rows if "sys.jobs" not in statement]
-
-
-def wait_running(node: Node, marker: str) -> str:
-    for _ in polls(10):
-        found = jobs_like(node, marker)
-        if found:
-            return found[0]
-    raise AssertionError("the statement never appeared in sys.jobs")
-
-
 def assert_gone(cluster: Cluster, marker: str) -> None:
     time.sleep(GRACE_S)
     assert jobs_like(cluster.nodes[1], marker) == []
@@ -79,26 +65,6 @@ def assert_gone(cluster: Cluster, marker: str) -> None:
     time.sleep(WINDOW_S)
     burnt = cpu_seconds(cluster) - before
     assert burnt < CPU_S_MAX, f"{burnt:.2f} s of CPU in {WINDOW_S} s after the cancellation"
-
-
-class Running:
-    """Runs a statement in its own thread and keeps its error."""
-
-    def __init__(self, work: Callable[[], object]) -> None:
-        self.error: BaseException | None = None
-        self._thread = threading.Thread(target=self._run, args=(work,), daemon=True)
-        self._thread.start()
-
-    def _run(self, work: Callable[[], object]) -> None:
-        try:
-            work()
-        except (SqlError, psycopg.Error, OSError) as error:
-            self.error = error
-
-    def result(self) -> BaseException | None:
-        self._thread.join(15)
-        assert not self._thread.is_alive(), "the client never heard an answer"
-        return self.error
 
 
 @pytest.fixture(params=KINDS)

@@ -2,13 +2,11 @@
 
 from __future__ import annotations
 
-import asyncio
 import datetime
 import decimal
 import shutil
 import subprocess
 import uuid
-from collections.abc import Coroutine
 from pathlib import Path
 from typing import Any
 
@@ -18,6 +16,7 @@ import psycopg
 import pytest
 
 from harness.processes import Cluster, Node
+from tests.processes.connections import with_asyncpg
 
 needs_psql = pytest.mark.skipif(
     shutil.which("psql") is None, reason="psql is not installed (Debian: postgresql-client)"
@@ -49,20 +48,6 @@ def psql(node: Node, *commands: str) -> str:
     assert done.returncode == 0, done.stderr
     assert "ERROR" not in done.stderr, done.stderr
     return done.stdout
-
-
-def with_asyncpg(node: Node, work: Any) -> Any:
-    """Run an async function with an asyncpg connection and return its result."""
-
-    async def run() -> Any:
-        connection = await asyncpg.connect(host="127.0.0.1", port=node.psql_port, user="crate", database="doc")
-        try:
-            return await work(connection)
-        finally:
-            await connection.close()
-
-    coroutine: Coroutine[Any, Any, Any] = run()
-    return asyncio.run(coroutine)
 
 
 def with_psycopg(node: Node, **options: Any) -> psycopg.Connection[Any]:

@@ -16,8 +16,8 @@ from pathlib import Path
 import pytest
 
 from harness.processes import Cluster, Node
-from tests.protocols.postgres.test_decoder import frame
-from tests.server.postgres.test_listener import SYNC, Wire, execute, parse, plain_bind
+from tests.protocols.postgres.frames import frame
+from tests.server.postgres.wire import SYNC, Wire, execute, parse, plain_bind
 
 CLIENTS = 8
 ROUNDS = 60

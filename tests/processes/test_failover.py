@@ -7,7 +7,7 @@ import time
 from pathlib import Path
 
 from harness.processes import Cluster, SqlError, is_alive, polls
-from tests.processes.test_peer_recovery import wait_until_green
+from tests.processes.waiting import wait_until_green
 
 #: The documented upper bound. The usual time is a fraction of it.
 DDL_AFTER_KILL_S = 5.0

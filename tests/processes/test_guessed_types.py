@@ -18,7 +18,7 @@ from psycopg import pq
 
 from cratepy.model.catalog.sql_text import quote_literal
 from harness.processes import Cluster, Node, SqlError
-from tests.processes.test_peer_recovery import wait_until_green
+from tests.processes.waiting import wait_until_green
 from tests.processes.web import request
 
 NUMBERS: Final = (0, 7, -3, 20.0, 99.25, -0.5, 1e-7, 1e300, 2**31, 2**53, 2**53 + 1, -(2**63), 2**70)

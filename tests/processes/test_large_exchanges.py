@@ -4,7 +4,7 @@ import psycopg
 import pytest
 
 from harness.processes import polls
-from tests.processes.test_large_scans import figure
+from tests.processes.jobs import figure
 
 
 def test_each_node_reports_its_work_and_rows_are_sent_compressed(cluster):

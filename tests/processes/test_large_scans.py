@@ -13,6 +13,7 @@ import pytest
 from cratepy import limits
 from harness.answers import difference
 from harness.processes import Cluster, peak_memory_mib, polls
+from tests.processes.jobs import figure
 
 ROWS = 400_000
 SETUP = (
@@ -155,11 +156,6 @@ def duck():
 def session(node):
     with psycopg.connect(node.dsn, autocommit=True) as connection:
         yield connection
-
-
-def figure(session, sql, name):
-    text = session.execute(f"EXPLAIN ANALYZE {sql}").fetchall()[-1][0]
-    return sum(map(int, re.findall(rf"{name}=(\d+)", text)))
 
 
 @pytest.mark.parametrize("sql", QUERIES)

@@ -5,7 +5,7 @@ from __future__ import annotations
 import pytest
 
 from harness.processes import Cluster, Node, SqlError
-from tests.processes.test_peer_recovery import wait_until_green
+from tests.processes.waiting import wait_until_green
 
 
 def _value(node: Node, statement: str) -> object:

@@ -14,7 +14,7 @@ import psycopg
 import pytest
 
 from harness.processes import Cluster, Node
-from tests.processes.test_peer_recovery import wait_until_green
+from tests.processes.waiting import wait_until_green
 
 _OPTIONS = "CLUSTERED INTO 2 SHARDS WITH (refresh_interval = 0)"  # no automatic refresh
 

@@ -12,7 +12,7 @@ from pathlib import Path
 import pytest
 
 from harness.processes import Cluster, Node, SqlError, polls
-from tests.processes.test_peer_recovery import wait_until_green
+from tests.processes.waiting import wait_until_green
 
 WRITERS = 6
 #: The rows per writer and partition. One writer starts the next partition while others still write to this one.

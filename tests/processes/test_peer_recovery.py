@@ -5,23 +5,8 @@ from __future__ import annotations
 import shutil
 from pathlib import Path
 
-from harness.processes import Cluster, Node, SqlError, polls
-
-
-def _wait(what: str, node: Node, query: str, expected: object, timeout_s: float = 30) -> None:
-    found: object = None
-    for _ in polls(timeout_s, interval_s=0.1):
-        try:
-            found = node.sql(query)["rows"]
-        except (SqlError, OSError) as error:
-            found = error
-        if found == expected:
-            return
-    raise AssertionError(f"{what}: {found} instead of {expected}")
-
-
-def wait_until_green(node: Node) -> None:
-    _wait("all copies", node, "SELECT health FROM sys.cluster_health", [["GREEN"]])
+from harness.processes import Cluster, Node, polls
+from tests.processes.waiting import wait_until_green
 
 
 def _fill(node: Node, replicas: int) -> None:

@@ -12,7 +12,7 @@ import pytest
 from harness.processes import Cluster, Node, polls
 from tests.chaos.clients import Clients
 from tests.chaos.history import History
-from tests.processes.test_peer_recovery import wait_until_green
+from tests.processes.waiting import wait_until_green
 
 #: The errors that clients of a node being decommissioned may get.
 GONE = {"not connected", "connection lost", "57P01 terminating connection due to administrator command"}

@@ -6,7 +6,7 @@ import threading
 from pathlib import Path
 
 from harness.processes import Cluster, Node, polls
-from tests.processes.test_peer_recovery import wait_until_green
+from tests.processes.waiting import wait_until_green
 
 
 def _phases(node: Node, query: str) -> str:

@@ -10,8 +10,7 @@ import pytest
 from harness.processes import Cluster, SqlError
 from tests.chaos.clients import Clients
 from tests.chaos.history import History
-from tests.processes.test_peer_recovery import wait_until_green
-from tests.processes.waiting import wait_for
+from tests.processes.waiting import wait_for, wait_until_green
 
 COLUMNS = "id INT, g TEXT, p INT, n INT, o OBJECT AS (k INT), words TEXT INDEX USING FULLTEXT"
 ROWS = (

@@ -6,7 +6,7 @@ import psycopg
 import pytest
 
 from harness.processes import Cluster, SqlError, polls
-from tests.processes.test_cancellation import Running, jobs_like, wait_running
+from tests.processes.jobs import Running, jobs_like, wait_running
 
 
 def slow(marker: str) -> str:

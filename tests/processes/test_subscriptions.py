@@ -8,8 +8,7 @@ import pytest
 
 from harness.processes import Cluster, SqlError, polls
 from tests.processes.guides import sql_blocks
-from tests.processes.test_peer_recovery import wait_until_green
-from tests.processes.waiting import wait_for
+from tests.processes.waiting import wait_for, wait_until_green
 
 STATES = "SELECT srrelid::text, srsubstate FROM pg_subscription_rel ORDER BY 1"
 

@@ -8,7 +8,7 @@ import itertools
 import threading
 
 from harness.processes import Cluster, Node
-from tests.processes.test_peer_recovery import wait_until_green
+from tests.processes.waiting import wait_until_green
 
 _SWAPS = 10
 

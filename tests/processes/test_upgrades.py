@@ -23,7 +23,7 @@ import pytest
 
 from cratepy.storage.manifest import decode_manifest
 from harness.processes import Cluster, Node, SqlError
-from tests.processes.test_peer_recovery import wait_until_green
+from tests.processes.waiting import wait_until_green
 from tests.processes.web import request
 
 FIXTURES = Path(__file__).parent / "fixtures"

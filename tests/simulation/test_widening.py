@@ -17,8 +17,8 @@ from cratepy.model.catalog.schema import ColumnDefinition
 from cratepy.model.cluster.commands import ChangeTable
 from cratepy.server.session.session import Session
 from cratepy.shards.mirroring.shard_mirror import ShardMirror
+from tests.simulation.interleaving import before_first_read
 from tests.simulation.nodes.scripts import LocalNode, fetch, run_local_script
-from tests.simulation.test_writes_during_alter import before_first_read
 
 LARGE = 2**53 + 1
 ROW = "(id, n, a, o) VALUES ({0}, {1}, [{1}], {{k = {1}, deep = {{list = [{{k = {1}}}]}}}})"

@@ -2,18 +2,14 @@
 
 from __future__ import annotations
 
-from collections.abc import Iterator
-from contextlib import contextmanager
 from itertools import product
 from pathlib import Path
-from typing import Any
-from unittest import mock
 
 import pytest
 import trio
 
 from cratepy.errors import VersionConflict
-from cratepy.execution.scan.row_reader import RowReader
+from tests.simulation.interleaving import before_first_read
 from tests.simulation.nodes.node import Process
 from tests.simulation.nodes.scripts import LocalNode, fetch, lagging, run_local_script, run_script
 
@@ -36,21 +32,6 @@ async def create_table(node: Process | LocalNode, clauses: str = "", settings: s
     )
     await node.sql("INSERT INTO t (id, d, v, w, guessed) VALUES (1, 0, 1, 1, 1)")
     await node.sql("REFRESH TABLE t")
-
-
-@contextmanager
-def before_first_read(node: Process | LocalNode, *statements: str) -> Iterator[None]:
-    """Run statements of another client just before a statement reads the rows that it changes."""
-    waiting, read = [statements], RowReader.read
-
-    async def interrupted(*arguments: Any, for_change: bool = False) -> Any:
-        for statement in waiting.pop() if for_change and waiting else ():
-            await node.sql(statement)
-        return await read(*arguments, for_change=for_change)
-
-    with mock.patch.object(RowReader, "read", interrupted):
-        yield
-    assert not waiting
 
 
 @pytest.mark.parametrize("clauses", ["", "PARTITIONED BY (d)"])

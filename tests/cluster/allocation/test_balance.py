@@ -11,11 +11,8 @@ import pytest
 
 from cratepy.cluster.allocation.balance import next_moves
 from cratepy.cluster.metadata.commands import apply
-from cratepy.model.catalog.names import RelationName
 from cratepy.model.catalog.schema import SettingValue
 from cratepy.model.cluster.commands import (
-    AlterTableSettings,
-    CopyStale,
     DiskFilled,
     MoveCopies,
     RetireNodes,
@@ -23,48 +20,12 @@ from cratepy.model.cluster.commands import (
     ShardsStarted,
     StartedCopy,
 )
-from cratepy.model.cluster.state import ClusterState, NodeInfo, ShardCopy
+from cratepy.model.cluster.state import ClusterState, NodeInfo
+from tests.cluster.allocation.balancing import copies, finish_recoveries, with_replicas
 from tests.cluster.states import THREE, created, next_version, node, with_nodes
 
 replace = msgspec.structs.replace
 ALLOCATION = "cluster.routing.allocation."
-
-
-def _copies(state: ClusterState) -> list[ShardCopy]:
-    return [copy for table in state.tables.values() for routing in table.routing for copy in routing.copies]
-
-
-def _finish_recoveries(state: ClusterState) -> ClusterState:
-    """Start all assigned copies and remove the leaving primaries, until nothing is in progress."""
-    for _ in range(100):
-        if all(copy.state in ("started", "unassigned") for copy in _copies(state)):
-            return state
-        for uuid, table in state.tables.items():
-            for routing in table.routing:
-                for copy in routing.copies:
-                    if copy.state == "initializing":
-                        started = StartedCopy(
-                            table_uuid=uuid,
-                            shard=routing.shard,
-                            allocation_id=copy.allocation_id,
-                            primary_term=state.tables[uuid].routing[routing.shard].primary_term,
-                        )
-                        state = next_version(apply(state, ShardsStarted((started,))))
-                    elif copy.state == "leaving":
-                        state = next_version(apply(state, _stale_command(uuid, state, routing.shard, copy)))
-    raise AssertionError("it never comes to rest")
-
-
-def _stale_command(uuid: str, state: ClusterState, shard: int, copy: ShardCopy) -> CopyStale:
-    routing = state.tables[uuid].routing[shard]
-    return CopyStale(
-        table_uuid=uuid,
-        shard=shard,
-        allocation_id=copy.allocation_id,
-        primary_allocation_id=routing.copies[0].allocation_id,
-        primary_term=routing.primary_term,
-        reason="moved",
-    )
 
 
 def _rebalance(state: ClusterState) -> tuple[ClusterState, int]:
@@ -75,12 +36,12 @@ def _rebalance(state: ClusterState) -> tuple[ClusterState, int]:
         assert count <= 1000, "it never ends"
         moving = apply(state, MoveCopies(tuple(moves)))
         assert moving is not state, "a move that cannot be made"
-        state = _finish_recoveries(next_version(moving))
+        state = finish_recoveries(next_version(moving))
     return state, count
 
 
 def _on_nodes(state: ClusterState) -> Counter[str | None]:
-    return Counter(copy.node_id for copy in _copies(state))
+    return Counter(copy.node_id for copy in copies(state))
 
 
 def _set(state: ClusterState, **settings: SettingValue) -> ClusterState:
@@ -88,19 +49,14 @@ def _set(state: ClusterState, **settings: SettingValue) -> ClusterState:
     return next_version(apply(state, SetClusterSettings(settings=named)))
 
 
-def _replicas(state: ClusterState, name: str, count: int) -> ClusterState:
-    command = AlterTableSettings(name=RelationName("doc", name), settings={"number_of_replicas": str(count)})
-    return _finish_recoveries(next_version(apply(state, command)))
-
-
 def _cluster(*nodes: NodeInfo, shards: int = 6, replicas: int = 0) -> ClusterState:
-    state = _finish_recoveries(created(with_nodes(ClusterState(), *nodes), shards=shards))
-    return _replicas(state, "t", replicas)
+    state = finish_recoveries(created(with_nodes(ClusterState(), *nodes), shards=shards))
+    return with_replicas(state, "t", replicas)
 
 
 def test_nothing_moves_in_a_balanced_cluster() -> None:
-    assert next_moves(_finish_recoveries(created(THREE, shards=6))) == []
-    assert next_moves(_finish_recoveries(created(with_nodes(ClusterState(), node("a"))))) == []
+    assert next_moves(finish_recoveries(created(THREE, shards=6))) == []
+    assert next_moves(finish_recoveries(created(with_nodes(ClusterState(), node("a"))))) == []
 
 
 def test_a_new_node_gets_its_share_of_shards_with_the_fewest_moves() -> None:
@@ -145,8 +101,8 @@ def test_an_old_primary_stays_in_sync_until_its_node_has_seen_the_handover() -> 
 def test_many_tables_of_one_shard_are_spread_too() -> None:
     state = with_nodes(ClusterState(), node("a"))
     for number in range(9):
-        state = _finish_recoveries(created(state, f"t{number}", shards=1))
-        state = _replicas(state, f"t{number}", 0)
+        state = finish_recoveries(created(state, f"t{number}", shards=1))
+        state = with_replicas(state, f"t{number}", 0)
     state, count = _rebalance(with_nodes(state, node("a"), node("b"), node("c")))
     assert max(_on_nodes(state).values()) - min(_on_nodes(state).values()) <= 2
     assert count <= 6
@@ -159,7 +115,7 @@ def test_rebalancing_waits_while_copies_are_unassigned_or_it_is_disabled() -> No
     assert not next_moves(_set(grown, allow_rebalance="always", enable="none"))
     off = next_version(apply(grown, SetClusterSettings(settings={"cluster.routing.rebalance.enable": "none"})))
     assert not next_moves(off)
-    missing = _replicas(_finish_recoveries(created(grown, "u", shards=1)), "u", 3)
+    missing = with_replicas(finish_recoveries(created(grown, "u", shards=1)), "u", 3)
     assert not next_moves(missing)
     assert next_moves(_set(missing, allow_rebalance="always"))
 
@@ -181,7 +137,7 @@ def test_copies_leave_a_node_that_may_not_hold_them(
     nodes = (node("a"), replace(node("b"), attributes=fast), replace(node("c"), attributes=fast))
     state, _ = _rebalance(leave(_cluster(*nodes)))
     assert (_on_nodes(state)["a"] == 0) == is_left
-    assert all(copy.state == "started" for copy in _copies(state))
+    assert all(copy.state == "started" for copy in copies(state))
 
 
 def test_a_decommissioned_node_keeps_replicated_shards_unless_full_availability_is_required() -> None:
@@ -190,7 +146,7 @@ def test_a_decommissioned_node_keeps_replicated_shards_unless_full_availability_
     full = apply(state, SetClusterSettings(settings={"cluster.graceful_stop.min_availability": "full"}))
     state, _ = _rebalance(next_version(apply(full, RetireNodes(("a",)))))
     assert _on_nodes(state)["a"] == 0
-    assert len(_copies(state)) == 6
+    assert len(copies(state)) == 6
 
 
 def test_copies_are_spread_over_zones_and_machines() -> None:
@@ -211,17 +167,17 @@ def test_a_replica_stays_unassigned_until_a_forced_zone_has_a_node() -> None:
     nodes = [replace(node(name), attributes={"zone": "1"}) for name in "ab"]
     forced = {f"{ALLOCATION}awareness.attributes": "zone", f"{ALLOCATION}awareness.force.zone.values": "1,2"}
     state = next_version(apply(with_nodes(ClusterState(), *nodes), SetClusterSettings(settings=forced)))
-    state = _replicas(_finish_recoveries(created(state, shards=1)), "t", 1)
-    assert [copy.state for copy in _copies(state)] == ["started", "unassigned"]
-    state = _finish_recoveries(with_nodes(state, *nodes, replace(node("c"), attributes={"zone": "2"})))
-    assert [copy.state for copy in _copies(state)] == ["started", "started"]
+    state = with_replicas(finish_recoveries(created(state, shards=1)), "t", 1)
+    assert [copy.state for copy in copies(state)] == ["started", "unassigned"]
+    state = finish_recoveries(with_nodes(state, *nodes, replace(node("c"), attributes={"zone": "2"})))
+    assert [copy.state for copy in copies(state)] == ["started", "started"]
 
 
 def test_limits_of_shards_per_node_hold() -> None:
     state = _set(with_nodes(ClusterState(), node("a"), node("b")), total_shards_per_node=2)
-    state = _finish_recoveries(created(state, shards=6))
+    state = finish_recoveries(created(state, shards=6))
     assert _on_nodes(state) == {"a": 2, "b": 2, None: 8}, "each of the shards and its replica"
-    state = _finish_recoveries(with_nodes(state, node("a"), node("b"), node("c")))
+    state = finish_recoveries(with_nodes(state, node("a"), node("b"), node("c")))
     assert _on_nodes(state) == {"a": 2, "b": 2, "c": 2, None: 6}
 
 
@@ -230,10 +186,10 @@ def test_balancing_converges_for_random_clusters() -> None:
         chance = random.Random(seed)
         state = with_nodes(ClusterState(), *(node(n) for n in "abc"))
         for number in range(chance.randrange(1, 6)):
-            state = _finish_recoveries(created(state, f"t{number}", shards=chance.randrange(1, 7)))
-            state = _replicas(state, f"t{number}", chance.randrange(3))
+            state = finish_recoveries(created(state, f"t{number}", shards=chance.randrange(1, 7)))
+            state = with_replicas(state, f"t{number}", chance.randrange(3))
         names = "".join(chance.sample("abcdef", chance.randrange(3, 7)))
-        state = _finish_recoveries(with_nodes(state, *(node(n) for n in sorted({*names, *"abc"}))))
+        state = finish_recoveries(with_nodes(state, *(node(n) for n in sorted({*names, *"abc"}))))
         state, _ = _rebalance(state)
         for table in state.tables.values():
             in_table = Counter(copy.node_id for routing in table.routing for copy in routing.copies)

@@ -5,7 +5,7 @@ from __future__ import annotations
 from cratepy.cluster.metadata.commands import apply
 from cratepy.model.cluster.commands import CopiesFound, FoundCopy
 from cratepy.model.cluster.state import ClusterState
-from tests.cluster.allocation.test_shard_copies import UUID, _complete, _routing, _stale
+from tests.cluster.allocation.routings import UUID, complete_recovery, routing_of, with_stale_copy
 from tests.cluster.states import node, with_nodes
 
 
@@ -14,19 +14,19 @@ def _report(state: ClusterState, node_id: str, allocation_id: str) -> ClusterSta
 
 
 def test_the_replica_of_an_expanding_table_is_promoted_unless_it_was_marked_stale() -> None:
-    state = _complete("0-1", with_nodes(ClusterState(), node("a"), node("b")))
-    primary, replica = _routing(state).copies
+    state = complete_recovery("0-1", with_nodes(ClusterState(), node("a"), node("b")))
+    primary, replica = routing_of(state).copies
     assert (primary.node_id, replica.node_id) == ("a", "b")
     alone = with_nodes(state, node("a"))
-    assert _routing(alone).copies == (primary,)
+    assert routing_of(alone).copies == (primary,)
     assert _report(alone, "b", replica.allocation_id) is alone
 
     returned = node("b", incarnation=2)
-    promoted = _routing(_report(with_nodes(alone, returned), "b", replica.allocation_id)).opening
+    promoted = routing_of(_report(with_nodes(alone, returned), "b", replica.allocation_id)).opening
     assert promoted is not None
     assert (promoted.allocation_id, promoted.node_id) == (replica.allocation_id, "b")
 
-    written = apply(alone, _stale(alone, replica))
-    routing = _routing(_report(with_nodes(written, returned), "b", replica.allocation_id))
+    written = apply(alone, with_stale_copy(alone, replica))
+    routing = routing_of(_report(with_nodes(written, returned), "b", replica.allocation_id))
     assert routing.in_sync == (primary.allocation_id,)
     assert [(copy.node_id, copy.last_node_id) for copy in routing.copies] == [(None, "a"), (None, "b")]

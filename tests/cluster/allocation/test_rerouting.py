@@ -10,7 +10,7 @@ from cratepy.cluster.metadata.commands import apply
 from cratepy.errors import SQLParseError
 from cratepy.model.cluster.commands import DiskFilled, RerouteShard
 from cratepy.model.cluster.state import ClusterState
-from tests.cluster.allocation.test_balance import _finish_recoveries, _replicas
+from tests.cluster.allocation.balancing import finish_recoveries, with_replicas
 from tests.cluster.states import created, next_version, node, started, with_nodes
 
 TWO = with_nodes(ClusterState(), node("a"), node("b"))
@@ -22,7 +22,7 @@ def _reroute(state: ClusterState, action: str, on: str, **options: Any) -> Clust
 
 
 def _table(state: ClusterState, replicas: int = 0) -> ClusterState:
-    return _replicas(started(created(state, shards=1)), "t", replicas)
+    return with_replicas(started(created(state, shards=1)), "t", replicas)
 
 
 def _homes(state: ClusterState) -> list[tuple[str | None, str]]:
@@ -32,7 +32,7 @@ def _homes(state: ClusterState) -> list[tuple[str | None, str]]:
 def test_a_shard_is_moved() -> None:
     state = _reroute(_table(TWO), "move", "a", target="b")
     assert _homes(state) == [("a", "started"), ("b", "initializing")]
-    assert _homes(_finish_recoveries(state)) == [("b", "started")]
+    assert _homes(finish_recoveries(state)) == [("b", "started")]
 
 
 def test_a_move_is_cancelled() -> None:
@@ -67,14 +67,14 @@ def test_a_stale_copy_is_promoted_only_if_data_loss_is_accepted() -> None:
     primary, replica = state.tables["uuid-t"].routing[0].copies
     # The replica's node leaves, the primary marks it stale, and then the primary's node is lost for good.
     state = with_nodes(state, node(str(primary.node_id)))
-    from tests.cluster.allocation.test_balance import _stale_command
+    from tests.cluster.allocation.balancing import stale_command
 
-    state = next_version(apply(state, _stale_command("uuid-t", state, 0, replica)))
+    state = next_version(apply(state, stale_command("uuid-t", state, 0, replica)))
     state = with_nodes(state, node(str(replica.node_id), incarnation=2))
     assert state.tables["uuid-t"].routing[0].primary is None
     with pytest.raises(SQLParseError, match="accept_data_loss"):
         _reroute(state, "promote_replica", str(replica.node_id))
-    state = _finish_recoveries(_reroute(state, "promote_replica", str(replica.node_id), accepts_data_loss=True))
+    state = finish_recoveries(_reroute(state, "promote_replica", str(replica.node_id), accepts_data_loss=True))
     leader = state.tables["uuid-t"].routing[0].primary
     assert leader is not None
     assert leader.allocation_id == replica.allocation_id
@@ -87,7 +87,7 @@ def test_an_empty_primary_is_allocated_only_if_data_loss_is_accepted() -> None:
         _reroute(state, "allocate_stale_primary", "b", accepts_data_loss=True)
     with pytest.raises(SQLParseError, match="accept_data_loss"):
         _reroute(state, "allocate_empty_primary", "b")
-    state = _finish_recoveries(_reroute(state, "allocate_empty_primary", "b", accepts_data_loss=True))
+    state = finish_recoveries(_reroute(state, "allocate_empty_primary", "b", accepts_data_loss=True))
     assert _homes(state) == [("b", "started")]
 
 
@@ -110,7 +110,7 @@ def test_a_table_is_unblocked_when_none_of_its_copies_is_on_a_full_disk() -> Non
         state = next_version(apply(state, DiskFilled(node_id, "flood_stage")))
     # The copy on a moves to c, which has space. Then b has space again.
     moved = with_nodes(state, node("a"), node("b"), node("c"))
-    moved = _finish_recoveries(_reroute(moved, "move", "a", target="c"))
+    moved = finish_recoveries(_reroute(moved, "move", "a", target="c"))
     assert {home for home, _ in _homes(moved)} == {"b", "c"}
     assert _is_blocked(moved)
     assert not _is_blocked(apply(moved, DiskFilled("b", "")))
@@ -124,7 +124,7 @@ def test_a_table_is_unblocked_as_soon_as_it_has_left_the_full_disk():
     state = next_version(apply(_table(TWO), DiskFilled("a", "flood_stage")))
     moving = _reroute(state, "move", "a", target="b")
     assert _is_blocked(moving)
-    moved = _finish_recoveries(moving)
+    moved = finish_recoveries(moving)
     assert _homes(moved) == [("b", "started")]
     assert moved.full_disks == {"a": "flood_stage"}
     assert not _is_blocked(moved)

@@ -5,9 +5,7 @@ invariants.
 from __future__ import annotations
 
 import random
-from typing import Any
 
-import msgspec
 import pytest
 
 from cratepy.cluster.allocation.allocation import change_nodes
@@ -17,79 +15,44 @@ from cratepy.model.cluster.commands import (
     AllocateDelayed,
     AlterTableSettings,
     CopyMove,
-    CopyStale,
-    CreateTable,
     MoveCopies,
     ShardFailed,
-    ShardsStarted,
-    StartedCopy,
 )
-from cratepy.model.cluster.state import ClusterState, ShardCopy, ShardRouting
+from cratepy.model.cluster.state import ClusterState, ShardRouting
+from tests.cluster.allocation.routings import (
+    UUID,
+    complete_recovery,
+    routing_of,
+    start_initializing,
+    table,
+    with_stale_copy,
+)
 from tests.cluster.states import THREE, definition, next_version, node, with_nodes
-
-UUID = "uuid-t"
-
-
-def _table(state: ClusterState, replicas: str, *, shards: int = 1) -> ClusterState:
-    wanted = msgspec.structs.replace(definition(shards=shards), replicas=replicas)
-    return next_version(apply(state, CreateTable(definition=wanted)))
-
-
-def _routing(state: ClusterState, shard: int = 0) -> ShardRouting:
-    return state.tables[UUID].routing[shard]
-
-
-def _start(state: ClusterState, copy: ShardCopy, shard: int = 0) -> ClusterState:
-    term = _routing(state, shard).primary_term
-    started = StartedCopy(table_uuid=UUID, shard=shard, allocation_id=copy.allocation_id, primary_term=term)
-    return next_version(apply(state, ShardsStarted((started,))))
-
-
-def _complete(replicas: str, state: ClusterState = THREE) -> ClusterState:
-    """Create a table with one shard, and start all copies that can be assigned."""
-    state = _table(state, replicas)
-    while waiting := [copy for copy in _routing(state).copies if copy.state == "initializing"]:
-        state = _start(state, waiting[0])
-        state = next_version(change_nodes(state, state.nodes))
-    return state
-
-
-def _stale(state: ClusterState, copy: ShardCopy, **changes: Any) -> CopyStale:
-    routing = _routing(state)
-    stale = CopyStale(
-        table_uuid=UUID,
-        shard=0,
-        allocation_id=copy.allocation_id,
-        primary_allocation_id=routing.copies[0].allocation_id,
-        primary_term=routing.primary_term,
-        reason="no answer",
-    )
-    return msgspec.structs.replace(stale, **changes)
 
 
 def test_replicas_are_assigned_to_other_nodes_once_the_primary_has_started() -> None:
-    state = _table(THREE, "2")
-    assert [copy.state for copy in _routing(state).copies] == ["initializing", "unassigned", "unassigned"]
-    state = _complete("2")
-    assert {copy.state for copy in _routing(state).copies} == {"started"}
-    assert {copy.node_id for copy in _routing(state).copies} == {"a", "b", "c"}
-    assert set(_routing(state).in_sync) == {copy.allocation_id for copy in _routing(state).copies}
+    state = table(THREE, "2")
+    assert [copy.state for copy in routing_of(state).copies] == ["initializing", "unassigned", "unassigned"]
+    state = complete_recovery("2")
+    assert {copy.state for copy in routing_of(state).copies} == {"started"}
+    assert {copy.node_id for copy in routing_of(state).copies} == {"a", "b", "c"}
+    assert set(routing_of(state).in_sync) == {copy.allocation_id for copy in routing_of(state).copies}
 
 
 @pytest.mark.parametrize(("replicas", "copies"), [("0", 1), ("0-1", 2), ("0-all", 3), ("1", 2), ("5", 6)])
 def test_a_shard_has_as_many_copies_as_the_table_requests(replicas: str, copies: int) -> None:
-    routing = _routing(_complete(replicas))
+    routing = routing_of(complete_recovery(replicas))
     assert len(routing.copies) == copies
     assert sum(copy.state == "started" for copy in routing.copies) == min(copies, 3)
 
 
 def test_an_in_sync_replica_is_promoted_and_the_old_primary_is_waited_for() -> None:
-    before = _complete("1")
-    first, second = _routing(before).copies
+    before = complete_recovery("1")
+    first, second = routing_of(before).copies
     state = with_nodes(before, *(node(n) for n in "abc" if n != first.node_id))
-    primary, replica = _routing(state).copies
+    primary, replica = routing_of(state).copies
     assert (primary.allocation_id, primary.state, primary.is_primary) == (second.allocation_id, "started", True)
-    assert _routing(state).primary_term == _routing(before).primary_term + 1
+    assert routing_of(state).primary_term == routing_of(before).primary_term + 1
     assert (replica.allocation_id, replica.state, replica.last_node_id) == (
         first.allocation_id,
         "unassigned",
@@ -97,76 +60,76 @@ def test_an_in_sync_replica_is_promoted_and_the_old_primary_is_waited_for() -> N
     )
     assert first.node_id is not None
     back = with_nodes(state, *(node(n, incarnation=2 if n == first.node_id else 1) for n in "abc"))
-    assert _routing(back).copies[1].allocation_id == first.allocation_id, "it comes back with its data"
+    assert routing_of(back).copies[1].allocation_id == first.allocation_id, "it comes back with its data"
     elsewhere = next_version(apply(state, AllocateDelayed((first.node_id,))))
-    assert _routing(elsewhere).copies[1].allocation_id != first.allocation_id
-    assert _routing(elsewhere).copies[1].state == "initializing"
+    assert routing_of(elsewhere).copies[1].allocation_id != first.allocation_id
+    assert routing_of(elsewhere).copies[1].state == "initializing"
 
 
 def test_a_replica_that_is_not_in_sync_is_never_promoted() -> None:
-    state = _start(_table(THREE, "1"), _routing(_table(THREE, "1")).copies[0])
+    state = start_initializing(table(THREE, "1"), routing_of(table(THREE, "1")).copies[0])
     state = next_version(change_nodes(state, state.nodes))
-    primary, replica = _routing(state).copies
+    primary, replica = routing_of(state).copies
     assert replica.state == "initializing"
     state = with_nodes(state, *(node(n) for n in "abc" if n != primary.node_id))
-    assert _routing(state).copies[0].allocation_id == primary.allocation_id
-    assert _routing(state).primary is None
+    assert routing_of(state).copies[0].allocation_id == primary.allocation_id
+    assert routing_of(state).primary is None
 
 
 def test_a_recovering_in_sync_copy_is_promoted_if_the_primary_is_lost() -> None:
-    state = _complete("1")
-    primary, replica = _routing(state).copies
+    state = complete_recovery("1")
+    primary, replica = routing_of(state).copies
     state = with_nodes(state, *(node(n, incarnation=2 if n == replica.node_id else 1) for n in "abc"))
-    assert [copy.state for copy in _routing(state).copies] == ["started", "initializing"]
+    assert [copy.state for copy in routing_of(state).copies] == ["started", "initializing"]
     state = with_nodes(
         state, *(node(n, incarnation=2 if n == replica.node_id else 1) for n in "abc" if n != primary.node_id)
     )
-    leader = _routing(state).copies[0]
+    leader = routing_of(state).copies[0]
     assert (leader.allocation_id, leader.node_id, leader.state) == (
         replica.allocation_id,
         replica.node_id,
         "initializing",
     )
-    assert _routing(state).primary_term == 2
+    assert routing_of(state).primary_term == 2
 
 
 def test_only_the_current_primary_may_mark_a_copy_stale() -> None:
-    state = _complete("1")
-    replica = _routing(state).copies[1]
+    state = complete_recovery("1")
+    replica = routing_of(state).copies[1]
     for changes in ({"primary_term": 0}, {"primary_allocation_id": "another"}):
         with pytest.raises(VersionConflict):
-            apply(state, _stale(state, replica, **changes))
-    after = next_version(apply(state, _stale(state, replica)))
-    assert _routing(after).in_sync == (_routing(state).copies[0].allocation_id,)
-    assert apply(after, _stale(after, replica)).tables[UUID].routing[0].in_sync == _routing(after).in_sync
+            apply(state, with_stale_copy(state, replica, **changes))
+    after = next_version(apply(state, with_stale_copy(state, replica)))
+    assert routing_of(after).in_sync == (routing_of(state).copies[0].allocation_id,)
+    assert apply(after, with_stale_copy(after, replica)).tables[UUID].routing[0].in_sync == routing_of(after).in_sync
 
 
 def test_a_stale_copy_is_never_promoted() -> None:
-    state = _complete("1")
-    primary, replica = _routing(state).copies
-    state = next_version(apply(state, _stale(state, replica)))
+    state = complete_recovery("1")
+    primary, replica = routing_of(state).copies
+    state = next_version(apply(state, with_stale_copy(state, replica)))
     state = with_nodes(state, *(node(n) for n in "abc" if n != primary.node_id))
-    assert _routing(state).primary is None
-    assert _routing(state).in_sync == (primary.allocation_id,)
+    assert routing_of(state).primary is None
+    assert routing_of(state).in_sync == (primary.allocation_id,)
 
 
 def test_the_number_of_replicas_changes_with_the_setting() -> None:
-    state = _complete("2")
-    names = [copy.allocation_id for copy in _routing(state).copies]
+    state = complete_recovery("2")
+    names = [copy.allocation_id for copy in routing_of(state).copies]
     for replicas, count in (("0", 1), ("1", 2)):
         command = AlterTableSettings(name=state.tables[UUID].definition.name, settings={"number_of_replicas": replicas})
         state = next_version(apply(state, command))
-        assert len(_routing(state).copies) == count
-    assert _routing(state).copies[0].allocation_id == names[0]
-    assert _routing(state).copies[1].allocation_id not in names, "one that was dropped has missed writes"
+        assert len(routing_of(state).copies) == count
+    assert routing_of(state).copies[0].allocation_id == names[0]
+    assert routing_of(state).copies[1].allocation_id not in names, "one that was dropped has missed writes"
 
 
 def _step(state: ClusterState, chance: random.Random) -> ClusterState:
-    routing = _routing(state)
+    routing = routing_of(state)
     copy = chance.choice(routing.copies)
     match chance.randrange(8):
         case 0 | 1 | 2:
-            return _start(state, copy)
+            return start_initializing(state, copy)
         case 3:
             gone = chance.choice("abcd")
             here = [one for one in state.nodes.values() if one.id != gone]
@@ -176,7 +139,7 @@ def _step(state: ClusterState, chance: random.Random) -> ClusterState:
             here = [one for one in state.nodes.values() if one.id != back]
             return with_nodes(state, *here, node(back, incarnation=chance.randrange(10**9)))
         case 6 if not copy.is_primary and copy.allocation_id and routing.copies[0].state == "started":
-            return next_version(apply(state, _stale(state, copy)))
+            return next_version(apply(state, with_stale_copy(state, copy)))
         case 7 if copy.node_id is not None:
             failed = ShardFailed(
                 table_uuid=UUID,
@@ -210,11 +173,11 @@ def _check(before: ShardRouting, after: ShardRouting) -> None:
 def test_only_in_sync_copies_become_primary_in_random_histories(replicas: str) -> None:
     for seed in range(60):
         chance = random.Random(f"{replicas}/{seed}")
-        state = _table(with_nodes(THREE, *(node(n) for n in "abcd")), replicas)
+        state = table(with_nodes(THREE, *(node(n) for n in "abcd")), replicas)
         for _ in range(80):
-            before = _routing(state)
+            before = routing_of(state)
             state = _step(state, chance)
-            _check(before, _routing(state))
+            _check(before, routing_of(state))
 
 
 def test_copies_created_within_one_state_version_have_unique_allocation_ids() -> None:
@@ -222,28 +185,28 @@ def test_copies_created_within_one_state_version_have_unique_allocation_ids() ->
 
     If two copies shared an id, an empty one would count as in sync.
     """
-    start = _complete("1", with_nodes(THREE, *(node(n) for n in "abcde")))
+    start = complete_recovery("1", with_nodes(THREE, *(node(n) for n in "abcde")))
     for seed in range(200):
         chance, state = random.Random(seed), start
         for _ in range(8):
-            before = _routing(state)
+            before = routing_of(state)
             moved = chance.choice(before.copies).allocation_id
             move = CopyMove(table_uuid=UUID, shard=0, allocation_id=moved, node_id=chance.choice("abcde"))
             replicas = {"number_of_replicas": chance.choice("123")}
             commands = [MoveCopies((move,)), AlterTableSettings(name=definition().name, settings=replicas)]
             state = apply(state, chance.choice(commands))
-            _check(before, _routing(state))
+            _check(before, routing_of(state))
 
 
 def test_a_copy_that_failed_as_primary_is_rebuilt_once_another_primary_has_started() -> None:
-    state = _complete("1")
-    first, damaged = _routing(state).copies
+    state = complete_recovery("1")
+    first, damaged = routing_of(state).copies
     state = with_nodes(state, *(node(n) for n in "abc" if n != first.node_id))
-    while _routing(state).copies[0].node_id is not None:
-        term, name = _routing(state).primary_term, damaged.allocation_id
+    while routing_of(state).copies[0].node_id is not None:
+        term, name = routing_of(state).primary_term, damaged.allocation_id
         failed = ShardFailed(table_uuid=UUID, shard=0, allocation_id=name, primary_term=term, reason="no files")
         state = next_version(apply(state, failed))
     state = with_nodes(state, *(node(n) for n in "abc"))
-    _, replica = _routing(_start(state, first)).copies
+    _, replica = routing_of(start_initializing(state, first)).copies
     assert replica.state == "initializing"
     assert replica.allocation_id != damaged.allocation_id

@@ -14,7 +14,7 @@ from cratepy.cluster.service import ClusterService
 from cratepy.cluster.transport import transport
 from cratepy.cluster.transport.cluster_secret import LegacyNodeTracker, find_weakness, from_secret
 from cratepy.cluster.transport.security import SecureChannel, SecurityError, TransportSecurity, tls_context
-from tests.cluster.test_service import _cluster
+from tests.cluster.services import running_cluster
 
 SECRET = "correct horse battery staple"
 #: The certificate and key that an earlier version derived from SECRET.
@@ -91,7 +91,7 @@ def test_legacy_nodes_are_expected_for_a_limited_time() -> None:
 
 def test_a_cluster_is_upgraded_node_by_node(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
     async def main() -> None:
-        async with _cluster(tmp_path) as cluster:
+        async with running_cluster(tmp_path) as cluster:
 
             async def start_earlier(number: int) -> None:
                 with monkeypatch.context() as patched:
@@ -137,7 +137,7 @@ def test_only_an_existing_cluster_may_use_a_weak_secret(tmp_path: Path) -> None:
     weak = from_secret("passwordpassword")
 
     async def main() -> None:
-        async with _cluster(tmp_path) as cluster:
+        async with running_cluster(tmp_path) as cluster:
             alone = {"seed_hosts": (), "initial_master_nodes": ()}
             service: ClusterService = await cluster.start(0, **alone)
             await service.wait_for(lambda state: state.version > 0, timeout_s=8)

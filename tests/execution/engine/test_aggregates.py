@@ -56,7 +56,7 @@ from cratepy.types.data_types import (
 )
 from cratepy.types.values import numeric_text, order_key
 from tests.execution.engine.tables import TABLES, Table, rows
-from tests.execution.engine.test_functions import MONEY, values_of
+from tests.functions.edge_values import MONEY, values_of
 
 OBJECT = DataType("object", policy="dynamic")
 LONG = numeric(38, 4)

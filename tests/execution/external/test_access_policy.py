@@ -17,26 +17,15 @@ from typing import Any
 
 import pytest
 
-from cratepy.clock import FakeClock
 from cratepy.errors import CrateError, MissingPrivilege, RemoteFailed
 from cratepy.execution.external import http_client
 from cratepy.execution.external.access_policy import ExternalAccessPolicy
 from cratepy.execution.external.files.remote import Bucket, WebFile
 from cratepy.model.cluster.repositories import Authority, Repository
-from cratepy.shards.snapshots.locations import NO_LOCATIONS
-from cratepy.shards.snapshots.repositories import Repositories
-from cratepy.storage.repository.remote import RemoteStore
+from tests.execution.external.stores import open_store
 
 FIRST_ONLY = ExternalAccessPolicy(allowed_networks=("127.0.0.1/32",))
 KEYS = {"access_key": "dummy", "secret_key": "dummy", "key": "ZHVtbXk="}
-
-
-def open_store(repository: Repository, outside: ExternalAccessPolicy | None = None) -> RemoteStore:
-    cluster: Any = None
-    repositories = Repositories(
-        cluster=cluster, clock=FakeClock(), places=NO_LOCATIONS, outside=outside or ExternalAccessPolicy()
-    )
-    return repositories._open_remote(repository)
 
 
 @contextlib.contextmanager

@@ -7,6 +7,7 @@ from typing import Any
 
 import pytest
 
+from cratepy.cluster.allocation.balance import next_moves
 from cratepy.cluster.metadata.commands import apply
 from cratepy.execution.system.allocations import allocations
 from cratepy.execution.system.view import SystemView
@@ -20,9 +21,9 @@ from cratepy.model.cluster.commands import (
     SetClusterSettings,
 )
 from cratepy.model.cluster.state import ClusterState
-from tests.cluster.allocation.test_balance import _finish_recoveries, _replicas, next_moves
+from tests.cluster.allocation.balancing import finish_recoveries, with_replicas
 from tests.cluster.states import created, next_version, node, with_nodes
-from tests.execution.system.test_tables import LOCAL
+from tests.execution.system.views import LOCAL
 
 TWO = with_nodes(ClusterState(), node("a"), node("b"))
 
@@ -32,7 +33,7 @@ def _rows(state: ClusterState) -> list[dict[str, Any]]:
 
 
 def _table(replicas: int) -> ClusterState:
-    return _replicas(_finish_recoveries(created(TWO, shards=1)), "t", replicas)
+    return with_replicas(finish_recoveries(created(TWO, shards=1)), "t", replicas)
 
 
 def _set(state: ClusterState, name: str, value: str) -> ClusterState:
@@ -62,7 +63,7 @@ def test_an_unassigned_replica_lists_the_reasons_against_each_node() -> None:
             r"it should move away, and no node may take it: the node does not match",
         ),
         (next_version(apply(_table(0), DiskFilled("a", "high"))), r"it is about to move away: its disk is fuller than"),
-        (_replicas(_set(_table(0), "enable", "primaries"), "t", 1), r"is \[primaries\], so no new replica is made"),
+        (with_replicas(_set(_table(0), "enable", "primaries"), "t", 1), r"is \[primaries\], so no new replica is made"),
         (with_nodes(_table(1), node("b")), "its node a left and is waited for"),
         (with_nodes(_table(0), node("b")), "it waits for a node with its data"),
     ],
@@ -92,4 +93,4 @@ def test_a_table_setting_overrides_the_cluster_setting() -> None:
     table = AlterTableSettings(
         name=RelationName("doc", "t"), settings={"routing.allocation.enable": "all", "number_of_replicas": "1"}
     )
-    assert {row["current_state"] for row in _rows(_finish_recoveries(next_version(apply(state, table))))} == {"STARTED"}
+    assert {row["current_state"] for row in _rows(finish_recoveries(next_version(apply(state, table))))} == {"STARTED"}

@@ -8,6 +8,7 @@ transport passes requests between nodes and can lose requests or replies.
 from __future__ import annotations
 
 import inspect
+import threading
 from collections.abc import AsyncIterator, Awaitable, Callable, Sequence
 from contextlib import asynccontextmanager
 from pathlib import Path
@@ -16,14 +17,22 @@ from typing import Any
 import msgspec
 import pyarrow as pa
 import trio
+import trio.testing
 
 from cratepy.clock import FakeClock
 from cratepy.cluster.metadata.commands import apply
 from cratepy.cluster.transport.pending_reply import PendingReply
-from cratepy.errors import Condition, CrateError, PeerUnavailable, RequestTimeout, RowDivisionByZero
+from cratepy.errors import (
+    Condition,
+    CrateError,
+    PeerUnavailable,
+    RequestTimeout,
+    RowDivisionByZero,
+)
 from cratepy.execution.results import Result
 from cratepy.execution.scan.key_reads import KeyReads
 from cratepy.execution.scan.table_counts import TableCounts
+from cratepy.execution.writes.routing.pending import Outcome
 from cratepy.execution.writes.write_service import WriteService
 from cratepy.model.catalog.names import RelationName
 from cratepy.model.catalog.schema import CheckConstraint, ColumnDefinition, TableDefinition
@@ -34,7 +43,7 @@ from cratepy.model.plan.plans import StatementContext
 from cratepy.model.plan.relations import Item
 from cratepy.protocols.node.messages import MESSAGES
 from cratepy.shards.lifecycle.workers import Workers
-from cratepy.storage.io.filesystem import FileSystem
+from cratepy.storage.io.filesystem import AppendFile, FileSystem, RealFileSystem
 from cratepy.storage.shard import Shard
 from cratepy.storage.store import ShardStore
 from cratepy.types.arrow import from_arrow, to_arrow
@@ -432,3 +441,40 @@ async def error_of(awaitable: Awaitable[Any]) -> CrateError:
 async def _is_alone(copy: Shard) -> bool:
     """Stand in for refreshing the replicas, of which there are none. Return True if the copy is the primary."""
     return copy.is_primary
+
+
+class NoSync(RealFileSystem):
+    """A file system on which syncs block until ``may_sync`` is set."""
+
+    def __init__(self) -> None:
+        self.may_sync = threading.Event()
+
+    def append(self, path: Path, *, at: int | None = None) -> AppendFile:
+        return Waiting(super().append(path, at=at), self.may_sync)
+
+    def create(self, path: Path) -> AppendFile:
+        return Waiting(super().create(path), self.may_sync)
+
+
+class Waiting:
+    def __init__(self, file: AppendFile, may_sync: threading.Event) -> None:
+        self.write, self.reserve, self.truncate, self.close = file.write, file.reserve, file.truncate, file.close
+        self._file, self._may_sync = file, may_sync
+
+    def sync(self) -> None:
+        self._may_sync.wait()
+        self._file.sync()
+
+
+class OutcomeCollector:
+    """Collects the outcomes of several pending writes."""
+
+    def __init__(self, expected: int) -> None:
+        self.outcomes: list[Outcome] = []
+        self.are_all = trio.Event()
+        self._expected = expected
+
+    def record(self, outcome: Outcome) -> None:
+        self.outcomes.append(outcome)
+        if len(self.outcomes) == self._expected:
+            self.are_all.set()

@@ -11,9 +11,8 @@ import pytest
 import trio
 
 from cratepy.types.data_types import TEXT
-from tests.execution.writes.fakes import context, literal, open_cluster, table, values_plan
-from tests.execution.writes.test_update_delete import by_key, delete, fill, update
-from tests.shards.primary.test_writer import NoSync
+from tests.execution.writes.changing import by_key, delete, fill, update
+from tests.execution.writes.fakes import NoSync, context, literal, open_cluster, table, values_plan
 
 
 async def start_and_settle(nursery: trio.Nursery, work: Callable[[], Awaitable[Any]], ended: list[Any]) -> None:

@@ -14,6 +14,7 @@ from cratepy.model.catalog.schema import CheckConstraint
 from cratepy.model.plan.expressions import Column, Parameter
 from cratepy.model.plan.relations import Item
 from cratepy.types.data_types import BIGINT, INTEGER, TEXT
+from tests.execution.writes.changing import by_key, delete, update
 from tests.execution.writes.fakes import (
     ID,
     Cluster,
@@ -24,7 +25,6 @@ from tests.execution.writes.fakes import (
     parameters_plan,
     table,
 )
-from tests.execution.writes.test_update_delete import by_key, delete, update
 
 CHECKS = (Item(1, "positive", greater(Column(3, "n", BIGINT), 0)),)
 

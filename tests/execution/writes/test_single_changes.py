@@ -27,9 +27,11 @@ from cratepy.types.data_types import (
     DataType,
     array_of,
 )
+from tests.execution.writes.changing import by_key, delete, fill, update
 from tests.execution.writes.fakes import (
     ID,
     Cluster,
+    OutcomeCollector,
     call,
     column,
     context,
@@ -39,8 +41,6 @@ from tests.execution.writes.fakes import (
     table,
     values_plan,
 )
-from tests.execution.writes.test_update_delete import by_key, delete, fill, update
-from tests.shards.primary.test_writer import OutcomeCollector
 
 SHORT_TEXT = DataType("text", length=5)
 TYPES: dict[str, DataType] = {

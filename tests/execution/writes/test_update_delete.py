@@ -3,7 +3,6 @@
 from __future__ import annotations
 
 from pathlib import Path
-from typing import Any
 
 import msgspec
 import pyarrow as pa
@@ -14,9 +13,10 @@ from cratepy import limits
 from cratepy.errors import CheckViolation, NotNullViolation, SQLParseError
 from cratepy.model.catalog.schema import CheckConstraint
 from cratepy.model.plan.expressions import Column, Parameter
-from cratepy.model.plan.plans import DeletePlan, Phase, QueryPlan, ShardSource, UpdatePlan
-from cratepy.model.plan.relations import Filter, Item, KeyRead, OutputColumn, Scan, ScanColumn
+from cratepy.model.plan.plans import Phase, QueryPlan, ShardSource
+from cratepy.model.plan.relations import Filter, Item, OutputColumn, Scan, ScanColumn
 from cratepy.types.data_types import BIGINT, INTEGER, TEXT, Field, array_of, object_of
+from tests.execution.writes.changing import IDENTITY, IDENTITY_SOURCES, by_key, delete, fill, update
 from tests.execution.writes.fakes import (
     ID,
     NAME,
@@ -34,28 +34,6 @@ from tests.execution.writes.fakes import (
 )
 
 N = Column(3, "n", BIGINT)
-IDENTITY = (
-    OutputColumn(901, "_id", TEXT),
-    OutputColumn(902, "_seq_no", BIGINT),
-    OutputColumn(903, "_primary_term", BIGINT),
-)
-
-
-IDENTITY_SOURCES = ("_id", "_seq_no", "_primary_term")
-
-
-def by_key(
-    *keys: Any, columns: tuple[OutputColumn, ...] = IDENTITY, sources: tuple[str, ...] = IDENTITY_SOURCES, **more: Any
-) -> QueryPlan:
-    """Return the plan of WHERE id IN (keys)."""
-    read = KeyRead(
-        table_uuid="table-1",
-        table=NAME,
-        keys=tuple((key if isinstance(key, Parameter) else literal(key, INTEGER),) for key in keys),
-        columns=tuple(ScanColumn(c.id, c.name, c.type, source) for c, source in zip(columns, sources, strict=True)),
-        **more,
-    )
-    return QueryPlan(phases=(Phase(id=0, nodes=("n1",), relation=read, output=None),), columns=columns)
 
 
 def by_search(threshold: int) -> QueryPlan:
@@ -68,21 +46,6 @@ def by_search(threshold: int) -> QueryPlan:
     relation = Filter(scan, greater(Column(52, "n", BIGINT), threshold))
     phase = Phase(id=0, nodes=("n1",), relation=relation, output=None, shards=(ShardSource("n1", "table-1", (0,)),))
     return QueryPlan(phases=(phase,), columns=IDENTITY)
-
-
-def update(find: Any, *assignments: tuple[str, Any], **more: Any) -> UpdatePlan:
-    items = tuple(Item(500 + i, name, expression) for i, (name, expression) in enumerate(assignments))
-    return UpdatePlan(table_uuid="table-1", table=NAME, find=find, assignments=items, **more)
-
-
-def delete(find: Any, **more: Any) -> DeletePlan:
-    return DeletePlan(table_uuid="table-1", table=NAME, find=find, **more)
-
-
-async def fill(cluster: Cluster, count: int = 4) -> None:
-    await cluster.first.writes.insert(
-        values_plan([(i, f"v{i}", i) for i in range(count)], cluster.definition), context()
-    )
 
 
 def found(cluster: Cluster, *keys: str) -> None:

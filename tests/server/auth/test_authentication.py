@@ -24,22 +24,15 @@ from cratepy import limits
 from cratepy.clock import FakeClock
 from cratepy.errors import BadRequest, Unauthorized
 from cratepy.model.catalog.passwords import make_verifier, parse_verifier, verify_password
-from cratepy.model.catalog.roles import Role
 from cratepy.protocols.postgres.scram import ScramServer
 from cratepy.server.auth.authentication import Authenticator
 from cratepy.server.auth.host_based import Client, Rule
 from cratepy.server.http.listener import HttpServer
 from cratepy.server.postgres.listener import PostgresServer
-from tests.protocols.postgres.test_decoder import frame
+from tests.protocols.postgres.frames import frame
+from tests.server.auth.logins import PASSWORD, ROLES
 from tests.server.fakes import Fakes, serving
-from tests.server.postgres.test_listener import Wire
-
-PASSWORD = "pä ss\u00a0wörd"
-ROLES = {
-    "ann": Role(name="ann", is_user=True, password=str(make_verifier(PASSWORD)), settings={"search_path": "hers"}),
-    "bare": Role(name="bare", is_user=True),
-    "readers": Role(name="readers", is_user=False),
-}
+from tests.server.postgres.wire import Wire
 
 
 def _fakes() -> Fakes:

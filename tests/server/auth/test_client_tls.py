@@ -20,14 +20,13 @@ import pytest
 import trio
 
 from cratepy import limits
-from cratepy.config import NodeConfig, load_config
 from cratepy.server.auth.authentication import Authenticator
 from cratepy.server.auth.client_tls import ClientCertificates, TlsError
 from cratepy.server.auth.host_based import Rule
 from cratepy.server.http.listener import HttpServer
 from cratepy.server.postgres.listener import PostgresServer
 from cratepy.types.data_types import BIGINT, TEXT
-from tests.server.auth.test_authentication import PASSWORD, ROLES
+from tests.server.auth.logins import PASSWORD, ROLES, tls_config
 from tests.server.fakes import Fakes, big_result, columns_of, serving
 
 RULES = (
@@ -37,23 +36,13 @@ RULES = (
 )
 
 
-def _config(pki: Path, **changed: Any) -> NodeConfig:
-    given = {
-        "ssl.psql.enabled": "true",
-        "ssl.certificate_filepath": pki / "server.pem",
-        "ssl.key_filepath": pki / "server.key",
-        "ssl.authority_filepath": pki / "ca.pem",
-    } | {name.replace("__", "."): value for name, value in changed.items()}
-    return load_config([f"{name}={value}" for name, value in given.items() if value is not None])
-
-
 def _talk(client: Callable[[int], Any], pki: Path, *, is_http: bool = False, **options: Any) -> Any:
     async def main() -> Any:
         fakes = Fakes()
         fakes.know("big", columns_of(("a", BIGINT), ("b", TEXT)), run=big_result(200_000, 8192))
         fakes.cluster.state = msgspec.structs.replace(fakes.cluster.state, roles=ROLES)
         services = fakes.services()
-        certificates = ClientCertificates(_config(pki))
+        certificates = ClientCertificates(tls_config(pki))
         options.setdefault("authenticator", Authenticator(roles=lambda: ROLES, clock=services.clock, rules=RULES))
         server: Any = (
             HttpServer(services, node_name="n", tls=lambda: certificates.for_protocol("http"), **options)
@@ -190,10 +179,10 @@ def test_the_oldest_half_open_handshake_is_closed_when_there_are_too_many(
 
 
 def test_a_pkcs12_keystore_is_equivalent_to_pem_files(pki: Path) -> None:
-    config = _config(pki, ssl__keystore_filepath=pki / "server.p12", ssl__keystore_password="pw")
+    config = tls_config(pki, ssl__keystore_filepath=pki / "server.p12", ssl__keystore_password="pw")
     assert (
         ClientCertificates(config).for_protocol("psql").binding
-        == ClientCertificates(_config(pki)).for_protocol("http").binding
+        == ClientCertificates(tls_config(pki)).for_protocol("http").binding
     )
 
 
@@ -213,7 +202,7 @@ def test_unusable_certificate_files_are_rejected_at_startup(
     (pki / "old.jks").write_bytes(b"\xfe\xed\xfe\xed\0\0")
     options = {n: str(pki / v) if v is not None and n.endswith("filepath") else v for n, v in changed.items()}
     with pytest.raises(TlsError, match=error):
-        ClientCertificates(_config(pki, **options))
+        ClientCertificates(tls_config(pki, **options))
 
 
 def test_a_changed_certificate_is_read_again(pki: Path, tmp_path: Path) -> None:
@@ -221,7 +210,7 @@ def test_a_changed_certificate_is_read_again(pki: Path, tmp_path: Path) -> None:
         shutil.copy(pki / name, tmp_path / name)
 
     async def main() -> None:
-        certificates = ClientCertificates(_config(tmp_path, ssl__resource_poll_interval="10ms"))
+        certificates = ClientCertificates(tls_config(tmp_path, ssl__resource_poll_interval="10ms"))
         before = certificates.for_protocol("psql")
         async with trio.open_nursery() as nursery:
             nursery.start_soon(certificates.watch)

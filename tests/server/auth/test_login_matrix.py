@@ -29,11 +29,8 @@ from cratepy.server.auth.client_tls import ClientCertificates
 from cratepy.server.auth.host_based import Rule
 from cratepy.server.http.listener import HttpServer
 from cratepy.server.postgres.listener import PostgresServer
-from tests.server.auth.test_client_tls import _config
-from tests.server.auth.test_tokens import KEYS, Issuer, issuer
+from tests.server.auth.logins import KEYS, Issuer, tls_config
 from tests.server.fakes import Fakes, serving
-
-__all__ = ["issuer"]  # the fixture
 
 PASSWORD = "correct horse"
 #: This rule follows each tested rule, to check that only the first match counts.
@@ -182,7 +179,7 @@ def test_every_login_ends_as_the_rules_say(pki: Path, issuer: Issuer, monkeypatc
         fakes.know_user("who")
         services = fakes.services()
         authenticator = Authenticator(roles=lambda: roles, clock=services.clock, rules=rules, cluster_uuid=lambda: "c")
-        certificates = ClientCertificates(_config(pki))
+        certificates = ClientCertificates(tls_config(pki))
         http, https = (
             HttpServer(services, node_name="n", authenticator=authenticator, tls=tls)
             for tls in (lambda: None, lambda: certificates.for_protocol("http"))

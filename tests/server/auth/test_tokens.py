@@ -2,17 +2,13 @@
 
 from __future__ import annotations
 
-import json
 import socket
 import threading
-from collections.abc import Iterator
-from http.server import BaseHTTPRequestHandler, HTTPServer
 from typing import Any
 
 import jwt
 import pytest
 import trio
-from cryptography.hazmat.primitives.asymmetric import rsa
 
 from cratepy import limits
 from cratepy.clock import FakeClock
@@ -20,47 +16,7 @@ from cratepy.errors import Unauthorized
 from cratepy.model.catalog.roles import JwtIdentity, Role
 from cratepy.server.auth.authentication import Authenticator
 from cratepy.server.auth.host_based import Rule
-
-KEYS = {name: rsa.generate_private_key(public_exponent=65537, key_size=2048) for name in ("a", "b")}
-
-
-class Issuer:
-    """A web server that publishes public keys."""
-
-    def __init__(self) -> None:
-        self.shown = ["a"]
-        self.headers = {"Cache-Control": "max-age=60"}
-        self.asked = 0
-        self.added: list[Any] = []
-        issuer = self
-
-        class Handler(BaseHTTPRequestHandler):
-            def do_GET(self) -> None:
-                issuer.asked += 1
-                algorithm = jwt.algorithms.RSAAlgorithm
-                keys = [json.loads(algorithm.to_jwk(KEYS[n].public_key())) | {"kid": n} for n in issuer.shown]
-                self.send_response(200)
-                for name, value in issuer.headers.items():
-                    self.send_header(name, value)
-                self.end_headers()
-                self.wfile.write(json.dumps({"keys": keys + issuer.added}).encode())
-
-            def log_message(self, *_: Any) -> None:
-                return
-
-        self.server = HTTPServer(("127.0.0.1", 0), Handler)
-        self.address = f"http://127.0.0.1:{self.server.server_port}/keys"
-
-
-@pytest.fixture
-def issuer() -> Iterator[Issuer]:
-    made = Issuer()
-    thread = threading.Thread(target=made.server.serve_forever)
-    thread.start()
-    yield made
-    made.server.shutdown()
-    thread.join()
-    made.server.server_close()
+from tests.server.auth.logins import KEYS, Issuer
 
 
 def _token(issuer: Issuer, *, key: str = "a", signed_with: str = "a", algorithm: str = "RS256", **claims: Any) -> str:

@@ -14,9 +14,18 @@ import trio.testing
 
 from cratepy import limits
 from cratepy.errors import CrateError, DuplicateKey, NotNullViolation, OutcomeUnknown, TooManyRequests
-from cratepy.execution.writes.routing.pending import Outcome
 from cratepy.storage.io.filesystem import AppendFile, RealFileSystem
-from tests.execution.writes.fakes import context, error_of, open_cluster, parameters_plan, table, values_plan
+from tests.execution.writes.fakes import (
+    NoSync,
+    OutcomeCollector,
+    Waiting,
+    context,
+    error_of,
+    open_cluster,
+    parameters_plan,
+    table,
+    values_plan,
+)
 
 #: Large enough that a hundred of them exceed the test's limit.
 TEXT = "x" * 8192
@@ -35,19 +44,6 @@ class SlowDisk(RealFileSystem):
         return super().create(path)
 
 
-class NoSync(RealFileSystem):
-    """A file system on which syncs block until ``may_sync`` is set."""
-
-    def __init__(self) -> None:
-        self.may_sync = threading.Event()
-
-    def append(self, path: Path, *, at: int | None = None) -> AppendFile:
-        return _Waiting(super().append(path, at=at), self.may_sync)
-
-    def create(self, path: Path) -> AppendFile:
-        return _Waiting(super().create(path), self.may_sync)
-
-
 class FailingDisk(NoSync):
     """A file system on which syncs fail once ``may_sync`` is cleared."""
 
@@ -58,17 +54,7 @@ class FailingDisk(NoSync):
         return _Failing(super().create(path), self.may_sync)
 
 
-class _Waiting:
-    def __init__(self, file: AppendFile, may_sync: threading.Event) -> None:
-        self.write, self.reserve, self.truncate, self.close = file.write, file.reserve, file.truncate, file.close
-        self._file, self._may_sync = file, may_sync
-
-    def sync(self) -> None:
-        self._may_sync.wait()
-        self._file.sync()
-
-
-class _Failing(_Waiting):
+class _Failing(Waiting):
     def sync(self) -> None:
         if not self._may_sync.is_set():
             raise OSError(5, "Input/output error")
@@ -153,20 +139,6 @@ def test_an_asynchronous_write_does_not_wait_for_the_disk(tmp_path: Path) -> Non
             assert len(again.rows()) == 20, "a clean end makes everything durable"
 
     trio.run(main)
-
-
-class OutcomeCollector:
-    """Collects the outcomes of several pending writes."""
-
-    def __init__(self, expected: int) -> None:
-        self.outcomes: list[Outcome] = []
-        self.are_all = trio.Event()
-        self._expected = expected
-
-    def record(self, outcome: Outcome) -> None:
-        self.outcomes.append(outcome)
-        if len(self.outcomes) == self._expected:
-            self.are_all.set()
 
 
 def test_a_pending_write_and_its_rejection_are_reported_only_once_durable(tmp_path: Path) -> None:

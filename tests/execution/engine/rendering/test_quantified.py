@@ -15,8 +15,8 @@ from cratepy.functions.evaluate import evaluate_expression
 from cratepy.model.plan.expressions import Call, Column, Expression, InList, Literal
 from cratepy.model.plan.relations import Item, OutputColumn
 from cratepy.types.arrow import arrow_schema, to_arrow
-from cratepy.types.data_types import DataType
-from tests.execution.engine.rendering.test_cancellation import BIGINT, BOOLEAN, CONTEXT, TEXT
+from cratepy.types.data_types import BIGINT, BOOLEAN, TEXT, DataType
+from tests.execution.engine.tables import CONTEXT
 
 DOUBLE = DataType("double precision")
 VALUES: dict[DataType, list[Any]] = {

@@ -19,16 +19,14 @@ from cratepy.errors import BadRequest, CrateError, DuplicateKey, JobKilled, SQLP
 from cratepy.execution.external.files.formats.csv_records import find_chunk_end, last_line_end
 from cratepy.model.catalog.schema import CheckConstraint
 from cratepy.model.plan.expressions import Column
-from cratepy.model.plan.plans import CopyFromPlan, InsertPlan
 from cratepy.model.plan.relations import Item
-from cratepy.types.data_types import BIGINT, DOUBLE, INTEGER, TEXT, TIMESTAMP, TIMESTAMPTZ, Field, array_of, object_of
+from cratepy.types.data_types import BIGINT, DOUBLE, INTEGER, TEXT, TIMESTAMP, TIMESTAMPTZ, Field, object_of
+from tests.execution.external.files.copying import copy, write
 from tests.execution.writes.fakes import (
     ID,
-    NAME,
     Cluster,
     call,
     column,
-    context,
     error_of,
     greater,
     literal,
@@ -46,34 +44,9 @@ BAD_JSON = (
 GOOD_CSV = 'id,name,n\n1,"a,b",5\n2,"q""q",\n3,,7\n4,x\n5,y,8,9\n6,z,abc\n'
 
 
-def plan(uris: Any, *, targets: tuple[str, ...] | None = None, summary: bool = False, **options: Any) -> CopyFromPlan:
-    insert: dict[str, Any] = options.pop("insert", {})
-    value = literal(uris, array_of(TEXT) if isinstance(uris, list) else TEXT)
-    return CopyFromPlan(
-        table_uuid="table-1",
-        table=NAME,
-        uris=value,
-        format=None,
-        options=options,
-        targets=targets,
-        insert=InsertPlan(table_uuid="table-1", table=NAME, targets=targets or (), **insert),
-        returns_summary=summary,
-    )
-
-
-async def copy(cluster: Cluster, *args: Any, **more: Any) -> Any:
-    return await cluster.first.writes.copy_from(plan(*args, **more), context())
-
-
 async def summary(cluster: Cluster, *args: Any, **more: Any) -> list[tuple[Any, ...]]:
     result = await copy(cluster, *args, summary=True, **more)
     return [row[1:] for row in result.rows]
-
-
-def write(path: Path, name: str, data: str | bytes) -> str:
-    target = path / name
-    target.write_bytes(data.encode() if isinstance(data, str) else data)
-    return str(target)
 
 
 def test_json_lines_are_imported(tmp_path: Path) -> None:

@@ -13,7 +13,7 @@ import pyarrow.parquet as pq
 import trio
 
 from cratepy.types.data_types import INTEGER, TEXT
-from tests.execution.external.files.test_copy_from import copy, write
+from tests.execution.external.files.copying import copy, write
 from tests.execution.writes.fakes import ID, column, open_cluster, table
 
 DAY = dt.datetime(2024, 1, 31, 10)

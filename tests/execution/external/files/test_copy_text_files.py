@@ -14,7 +14,7 @@ import trio
 
 from cratepy import limits
 from cratepy.types.data_types import INTEGER, TEXT
-from tests.execution.external.files.test_copy_from import copy, write
+from tests.execution.external.files.copying import copy, write
 from tests.execution.writes.fakes import ID, column, error_of, open_cluster, table
 
 COLUMNS = (ID, column(2, "name", TEXT), column(3, "n", INTEGER))

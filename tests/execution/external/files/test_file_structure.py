@@ -14,7 +14,7 @@ import pytest
 from cratepy import limits
 from cratepy.execution.external.files import chunks
 from cratepy.execution.external.files.formats import csv_header
-from tests.execution.external.files.test_chunks import rows_of
+from tests.execution.external.files.reading import rows_of
 
 WORDS = ("a", "Zoë", 'say "hi"', "x,y", "back\\slash", "end\\", "two\n# lines", "}\n{", "[", "#1")
 

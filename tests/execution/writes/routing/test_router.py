@@ -23,6 +23,7 @@ from cratepy.storage.operations import WriteBatch
 from cratepy.storage.replica.global_checkpoint import GlobalCheckpoint
 from cratepy.storage.replica.log_batches import LogBatchDecoder
 from cratepy.types.data_types import BIGINT, INTEGER, TEXT
+from tests.execution.writes.changing import by_key, update
 from tests.execution.writes.fakes import (
     NAME,
     Cluster,
@@ -35,7 +36,6 @@ from tests.execution.writes.fakes import (
     table,
     values_plan,
 )
-from tests.execution.writes.test_update_delete import by_key, update
 
 
 def rows_by_key(*keys: int) -> QueryPlan:

@@ -10,7 +10,7 @@ from hypothesis import strategies as st
 from cratepy.execution.writes.rows.values import cast_string_array
 from cratepy.types.data_types import TIMESTAMP, TIMESTAMPTZ, DataType
 from cratepy.types.parsing import Unparsable, parse_timestamp
-from tests.types.test_parsing import LOOK_ALIKES, WRITTEN
+from tests.types.samples import LOOK_ALIKES, WRITTEN
 
 
 @pytest.mark.parametrize("data_type", [TIMESTAMP, TIMESTAMPTZ])

@@ -1,0 +1,20 @@
+"""Opens object stores under an access policy."""
+
+from __future__ import annotations
+
+from typing import Any
+
+from cratepy.clock import FakeClock
+from cratepy.execution.external.access_policy import ExternalAccessPolicy
+from cratepy.model.cluster.repositories import Repository
+from cratepy.shards.snapshots.locations import NO_LOCATIONS
+from cratepy.shards.snapshots.repositories import Repositories
+from cratepy.storage.repository.remote import RemoteStore
+
+
+def open_store(repository: Repository, outside: ExternalAccessPolicy | None = None) -> RemoteStore:
+    cluster: Any = None
+    repositories = Repositories(
+        cluster=cluster, clock=FakeClock(), places=NO_LOCATIONS, outside=outside or ExternalAccessPolicy()
+    )
+    return repositories._open_remote(repository)
