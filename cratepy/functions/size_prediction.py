@@ -131,7 +131,7 @@ def _predict_pretty_json(text: str) -> int:
     if lines * limits.JSONB_DEPTH_MAX < limits.LARGE_VALUE_BYTES * 16:
         return value_bytes(text) + 4 * lines * min(lines, limits.JSONB_DEPTH_MAX)
     depth = deepest = 0
-    for bracket in re.finditer(r'"(?:[^"\\]++|\\.)*+"|([\[{])|([\]}])', text):
+    for bracket in re.finditer(r'"(?>[^"\\]++|\\.)*+"|([\[{])|([\]}])', text):
         depth += (bracket.lastindex == 1) - (bracket.lastindex == 2)
         deepest = max(deepest, depth)
     return value_bytes(text) + lines * (1 + 4 * deepest)

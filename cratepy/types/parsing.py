@@ -358,8 +358,8 @@ def parse_array(text: str) -> list[Any]:
 
 #: Only these pad an element of an array. Other spaces, such as U+00A0 and U+3000, belong to its value.
 ARRAY_PADDING: Final = " \t\n\r\v\f"
-_PLAIN_ITEM: Final = re.compile(r'(?:\s*+(?:[^{},"\s\\]++|\\.))++', re.ASCII | re.DOTALL)
-_QUOTED_ITEM: Final = re.compile(r'"((?:[^"\\]++|\\.)*+)"', re.DOTALL)
+_PLAIN_ITEM: Final = re.compile(r'(?>\s*+(?:[^{},"\s\\]++|\\.))++', re.ASCII | re.DOTALL)
+_QUOTED_ITEM: Final = re.compile(r'"((?>[^"\\]++|\\.)*+)"', re.DOTALL)
 _ESCAPED: Final = re.compile(r"\\(.)", re.DOTALL)
 
 

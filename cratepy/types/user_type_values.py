@@ -17,8 +17,8 @@ from cratepy.types.data_types import BIGINT, TEXT, TIMESTAMPTZ, DataType, TypeKi
 from cratepy.types.values import DAY_MS, order_key
 
 EMPTY: Final = "empty"
-_PART: Final = re.compile(r'((?:[^",\\]++|\\.|"(?:[^"\\]++|\\.)*+")*+)(,|\Z)', re.DOTALL)
-_QUOTING: Final = re.compile(r'"((?:[^"\\]++|\\.|"")*+)"|\\(.)', re.DOTALL)
+_PART: Final = re.compile(r'((?>[^",\\]++|\\.|"(?>[^"\\]++|\\.)*+")*+)(,|\Z)', re.DOTALL)
+_QUOTING: Final = re.compile(r'"((?>[^"\\]++|\\.|"")*+)"|\\(.)', re.DOTALL)
 _ESCAPED: Final = re.compile(r'[\\"](.)', re.DOTALL)
 _BARE_PART: Final = re.compile(r'[^\s",()\\]+')
 _BARE_ITEM: Final = re.compile(r'(?!null\Z)[^\s",{}\\]+', re.IGNORECASE)

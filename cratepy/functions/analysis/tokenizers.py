@@ -49,8 +49,8 @@ _EXTEND: Final = (
     "\u200c\u200d\u200e\u200f\ufe00-\ufe0f"
 )
 _SPECIAL: Final = f"{_ALONE}{_KATAKANA}{_SOUTH_EAST}{_EXTEND}"
-_LETTERS_RUN: Final = f"(?:[^\\W\\d_{_SPECIAL}]++[{_EXTEND}]*+)++"
-_DIGITS_RUN: Final = f"(?:\\d++[{_EXTEND}]*+)++"
+_LETTERS_RUN: Final = f"(?>[^\\W\\d_{_SPECIAL}]++[{_EXTEND}]*+)++"
+_DIGITS_RUN: Final = f"(?>\\d++[{_EXTEND}]*+)++"
 _JOINER: Final = "[_\u203f\u2040\u2054\ufe33\ufe34\ufe4d-\ufe4f\uff3f]"
 _MID_LETTER: Final = "['.:\u00b7\u0387\u05f4\u2018\u2019\u2024\u2027\ufe13\ufe52\ufe55\uff07\uff0e\uff1a]"
 _MID_NUMBER: Final = (
@@ -62,8 +62,8 @@ _PICTURE: Final = (
 )
 _MODIFIER: Final = "[\u20e3\ufe0f\U0001f3fb-\U0001f3ff]"
 _STANDARD: Final = (
-    f"(?:{_JOINER}*+(?:{_LETTERS_RUN}(?:{_MID_LETTER}{_LETTERS_RUN})*+|"
-    f"{_DIGITS_RUN}(?:{_MID_NUMBER}{_DIGITS_RUN})*+))++{_JOINER}*+"
+    f"(?>{_JOINER}*+(?:{_LETTERS_RUN}(?>{_MID_LETTER}{_LETTERS_RUN})*+|"
+    f"{_DIGITS_RUN}(?>{_MID_NUMBER}{_DIGITS_RUN})*+))++{_JOINER}*+"
     f"|[{_SOUTH_EAST}][{_SOUTH_EAST}{_EXTEND}]*"
     f"|[{_KATAKANA}][{_KATAKANA}{_EXTEND}]*"
     f"|[{_ALONE}][{_EXTEND}]*"
@@ -71,12 +71,12 @@ _STANDARD: Final = (
     f"|{_PICTURE}{_MODIFIER}*(?:\u200d{_PICTURE}{_MODIFIER}*)*"
 )
 #: The same pattern for ASCII-only strings, which is six times as fast.
-_STANDARD_ASCII: Final = re.compile(r"(?:_*+(?:[A-Za-z]++(?:['.:][A-Za-z]++)*+|[0-9]++(?:['.,;][0-9]++)*+))++_*+")
+_STANDARD_ASCII: Final = re.compile(r"(?>_*+(?:[A-Za-z]++(?>['.:][A-Za-z]++)*+|[0-9]++(?>['.,;][0-9]++)*+))++_*+")
 _LETTERS: Final = re.compile(r"[^\W\d_]+")
 _NOT_BLANK: Final = re.compile(r"\S+")
 _URL_OR_EMAIL: Final = (
     # Schemes and names are limited in length. Unbounded look-ahead at every position takes hours on some inputs.
-    r"[A-Za-z][A-Za-z0-9+.-]{0,31}+://[^\s<>\"']++|[A-Za-z0-9._%+-]{1,64}+@[A-Za-z0-9-]++(?:\.[A-Za-z0-9-]++)++|"
+    r"[A-Za-z][A-Za-z0-9+.-]{0,31}+://[^\s<>\"']++|[A-Za-z0-9._%+-]{1,64}+@[A-Za-z0-9-]++(?>\.[A-Za-z0-9-]++)++|"
     + _STANDARD
 )
 

@@ -8,7 +8,7 @@ from typing import Final
 from cratepy.model.masking import mask_secrets
 
 _QUOTED_OR_COMMENT: Final = re.compile(
-    r"""(?P<comment>--[^\r\n]*)|/\*.*?\*/|[eE]'(?:[^'\\]|\\.|'')*+'|'[^']*+'|"[^"]*+"|"""
+    r"""(?P<comment>--[^\r\n]*)|/\*.*?\*/|[eE]'(?>[^'\\]|\\.|'')*+'|'[^']*+'|"[^"]*+"|"""
     r"\$(?P<tag>(?:[^\W\d]\w*)?)\$.*?\$(?P=tag)\$|[\w$]+",
     re.DOTALL,
 )

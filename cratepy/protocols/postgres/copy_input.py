@@ -70,9 +70,9 @@ class _LineInput:
         self._line_end = b""
         quoted = _quoted_pattern(copy_format)
         unquoted = b"[^" + re.escape(self._quote) + b"\r\n]++"
-        self._whole_csv_row = re.compile(b"(?:[^" + re.escape(self._quote) + b"]++|" + quoted + b")*+", re.DOTALL)
+        self._whole_csv_row = re.compile(b"(?>[^" + re.escape(self._quote) + b"]++|" + quoted + b")*+", re.DOTALL)
         content = unquoted + b"|" + quoted if self._is_csv else rb"[^\\\r\n]++|\\."
-        self._up_to_line_end = re.compile(b"(?:" + content + rb")*+(?P<end>\r\n|\r|\n)", re.DOTALL)
+        self._up_to_line_end = re.compile(b"(?>" + content + rb")*+(?P<end>\r\n|\r|\n)", re.DOTALL)
 
     def feed(self, data: bytes) -> list[Row]:
         if self._decoder is not None:

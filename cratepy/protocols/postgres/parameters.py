@@ -57,9 +57,9 @@ _INT_RANGES: Final = {
     TypeKind.REGTYPE: (-(2**31), 2**32 - 1),
 }
 #: Printable ASCII without quotes, commas, backslashes and braces. Spaces may occur only inside.
-_BARE_ITEM: Final = rb"[!#-+\--\[\]-z|~]++(?: ++[!#-+\--\[\]-z|~]++)*+"
-_BARE_ITEMS: Final = re.compile(rb"\{%s(?:,%s)*+\}" % (_BARE_ITEM, _BARE_ITEM))
-_QUOTED_ITEMS: Final = re.compile(rb'\{"[^"\\]*+"(?:,"[^"\\]*+")*+\}')
+_BARE_ITEM: Final = rb"[!#-+\--\[\]-z|~]++(?> ++[!#-+\--\[\]-z|~]++)*+"
+_BARE_ITEMS: Final = re.compile(rb"\{%s(?>,%s)*+\}" % (_BARE_ITEM, _BARE_ITEM))
+_QUOTED_ITEMS: Final = re.compile(rb'\{"[^"\\]*+"(?>,"[^"\\]*+")*+\}')
 _SIZE_AT: Final = struct.Struct(">i").unpack_from
 _TRUE: Final = frozenset({"t", "true", "y", "yes", "on", "1", "tr", "tru", "ye"})
 _FALSE: Final = frozenset({"f", "false", "n", "no", "off", "0", "fa", "fal", "fals", "of"})

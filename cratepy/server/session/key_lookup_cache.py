@@ -28,9 +28,9 @@ _NAME: Final = r'(?:\w+|"\w+")'
 _KEY_LOOKUP: Final = re.compile(
     rf"""
     (\s*+ select \s++ [\w,.*"][\w\s,.*"]* \s from \s++ (?:{_NAME}\.)?({_NAME})
-     \s++ where \s++ {_NAME}(?:\.{_NAME})?+ \s*+ = \s*+)
+     \s++ where \s++ {_NAME}(?>\.{_NAME})?+ \s*+ = \s*+)
     ([0-9]{{1,18}} | '[ -&(-\[\]-~]*+')
-    ((?:\s++ limit \s++ [0-9]++)?+ [\s;]*+)
+    ((?>\s++ limit \s++ [0-9]++)?+ [\s;]*+)
     """,
     re.VERBOSE | re.IGNORECASE | re.ASCII,
 )

@@ -22,7 +22,7 @@ _MARK: Final = "\u02ac"
 #: A single word can be a unit of time, and cannot change the structure of a statement.
 _WORD: Final = re.compile(r"\w*")
 _KEYWORDS: Final = re.compile(r"[$@]*\w*(?: [A-Z]+)*")
-_STANDARD_STRING: Final = re.compile(r"'(?:[^']|'')*+'")
+_STANDARD_STRING: Final = re.compile(r"'(?>[^']|'')*+'")
 
 
 def find_pasted_keyword(tree: exp.Expr, tokens: Sequence[Token]) -> Token | None:

@@ -27,11 +27,11 @@ _HEAD: Final = re.compile(
 _NAME: Final = re.compile(r'[a-z_]\w*|"(?:[^"]|"")+"', re.IGNORECASE | re.ASCII)
 #: Matches a literal. The quantifiers are possessive, so that checking a long text never backtracks.
 _LITERAL: Final = (
-    r"(?:'[^']*+(?:''[^']*+)*+'|-?\d++(?:\.\d*+)?(?:[eE][+-]?\d++)?|-?\.\d++(?:[eE][+-]?\d++)?"
+    r"(?:'[^']*+(?>''[^']*+)*+'|-?\d++(?:\.\d*+)?(?:[eE][+-]?\d++)?|-?\.\d++(?:[eE][+-]?\d++)?"
     r"|[nN][uU][lL]{2}|[tT][rR][uU][eE]|[fF][aA][lL][sS][eE])"
 )
 #: A simpler pattern for a literal, for text that has already been validated.
-_CHECKED: Final = r"('[^']*+(?:''[^']*+)*+'|[-+.\deE]++|[a-zA-Z]++)"
+_CHECKED: Final = r"('[^']*+(?>''[^']*+)*+'|[-+.\deE]++|[a-zA-Z]++)"
 _WORDS: Final[dict[str, bool | None]] = {"null": None, "true": True, "false": False}
 #: The maximum number of literals in a row. Wider rows are left to the grammar.
 _WIDTH_MAX: Final = 90
@@ -75,7 +75,7 @@ def _compile_row_patterns(width: int) -> tuple[re.Pattern[str], re.Pattern[str]]
     row = rf"\(\s*+{_LITERAL}(?:\s*+,\s*+{_LITERAL}){{{width - 1}}}\s*+\)"
     groups = r"\s*+,\s*+".join([_CHECKED] * width)
     return (
-        re.compile(rf"{row}(?:\s*+,\s*+{row})*+\s*+;?\s*+\Z", re.ASCII),
+        re.compile(rf"{row}(?>\s*+,\s*+{row})*+\s*+;?\s*+\Z", re.ASCII),
         re.compile(rf"[\s,]*+\(\s*+{groups}\s*+\)", re.ASCII),
     )
 

@@ -644,7 +644,7 @@ def _date_trunc_template(expression: Call, arguments: list[str], ctx: RenderCont
 #: groups.
 _COMMON_PATTERN: Final = re.compile(
     (
-        r"(?:(?:[\w ./:,;=@#%&'-]|\\[.?*+()|\[\]]|\[\^?(?:\w-\w|[\w ./:,;=@#%?])++\])(?:[*+?]\??)?|\((?:\?:)?|\)\??|"
+        r"(?>(?:[\w ./:,;=@#%&'-]|\\[.?*+()|\[\]]|\[\^?(?>\w-\w|[\w ./:,;=@#%?])++\])(?:[*+?]\??)?|\((?:\?:)?|\)\??|"
         r"[|^$])++"
     ),
     re.ASCII,

@@ -334,7 +334,7 @@ class _TextChunker:
         dialect.
         """
         comment = b"(?:%s[^\r\n]*+)?" % re.escape(self.options.comment.encode()) if self.options.comment else b""
-        leading = re.match(b"(?:%s[\r\n])*+" % comment, self.rest)
+        leading = re.match(b"(?>%s[\r\n])*+" % comment, self.rest)
         assert leading is not None, "the pattern also matches the empty string"
         self._skip_lines(count_line_ends(leading.group()))
 

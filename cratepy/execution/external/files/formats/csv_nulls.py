@@ -35,6 +35,6 @@ def _up_to_empty_cell(delimiter: str, is_single_column: bool) -> re.Pattern[byte
     escaped = re.escape(delimiter)
     blanks = "[" + " \t".replace(delimiter, "") + "]*+"
     end = rf"{escaped}|\r\n|\r|\n"
-    filled = rf'(?:{blanks}"(?:[^"]++|"")*+"[^{escaped}\r\n]*+|[^{escaped}\r\n]++)(?:{end})'
+    filled = rf'(?:{blanks}"(?>[^"]++|"")*+"[^{escaped}\r\n]*+|[^{escaped}\r\n]++)(?:{end})'
     blank_line = "" if is_single_column else r"|(?<![^\r\n])[\r\n]"
-    return re.compile(rf"((?:{filled}{blank_line})*+)({end}|\Z)".encode())
+    return re.compile(rf"((?>{filled}{blank_line})*+)({end}|\Z)".encode())

@@ -51,7 +51,7 @@ def last_line_end(data: bytes, end: int | None = None) -> int:
 
 def offset_after_lines(data: bytes, count: int) -> int:
     """Return the offset just after the first ``count`` lines, or after all complete lines if there are fewer."""
-    match = re.match(rb"(?:[^\r\n]*+(?:\r\n|\n|\r)){0,%d}+" % count, data)
+    match = re.match(rb"(?>[^\r\n]*+(?:\r\n|\n|\r)){0,%d}+" % count, data)
     assert match is not None, "the pattern also matches the empty string"
     return match.end()
 
@@ -226,13 +226,13 @@ def _patterns(delimiter: str) -> _Patterns:
     """
     d = re.escape(delimiter)
     spaces = "[" + " \t".replace(delimiter, "") + "]*+"
-    quoted = rf'{spaces}"(?:[^"]++|"")*+"{spaces}(?=[{d}\r\n]|\Z)'
+    quoted = rf'{spaces}"(?>[^"]++|"")*+"{spaces}(?=[{d}\r\n]|\Z)'
     bare = rf'(?!{spaces}")[^{d}\r\n]*+'
     cell = rf"(?:{quoted}|{bare})"
-    strict = rf'(?:"(?:[^"]++|"")*+"(?=[{d}\r\n])|{bare})'
+    strict = rf'(?:"(?>[^"]++|"")*+"(?=[{d}\r\n])|{bare})'
     return _Patterns(
         cell=re.compile(rf"(?:^|(?<={d})){cell}"),
-        record=re.compile(rf"(?:{cell}(?:{d}{cell})*+)?"),
-        some=re.compile(rf"(?:(?:{strict}{d})*+{strict}(?:\r\n|\n|\r)){{0,1000}}+"),
-        open=re.compile(rf'{spaces}"(?:[^"]++|"")*+\Z'),
+        record=re.compile(rf"(?:{cell}(?>{d}{cell})*+)?"),
+        some=re.compile(rf"(?>(?>{strict}{d})*+{strict}(?:\r\n|\n|\r)){{0,1000}}+"),
+        open=re.compile(rf'{spaces}"(?>[^"]++|"")*+\Z'),
     )

@@ -22,16 +22,16 @@ class CsvRewriter:
         d, e = re.escape(delimiter), re.escape(escape or "")
         spaces = "[" + " \t".replace(delimiter, "") + "]*+"
         escaped = rf"|{e}(?:\r\n|[\s\S])" if escape else ""
-        content = rf'(?:[^"{e}]++|""{escaped})*+'
-        cell = rf'(?:{spaces}"{content}"{spaces}|(?!{spaces}")(?:[^{d}\r\n{e}]++{escaped})*+)'
-        plain = rf'(?:"(?:[^"{e}]++|"")*+"|(?!{spaces}")[^{d}\r\n{e}]*+)'
+        content = rf'(?>[^"{e}]++|""{escaped})*+'
+        cell = rf'(?:{spaces}"{content}"{spaces}|(?!{spaces}")(?>[^{d}\r\n{e}]++{escaped})*+)'
+        plain = rf'(?:"(?>[^"{e}]++|"")*+"|(?!{spaces}")[^{d}\r\n{e}]*+)'
         comment = comment or "(?!)"
         self._delimiter, self._escape = delimiter, escape
         self._comment = re.compile(comment)
         # Match at most a thousand records at a time, because a running pattern holds the GIL.
-        self._unchanged = re.compile(rf"(?:(?!{comment}){plain}(?:{d}{plain})*+(?:\r\n|\n|\r)){{0,1000}}+")
-        self._record = re.compile(rf"{cell}(?:{d}{cell})*+(?=[\r\n])")
-        self._unfinished = re.compile(rf'(?:{cell}{d})*+(?:{spaces}"{content}|{cell})\Z')
+        self._unchanged = re.compile(rf"(?>(?!{comment}){plain}(?>{d}{plain})*+(?:\r\n|\n|\r)){{0,1000}}+")
+        self._record = re.compile(rf"{cell}(?>{d}{cell})*+(?=[\r\n])")
+        self._unfinished = re.compile(rf'(?>{cell}{d})*+(?:{spaces}"{content}|{cell})\Z')
         self._cell = re.compile(rf"{cell}")
         self._protected = re.compile(rf'""|{e}(["{d}\r\n{e}])' if escape else '""')
         self._protected_outside_quotes = re.compile(rf'{e}(["{d}\r\n{e}])')

@@ -21,7 +21,7 @@ from cratepy.execution.external.files.formats.csv_records import last_line_end
 from cratepy.records import dataclass
 
 #: White space, the record separator of RFC 7464, Ctrl-Z, and the byte-order mark of a file that was appended.
-_SPACE: Final = re.compile(r"(?:[ \t\r\n\x1a\x1e]++|\xef\xbb\xbf)*+")
+_SPACE: Final = re.compile(r"(?>[ \t\r\n\x1a\x1e]++|\xef\xbb\xbf)*+")
 _LINE_END: Final = re.compile(r"[\r\n]")
 #: An array of rows starts with an object, is empty, or has its bracket at the end of a line. ``[INFO] started`` does
 #: not match.
@@ -31,7 +31,7 @@ _AFTER_ROW: Final = re.compile(r"[ \t\x1a\x1e]*+(?:\xef\xbb\xbf)?(?:,[ \t]*+)?(?
 _AFTER_ELEMENT: Final = re.compile(r"[ \t]*+(?:[\r\n{,\]]|(\Z))")
 _OPENS_ALONE: Final = re.compile(r"\{[ \t]*+[\r\n]")
 #: A line at which reading may resume after a malformed row, with the last character of the preceding line.
-_RESUMPTION: Final = re.compile(r"([^\r\n \t])[ \t]*+[\r\n](?:[ \t]*+[\r\n])*+([ \t]*+)(?=[{\[\]])")
+_RESUMPTION: Final = re.compile(r"([^\r\n \t])[ \t]*+[\r\n](?>[ \t]*+[\r\n])*+([ \t]*+)(?=[{\[\]])")
 _NOT_JSON: Final = "JSON parser error: JSON has no comments or Markdown backticks; ignore_errors skips such lines"
 #: Only the end of a value is wanted, so numbers are not converted.
 _DECODER: Final = json.JSONDecoder(parse_float=len, parse_int=len)
