@@ -8,7 +8,7 @@ STAMP := $(VENV)/.installed
 COMPILED := $(VENV)/.compiled
 
 .DEFAULT_GOAL := help
-.PHONY: costs privileges packages console reference clients drivers corpus fuzz netns crash-sim crash-kill bit-flips sim help demo demo-check test chaos check lint types layers bench bench-storage bench-cluster clean setup
+.PHONY: docs costs privileges packages console reference clients drivers corpus fuzz netns crash-sim crash-kill bit-flips sim help demo demo-check test chaos check lint types layers bench bench-storage bench-cluster clean setup
 
 help:  ## this list
 	@grep -hE '^[a-z-]+:.*## ' $(MAKEFILE_LIST) | awk -F ':.*## ' '{printf "  make %-14s %s\n", $$1, $$2}'
@@ -75,6 +75,11 @@ console:  ## build the web console again after a change of its sources (needs np
 reference: $(COMPILED)  ## write the pages of docs/reference that are made from the registries
 	@$(BIN)/python -m tests.reference
 
+docs: $(STAMP)  ## build the manual as a searchable site in build/docs; a broken link or anchor fails the build
+	@rm -rf build/docs build/doctrees
+	@$(BIN)/python -m sphinx --quiet --fail-on-warning --conf-dir docs --doctree-dir build/doctrees . build/docs
+	@echo "open build/docs/index.html"
+
 check: lint types layers  ## ruff, mypy, import-linter
 
 drivers: .drivers/postgresql.jar .drivers/node_modules/pg .drivers/pgx  ## pgjdbc, node-postgres and pgx for the tests of logins (needs mvn, npm and go)
@@ -126,4 +131,4 @@ bench-cluster: $(COMPILED)  ## failover, changes of the cluster state, starts (R
 	@$(BIN)/python -m benchmarks.cluster $(ARGS)
 
 clean:  ## remove the virtual environment and everything made
-	rm -rf $(VENV) .demo .drivers .pytest_cache .mypy_cache .ruff_cache .import_linter_cache .hypothesis *.egg-info
+	rm -rf $(VENV) build .demo .drivers .pytest_cache .mypy_cache .ruff_cache .import_linter_cache .hypothesis *.egg-info
