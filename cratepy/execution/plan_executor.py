@@ -14,7 +14,6 @@ from cratepy.execution.commands.alter_cluster import AlterClusterExecutor
 from cratepy.execution.commands.passwords import run_role_command
 from cratepy.execution.commands.statements import KillExecutor, explain, run_command, table_required_empty
 from cratepy.execution.distributed.profiles import Profiles
-from cratepy.execution.external.access_policy import ExternalAccessPolicy
 from cratepy.execution.external.files.copy_to import CopyToExecutor
 from cratepy.execution.external.files.distributed_copy import DistributedCopy
 from cratepy.execution.external.service import ExternalData
@@ -70,6 +69,7 @@ from cratepy.model.plan.plans import (
     UpdatePlan,
 )
 from cratepy.model.plan.relations import RowCount
+from cratepy.outbound.access_policy import ExternalAccessPolicy
 from cratepy.shards.mirroring.mirror_service import MirrorService
 from cratepy.shards.snapshots.snapshot_service import SnapshotService
 

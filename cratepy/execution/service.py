@@ -36,7 +36,6 @@ from cratepy.execution.distributed.queries import QueryRunner
 from cratepy.execution.distributed.query_context import QueryRegistry
 from cratepy.execution.distributed.unroutable import unroutable_error
 from cratepy.execution.engine.engine import Engine
-from cratepy.execution.external.access_policy import ExternalAccessPolicy
 from cratepy.execution.external.files.distributed_copy import DistributedCopy
 from cratepy.execution.external.service import ExternalData
 from cratepy.execution.fast_path import FastPath
@@ -69,6 +68,7 @@ from cratepy.model.plan.plans import (
     UpdatePlan,
     direct_leaf,
 )
+from cratepy.outbound.access_policy import ExternalAccessPolicy
 from cratepy.shards.lifecycle.indexing import build_requested_indexes
 from cratepy.shards.lifecycle.lifecycle import ShardLifecycle
 from cratepy.shards.lifecycle.refresh import Refresher

@@ -20,7 +20,6 @@ from cratepy.cluster.service import ClusterService
 from cratepy.errors import CrateError, TemporaryRelationLost, UnsupportedFeature
 from cratepy.execution.engine.constants import compute_constants, fold
 from cratepy.execution.engine.engine import Engine
-from cratepy.execution.external.access_policy import ExternalAccessPolicy
 from cratepy.execution.multi_step import collect_rows
 from cratepy.execution.sequences import Sequences
 from cratepy.execution.service import ExecutionService
@@ -33,6 +32,7 @@ from cratepy.model.catalog.temporary_schemas import is_temporary
 from cratepy.model.cluster.state import ClusterState
 from cratepy.model.plan.compile_budget import CompileBudget
 from cratepy.model.plan.plans import CompiledStatement, DeclarePlan, SessionCallsPlan, StatementContext
+from cratepy.outbound.access_policy import ExternalAccessPolicy
 from cratepy.server.session.compiling import Compiler
 from cratepy.server.session.nested_statements import run_text
 from cratepy.server.session.session import Session, SessionServices

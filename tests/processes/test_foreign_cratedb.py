@@ -18,7 +18,7 @@ import threading
 import asyncpg
 import pytest
 
-from cratepy.execution.external.database_client import DatabaseAddress, connect
+from cratepy.outbound.database_client import DatabaseAddress, connect
 from harness.processes import SqlError
 
 

@@ -27,7 +27,7 @@ from cratepy.execution.engine.partitioning import Split
 if TYPE_CHECKING:
     import asyncio
 
-    from cratepy.execution.engine.loop import LoopThread
+    from cratepy.loop_thread import LoopThread
 
 #: The most batches that are read from the engine ahead of the consumer.
 READY_BATCHES_MAX: Final = 4

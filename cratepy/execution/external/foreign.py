@@ -20,16 +20,16 @@ from cratepy import limits
 from cratepy.errors import ConversionError, CrateError, RelationUnknown, RemoteFailed
 from cratepy.execution.batches import batch_of
 from cratepy.execution.engine.constants import compute_constants
-from cratepy.execution.engine.loop import LoopThread
-from cratepy.execution.external.access_policy import ExternalAccessPolicy
-from cratepy.execution.external.database_client import DatabaseAddress, connect
 from cratepy.execution.external.foreign_types import adapt_sql, build_describe_sql, decode_column, is_read_in_binary
+from cratepy.loop_thread import LoopThread
 from cratepy.model.catalog.catalog_objects import ForeignTable, UserMapping
 from cratepy.model.catalog.names import RelationName
 from cratepy.model.cluster.state import ClusterState
 from cratepy.model.plan.external import ForeignQuery, connection_options
 from cratepy.model.plan.plans import ImportSchemaPlan, StatementContext
 from cratepy.model.plan.relations import ExternalScan, output_columns
+from cratepy.outbound.access_policy import ExternalAccessPolicy
+from cratepy.outbound.database_client import DatabaseAddress, connect
 from cratepy.protocols.postgres.binary import binary_encoder
 from cratepy.protocols.postgres.oids import PARAMETER_TYPES
 from cratepy.protocols.postgres.text import text_encoder

@@ -13,7 +13,6 @@ import trio
 from cratepy import limits
 from cratepy.execution.engine.engine import Engine
 from cratepy.execution.engine.inputs import FileChunks, ParquetFiles
-from cratepy.execution.external.access_policy import ExternalAccessPolicy
 from cratepy.execution.file_reports import FileReport
 from cratepy.execution.jobs import JobRegistry
 from cratepy.model.cluster.state import ClusterState
@@ -21,6 +20,7 @@ from cratepy.model.plan.external import FileCall, FileTable
 from cratepy.model.plan.plans import StatementContext
 from cratepy.model.plan.relations import ExternalScan, Item
 from cratepy.model.settings.access_paths import AccessPath, is_open
+from cratepy.outbound.access_policy import ExternalAccessPolicy
 
 if TYPE_CHECKING:
     from cratepy.execution.external.foreign import ForeignDatabases

@@ -32,7 +32,6 @@ from cratepy.errors import (
     UnsupportedFeature,
 )
 from cratepy.execution.engine.engine import Engine
-from cratepy.execution.external.access_policy import ExternalAccessPolicy
 from cratepy.execution.external.files.progress import CopyProgress
 from cratepy.execution.results import BulkItem, Result
 from cratepy.execution.scan.key_reads import KeyReads
@@ -60,6 +59,7 @@ from cratepy.model.plan.plans import (
     StatementContext,
     UpdatePlan,
 )
+from cratepy.outbound.access_policy import ExternalAccessPolicy
 from cratepy.shards.lifecycle.workers import Workers
 from cratepy.shards.primary.durability import Durability
 from cratepy.shards.primary.primary_routing import newer_than

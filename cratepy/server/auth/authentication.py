@@ -23,10 +23,10 @@ import trio
 from cratepy import limits
 from cratepy.clock import Clock
 from cratepy.errors import Unauthorized
-from cratepy.execution.external.access_policy import ExternalAccessPolicy
 from cratepy.model.catalog.names import SUPERUSER
 from cratepy.model.catalog.passwords import Verifier, parse_verifier, verify_password
 from cratepy.model.catalog.roles import Role
+from cratepy.outbound.access_policy import ExternalAccessPolicy
 from cratepy.protocols.postgres.scram import ScramServer
 from cratepy.records import dataclass
 from cratepy.server.auth.host_based import DEFAULT_RULES, Client, Rule

@@ -6,8 +6,8 @@ from typing import Final
 
 from cratepy import limits
 from cratepy.errors import CrateError
-from cratepy.execution.external.access_policy import ExternalAccessPolicy
-from cratepy.execution.external.http_client import send_get
+from cratepy.outbound.access_policy import ExternalAccessPolicy
+from cratepy.outbound.http_client import send_get
 
 _MAX_AGE: Final = re.compile(r"max-age=(\d{1,9})")
 

@@ -20,8 +20,8 @@ import trio
 from cratepy import limits
 from cratepy.clock import Clock
 from cratepy.errors import Unauthorized
-from cratepy.execution.external.access_policy import ExternalAccessPolicy
 from cratepy.model.catalog.roles import Role
+from cratepy.outbound.access_policy import ExternalAccessPolicy
 from cratepy.records import dataclass
 
 if TYPE_CHECKING:

@@ -16,8 +16,8 @@ from typing import TYPE_CHECKING
 import trio
 
 from cratepy.clock import Clock
-from cratepy.execution.external.access_policy import ExternalAccessPolicy
 from cratepy.model.cluster.mirrors import MirrorSource
+from cratepy.outbound.access_policy import ExternalAccessPolicy
 from cratepy.shards.mirroring.change_requests import ChangeRequests, ReadChanges, ShardChanges
 from cratepy.shards.mirroring.local_mirrors import LocalMirrors
 from cratepy.shards.mirroring.publisher import Publisher

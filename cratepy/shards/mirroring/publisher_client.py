@@ -12,9 +12,9 @@ import msgspec
 
 from cratepy import limits
 from cratepy.errors import MissingPrivilege, PublisherUnreachable, RemoteFailed, SubscriptionRefused
-from cratepy.execution.engine.loop import LoopThread
-from cratepy.execution.external.database_client import DatabaseAddress, connect
+from cratepy.loop_thread import LoopThread
 from cratepy.model.cluster.publications import PublishedTables, PublisherAddress
+from cratepy.outbound.database_client import DatabaseAddress, connect
 from cratepy.shards.mirroring.change_requests import ReadChanges, ShardChanges
 from cratepy.shards.mirroring.publisher import ListTables
 

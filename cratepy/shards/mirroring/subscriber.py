@@ -15,18 +15,18 @@ import trio
 from cratepy import limits
 from cratepy.clock import Clock
 from cratepy.errors import CrateError, SubscriptionUnknown
-from cratepy.execution.external.access_policy import ExternalAccessPolicy
 from cratepy.execution.results import Result
 from cratepy.model.cluster.commands import CreateSubscription, SyncSubscription
 from cratepy.model.cluster.publications import Subscription, parse_publisher_address
 from cratepy.model.plan.plans import SubscribePlan
+from cratepy.outbound.access_policy import ExternalAccessPolicy
 from cratepy.shards.mirroring.change_requests import ReadChanges, ShardChanges
 from cratepy.shards.mirroring.publisher import ListTables
 from cratepy.shards.primary.primary_routing import newer_than
 
 if TYPE_CHECKING:
     from cratepy.cluster.service import ClusterService
-    from cratepy.execution.engine.loop import LoopThread
+    from cratepy.loop_thread import LoopThread
     from cratepy.shards.mirroring.publisher_client import PublisherClient
 
 logger = logging.getLogger(__name__)
@@ -140,7 +140,7 @@ class Subscriber:
     async def _new_client(self, subscription: Subscription) -> PublisherClient:
         # Most nodes never need asyncpg, and importing it would block the event loop for too long.
         await trio.to_thread.run_sync(importlib.import_module, "cratepy.shards.mirroring.publisher_client")
-        from cratepy.execution.engine.loop import LoopThread
+        from cratepy.loop_thread import LoopThread
         from cratepy.shards.mirroring.publisher_client import PublisherClient
 
         self._loop = self._loop or LoopThread("subscriber-loop")

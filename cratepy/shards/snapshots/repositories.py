@@ -15,8 +15,8 @@ from cratepy import limits
 from cratepy.clock import Clock
 from cratepy.cluster.metadata.snapshots import get_repository
 from cratepy.errors import RepositoryFailed
-from cratepy.execution.external.access_policy import ExternalAccessPolicy
 from cratepy.model.cluster.repositories import Repository
+from cratepy.outbound.access_policy import ExternalAccessPolicy
 from cratepy.shards.lifecycle.throttle import Throttle
 from cratepy.shards.snapshots.locations import RepositoryLocations
 from cratepy.storage.repository.directories import DirectoryStore
@@ -85,7 +85,7 @@ class Repositories:
         return SnapshotLibrary(store, is_compressed=settings.get("compress") is not False)
 
     def _open_remote(self, repository: Repository) -> RemoteStore:
-        from cratepy.execution.external.store_proxy import StoreProxy  # Most nodes never need an HTTP client.
+        from cratepy.outbound.store_proxy import StoreProxy  # Most nodes never need an HTTP client.
 
         settings = repository.settings
         # The operator has allowed the address of a ``url`` repository in the node's settings.

@@ -14,16 +14,16 @@ from typing import TYPE_CHECKING
 import trio
 
 from cratepy.clock import Clock
-from cratepy.execution.external.access_policy import ExternalAccessPolicy
+from cratepy.execution.commands.snapshots import SnapshotStatements
 from cratepy.execution.results import Result
 from cratepy.model.plan.plans import CreateSnapshotPlan, DropSnapshotPlan, PutRepositoryPlan, RestoreSnapshotPlan
+from cratepy.outbound.access_policy import ExternalAccessPolicy
 from cratepy.shards.lifecycle.workers import Workers
 from cratepy.shards.snapshots.creation import SnapshotCreator
 from cratepy.shards.snapshots.locations import RepositoryLocations
 from cratepy.shards.snapshots.repositories import Repositories
 from cratepy.shards.snapshots.restoring import RestoreWatcher, ShardFetcher
 from cratepy.shards.snapshots.sending import ShardSender
-from cratepy.shards.snapshots.snapshot_statements import SnapshotStatements
 from cratepy.shards.snapshots.verification import RepositoryVerifier
 from cratepy.storage.repository.layout import SnapshotHead
 

@@ -12,7 +12,7 @@ from cratepy import limits
 from cratepy.errors import RepositoryFailed
 from cratepy.model.cluster.repositories import Repository
 from cratepy.storage.repository.object_store import ObjectMissing
-from tests.execution.external.stores import open_store
+from tests.outbound.stores import open_store
 from tests.storage.repository.s3_server import ACCESS_KEY, BUCKET, SECRET_KEY, S3Server
 
 

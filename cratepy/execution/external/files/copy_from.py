@@ -22,7 +22,6 @@ import trio
 from cratepy import limits
 from cratepy.cluster.service import ClusterService
 from cratepy.errors import BadRequest, CrateError, JobKilled
-from cratepy.execution.external.access_policy import ExternalAccessPolicy
 from cratepy.execution.external.files.chunks import Chunk, read_chunks
 from cratepy.execution.external.files.formats.csv_header import match_table_columns
 from cratepy.execution.external.files.formats.csv_rows import CsvParseState, parse_csv
@@ -45,6 +44,7 @@ from cratepy.execution.writes.schema_evolution import definition_of, submit_infe
 from cratepy.model.catalog.schema import TableDefinition
 from cratepy.model.plan.plans import CopyFromPlan, StatementContext
 from cratepy.model.plan.relations import OutputColumn
+from cratepy.outbound.access_policy import ExternalAccessPolicy
 from cratepy.types.data_types import BIGINT, OBJECT, TEXT, is_undetermined
 
 #: RETURN SUMMARY's columns, as in CrateDB.

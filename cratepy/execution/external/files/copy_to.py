@@ -27,7 +27,6 @@ from cratepy import limits
 from cratepy.cluster.service import ClusterService
 from cratepy.cluster.state.node_directory import sync_directory
 from cratepy.errors import BadRequest, DiskFull, OutputFailed, UnsupportedFeature
-from cratepy.execution.external.access_policy import ExternalAccessPolicy
 from cratepy.execution.external.files.formats.parquet_export import ParquetColumns
 from cratepy.execution.results import Result
 from cratepy.execution.writes.inserts import RunQuery
@@ -39,6 +38,7 @@ from cratepy.model.cluster.routing import key_text, shard_of, shards_of
 from cratepy.model.cluster.state import ClusterState
 from cratepy.model.plan.plans import CopyToPlan, StatementContext
 from cratepy.model.plan.relations import OutputColumn
+from cratepy.outbound.access_policy import ExternalAccessPolicy
 from cratepy.protocols.http.replies import JsonLines
 from cratepy.protocols.postgres.copy_output import LineOutput
 from cratepy.types.arrow import from_arrow

@@ -12,7 +12,6 @@ import trio
 
 from cratepy import limits
 from cratepy.errors import BadCopyFileFormat, ColumnUnknown, CrateError, SQLParseError
-from cratepy.execution.external.access_policy import ExternalAccessPolicy
 from cratepy.execution.external.files.chunks import Chunk, open_parquet, open_source_file, read_beginning, read_chunks
 from cratepy.execution.external.files.encodings import decode_leniently
 from cratepy.execution.external.files.formats.csv_header import number_repeated_names
@@ -43,6 +42,7 @@ from cratepy.execution.external.files.values.text_types import InferredType, Str
 from cratepy.model.catalog.guessed_types import types_by_keys
 from cratepy.model.catalog.schema import SYSTEM_COLUMNS, Keys, SettingValue
 from cratepy.model.plan.external import FileCall, FileColumn, FileTable
+from cratepy.outbound.access_policy import ExternalAccessPolicy
 from cratepy.types.data_types import (
     DOUBLE,
     TEXT,

@@ -20,10 +20,10 @@ from urllib.parse import unquote, urljoin
 
 from cratepy import limits
 from cratepy.errors import BadRequest, CrateError, RemoteFailed
-from cratepy.execution.external.access_policy import ExternalAccessPolicy
-from cratepy.execution.external.http_client import send_get
-from cratepy.execution.external.store_proxy import StoreProxy
 from cratepy.model.masking import mask_error, mask_secrets, split_secrets
+from cratepy.outbound.access_policy import ExternalAccessPolicy
+from cratepy.outbound.http_client import send_get
+from cratepy.outbound.store_proxy import StoreProxy
 from cratepy.storage.repository.environment import hide_cloud_variables
 
 BUCKET_SCHEMES: Final = ("s3", "az")

@@ -19,7 +19,6 @@ from cratepy.errors import ColumnUnknown, CrateError
 from cratepy.execution.batches import batch_of
 from cratepy.execution.engine.inputs import FileChunks, ParquetFiles
 from cratepy.execution.engine.parquet import decoded_type
-from cratepy.execution.external.access_policy import ExternalAccessPolicy
 from cratepy.execution.external.files.chunks import Chunk, open_parquet, open_source_file, read_chunks
 from cratepy.execution.external.files.encodings import decode_leniently
 from cratepy.execution.external.files.formats.csv_header import HEADER_BYTES
@@ -43,6 +42,7 @@ from cratepy.model.catalog.schema import ColumnDefinition, TableDefinition
 from cratepy.model.plan.external import FileColumn, FileTable
 from cratepy.model.plan.plans import StatementContext
 from cratepy.model.plan.relations import ExternalScan, ScanColumn, output_columns
+from cratepy.outbound.access_policy import ExternalAccessPolicy
 from cratepy.types import lazy_compute as pc
 from cratepy.types.arrow import arrow_schema, arrow_type, stored_type
 from cratepy.types.data_types import TEXT, DataType, TypeKind

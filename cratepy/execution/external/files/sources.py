@@ -25,10 +25,10 @@ import trio
 
 from cratepy import limits
 from cratepy.errors import BadRequest, CrateError, UnsupportedFeature
-from cratepy.execution.external.access_policy import ExternalAccessPolicy
 from cratepy.execution.external.files.options import CopyOptions
 from cratepy.execution.external.files.remote import BUCKET_SCHEMES, Bucket, WebFile
 from cratepy.model.masking import mask_secrets
+from cratepy.outbound.access_policy import ExternalAccessPolicy
 from cratepy.records import dataclass
 
 _WILDCARDS: Final = frozenset("*?[")

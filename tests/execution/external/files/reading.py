@@ -10,7 +10,6 @@ import pyarrow as pa
 
 from cratepy import limits
 from cratepy.errors import CrateError
-from cratepy.execution.external.access_policy import ExternalAccessPolicy
 from cratepy.execution.external.files.chunks import read_chunks
 from cratepy.execution.external.files.formats.csv_header import match_table_columns
 from cratepy.execution.external.files.formats.csv_rows import CsvParseState, parse_csv
@@ -19,6 +18,7 @@ from cratepy.execution.external.files.options import parse_copy_options
 from cratepy.execution.external.files.sources import find_files
 from cratepy.execution.external.files.values.cells import convert_strings
 from cratepy.execution.writes.rows.layout import make_layout
+from cratepy.outbound.access_policy import ExternalAccessPolicy
 from cratepy.types.data_types import BIGINT, BOOLEAN, INTEGER, TEXT
 from tests.execution.writes.fakes import column, table
 

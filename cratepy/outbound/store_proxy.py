@@ -17,9 +17,9 @@ from urllib.parse import urlsplit
 
 from cratepy import limits
 from cratepy.errors import CrateError
-from cratepy.execution.external.access_policy import ExternalAccessPolicy
-from cratepy.execution.external.http_client import connect, receive_head
 from cratepy.model.cluster.repositories import Authority
+from cratepy.outbound.access_policy import ExternalAccessPolicy
+from cratepy.outbound.http_client import connect, receive_head
 
 
 class StoreProxy:

@@ -5,8 +5,8 @@ from __future__ import annotations
 from typing import Any
 
 from cratepy.clock import FakeClock
-from cratepy.execution.external.access_policy import ExternalAccessPolicy
 from cratepy.model.cluster.repositories import Repository
+from cratepy.outbound.access_policy import ExternalAccessPolicy
 from cratepy.shards.snapshots.locations import NO_LOCATIONS
 from cratepy.shards.snapshots.repositories import Repositories
 from cratepy.storage.repository.remote import RemoteStore

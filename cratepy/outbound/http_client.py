@@ -1,4 +1,4 @@
-"""Opens connections to web servers at the addresses that :mod:`cratepy.execution.external.access_policy` allows.
+"""Opens connections to web servers at the addresses that :mod:`cratepy.outbound.access_policy` allows.
 
 All functions block.
 """
@@ -17,9 +17,9 @@ from urllib.parse import SplitResult, quote, unquote, urlsplit
 
 from cratepy import limits
 from cratepy.errors import BadRequest, RemoteFailed
-from cratepy.execution.external.access_policy import ExternalAccessPolicy
 from cratepy.model.cluster.repositories import Authority
 from cratepy.model.masking import mask_secrets
+from cratepy.outbound.access_policy import ExternalAccessPolicy
 
 
 def send_get(

@@ -18,11 +18,11 @@ from typing import Any
 import pytest
 
 from cratepy.errors import CrateError, MissingPrivilege, RemoteFailed
-from cratepy.execution.external import http_client
-from cratepy.execution.external.access_policy import ExternalAccessPolicy
 from cratepy.execution.external.files.remote import Bucket, WebFile
 from cratepy.model.cluster.repositories import Authority, Repository
-from tests.execution.external.stores import open_store
+from cratepy.outbound import http_client
+from cratepy.outbound.access_policy import ExternalAccessPolicy
+from tests.outbound.stores import open_store
 
 FIRST_ONLY = ExternalAccessPolicy(allowed_networks=("127.0.0.1/32",))
 KEYS = {"access_key": "dummy", "secret_key": "dummy", "key": "ZHVtbXk="}
