@@ -15,6 +15,7 @@ from typing import TYPE_CHECKING
 from cratepy.model.cluster.state import ClusterState, NodeInfo
 from cratepy.model.plan.plans import PreparePlan
 from cratepy.records import dataclass
+from cratepy.shards.replication.replicas import RecoveryProgress
 
 if TYPE_CHECKING:
     from cratepy.cluster.missing_nodes import MissingNode
@@ -121,23 +122,6 @@ class JobProgress:
     bytes_done: int
     bytes_total: int
     rows: int
-
-
-@dataclass(slots=True, kw_only=True)
-class RecoveryProgress:
-    """The progress of a shard copy that is receiving its files from another node. Updated in place as they arrive."""
-
-    allocation_id: str
-    started_s: float
-    #: File and byte counts: the total for the shard copy, those reused from the local disk, and those received.
-    files: int
-    files_reused: int
-    files_recovered: int = 0
-    bytes: int
-    bytes_reused: int
-    bytes_recovered: int = 0
-    #: The time at which the last file arrived.
-    ended_s: float | None = None
 
 
 def no_recoveries() -> Mapping[tuple[str, int], RecoveryProgress]:

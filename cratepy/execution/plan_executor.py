@@ -12,6 +12,8 @@ from cratepy.clock import Clock
 from cratepy.errors import UnsupportedFeature
 from cratepy.execution.commands.alter_cluster import AlterClusterExecutor
 from cratepy.execution.commands.passwords import run_role_command
+from cratepy.execution.commands.resizes import run_resize
+from cratepy.execution.commands.snapshots import SnapshotStatements
 from cratepy.execution.commands.statements import KillExecutor, explain, run_command, table_required_empty
 from cratepy.execution.distributed.profiles import Profiles
 from cratepy.execution.external.files.copy_to import CopyToExecutor
@@ -104,7 +106,9 @@ class PlanExecutor:
         self._killer = killer
         self._profiles = profiles
         self._alter_cluster = alter_cluster
-        self._snapshots = snapshots
+        self._snapshots = SnapshotStatements(
+            cluster=cluster, repositories=snapshots.repositories, verifier=snapshots.verifier, clock=clock
+        )
         self._mirrors = mirrors
         self._run_query = run_query
         self._count = count
@@ -159,10 +163,11 @@ class PlanExecutor:
             case PutRepositoryPlan() | CreateSnapshotPlan() | DropSnapshotPlan() | RestoreSnapshotPlan():
                 return await self._snapshots.execute(plan, context.user)
             case ResizePlan():
-                return await self._mirrors.resizer.execute(plan)
+                return await run_resize(plan, self._cluster, self._clock)
             case SubscribePlan():
                 connection = self._value_of(plan.connection, context) or ""
-                return await self._mirrors.subscriber.subscribe(plan, connection, context.user)
+                warnings = await self._mirrors.subscriber.subscribe(plan, connection, context.user)
+                return Result(rowcount=1, warnings=warnings)
             case ReadPublicationPlan():
                 answer = await self._mirrors.publisher.handle_request(
                     self._value_of(plan.request, context) or "", context.user

@@ -13,7 +13,7 @@ import tempfile
 from collections.abc import Callable, Collection, Iterator, Sequence
 from functools import partial
 from pathlib import Path
-from typing import TYPE_CHECKING, Any
+from typing import Any
 
 import trio
 from msgspec.structs import replace
@@ -46,6 +46,8 @@ from cratepy.execution.plan_executor import PlanExecutor
 from cratepy.execution.results import BulkItem, Result, run_length_encode
 from cratepy.execution.routing_retry import Recompile, RoutingRetrier
 from cratepy.execution.scan.inline_searches import InlineSearches
+from cratepy.execution.scan.key_reads import KeyReads
+from cratepy.execution.scan.row_reader import RowReader
 from cratepy.execution.sequences import Sequences
 from cratepy.execution.system.load_history import LoadHistory
 from cratepy.execution.system.tables import SystemTables
@@ -69,20 +71,8 @@ from cratepy.model.plan.plans import (
     direct_leaf,
 )
 from cratepy.outbound.access_policy import ExternalAccessPolicy
-from cratepy.shards.lifecycle.indexing import build_requested_indexes
-from cratepy.shards.lifecycle.lifecycle import ShardLifecycle
-from cratepy.shards.lifecycle.refresh import Refresher
-from cratepy.shards.lifecycle.scrubbing import Scrubber
 from cratepy.shards.lifecycle.searchable_copies import SearchableCopies
-from cratepy.shards.lifecycle.workers import Workers
-from cratepy.shards.mirroring.mirror_service import MirrorService
-from cratepy.shards.primary.durability import Durability
-from cratepy.shards.replication.replicator import Replicator
-from cratepy.shards.snapshots.locations import NO_LOCATIONS, RepositoryLocations
-from cratepy.shards.snapshots.snapshot_service import SnapshotService
-
-if TYPE_CHECKING:
-    from cratepy.storage.store import ShardStore
+from cratepy.shards.service import ShardServices
 
 log = logging.getLogger(__name__)
 
@@ -94,33 +84,32 @@ class ExecutionService:
         self,
         *,
         cluster: ClusterService,
-        store: ShardStore,
+        shards: ShardServices,
+        running_queries: QueryRegistry,
         engine: Engine,
         clock: Clock,
         system_tables: SystemTables,
+        outside: ExternalAccessPolicy,
         recompile: Recompile | None = None,
         spill_path: Path | None = None,
         sessions: Callable[[], Sequence[SessionEntry]] = no_entries,
-        places: RepositoryLocations = NO_LOCATIONS,
         sequences: Sequences | None = None,
-        outside: ExternalAccessPolicy | None = None,
     ) -> None:
-        outside = outside or ExternalAccessPolicy()
         self._background_copies = 0
         self._cluster = cluster
-        self._store = store
+        self._shards = shards
+        self._store = store = shards.store
         self._clock = clock
         self.rerouting = RoutingRetrier(cluster=cluster, recompile=recompile)
         self.sessions = sessions
         self._jobs = JobRegistry(clock=clock)
         self.external = ExternalData(outside=outside, engine=engine, state=lambda: cluster.state, jobs=self._jobs)
-        self._runs = QueryRegistry()
-        self._workers = Workers()
+        self._runs = running_queries
         self._parts = NodeServices(
             node_id=cluster.node_id,
             engine=engine,
             streams=cluster.transport,
-            workers=self._workers,
+            workers=shards.workers,
             jobs=self._jobs,
             system_tables=system_tables,
             view=self.local_view,
@@ -129,61 +118,38 @@ class ExecutionService:
             clock=clock,
             external=self.external,
         )
-        self._queries = QueryRunner(cluster=cluster, store=store, services=self._parts, runs=self._runs)
-        self._snapshots = SnapshotService(
-            cluster=cluster, store=store, workers=self._workers, clock=clock, places=places, outside=outside
-        )
-        self._shard_lifecycle = ShardLifecycle(
-            cluster=cluster,
-            store=store,
-            workers=self._workers,
-            runs=self._runs,
-            fetch=self._snapshots.fetcher.fetch,
-        )
-        self._replicator = Replicator(
-            cluster=cluster,
-            store=store,
-            workers=self._workers,
-            runs=self._runs,
-            durability=Durability(store),
-            clock=clock,
-        )
-        self._mirrors = MirrorService(
-            cluster=cluster,
-            store=store,
-            clock=clock,
-            outside=outside,
-            wait_visible_on_replicas=self._replicator.wait_visible_on_replicas,
-        )
-        self._refresher = Refresher(
-            store=store, workers=self._workers, clock=clock, on_failed=self._shard_lifecycle.on_failed
+        reader = RowReader(cluster=cluster, store=store, durability=shards.durability)
+        key_reads = KeyReads(cluster=cluster, reader=reader, engine=engine, workers=shards.workers)
+        self._queries = QueryRunner(
+            cluster=cluster, store=store, services=self._parts, runs=self._runs, key_reads=key_reads
         )
         self._missing_nodes = MissingNodeTracker(clock)
         cluster.add_applier(self._missing_nodes.apply)
         self.load_history = LoadHistory(self._jobs.durations, clock)
-        self._scrubber = Scrubber(store=store, clock=clock)
         self._killer = KillExecutor(cluster=cluster, jobs=self._jobs)
         self.alter_cluster = AlterClusterExecutor(
             cluster=cluster,
             value_of=self._value_of,
-            remove_dangling=self._shard_lifecycle.remove_dangling,
+            remove_dangling=shards.lifecycle.remove_dangling,
         )
         self._writes = WriteService(
             cluster=cluster,
             store=store,
             engine=engine,
-            transport=cluster.transport,
+            durability=shards.durability,
+            reader=reader,
+            key_reads=key_reads,
             sequences=sequences,
             outside=outside,
             run_query=self.run_query,
-            show_everywhere=self._replicator.wait_visible_on_replicas,
+            show_everywhere=shards.replicator.wait_visible_on_replicas,
             clock=clock,
         )
         self._fast_path = FastPath(
             cluster=cluster,
             jobs=self._jobs,
             clock=clock,
-            key_reads=self._queries.key_reads,
+            key_reads=key_reads,
             searches=InlineSearches(SearchableCopies(cluster=cluster, store=store), node_id=cluster.node_id),
             writes=self._writes,
             run=self._resume_in_task,
@@ -199,8 +165,8 @@ class ExecutionService:
             killer=self._killer,
             profiles=self._parts.profiles,
             alter_cluster=self.alter_cluster,
-            snapshots=self._snapshots,
-            mirrors=self._mirrors,
+            snapshots=shards.snapshots,
+            mirrors=shards.mirrors,
             readers=self._readers,
             external=self.external,
             outside=outside,
@@ -229,13 +195,7 @@ class ExecutionService:
             self.alter_cluster.register()
             self._writes.register()
             self._readers.register()
-            nursery.start_soon(self._replicator.run)
-            nursery.start_soon(self._shard_lifecycle.run)
-            nursery.start_soon(self._snapshots.run)
-            nursery.start_soon(self._mirrors.run)
-            nursery.start_soon(self._refresher.run)
-            nursery.start_soon(self._scrubber.run)
-            nursery.start_soon(build_requested_indexes, self._store.column_indexes)
+            self._shards.start(nursery)
             task_status.started()
             try:
                 await trio.sleep_forever()
@@ -452,12 +412,12 @@ class ExecutionService:
             conflicts=self._writes.conflicts.entries,
             progress=self.progress,
             data_path=str(self._store.path),
-            recoveries=self._replicator.recoveries,
+            recoveries=self._shards.replicator.recoveries,
             disk_problem=lambda: self._cluster.problem,
             dangling_tables=self._dangling_tables,
             state_reserve_bytes=lambda: self._cluster.state_reserve_bytes,
             pending_changes=lambda: self._cluster.pending_changes,
-            snapshot_heads=self._snapshots.list_snapshots,
+            snapshot_heads=self._shards.snapshots.list_snapshots,
         )
 
     def _dangling_tables(self) -> list[str]:

@@ -1,5 +1,5 @@
-"""Builds and wires the services that run a node's statements: the shard store, the engine, the execution service and
-the compiler.
+"""Builds and wires the services that run a node's statements: the shard store, the shard services, the engine, the
+execution service and the compiler. Each is built once, here, and handed to those that need it.
 
 This is the only module that knows both the compiler and execution. Listeners, signals and the startup order are in
 :mod:`cratepy.server.node`.
@@ -18,6 +18,7 @@ from cratepy import limits, machine
 from cratepy.clock import Clock
 from cratepy.cluster.service import ClusterService
 from cratepy.errors import CrateError, TemporaryRelationLost, UnsupportedFeature
+from cratepy.execution.distributed.query_context import QueryRegistry
 from cratepy.execution.engine.constants import compute_constants, fold
 from cratepy.execution.engine.engine import Engine
 from cratepy.execution.multi_step import collect_rows
@@ -37,6 +38,7 @@ from cratepy.server.session.compiling import Compiler
 from cratepy.server.session.nested_statements import run_text
 from cratepy.server.session.session import Session, SessionServices
 from cratepy.shards.lifecycle.row_counts import RowCounts
+from cratepy.shards.service import ShardServices
 from cratepy.shards.snapshots.locations import NO_LOCATIONS, RepositoryLocations
 from cratepy.sql.compiler import compile_text
 from cratepy.sql.parse.parser import parse
@@ -88,15 +90,19 @@ class StatementServices:
         )
         outside = outside or ExternalAccessPolicy()
         sequences = Sequences(cluster, self._query_extreme_value)
+        running_queries = QueryRegistry()
+        self.shards = ShardServices(
+            cluster=cluster, store=self.store, clock=clock, readers=running_queries, places=places, outside=outside
+        )
         self.execution = ExecutionService(
             cluster=cluster,
-            store=self.store,
+            shards=self.shards,
+            running_queries=running_queries,
             engine=self.engine,
             clock=clock,
             system_tables=SystemTables(describe_views=self._describe_views),
             recompile=self._recompile,
             spill_path=spill_path,
-            places=places,
             outside=outside,
             sequences=sequences,
         )

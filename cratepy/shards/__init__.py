@@ -2,5 +2,5 @@
 
 ``lifecycle`` opens, refreshes and closes the copies, ``primary`` applies writes on a primary, ``replication`` keeps the
 replicas in sync, ``snapshots`` copies shards to and from repositories, and ``mirroring`` copies them into another
-table. Start with :mod:`cratepy.shards.lifecycle.lifecycle`.
+table. Start with ``service``, which builds all of them.
 """

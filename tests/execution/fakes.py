@@ -30,6 +30,8 @@ from cratepy.execution.engine.partitioning import Partitioning
 from cratepy.execution.jobs import Job, JobRegistry
 from cratepy.execution.local_view import LocalView
 from cratepy.execution.results import Result
+from cratepy.execution.scan.key_reads import KeyReads
+from cratepy.execution.scan.row_reader import RowReader
 from cratepy.execution.service import ExecutionService
 from cratepy.execution.system.tables import SystemTables
 from cratepy.model.catalog.names import RelationName
@@ -48,7 +50,11 @@ from cratepy.model.plan.plans import (
     SubPlan,
 )
 from cratepy.model.plan.relations import ExchangeInput, OutputColumn, Relation, Scan, ScanColumn, output_columns
+from cratepy.outbound.access_policy import ExternalAccessPolicy
 from cratepy.shards.lifecycle.workers import Workers
+from cratepy.shards.primary.durability import Durability
+from cratepy.shards.service import ShardServices
+from cratepy.shards.snapshots.locations import NO_LOCATIONS
 from cratepy.storage.segment.column_cache import ColumnCache
 from cratepy.storage.store import ShardStore
 from cratepy.types.data_types import BIGINT
@@ -360,7 +366,9 @@ async def _start_node(node_id: str, nursery: trio.Nursery, tmp_path: Path, excha
         exchange_memory_bytes=exchange_memory_bytes,
         phase_inline_values_max=0,  # the tests are about what the engine does
     )
-    queries = QueryRunner(cluster=cluster, store=store, services=parts, runs=runs)
+    reader = RowReader(cluster=cluster, store=store, durability=Durability(store))
+    key_reads = KeyReads(cluster=cluster, reader=reader, engine=engine, workers=parts.workers)
+    queries = QueryRunner(cluster=cluster, store=store, services=parts, runs=runs, key_reads=key_reads)
     scope, work = trio.CancelScope(), trio.CancelScope()
 
     async def run(*, task_status: trio.TaskStatus[None] = trio.TASK_STATUS_IGNORED) -> None:
@@ -506,9 +514,14 @@ async def _start_server(
     clock = SystemClock()
     cluster = ClusterService(option, clock=clock)
     store = ShardStore(option.data_path / "nodes" / "0", clock=clock)
+    runs, outside = QueryRegistry(), ExternalAccessPolicy()
     execution = ExecutionService(
         cluster=cluster,
-        store=store,
+        shards=ShardServices(
+            cluster=cluster, store=store, clock=clock, readers=runs, places=NO_LOCATIONS, outside=outside
+        ),
+        running_queries=runs,
+        outside=outside,
         engine=engine(option.data_path / "tmp"),
         clock=clock,
         system_tables=SystemTables(describe_views=lambda state: {}),

@@ -14,7 +14,6 @@ import trio
 from cratepy import limits
 from cratepy.errors import CrateError, JobKilled, RelationAlreadyExists, ShardUnavailable, SQLParseError
 from cratepy.execution.pending_jobs import Unanswered
-from cratepy.execution.service import ExecutionService
 from cratepy.model.cluster.commands import AlterTableSettings, CreateTable, DropTable
 from cratepy.model.plan.expressions import Literal
 from cratepy.model.plan.plans import (
@@ -345,7 +344,3 @@ def test_rows_survive_a_restart_of_the_node(tmp_path: Path) -> None:
 
     run(write, tmp_path, count=1)
     run(read, tmp_path, count=1)
-
-
-def test_the_service_accepts_an_optional_recompile_callback() -> None:
-    assert ExecutionService.__init__.__annotations__["recompile"] == "Recompile | None"

@@ -37,7 +37,13 @@ from cratepy.storage.repository.layout import SnapshotHead, SnapshotLibrary
 if TYPE_CHECKING:
     from cratepy.cluster.service import ClusterService
 
+if TYPE_CHECKING:
+    from cratepy.cluster.service import ClusterService
+
 logger = logging.getLogger(__name__)
+
+
+SnapshotPlan = PutRepositoryPlan | CreateSnapshotPlan | DropSnapshotPlan | RestoreSnapshotPlan
 
 
 class SnapshotStatements:
@@ -51,7 +57,19 @@ class SnapshotStatements:
         self._verifier = verifier
         self._clock = clock
 
-    async def put_repository(self, plan: PutRepositoryPlan) -> Result:
+    async def execute(self, plan: SnapshotPlan, user: str) -> Result:
+        """Execute a repository or snapshot statement as ``user``. Raises CrateError."""
+        match plan:
+            case PutRepositoryPlan():
+                return await self._put_repository(plan)
+            case CreateSnapshotPlan():
+                return await self._create_snapshot(plan)
+            case DropSnapshotPlan():
+                return await self._drop_snapshot(plan)
+            case RestoreSnapshotPlan():
+                return await self._restore_snapshot(plan, user)
+
+    async def _put_repository(self, plan: PutRepositoryPlan) -> Result:
         """Execute CREATE or ALTER REPOSITORY, after verifying that all nodes can use the repository.
 
         Raises RepositoryAlreadyExists, RepositoryFailed, RepositoryUnverified or RepositoryInUse.
@@ -65,7 +83,7 @@ class SnapshotStatements:
         unused = [name for name in repository.settings if not known[name].has_effect]
         return Result(rowcount=1, warnings=tuple(f'Setting "{name}" has no effect in this version' for name in unused))
 
-    async def create_snapshot(self, plan: CreateSnapshotPlan) -> Result:
+    async def _create_snapshot(self, plan: CreateSnapshotPlan) -> Result:
         """Start a snapshot, and wait for it if the statement asks for that.
 
         Raises SnapshotAlreadyExists or RepositoryFailed. Raises SnapshotFailed if the awaited snapshot failed entirely
@@ -105,7 +123,7 @@ class SnapshotStatements:
 
         return await self._cluster.wait_for(has_ended, timeout_s=float("inf"))
 
-    async def drop_snapshot(self, plan: DropSnapshotPlan) -> Result:
+    async def _drop_snapshot(self, plan: DropSnapshotPlan) -> Result:
         """Delete a snapshot, or abort it if it is still running.
 
         Raises SnapshotUnknown or RepositoryFailed, and RepositoryInUse while the snapshot is being restored.
@@ -147,7 +165,7 @@ class SnapshotStatements:
         library.write_index()
         return clean(library, id=self._clock.new_id(), clock=self._clock)
 
-    async def restore_snapshot(self, plan: RestoreSnapshotPlan, user: str) -> Result:
+    async def _restore_snapshot(self, plan: RestoreSnapshotPlan, user: str) -> Result:
         """Start a restore, and wait for it if the statement asks for that.
 
         Raises RestoreFailed, ResourceUnknown, RelationAlreadyExists or a similar error, in which case nothing was

@@ -60,14 +60,20 @@ class QueryRunner:
     """Executes the queries for which this node is the handler node."""
 
     def __init__(
-        self, *, cluster: ClusterService, store: ShardStore, services: NodeServices, runs: QueryRegistry
+        self,
+        *,
+        cluster: ClusterService,
+        store: ShardStore,
+        services: NodeServices,
+        runs: QueryRegistry,
+        key_reads: KeyReads,
     ) -> None:
         self._cluster = cluster
         self._transport = cluster.transport
         self._copies = SearchableCopies(cluster=cluster, store=store)
         self._services = services
         self._runs = runs
-        self.key_reads = KeyReads(cluster=cluster, store=store, engine=services.engine, workers=services.workers)
+        self._key_reads = key_reads
         self._counts = TableCounts(cluster=cluster, store=store)
         self._nursery: trio.Nursery | None = None
         self._remote_nodes = RemoteNodes(cluster=cluster, runs=runs, name_of=services.name_of)
@@ -77,7 +83,7 @@ class QueryRunner:
     def start(self, nursery: trio.Nursery) -> None:
         """Register the handlers for other nodes' requests. Query tasks run in ``nursery``."""
         self._nursery = nursery
-        self.key_reads.register()
+        self._key_reads.register()
         self._counts.register()
         self._remote_nodes.register()
         self._services.profiles.register(self._cluster)
@@ -189,7 +195,7 @@ class QueryRunner:
         leaf = direct_leaf(plan)
         match leaf:
             case KeyRead():
-                return await self.key_reads.read(plan, context)
+                return await self._key_reads.read(plan, context)
             case RowCount():
                 assert leaf is plan.phases[0].relation, "nothing is computed from a row count"
                 return [(await self.count(leaf),)]

@@ -30,9 +30,7 @@ from cratepy.model.plan.plans import QueryPlan, StatementContext, key_read
 from cratepy.model.plan.relations import KeyRead, Relation, output_columns
 from cratepy.records import dataclass
 from cratepy.shards.lifecycle.workers import Workers
-from cratepy.shards.primary.durability import Durability
 from cratepy.shards.primary.write_requests import ShardRows
-from cratepy.storage.store import ShardStore
 
 #: Types of key values whose string form is the row id.
 _ID_TYPES: Final = frozenset({int, str, type(None)})
@@ -101,11 +99,11 @@ class PendingRead:
 class KeyReads:
     """Executes key lookups, and caches the preparation of each plan."""
 
-    def __init__(self, *, cluster: ClusterService, store: ShardStore, engine: Engine, workers: Workers) -> None:
+    def __init__(self, *, cluster: ClusterService, reader: RowReader, engine: Engine, workers: Workers) -> None:
         self._cluster = cluster
         self._engine = engine
         self._workers = workers
-        self._reader = RowReader(cluster=cluster, store=store, durability=Durability(store))
+        self._reader = reader
         self._prepared: OrderedDict[int, _PreparedLookup] = OrderedDict()
 
     def register(self) -> None:

@@ -16,10 +16,11 @@ from typing import Any, Final
 import psutil
 
 from cratepy import CRATEDB_VERSION, __version__, limits, machine
-from cratepy.execution.local_view import JobLogEntry, LocalView, RecoveryProgress
+from cratepy.execution.local_view import JobLogEntry, LocalView
 from cratepy.execution.system.view import Provider, Row, SystemView
 from cratepy.model.cluster.partitions import ident_of
 from cratepy.model.cluster.state import NodeInfo, ShardCopy, ShardRouting
+from cratepy.shards.replication.replicas import RecoveryProgress
 from cratepy.storage.shard import Shard
 
 #: The percentiles in sys.jobs_metrics.

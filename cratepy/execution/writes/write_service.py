@@ -19,9 +19,8 @@ from typing import TYPE_CHECKING, Any, assert_never
 import trio
 
 from cratepy import limits
-from cratepy.clock import Clock, SystemClock
+from cratepy.clock import Clock
 from cratepy.cluster.service import ClusterService
-from cratepy.cluster.transport.transport import Transport
 from cratepy.errors import (
     PeerUnavailable,
     PrimaryResigned,
@@ -60,7 +59,6 @@ from cratepy.model.plan.plans import (
     UpdatePlan,
 )
 from cratepy.outbound.access_policy import ExternalAccessPolicy
-from cratepy.shards.lifecycle.workers import Workers
 from cratepy.shards.primary.durability import Durability
 from cratepy.shards.primary.primary_routing import newer_than
 from cratepy.shards.primary.remote_writes import RemoteWrites
@@ -98,24 +96,23 @@ class WriteService:
         engine: Engine,
         run_query: RunQuery,
         show_everywhere: Callable[[Shard], Awaitable[bool]],
-        transport: Transport | None = None,
-        clock: Clock | None = None,
+        durability: Durability,
+        reader: RowReader,
+        key_reads: KeyReads,
+        clock: Clock,
+        outside: ExternalAccessPolicy,
         sequences: Sequences | None = None,
-        outside: ExternalAccessPolicy | None = None,
     ) -> None:
-        clock = SystemClock() if clock is None else clock
         self._cluster = cluster
         self._store = store
-        self._transport = cluster.transport if transport is None else transport
+        self._transport = cluster.transport
         self._show_everywhere = show_everywhere
         self._threads = trio.CapacityLimiter(limits.WRITE_THREADS_MAX)
         #: OPTIMIZE rewrites whole shards, so it runs on one at a time, with its own limiter so as not to delay
         #: refreshes.
         self._optimizing = trio.CapacityLimiter(1)
         layouts = LayoutCache()
-        self._durability = Durability(store)
-        reader = RowReader(cluster=cluster, store=store, durability=self._durability)
-        self._primary = PrimaryWriter(store=store, durability=self._durability)
+        self._primary = PrimaryWriter(store=store, durability=durability)
         self._remote = RemoteWrites(cluster=cluster, store=store, primary=self._primary, clock=clock)
         router = WriteRouter(cluster=cluster, primary=self._primary, clock=clock)
         self._growth = SchemaEvolution(cluster=cluster, store=store, transport=self._transport)
@@ -140,7 +137,6 @@ class WriteService:
             conflicts=self.conflicts,
             sequences=sequences,
         )
-        key_reads = KeyReads(cluster=cluster, store=store, engine=engine, workers=Workers())
         singles = SingleRowChanges(cluster=cluster, router=router, primary=self._primary, key_reads=key_reads)
         self._inserter = InsertExecutor(
             cluster=cluster,
@@ -164,7 +160,7 @@ class WriteService:
             singles=singles,
         )
         self._blocks = blocks
-        self._outside = outside or ExternalAccessPolicy()
+        self._outside = outside
         self._copier: CopyFromExecutor | None = None
 
     def register(self) -> None:

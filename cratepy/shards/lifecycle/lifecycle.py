@@ -25,7 +25,6 @@ import trio
 
 from cratepy import limits
 from cratepy.errors import CrateError, StaleRouting
-from cratepy.execution.distributed.query_context import QueryRegistry
 from cratepy.model.catalog.schema import TableDefinition
 from cratepy.model.cluster.commands import Command, ShardFailed, ShardsStarted, StartedCopy
 from cratepy.model.cluster.partitions import full_definition, tables_with_shards
@@ -33,6 +32,7 @@ from cratepy.model.cluster.state import ClusterState, TableState
 from cratepy.shards.lifecycle.early_copies import Assignment, EarlyCopies, OpenResult, find_assigned_primaries
 from cratepy.shards.lifecycle.open_queue import OpenQueue
 from cratepy.shards.lifecycle.workers import Workers
+from cratepy.shards.readers import ShardReaders
 
 if TYPE_CHECKING:
     from cratepy.cluster.service import ClusterService
@@ -51,7 +51,7 @@ class ShardLifecycle:
     """Opens and removes this node's shards to match the cluster state."""
 
     def __init__(
-        self, *, cluster: ClusterService, store: ShardStore, workers: Workers, runs: QueryRegistry, fetch: FetchCopy
+        self, *, cluster: ClusterService, store: ShardStore, workers: Workers, readers: ShardReaders, fetch: FetchCopy
     ) -> None:
         """Register as an applier of cluster states.
 
@@ -61,7 +61,7 @@ class ShardLifecycle:
         self._fetch = fetch
         self._store = store
         self._workers = workers
-        self._runs = runs
+        self._readers = readers
         self._changed = trio.Event()
         #: The tables to inspect again, because a cluster state or a finished opening has changed them.
         self._touched: dict[str, None] = {}
@@ -411,7 +411,7 @@ class ShardLifecycle:
     async def _remove(self, table_uuid: str) -> bool:
         """Delete a dropped table's local files, after waiting for its readers. Return True if they were deleted."""
         with trio.move_on_after(limits.TABLE_READERS_WAIT_S):
-            await self._runs.wait_table_released(table_uuid)
+            await self._readers.wait_table_released(table_uuid)
         state = self._cluster.state
         if table_uuid in state.tables or table_uuid in self._early:
             return False

@@ -39,6 +39,7 @@ class LocalMirrors:
         *,
         cluster: ClusterService,
         store: ShardStore,
+        durability: Durability,
         fetch: Callable[[MirrorSource, ReadChanges], Awaitable[ShardChanges]],
         wait_visible_on_replicas: Callable[[Shard], Awaitable[bool]],
     ) -> None:
@@ -50,7 +51,7 @@ class LocalMirrors:
         self._report_requested = trio.Event()
         self._services = MirrorServices(
             fetch=fetch,
-            writer=PrimaryWriter(store=store, durability=Durability(store)),
+            writer=PrimaryWriter(store=store, durability=durability),
             wait_visible_on_replicas=wait_visible_on_replicas,
             request_report=lambda: self._report_requested.set(),
             poll_s=lambda: max(limits.MIRROR_POLL_S, len(self._running) / limits.MIRROR_POLLS_PER_S),

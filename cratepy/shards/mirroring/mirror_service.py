@@ -23,6 +23,7 @@ from cratepy.shards.mirroring.local_mirrors import LocalMirrors
 from cratepy.shards.mirroring.publisher import Publisher
 from cratepy.shards.mirroring.resizing import Resizer
 from cratepy.shards.mirroring.subscriber import Subscriber
+from cratepy.shards.primary.durability import Durability
 
 if TYPE_CHECKING:
     from cratepy.cluster.service import ClusterService
@@ -38,15 +39,20 @@ class MirrorService:
         *,
         cluster: ClusterService,
         store: ShardStore,
+        durability: Durability,
         clock: Clock,
         outside: ExternalAccessPolicy,
         wait_visible_on_replicas: Callable[[Shard], Awaitable[bool]],
     ) -> None:
         self._changes = ChangeRequests(cluster=cluster, store=store)
         self._mirrors = LocalMirrors(
-            cluster=cluster, store=store, fetch=self._fetch, wait_visible_on_replicas=wait_visible_on_replicas
+            cluster=cluster,
+            store=store,
+            durability=durability,
+            fetch=self._fetch,
+            wait_visible_on_replicas=wait_visible_on_replicas,
         )
-        self.resizer = Resizer(cluster=cluster, clock=clock)
+        self._resizer = Resizer(cluster=cluster, clock=clock)
         self.publisher = Publisher(cluster=cluster, changes=self._changes)
         self.subscriber = Subscriber(cluster=cluster, clock=clock, outside=outside)
 
@@ -55,7 +61,7 @@ class MirrorService:
         self._changes.register()
         async with trio.open_nursery() as nursery:
             nursery.start_soon(self._mirrors.run)
-            nursery.start_soon(self.resizer.run)
+            nursery.start_soon(self._resizer.run)
             nursery.start_soon(self.subscriber.run)
 
     async def _fetch(self, source: MirrorSource, request: ReadChanges) -> ShardChanges:

@@ -15,14 +15,11 @@ import trio
 from cratepy import limits
 from cratepy.clock import Clock
 from cratepy.cluster.metadata.resizes import describe_resize_wait, find_resize_failure
-from cratepy.errors import CrateError, RequestTimeout, ResizeFailed
-from cratepy.execution.commands.statements import run_command
-from cratepy.execution.results import Result
+from cratepy.errors import CrateError
 from cratepy.model.catalog.schema import TableDefinition
-from cratepy.model.cluster.commands import AdvanceResize, BeginResize
+from cratepy.model.cluster.commands import AdvanceResize
 from cratepy.model.cluster.mirrors import Resize
 from cratepy.model.cluster.state import ClusterState
-from cratepy.model.plan.plans import ResizePlan
 from cratepy.shards.primary.primary_routing import newer_than
 
 if TYPE_CHECKING:
@@ -32,46 +29,11 @@ logger = logging.getLogger(__name__)
 
 
 class Resizer:
-    """Executes resize statements and, on the master, advances the running resizes."""
+    """Advances the running resizes while this node is the master."""
 
     def __init__(self, *, cluster: ClusterService, clock: Clock) -> None:
         self._cluster = cluster
         self._clock = clock
-
-    async def execute(self, plan: ResizePlan) -> Result:
-        """Start a resize and wait until it ends or the statement's timeout passes. Raises CrateError.
-
-        The resize continues if the statement is cancelled.
-        """
-        warnings = () if plan.settings is None else (await run_command(plan.settings, self._cluster)).warnings
-        await self._cluster.submit(
-            BeginResize(
-                table_uuid=plan.table_uuid,
-                shards=plan.shards,
-                mirror_uuid=self._clock.new_id(),
-                started_ms=self._clock.wall_ms(),
-            )
-        )
-
-        def has_ended(state: ClusterState) -> bool:
-            table = state.current(plan.table_uuid)
-            resize = None if table is None else table.definition.running_resize
-            return resize is None or resize.shards != plan.shards
-
-        try:
-            timeout_s = math.inf if plan.timeout_ms is None else plan.timeout_ms / 1000
-            table = (await self._cluster.wait_for(has_ended, timeout_s=timeout_s)).current(plan.table_uuid)
-        except RequestTimeout:
-            return Result(
-                rowcount=0, warnings=(*warnings, "The rows are still being copied; sys.resizes shows how far")
-            )
-        if table is None:
-            raise ResizeFailed("The table or partition was dropped while its number of shards was changed")
-        definition = table.definition
-        if definition.shards != plan.shards:
-            why = (definition.resize and definition.resize.failure) or "another statement has asked for another number"
-            raise ResizeFailed(f"'{definition.name}' keeps its {definition.shards} shards and all its rows: {why}")
-        return Result(rowcount=0, warnings=warnings)
 
     async def run(self) -> None:
         """Advance each running resize while this node is the master, until cancelled."""

@@ -15,7 +15,6 @@ import trio
 from cratepy import limits
 from cratepy.clock import Clock
 from cratepy.errors import CrateError, SubscriptionUnknown
-from cratepy.execution.results import Result
 from cratepy.model.cluster.commands import CreateSubscription, SyncSubscription
 from cratepy.model.cluster.publications import Subscription, parse_publisher_address
 from cratepy.model.plan.plans import SubscribePlan
@@ -43,8 +42,8 @@ class Subscriber:
         #: Keyed by subscription id.
         self._clients: dict[str, PublisherClient] = {}
 
-    async def subscribe(self, plan: SubscribePlan, connection: str, user: str) -> Result:
-        """Create a subscription and return once its tables exist.
+    async def subscribe(self, plan: SubscribePlan, connection: str, user: str) -> tuple[str, ...]:
+        """Create a subscription and, once its tables exist, return the warnings for the client.
 
         Their rows are copied afterwards. Raises CrateError.
         """
@@ -65,8 +64,8 @@ class Subscriber:
                 client.close()
         await self._cluster.submit(CreateSubscription(subscription=subscription, published=published))
         if published is not None and published.withheld:
-            return Result(rowcount=1, warnings=("Some published tables are left out for lack of privileges on them",))
-        return Result(rowcount=1)
+            return ("Some published tables are left out for lack of privileges on them",)
+        return ()
 
     async def read_changes(self, name: str, request: ReadChanges) -> ShardChanges:
         """Fetch a page of changes from the publisher of the named subscription. Raises CrateError."""

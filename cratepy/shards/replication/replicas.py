@@ -19,13 +19,13 @@ from cratepy import limits
 from cratepy.clock import Clock
 from cratepy.cluster.transport.pending_reply import PendingReply
 from cratepy.errors import CrateError, RequestTimeout, StaleRouting
-from cratepy.execution.distributed.query_context import QueryRegistry
-from cratepy.execution.local_view import RecoveryProgress
 from cratepy.model.catalog.schema import TableDefinition
 from cratepy.model.cluster.partitions import full_definition
 from cratepy.model.cluster.state import ClusterState, ShardRouting
+from cratepy.records import dataclass
 from cratepy.shards.lifecycle.workers import Workers
 from cratepy.shards.primary.durability import Durability
+from cratepy.shards.readers import ShardReaders
 from cratepy.shards.replication.replica_messages import (
     FILE_CHUNK,
     FINISH_FILE_TRANSFER,
@@ -45,6 +45,10 @@ from cratepy.storage.replica.incoming import INCOMING_SUFFIX, IncomingCopy
 from cratepy.storage.replica.log_batches import LogBatch
 
 if TYPE_CHECKING:
+    from cratepy.errors import CrateError
+    from cratepy.storage.shard import Shard
+
+if TYPE_CHECKING:
     from cratepy.cluster.service import ClusterService
     from cratepy.storage.shard import Shard
     from cratepy.storage.store import ShardStore
@@ -56,6 +60,23 @@ _LOST = Reply("lost")
 _REPLICATION_ERRORS = (OutOfOrder, StaleRouting, CrateError, OSError)
 
 
+@dataclass(slots=True, kw_only=True)
+class RecoveryProgress:
+    """The progress of a shard copy that is receiving its files from another node. Updated in place as they arrive."""
+
+    allocation_id: str
+    started_s: float
+    #: File and byte counts: the total for the shard copy, those reused from the local disk, and those received.
+    files: int
+    files_reused: int
+    files_recovered: int = 0
+    bytes: int
+    bytes_reused: int
+    bytes_recovered: int = 0
+    #: The time at which the last file arrived.
+    ended_s: float | None = None
+
+
 class ReplicaHost:
     """The request handlers for the replication messages that this node receives."""
 
@@ -65,7 +86,7 @@ class ReplicaHost:
         cluster: ClusterService,
         store: ShardStore,
         workers: Workers,
-        runs: QueryRegistry,
+        readers: ShardReaders,
         durability: Durability,
         clock: Clock,
         on_written: Callable[[str, int, str], None] = lambda _table_uuid, _shard, _name: None,
@@ -77,7 +98,7 @@ class ReplicaHost:
         self._cluster = cluster
         self._store = store
         self._workers = workers
-        self._runs = runs
+        self._readers = readers
         self._durability = durability
         self._clock = clock
         self._threads = trio.CapacityLimiter(limits.REPLICA_THREADS_MAX)
@@ -115,7 +136,7 @@ class ReplicaHost:
         copy = self._store.copy(replica.table_uuid, replica.shard)
         if copy is not None:
             with trio.move_on_after(limits.TABLE_READERS_WAIT_S):
-                await self._runs.wait_released(copy)
+                await self._readers.wait_released(copy)
 
     def _get_open_replica(self, replica: ReplicaId) -> Shard | None:
         """Return the shard's open copy if it has this allocation id and is a replica, otherwise None."""

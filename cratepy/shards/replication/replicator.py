@@ -22,13 +22,12 @@ from cratepy import limits
 from cratepy.clock import Clock
 from cratepy.cluster.allocation.shard_copies import MOVED
 from cratepy.errors import CopiesBehind, CrateError, StaleRouting
-from cratepy.execution.distributed.query_context import QueryRegistry
-from cratepy.execution.local_view import RecoveryProgress
 from cratepy.model.cluster.commands import CopyStale, StartedCopy
 from cratepy.model.cluster.state import ClusterState, ShardCopy, ShardRouting, TableState
 from cratepy.records import dataclass
 from cratepy.shards.lifecycle.workers import Workers
 from cratepy.shards.primary.durability import Durability, primary_changed_error
+from cratepy.shards.readers import ShardReaders
 from cratepy.shards.replication.balancer import Balancer
 from cratepy.shards.replication.delayed_allocation import DelayedAllocator
 from cratepy.shards.replication.disk_reporter import DiskReporter
@@ -36,7 +35,7 @@ from cratepy.shards.replication.found_copies import FoundCopyReporter
 from cratepy.shards.replication.group import ReplicationGroup
 from cratepy.shards.replication.link import ReplicaLink
 from cratepy.shards.replication.recovery_throttle import RecoveryThrottle
-from cratepy.shards.replication.replicas import ReplicaHost
+from cratepy.shards.replication.replicas import RecoveryProgress, ReplicaHost
 from cratepy.shards.replication.reports import CopyReports
 from cratepy.shards.replication.stale_copies import StaleCopyCleaner
 
@@ -69,21 +68,21 @@ class Replicator:
         cluster: ClusterService,
         store: ShardStore,
         workers: Workers,
-        runs: QueryRegistry,
+        readers: ShardReaders,
         durability: Durability,
         clock: Clock,
     ) -> None:
         self._cluster = cluster
         self._store = store
         self._workers = workers
-        self._runs = runs
+        self._readers = readers
         self._clock = clock
-        self._stale_copy_cleaner = StaleCopyCleaner(cluster=cluster, store=store, workers=workers, runs=runs)
+        self._stale_copy_cleaner = StaleCopyCleaner(cluster=cluster, store=store, workers=workers, readers=readers)
         self._host = ReplicaHost(
             cluster=cluster,
             store=store,
             workers=workers,
-            runs=runs,
+            readers=readers,
             durability=durability,
             clock=clock,
             on_written=self._stale_copy_cleaner.add,
@@ -290,7 +289,7 @@ class Replicator:
         """
         key = (copy.table_uuid, copy.shard)
         with trio.move_on_after(limits.TABLE_READERS_WAIT_S):
-            await self._runs.wait_released(copy)
+            await self._readers.wait_released(copy)
         await self._workers.run_shard_opener(self._store.close_copy, copy)
         self._stale_copy_cleaner.add(*key, copy.allocation_id)
 

@@ -12,9 +12,9 @@ from typing import TYPE_CHECKING
 import trio
 
 from cratepy import limits
-from cratepy.execution.distributed.query_context import QueryRegistry
 from cratepy.model.cluster.state import ClusterState
 from cratepy.shards.lifecycle.workers import Workers
+from cratepy.shards.readers import ShardReaders
 
 if TYPE_CHECKING:
     from cratepy.cluster.service import ClusterService
@@ -26,11 +26,11 @@ logger = logging.getLogger(__name__)
 class StaleCopyCleaner:
     """The background task that deletes the shard copies on this node's disk that are no longer needed."""
 
-    def __init__(self, *, cluster: ClusterService, store: ShardStore, workers: Workers, runs: QueryRegistry) -> None:
+    def __init__(self, *, cluster: ClusterService, store: ShardStore, workers: Workers, readers: ShardReaders) -> None:
         self._cluster = cluster
         self._store = store
         self._workers = workers
-        self._runs = runs
+        self._readers = readers
         #: Copies (table uuid, shard, allocation id) that may have to be deleted.
         self._candidates: set[tuple[str, int, str]] = set()
 
@@ -80,7 +80,7 @@ class StaleCopyCleaner:
         copy = self._store.copy(table_uuid, shard)
         if copy is not None and copy.allocation_id == allocation_id:
             with trio.move_on_after(limits.TABLE_READERS_WAIT_S):
-                await self._runs.wait_released(copy)
+                await self._readers.wait_released(copy)
         try:
             if await self._workers.run_file_io(self._store.remove_copy, table_uuid, shard, allocation_id):
                 logger.info(

@@ -31,6 +31,7 @@ from cratepy.errors import (
 )
 from cratepy.execution.results import Result
 from cratepy.execution.scan.key_reads import KeyReads
+from cratepy.execution.scan.row_reader import RowReader
 from cratepy.execution.scan.table_counts import TableCounts
 from cratepy.execution.writes.routing.pending import Outcome
 from cratepy.execution.writes.write_service import WriteService
@@ -41,8 +42,10 @@ from cratepy.model.cluster.state import ClusterState, NodeInfo, ShardCopy, Shard
 from cratepy.model.plan.expressions import Call, Cast, Column, Expression, Literal, Parameter
 from cratepy.model.plan.plans import StatementContext
 from cratepy.model.plan.relations import Item
+from cratepy.outbound.access_policy import ExternalAccessPolicy
 from cratepy.protocols.node.messages import MESSAGES
 from cratepy.shards.lifecycle.workers import Workers
+from cratepy.shards.primary.durability import Durability
 from cratepy.storage.io.filesystem import AppendFile, FileSystem, RealFileSystem
 from cratepy.storage.shard import Shard
 from cratepy.storage.store import ShardStore
@@ -289,19 +292,20 @@ class Node:
 
     def start(self, shared: SharedState) -> None:
         self.cluster = FakeCluster(self.node_id, self.transport, shared)
+        durability = Durability(self.store)
+        reader = RowReader(cluster=self.cluster, store=self.store, durability=durability)
+        self.key_reads = KeyReads(cluster=self.cluster, reader=reader, engine=self.engine, workers=Workers())
         self.writes = WriteService(
             cluster=self.cluster,
             store=self.store,
             engine=self.engine,  # type: ignore[arg-type]
             run_query=self.queries.run,
             show_everywhere=_is_alone,
+            durability=durability,
+            reader=reader,
+            key_reads=self.key_reads,
+            outside=ExternalAccessPolicy(),
             clock=self.clock,
-        )
-        self.key_reads = KeyReads(
-            cluster=self.cluster,  # type: ignore[arg-type]
-            store=self.store,
-            engine=self.engine,  # type: ignore[arg-type]
-            workers=Workers(),
         )
         self.counts = TableCounts(cluster=self.cluster, store=self.store)  # type: ignore[arg-type]
         self.writes.register()

@@ -91,7 +91,7 @@ async def fetch(_definition: TableDefinition, assignment: Assignment) -> None:
 def run(test: Callable[[Bench], Awaitable[None]]) -> None:
     async def main() -> None:
         cluster, store, runs = FakeCluster("n1"), RecordingStore(), QueryRegistry()
-        keeper = ShardLifecycle(cluster=cluster, store=store, workers=Workers(), runs=runs, fetch=fetch)
+        keeper = ShardLifecycle(cluster=cluster, store=store, workers=Workers(), readers=runs, fetch=fetch)
         with trio.fail_after(5):
             async with trio.open_nursery() as nursery:
                 nursery.start_soon(keeper.run)

@@ -17,6 +17,6 @@ def test_a_copy_assigned_to_the_node_before_its_restart_is_rejected(incarnation,
     cluster = SimpleNamespace(
         node_id=copy.node_id, transport=SimpleNamespace(ephemeral_id=f"{copy.node_id}#{incarnation}")
     )
-    host = ReplicaHost(cluster=cluster, store=None, workers=None, runs=None, durability=None, clock=None)
+    host = ReplicaHost(cluster=cluster, store=None, workers=None, readers=None, durability=None, clock=None)
     asked = ReplicaId("uuid-t", 0, copy.allocation_id, routing.primary_term, 1)
     assert (host._find_routing(state, asked) is not None) is is_taken

@@ -14,7 +14,7 @@ def test_a_primary_whose_shards_were_replaced_is_demoted(tmp_path):
     shard = open_shard(tmp_path, allocation_id=primary.allocation_id)
     cluster = SimpleNamespace(node_id=primary.node_id, state=state, transport=None, add_applier=lambda applier: None)
     store = SimpleNamespace(copy=lambda uuid, number: shard)
-    replicator = Replicator(cluster=cluster, store=store, workers=None, runs=None, durability=None, clock=None)
+    replicator = Replicator(cluster=cluster, store=store, workers=None, readers=None, durability=None, clock=None)
     replicator.on_state(THREE, state)
     assert shard.is_primary
     replicator.on_state(state, THREE)

@@ -98,7 +98,7 @@ async def _watch_copies(world: World, end: float) -> None:
         newest = max((process.cluster.state for process in world.living), key=lambda state: state.version, default=None)
         copies = {copy.allocation_id: copy for process in world.living for copy in process.statements.store.shards()}
         for process in world.living:
-            for (uuid, number), led in process.statements.execution._replicator._primaries.items():
+            for (uuid, number), led in process.statements.shards.replicator._primaries.items():
                 assert newest is not None
                 complete = newest.tables[uuid].routing[number].in_sync if uuid in newest.tables else ()
                 for name in led.group.in_sync.intersection(complete, copies):

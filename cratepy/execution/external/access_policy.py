@@ -1,0 +1,3 @@
+"""Forwards until the last importer has moved."""
+
+from cratepy.outbound.access_policy import ExternalAccessPolicy as ExternalAccessPolicy

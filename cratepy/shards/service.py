@@ -1,0 +1,68 @@
+"""Builds and starts the services that look after a node's shard copies. This is the package's entry point."""
+
+from __future__ import annotations
+
+import trio
+
+from cratepy.clock import Clock
+from cratepy.cluster.service import ClusterService
+from cratepy.outbound.access_policy import ExternalAccessPolicy
+from cratepy.shards.lifecycle.indexing import build_requested_indexes
+from cratepy.shards.lifecycle.lifecycle import ShardLifecycle
+from cratepy.shards.lifecycle.refresh import Refresher
+from cratepy.shards.lifecycle.scrubbing import Scrubber
+from cratepy.shards.lifecycle.workers import Workers
+from cratepy.shards.mirroring.mirror_service import MirrorService
+from cratepy.shards.primary.durability import Durability
+from cratepy.shards.readers import ShardReaders
+from cratepy.shards.replication.replicator import Replicator
+from cratepy.shards.snapshots.locations import RepositoryLocations
+from cratepy.shards.snapshots.snapshot_service import SnapshotService
+from cratepy.storage.store import ShardStore
+
+
+class ShardServices:
+    """A node's shard services, with the thread pools and the durability tracker that they share with statements."""
+
+    def __init__(
+        self,
+        *,
+        cluster: ClusterService,
+        store: ShardStore,
+        clock: Clock,
+        readers: ShardReaders,
+        places: RepositoryLocations,
+        outside: ExternalAccessPolicy,
+    ) -> None:
+        self.store = store
+        self.workers = workers = Workers()
+        self.durability = durability = Durability(store)
+        self.snapshots = SnapshotService(
+            cluster=cluster, store=store, workers=workers, clock=clock, places=places, outside=outside
+        )
+        self.lifecycle = ShardLifecycle(
+            cluster=cluster, store=store, workers=workers, readers=readers, fetch=self.snapshots.fetcher.fetch
+        )
+        self.replicator = Replicator(
+            cluster=cluster, store=store, workers=workers, readers=readers, durability=durability, clock=clock
+        )
+        self.mirrors = MirrorService(
+            cluster=cluster,
+            store=store,
+            durability=durability,
+            clock=clock,
+            outside=outside,
+            wait_visible_on_replicas=self.replicator.wait_visible_on_replicas,
+        )
+        self._refresher = Refresher(store=store, workers=workers, clock=clock, on_failed=self.lifecycle.on_failed)
+        self._scrubber = Scrubber(store=store, clock=clock)
+
+    def start(self, nursery: trio.Nursery) -> None:
+        """Start the background tasks of all services in ``nursery``."""
+        nursery.start_soon(self.replicator.run)
+        nursery.start_soon(self.lifecycle.run)
+        nursery.start_soon(self.snapshots.run)
+        nursery.start_soon(self.mirrors.run)
+        nursery.start_soon(self._refresher.run)
+        nursery.start_soon(self._scrubber.run)
+        nursery.start_soon(build_requested_indexes, self.store.column_indexes)
