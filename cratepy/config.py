@@ -19,7 +19,7 @@ from pathlib import Path
 from typing import Any, Final
 
 from cratepy import limits
-from cratepy.errors import CrateError
+from cratepy.errors import CrateError, suggest_name
 from cratepy.records import dataclass
 
 
@@ -235,7 +235,7 @@ def _build_config(given: Mapping[str, Any]) -> NodeConfig:
         elif any(name == known or (known.endswith(".") and name.startswith(known)) for known in KNOWN_WITHOUT_EFFECT):
             unused.append(name)
         else:
-            raise ConfigError(f"unknown setting [{name}]")
+            raise ConfigError(f"unknown setting [{name}]{suggest_name(name, _READERS | _COORDINATION | _GATEWAY)}")
     values["node_attributes"] = attributes
     values["discovery_ec2"] = ec2
     values["gateway"] = gateway

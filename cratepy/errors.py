@@ -16,6 +16,7 @@ Only this module defines codes, and only ``protocols`` encodes them for the wire
 
 from __future__ import annotations
 
+from collections.abc import Iterable
 from typing import ClassVar, Final
 
 
@@ -648,6 +649,16 @@ def first_cause(raised: BaseException) -> BaseException:
         return raised
     causes = [first_cause(member) for member in raised.exceptions]
     return next((cause for cause in causes if isinstance(cause, CrateError)), causes[0])
+
+
+def suggest_name(name: str, known: Iterable[str]) -> str:
+    """Return ". Did you mean …?" with the known name that is closest to a mistyped one, or "" if none is close."""
+    from difflib import get_close_matches
+
+    # A much longer name is never close, and comparing it would be slow.
+    candidates = [candidate for candidate in known if len(name) < 2 * len(candidate)]
+    matches = get_close_matches(name.lower(), candidates, n=1, cutoff=0.8) if candidates else ()
+    return f". Did you mean {matches[0]}?" if matches else ""
 
 
 def _all_client_errors(root: type[CrateError] = CrateError) -> tuple[type[CrateError], ...]:

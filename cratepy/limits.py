@@ -909,8 +909,6 @@ CHECK_NAMES_MAX: Final = 10
 UPLOAD_PREVIEW_ROWS: Final = 10
 #: The number of statements in the shell's history.
 SHELL_HISTORY_MAX: Final = 1_000
-#: A longer unknown name gets no suggestion, because comparing names takes quadratic time.
-SUGGESTED_NAME_CHARS_MAX: Final = 100
 #: The delay after which the command line shows the progress of a long operation, and how often it updates it.
 PROGRESS_AFTER_S: Final = 2.0
 PROGRESS_INTERVAL_S: Final = 0.5

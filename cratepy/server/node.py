@@ -14,6 +14,7 @@ one nursery stops everything, and services are closed in the reverse order of th
 from __future__ import annotations
 
 import contextlib
+import errno
 import gc
 import logging
 import os
@@ -105,16 +106,20 @@ def run_node(config: NodeConfig, *, node_name: str, clock: Clock) -> None:
         try:
             trio.run(node.run)
         except BaseExceptionGroup as group:
-            raise _find_security_error(group) or group from None
+            raise _find_expected_error(group) or group from None
     log.info("closed")
 
 
-def _find_security_error(group: BaseExceptionGroup[BaseException]) -> BaseException | None:
-    """Return the SecurityError in an exception group, if any, so that it can be reported without a traceback."""
-    found: BaseException | None = group.subgroup(SecurityError)
+def _find_expected_error(group: BaseExceptionGroup[BaseException]) -> BaseException | None:
+    """Return the error in an exception group that is reported without a traceback: a SecurityError or a taken port."""
+    found: BaseException | None = group.subgroup(
+        lambda error: (
+            isinstance(error, SecurityError) or (isinstance(error, OSError) and error.errno == errno.EADDRINUSE)
+        )
+    )
     while isinstance(found, BaseExceptionGroup):
         found = found.exceptions[0]
-    return found
+    return StartError(str(found.strerror)) if isinstance(found, OSError) else found
 
 
 def _own_hosts(config: NodeConfig) -> tuple[str, ...]:

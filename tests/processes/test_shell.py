@@ -1,9 +1,10 @@
-"""Tests ``cratepy shell`` against a real node, at a pseudo-terminal and in pipes."""
+"""Tests ``cratepy shell`` against a real node, at a pseudo-terminal and in pipes, and errors of the CLI."""
 
 import json
 import os
 import re
 import select
+import socket
 import subprocess
 import sys
 
@@ -92,3 +93,37 @@ def test_a_closed_pipe_ends_the_shell_silently(shell, rows):
     done = subprocess.run([*shell, "-c", f"SELECT generate_series(1, {rows})"], stdout=writing, stderr=subprocess.PIPE)
     os.close(writing)
     assert (done.returncode, done.stderr) == (141, b"")
+
+
+@pytest.mark.parametrize(
+    ("statement", "suggested"),
+    [
+        ("SET GLOBAL cluster.max_shard_per_node = 5", "cluster.max_shards_per_node"),
+        ("RESET GLOBAL cluster.max_shard_per_node", "cluster.max_shards_per_node"),
+        ("ALTER TABLE measurements SET (number_of_replica = 1)", "number_of_replicas"),
+        ("SHOW serch_path", "search_path"),
+        ("SET statment_timeout = 5", "statement_timeout"),
+    ],
+)
+def test_a_mistyped_setting_gets_a_suggestion(shell, statement, suggested):
+    assert (
+        f"Did you mean {suggested}?" in subprocess.run([*shell, "-c", statement], capture_output=True, text=True).stderr
+    )
+
+
+@pytest.mark.parametrize(
+    ("setting", "message"),
+    [
+        ("http.prot={port}", "unknown setting [http.prot]. Did you mean http.port?"),
+        ("http.port={port}", "port {port} (http.port): Address already in use"),
+        ("transport.port={port}", "port {port} is taken (transport.port)"),
+    ],
+)
+def test_a_node_that_cannot_start_names_the_setting_or_port(tmp_path, setting, message):
+    with socket.create_server(("127.0.0.1", 0)) as taken:
+        port = taken.getsockname()[1]
+        command = [sys.executable, "-m", "cratepy", "start", "--data", tmp_path, "-Cpsql.port=0", "-Chttp.port=0"]
+        done = subprocess.run([*command, f"-C{setting.format(port=port)}"], capture_output=True, text=True)
+    assert done.returncode != 0
+    assert message.format(port=port) in done.stdout + done.stderr
+    assert "Traceback" not in done.stdout + done.stderr

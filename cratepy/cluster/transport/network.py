@@ -128,7 +128,8 @@ class TcpNetwork:
                     raise
                 continue
             return TcpListener(listener)
-        raise OSError(errno.EADDRINUSE, f"no free transport port on {host} in {ports}")
+        tried = f"port {ports[0]} is" if len(ports) == 1 else f"ports {ports[0]}-{ports[-1]} are"
+        raise OSError(errno.EADDRINUSE, f"no free transport port on {host}: {tried} taken (transport.port)")
 
     async def connect(self, address: Address) -> TcpStream:
         try:

@@ -81,6 +81,8 @@ def _listen(setting: str, host: str, ports: PortRange, *, is_shared: bool) -> Cl
         wanted = str(ports.first) if ports.first == ports.last else f"{ports.first}-{ports.last}"
         raise StartError(f"cannot listen on {host}, port {wanted} ({setting}): {error.strerror or error}") from error
     address, number = first.getsockname()[:2]
+    if ports.first not in (0, number):
+        log.warning("port %d (%s) is taken, so this node listens on port %d", ports.first, setting, number)
     if is_loopback(address) or ip_address(address).is_unspecified:
         return ClientPort((first,))
     try:

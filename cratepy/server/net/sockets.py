@@ -36,7 +36,7 @@ def listen_on(host: str, ports: Iterable[int], *, is_shared: bool = False) -> so
     With ``is_shared`` (SO_REUSEPORT), a port also counts as free if other processes of the same system user are sharing
     it.
     """
-    failure: OSError | None = None
+    failure = OSError(errno.EINVAL, "no port was given")
     for port in ports:
         try:
             return _listen(host, port, is_shared=is_shared)
@@ -44,7 +44,7 @@ def listen_on(host: str, ports: Iterable[int], *, is_shared: bool = False) -> so
             if error.errno not in (errno.EADDRINUSE, errno.EACCES):
                 raise
             failure = error
-    raise OSError(errno.EADDRINUSE, f"no free port on {host}") from failure
+    raise failure
 
 
 def _listen(host: str, port: int, *, is_shared: bool) -> socket.socket:

@@ -12,7 +12,7 @@ from collections.abc import Collection, Sequence
 from typing import Any, Final
 
 from cratepy import limits
-from cratepy.errors import SettingUnknown, SQLParseError, UnsupportedFeature
+from cratepy.errors import SettingUnknown, SQLParseError, UnsupportedFeature, suggest_name
 from cratepy.model.catalog.names import DEFAULT_SEARCH_PATH, quoted_name
 from cratepy.model.catalog.schema import SettingValue
 from cratepy.model.settings.access_paths import CLOSED_PATHS, normalize_closed_paths
@@ -97,6 +97,10 @@ class SessionSettings:
             notice = f"{name} {text} has no effect: values are written in the style {SILENT_SETTINGS[name]}"
         else:
             self._values[name] = _normalize_value(name, text)
+            # Any name is accepted, because clients set many that only PostgreSQL has.
+            is_known = name in DEFINITIONS or name in SILENT_SETTINGS
+            if not is_known and (suggestion := suggest_name(name, DEFINITIONS)):
+                notice = f"{name} is not a known setting and has no effect{suggestion}"
         self._on_change()
         return notice
 
@@ -152,7 +156,7 @@ class SessionSettings:
             return DEFINITIONS[lowered].default
         if lowered in SILENT_SETTINGS:
             return SILENT_SETTINGS[lowered]
-        raise SettingUnknown(f"Unknown session setting name '{name}'.")
+        raise SettingUnknown(f"Unknown session setting name '{name}'{suggest_name(name, DEFINITIONS) or '.'}")
 
     def show_all(self) -> list[tuple[str, str | None, str]]:
         """Return the rows of SHOW ALL: name, value and description."""

@@ -48,3 +48,12 @@ def test_a_port_is_shared_only_with_reuse_port() -> None:
             assert second.http.number == first.http.number
         with pytest.raises(StartError, match="cannot listen on"), open_client_ports(load_config(ports)):
             pass
+
+
+def test_a_taken_port_is_named_when_a_later_one_is_used(caplog: pytest.LogCaptureFixture) -> None:
+    with socket.create_server(("127.0.0.1", 0)) as taken:
+        number = taken.getsockname()[1]
+        with open_client_ports(load_config([f"http.port={number}-65535", "psql.port=0"])) as ports:
+            assert caplog.messages == [
+                f"port {number} (http.port) is taken, so this node listens on port {ports.http.number}"
+            ]

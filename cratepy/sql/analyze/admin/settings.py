@@ -9,7 +9,7 @@ from __future__ import annotations
 import re
 from typing import Any, Final
 
-from cratepy.errors import SQLParseError, UnsupportedFeature
+from cratepy.errors import SQLParseError, UnsupportedFeature, suggest_name
 from cratepy.model.catalog.schema import SettingValue, TableDefinition
 from cratepy.model.plan.expressions import Literal, Parameter
 from cratepy.model.settings.cluster_settings import CLUSTER_SETTINGS, ClusterSetting
@@ -112,9 +112,8 @@ def table_settings(context: Context, written: tuple[tuple[str, tree.Node], ...])
 
 def table_setting(name: str, value: Any) -> SettingValue:
     """Validate one table setting, and return its value in canonical form."""
+    check_table_setting_name(name)
     kind = TABLE_SETTINGS.get(name)
-    if kind is None and not _ALLOCATION.match(name):
-        raise SQLParseError(f'Invalid property "{name}" passed to [ALTER | CREATE] TABLE statement')
     match kind:
         case None | "text":
             return text_value(value)
@@ -142,7 +141,8 @@ def check_changeable(name: str, definition: TableDefinition) -> None:
 
 def check_table_setting_name(name: str) -> None:
     if name not in TABLE_SETTINGS and not _ALLOCATION.match(name):
-        raise SQLParseError(f'Invalid property "{name}" passed to [ALTER | CREATE] TABLE statement')
+        suggestion = suggest_name(name, TABLE_SETTINGS)
+        raise SQLParseError(f'Invalid property "{name}" passed to [ALTER | CREATE] TABLE statement{suggestion}')
 
 
 def _parse_keyword(name: str, value: Any, words: str | tuple[str, ...]) -> str:
@@ -255,7 +255,7 @@ def check_cluster_setting(name: str) -> None:
         return
     known = CLUSTER_SETTINGS.get(name)
     if known is None and not expand_setting_prefix(name):
-        raise SQLParseError(f"Setting '{name}' is not supported")
+        raise SQLParseError(f"Setting '{name}' is not supported{suggest_name(name, CLUSTER_SETTINGS)}")
     if known is not None and not known.is_dynamic:
         raise UnsupportedFeature(f"Setting '{name}' cannot be set/reset at runtime")
 
@@ -282,7 +282,7 @@ def parse_cluster_value(name: str, value: Any) -> SettingValue:
     known = CLUSTER_SETTINGS.get(name)
     if known is None:
         if not _WILDCARD_CLUSTER_SETTINGS.match(name):
-            raise SQLParseError(f"Setting '{name}' is not supported")
+            raise SQLParseError(f"Setting '{name}' is not supported{suggest_name(name, CLUSTER_SETTINGS)}")
         return value if value is None else text_value(value)
     if known.words:
         return _parse_cluster_keyword(known, value)
