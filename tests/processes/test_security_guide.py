@@ -110,6 +110,9 @@ def test_from_first_start_to_a_locked_down_node(tmp_path: Path) -> None:
         assert '[["admin"]]' in newcomer.run(curl, PASSWORD)
         assert "password authentication failed" in newcomer.run(psql, "a wrong one")
         assert "password authentication failed" in newcomer.run(curl, "a wrong one")
+        wait = f"{sys.executable} -m cratepy wait --timeout 0 --url https://127.0.0.1:{newcomer.http} && echo ready"
+        assert newcomer.run(f"SSL_CERT_FILE=ca.pem {wait}").endswith("ready\n")
+        assert "certificate" in newcomer.run(wait)
         assert "No rule" in newcomer.run(psql.replace("verify-full", "disable"), PASSWORD)
         newcomer.as_crate("CREATE USER ann")
         assert " ann\n" in newcomer.run(certified_psql)
