@@ -24,7 +24,11 @@ from cratepy.types import parsing
 from cratepy.types.casts import cast_json_value, convert, format_for_message
 from cratepy.types.data_types import BIGINT, NUMERIC, TEXT, DataType, TypeKind, innermost
 from cratepy.types.float_format import float_text
-from cratepy.types.values import DAY_MS, INTEGER_RANGES, float32
+from cratepy.types.temporal import (
+    FINER_THAN_TICK,
+    TICKS_PER_DAY,
+)
+from cratepy.types.values import INTEGER_RANGES, float32
 
 #: Double precision holds every integer up to this magnitude.
 EXACT_INTEGER_MAX: Final = 2**53
@@ -37,7 +41,7 @@ _NUMPY_FORMAT: Final = ".18e"
 _NUMBER: Final = re.compile(r"-?(?:(?:0|[1-9]\d{0,400})(\.\d*)?|(\.\d+))([eE][+-]?\d{1,3})?", re.ASCII)
 _NON_FINITE: Final = {"NaN": math.nan, "Infinity": math.inf, "-Infinity": -math.inf}
 _BOOLEANS: Final = {"true": True, "t": True, "false": False, "f": False}
-_FINER_THAN_MS: Final = re.compile(r":\d\d\.\d{3}0*[1-9]")
+_FINER_THAN_TICK: Final = re.compile(FINER_THAN_TICK)
 _NAMES: Final[dict[type, str]] = {
     bool: "a boolean",
     int: "a number",
@@ -241,12 +245,12 @@ def _keep_time(value: Any, data_type: DataType) -> int:
     if type(value) is str:
         if value.lstrip("+-").isdigit():
             raise ValueChanged("the value is a string of digits")
-        if _FINER_THAN_MS.search(value):
+        if _FINER_THAN_TICK.search(value):
             raise ValueChanged("the value is more precise than milliseconds")
         text, value = value, parsing.parse_timestamp(value, keeps_zone=True)
         if data_type.kind != TypeKind.TIMESTAMPTZ and value != parsing.parse_timestamp(text, keeps_zone=False):
             raise ValueChanged("the value has an offset from UTC")
-    if data_type.kind == TypeKind.DATE and value % DAY_MS:
+    if data_type.kind == TypeKind.DATE and value % TICKS_PER_DAY:
         raise ValueChanged("the value has a time of day")
     kept: int = convert(value, BIGINT, data_type)
     return kept

@@ -21,6 +21,9 @@ from cratepy.model.plan.expressions import Call, Cast, Literal
 from cratepy.records import dataclass
 from cratepy.types import intervals
 from cratepy.types.data_types import BIGINT, INT2VECTOR, INTEGER, TEXT, DataType, TypeKind, innermost
+from cratepy.types.temporal import (
+    TICKS_PER_DAY,
+)
 from cratepy.types.values import INTEGER_RANGES
 
 Columns = tuple[tuple[str, DataType], ...]
@@ -106,7 +109,7 @@ def _generate_series(values: Sequence[Any], types: tuple[DataType, ...]) -> Iter
 
 
 def _timestamp_series(start: int, stop: int, step: list[int]) -> Iterator[Row]:
-    direction = step[0] * intervals.DAY_MS * 28 + step[1] * intervals.DAY_MS + step[2]
+    direction = step[0] * TICKS_PER_DAY * 28 + step[1] * TICKS_PER_DAY + step[2]
     if direction == 0:
         raise SQLParseError("step argument of generate_series must not be zero")
     value = start

@@ -20,8 +20,12 @@ import pyarrow as pa
 from cratepy.errors import NumericOverflow
 from cratepy.types.data_types import CONSTRUCTED_KINDS, ORDERED_AS_TEXT, DataType, TypeKind, decimal_digits
 from cratepy.types.sortable_numbers import decode_sortable, encode_sortable
+from cratepy.types.temporal import (
+    ARROW_TIMESTAMP,
+    NANOS_PER_TICK,
+    TICKS_PER_DAY,
+)
 
-MS_PER_DAY: Final = 86_400_000
 #: Wider decimals take 256 bits.
 DECIMAL128_DIGITS_MAX: Final = 38
 DECIMAL256_DIGITS_MAX: Final = 76
@@ -36,8 +40,8 @@ _ARROW_TYPE_BY_KIND: Final[dict[TypeKind, pa.DataType]] = {
     TypeKind.BIGINT: pa.int64(),
     TypeKind.REAL: pa.float32(),
     TypeKind.DOUBLE: pa.float64(),
-    TypeKind.TIMESTAMPTZ: pa.timestamp("ms"),
-    TypeKind.TIMESTAMP: pa.timestamp("ms"),
+    TypeKind.TIMESTAMPTZ: ARROW_TIMESTAMP,
+    TypeKind.TIMESTAMP: ARROW_TIMESTAMP,
     TypeKind.DATE: pa.date32(),
     TypeKind.INTERVAL: pa.month_day_nano_interval(),
     TypeKind.REGCLASS: pa.int32(),
@@ -178,9 +182,9 @@ def _encode_values(values: list[Any], data_type: DataType) -> list[Any]:
         encode: Callable[[str], Any] = encode_sortable if decimal_digits(data_type) is None else decimal.Decimal
         return [None if value is None else encode(value) for value in values]
     if kind == TypeKind.DATE:
-        return [None if value is None else value // MS_PER_DAY for value in values]
+        return [None if value is None else value // TICKS_PER_DAY for value in values]
     if kind == TypeKind.INTERVAL:
-        return [None if v is None else pa.MonthDayNano([v[0], v[1], v[2] * 1_000_000]) for v in values]
+        return [None if v is None else pa.MonthDayNano([v[0], v[1], v[2] * NANOS_PER_TICK]) for v in values]
     if kind == TypeKind.ARRAY:
         assert data_type.element is not None
         element = data_type.element
@@ -219,7 +223,7 @@ def from_arrow(array: pa.Array | pa.ChunkedArray, data_type: DataType) -> list[A
         result: list[Any] = array.cast(pa.int64()).to_pylist()
         return result
     if kind == TypeKind.DATE:
-        return [None if days is None else days * MS_PER_DAY for days in array.cast(pa.int32()).to_pylist()]
+        return [None if days is None else days * TICKS_PER_DAY for days in array.cast(pa.int32()).to_pylist()]
     if kind == TypeKind.ARRAY and isinstance(array, pa.ChunkedArray):
         return [value for chunk in array.chunks for value in from_arrow(chunk, data_type)]
     if kind == TypeKind.ARRAY:
@@ -248,7 +252,7 @@ def _decode_values(values: list[Any], data_type: DataType) -> list[Any]:
     if kind == TypeKind.NUMERIC:
         return [None if value is None else decimal_text(value, data_type) for value in values]
     if kind == TypeKind.INTERVAL:
-        return [None if v is None else [v.months, v.days, v.nanoseconds // 1_000_000] for v in values]
+        return [None if v is None else [v.months, v.days, v.nanoseconds // NANOS_PER_TICK] for v in values]
     return values
 
 
@@ -260,3 +264,6 @@ def decimal_text(value: decimal.Decimal, data_type: DataType) -> str:
     if data_type.precision is None and "." in text:
         text = text.rstrip("0").rstrip(".")
     return "0" if text in ("-0", "") else text
+
+
+MS_PER_DAY = TICKS_PER_DAY  # The former name, until its last importers are changed.

@@ -16,8 +16,9 @@ import msgspec
 from cratepy import limits
 from cratepy.errors import StatementTooComplex
 from cratepy.types.data_types import TypeKind
-
-DAY_MICROS: Final = 86_400_000_000
+from cratepy.types.temporal import (
+    MICROS_PER_DAY,
+)
 
 _ESCAPE: Final = re.compile(rb"\\(\\|[0-3][0-7]{2}|)")
 _TIME: Final = re.compile(
@@ -51,7 +52,7 @@ def parse_bytea(text: str) -> str:
 
 def time_text(micros: int) -> str:
     """Format microseconds since midnight as a time of day, such as ``13:05:00.25``."""
-    if not 0 <= micros <= DAY_MICROS:
+    if not 0 <= micros <= MICROS_PER_DAY:
         raise ValueError(micros)
     seconds, fraction = divmod(micros, 1_000_000)
     return f"{seconds // 3600:02}:{seconds // 60 % 60:02}:{seconds % 60:02}" + f".{fraction:06}".rstrip(".0")

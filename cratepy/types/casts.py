@@ -29,18 +29,14 @@ from cratepy.types.memory_checks import check_result, nested_too_deeply
 from cratepy.types.parsing import Unparsable
 from cratepy.types.pg_names import NO_RELATIONS, RelationNames, format_type, type_oid_of_name
 from cratepy.types.pg_types import is_procedure, procedure_oid, procedure_text
-from cratepy.types.time_formatting import interval_text, timetz_text
-from cratepy.types.timestamp_format import date_text, timestamp_text
-from cratepy.types.value_sizes import cast_bytes
-from cratepy.types.values import (
-    DATE_DAYS_MAX,
-    DAY_MS,
-    DECIMAL_CONTEXT,
-    INTEGER_RANGES,
-    decimal_of,
-    float32,
-    numeric_text,
+from cratepy.types.temporal import (
+    MICROS_PER_TICK,
+    TICKS_PER_DAY,
+    TICKS_PER_SECOND,
 )
+from cratepy.types.time_formatting import interval_text, iso_date_text, iso_timestamp_text, timetz_text
+from cratepy.types.value_sizes import cast_bytes
+from cratepy.types.values import DATE_DAYS_MAX, DECIMAL_CONTEXT, INTEGER_RANGES, decimal_of, float32, numeric_text
 
 _NUMBERS: Final = frozenset(
     {
@@ -58,7 +54,6 @@ _INTEGERS: Final = frozenset({TypeKind.BYTE, TypeKind.SMALLINT, TypeKind.INTEGER
 _TIMES: Final = frozenset({TypeKind.TIMESTAMPTZ, TypeKind.TIMESTAMP, TypeKind.DATE})
 _TEXTS: Final = frozenset({TypeKind.TEXT, TypeKind.CHARACTER})
 _OBJECTS: Final = frozenset({TypeKind.OBJECT, TypeKind.GEO_SHAPE})
-_MS_PER_S: Final = 1000
 #: A cast to one of these kinds can make a large value of a small one.
 _MAY_PAD: Final = frozenset({TypeKind.CHARACTER, TypeKind.BIT, TypeKind.ARRAY})
 
@@ -179,7 +174,7 @@ def cast_to_text(value: Any, source: DataType, relations: RelationNames = NO_REL
     if isinstance(value, float):
         return float_text(value, is_single=kind == TypeKind.REAL)
     if kind in _TIMES:
-        return date_text(value) if kind == TypeKind.DATE else timestamp_text(value)
+        return iso_date_text(value) if kind == TypeKind.DATE else iso_timestamp_text(value)
     if kind == TypeKind.INTERVAL:
         return interval_text(value)
     if kind == TypeKind.TIMETZ:
@@ -295,32 +290,25 @@ def _to_timestamp(value: Any, source: DataType, target: DataType) -> int:
     if source.kind in _FLOATS:
         if math.isnan(value) or math.isinf(value):
             raise Unparsable(str(value))
-        return _check_int64(math.floor(decimal.Decimal(repr(value)) * _MS_PER_S))
+        return parsing.check_int64(math.floor(decimal.Decimal(repr(value)) * TICKS_PER_SECOND))
     if source.kind in _NUMBERS or source.kind in _TIMES:
-        return _check_int64(_truncate_to_integer(value, source))
+        return parsing.check_int64(_truncate_to_integer(value, source))
     raise Unparsable(str(value))
 
 
-def _check_int64(value: int) -> int:
-    """Return the value, or raise Unparsable if it does not fit in a signed 64-bit integer."""
-    if not -(2**63) <= value < 2**63:
-        raise Unparsable(str(value))
-    return value
-
-
 def _to_date(value: Any, source: DataType, target: DataType) -> int:
-    milliseconds = _to_timestamp(value, source, target)
-    days = milliseconds // DAY_MS
+    ticks = _to_timestamp(value, source, target)
+    days = ticks // TICKS_PER_DAY
     if abs(days) > DATE_DAYS_MAX:
         raise Unparsable(str(value))
-    return days * DAY_MS
+    return days * TICKS_PER_DAY
 
 
 def _to_time(value: Any, source: DataType, _target: DataType) -> str:
     if source.kind in _TEXTS:
         return parse_time_of_day(value)
     if source.is_timestamp:
-        return time_text(value % DAY_MS * 1000)
+        return time_text(value % TICKS_PER_DAY * MICROS_PER_TICK)
     if source.kind == TypeKind.TIMETZ:
         return time_text(value[0])
     raise Unparsable(str(value))

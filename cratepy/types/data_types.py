@@ -14,8 +14,8 @@ object:
   string types          ``str`` (text, varchar, char, ip, uuid, bit, json)
   bytea, time, jsonb    ``str``, as PostgreSQL prints it (:mod:`cratepy.types.canonical_strings`)
   enum, row, range      ``str``, as PostgreSQL prints it (:mod:`cratepy.types.user_type_values`)
-  timestamp(tz), date   ``int``: milliseconds since 1970-01-01T00:00:00Z (a date is midnight)
-  interval              ``list`` ``[months, days, milliseconds]``
+  timestamp(tz), date   ``int``: ticks since 1970 (:mod:`cratepy.types.temporal`); a date is a midnight
+  interval              ``list`` ``[months, days, ticks]``
   object                ``dict``
   array                 ``list``
   NULL                  ``None``
@@ -133,7 +133,7 @@ class DataType(msgspec.Struct, frozen=True, gc=False, omit_defaults=True):
             return "undefined"
         if self.kind == TypeKind.NUMERIC and self.precision is not None:
             return f"numeric({self.precision},{self.scale})" if self.scale is not None else f"numeric({self.precision})"
-        return self.kind
+        return str(self.kind)
 
     def field(self, name: str) -> DataType | None:
         """Return the type of an object's declared field, or None."""

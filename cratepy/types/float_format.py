@@ -1,4 +1,4 @@
-"""Formats floats in Java's style: ``1.0E20``, ``1.0E-7``, ``0.1``, ``NaN``, ``-Infinity``.
+"""Formats floats in Java's style, as CrateDB sends them: ``1.0E20``, ``1.0E-7``, ``0.1``, ``NaN``, ``-Infinity``.
 
 The output has the shortest digits that parse back to the same number, with an exponent outside [10⁻³, 10⁷). Source:
 ``Double.toString`` and ``Float.toString`` (JDK 19 and later).
@@ -6,42 +6,42 @@ The output has the shortest digits that parse back to the same number, with an e
 
 from __future__ import annotations
 
-import math
-
 import numpy as np
 
 
 def float_text(value: float, *, is_single: bool = False) -> str:
-    """Format a float as Java does. With ``is_single``, use the shortest digits of the 32-bit number."""
-    if math.isnan(value):
+    """Format a real if ``is_single`` is true, and a double otherwise."""
+    return real_text(value) if is_single else double_text(value)
+
+
+def double_text(value: float) -> str:
+    """Format a double as Java does, with the shortest digits: positional from 10^-3 up to 10^7, else
+    ``d.dddE<exponent>``.
+    """
+    if value != value:
         return "NaN"
-    if math.isinf(value):
+    magnitude = -value if value < 0 else value
+    if 1e-3 <= magnitude < 1e7 or magnitude == 0:
+        return repr(value)
+    if magnitude == float("inf"):
         return "Infinity" if value > 0 else "-Infinity"
-    if value == 0:
-        return "-0.0" if math.copysign(1.0, value) < 0 else "0.0"
-    digits, exponent, sign = _shortest_digits(value, is_single=is_single)
-    if -3 <= exponent < 7:
-        return sign + _format_positional(digits, exponent)
-    fraction = digits[1:] or "0"
-    return f"{sign}{digits[0]}.{fraction}E{exponent}"
+    return _to_scientific(repr(value))
 
 
-def _shortest_digits(value: float, *, is_single: bool) -> tuple[str, int, str]:
-    """Return a float's shortest round-trip digits without a point, the exponent of the first digit, and the sign."""
-    text = np.format_float_scientific(np.float32(value), trim="-") if is_single else format_scientific(value)
+def real_text(value: float) -> str:
+    """Format a real like :func:`double_text`, with the shortest digits that identify the 32-bit number."""
+    text = str(np.float32(value))
+    return text if 1e-3 <= abs(value) < 1e7 and "e" not in text else double_text(float(text))
+
+
+def _to_scientific(text: str) -> str:
+    """Rewrite a number in Java's scientific notation: ``1e+20`` becomes ``1.0E20``, and ``0.0001``
+    becomes ``1.0E-4``.
+    """
     sign = "-" if text.startswith("-") else ""
     mantissa, _, exponent = text.lstrip("-").partition("e")
-    return mantissa.replace(".", "").rstrip("0") or "0", int(exponent), sign
-
-
-def format_scientific(value: float) -> str:
-    text: str = np.format_float_scientific(value, trim="-")
-    return text
-
-
-def _format_positional(digits: str, exponent: int) -> str:
-    """Format digits in positional notation, given the exponent of the first digit."""
-    if exponent < 0:
-        return "0." + "0" * (-exponent - 1) + digits
-    whole = digits[: exponent + 1].ljust(exponent + 1, "0")
-    return f"{whole}.{digits[exponent + 1 :] or '0'}"
+    whole, _, fraction = mantissa.partition(".")
+    digits = (whole + fraction).lstrip("0")
+    point = len(whole) + int(exponent or 0) - (len(whole + fraction) - len(digits))
+    digits = digits.rstrip("0")
+    return f"{sign}{digits[0]}.{digits[1:] or '0'}E{point - 1}"

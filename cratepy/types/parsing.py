@@ -1,8 +1,8 @@
 """Parses strings into SQL values: numbers, booleans, timestamps, times, intervals, IP addresses, points and arrays.
 
-The parsers raise :class:`Unparsable`, and ``casts`` turns that into the error message. They follow CrateDB's
-``BooleanType``, ``TimestampType``, ``TimeTZParser``, ``IntervalParser`` and ``ArrayLiteral``, but reject the malformed
-input that CrateDB accepts.
+Casts, imports and the text parameters of PostgreSQL clients all use these parsers. They raise :class:`Unparsable`, and
+the caller turns that into the error message. They accept CrateDB's formats and PostgreSQL's output styles, but reject
+the malformed input that CrateDB accepts.
 """
 
 from __future__ import annotations
@@ -11,14 +11,26 @@ import datetime
 import decimal
 import math
 import re
+from collections.abc import Callable
 from typing import Any, Final
 
 import msgspec
 
 from cratepy import limits
 from cratepy.types import intervals
-from cratepy.types.intervals import DAY_MS
 from cratepy.types.ip_addresses import normalize_address
+from cratepy.types.temporal import (
+    DAYS_PER_MONTH,
+    MICROS_PER_DAY,
+    MICROS_PER_TICK,
+    TICKS_PER_DAY,
+    TICKS_PER_HOUR,
+    TICKS_PER_MILLISECOND,
+    TICKS_PER_MINUTE,
+    TICKS_PER_SECOND,
+    days_from_civil,
+    days_of_month,
+)
 
 
 class Unparsable(ValueError):
@@ -28,8 +40,8 @@ class Unparsable(ValueError):
 _INTEGER: Final = re.compile(r"[+-]?[0-9]+")
 _FLOAT: Final = re.compile(r"[+-]?(?:[0-9]++\.?[0-9]*+|\.[0-9]+)(?:[eE][+-]?[0-9]+)?")
 _BOOLEANS: Final = {
-    **dict.fromkeys(("t", "true", "y", "yes", "on", "1"), True),
-    **dict.fromkeys(("f", "false", "n", "no", "off", "0"), False),
+    **dict.fromkeys(("t", "tr", "tru", "true", "y", "ye", "yes", "on", "1"), True),
+    **dict.fromkeys(("f", "fa", "fal", "fals", "false", "n", "no", "of", "off", "0"), False),
 }
 
 
@@ -85,30 +97,33 @@ def parse_uuid(text: str) -> str:
 
 # --- timestamps and times --------------------------------------------------------------------------------------------
 
+_ZONE: Final = r"\s*+(?P<zone>Z|z|UTC|[+-]\d{1,2}(?::?\d{2}){0,2})?"
 _TIMESTAMP: Final = re.compile(
-    r"(?P<year>[+-]?\d{4,9})-(?P<month>\d{1,2})-(?P<day>\d{1,2})"
-    r"(?:[T ](?P<hour>\d{1,2}):(?P<minute>\d{2})(?::(?P<second>\d{2})(?:\.(?P<fraction>\d{1,9}))?)?)?"
-    r"\s?(?P<zone>Z|z|[+-]\d{1,2}(?::?\d{2})?(?::?\d{2})?)?(?P<era> BC)?"
+    r"\s*+(?P<year>[+-]?(?P<year_digits>\d{1,9}))-(?P<month>\d{1,2})-(?P<day>\d{1,2})"
+    r"(?:[T ]++(?P<hour>\d{1,2})(?::(?P<minute>\d{2})(?::(?P<second>\d{2})(?:[.,](?P<fraction>\d++))?)?)?)?"
+    rf"{_ZONE}\s*+(?P<era>BC|AD)?\s*+"
 )
 _TIME: Final = re.compile(
-    r"(?P<hour>\d{2}):?(?P<minute>\d{2})?(?::?(?P<second>\d{2})(?:\.(?P<fraction>\d{1,9}))?)?"
-    r"\s?(?P<zone>Z|z|[+-]\d{1,2}(?::?\d{2})?)?"
+    r"\s*+(?P<hour>\d{2}|\d(?=:\d)):?(?P<minute>\d{2})?(?::?(?P<second>\d{2})(?:\.(?P<fraction>\d++))?)?"
+    rf"{_ZONE}\s*+"
 )
 _ZONE_MAX_S: Final = 18 * 3600
 _ZONE_MAX: Final = datetime.timedelta(seconds=_ZONE_MAX_S)
 _EPOCH: Final = datetime.datetime(1970, 1, 1)
 _PLAIN_TIMESTAMP: Final = re.compile(
-    r"\d{4}-\d\d-\d\d(?:[T ](?:[01]\d|2[0-3]):\d\d:\d\d(?:\.\d{1,6})?(?:Z|[+-]\d\d:[0-5]\d)?)?\Z", re.ASCII
+    r"\d{4}-\d\d-\d\d(?:[T ](?:[01]\d|2[0-3]):\d\d:\d\d(?:\.\d{1,6})?(?:Z|[+-]\d\d(?::[0-5]\d)?)?)?\Z", re.ASCII
 )
 
 
-def parse_timestamp(text: str, *, keeps_zone: bool) -> int:
-    """Parse a timestamp into milliseconds since 1970. A bare integer is taken as milliseconds.
+def parse_timestamp(text: str, *, keeps_zone: bool, is_lenient: bool = False) -> int:
+    """Parse a timestamp into ticks since 1970. A bare integer is taken as ticks.
 
-    A UTC offset in the text is ignored unless ``keeps_zone`` is true.
+    A UTC offset in the text is ignored unless ``keeps_zone`` is true. ``is_lenient`` also accepts what is probably a
+    mistake: a year of fewer than four digits (``01-02-24`` is in the year 1), a time after 24:00 and an impossible
+    offset. Parameters have always accepted these, but a cast or an import must not turn them into wrong values.
     """
     plain = parse_iso_timestamp(text, keeps_zone=keeps_zone)
-    return parse_general_timestamp(text, keeps_zone=keeps_zone) if plain is None else plain
+    return parse_general_timestamp(text, keeps_zone=keeps_zone, is_lenient=is_lenient) if plain is None else plain
 
 
 def parse_iso_timestamp(text: str, *, keeps_zone: bool) -> int | None:
@@ -129,202 +144,199 @@ def parse_iso_timestamp(text: str, *, keeps_zone: bool) -> int | None:
             return None
         if keeps_zone:
             since -= offset
-    return since.days * DAY_MS + since.seconds * 1_000 + since.microseconds // 1_000
+    return since.days * TICKS_PER_DAY + since.seconds * TICKS_PER_SECOND + since.microseconds // MICROS_PER_TICK
 
 
-def parse_general_timestamp(text: str, *, keeps_zone: bool) -> int:
+def parse_general_timestamp(text: str, *, keeps_zone: bool, is_lenient: bool = False) -> int:
     """Parse a timestamp in any supported format. This is the general path of :func:`parse_timestamp`."""
     if _INTEGER.fullmatch(text):
-        return _check_int64(int(text), text)
+        return check_int64(int(text))
     match = _TIMESTAMP.fullmatch(text)
-    # A year above 9999 needs a sign, except in the form that the server itself prints, which has milliseconds.
-    if match is None or (len(match["year"]) > 4 and match["year"][0] not in "+-" and not match["fraction"]):
+    if match is None:
         raise Unparsable(text)
     year, month, day = int(match["year"]), int(match["month"]), int(match["day"])
-    if match["era"]:
-        if year < 1:
-            raise Unparsable(text)
-        year = 1 - year
-    if not 1 <= month <= 12 or not 1 <= day <= intervals.days_of_month(year, month):
+    is_before_christ = match["era"] == "BC"
+    if not is_lenient and (len(match["year_digits"]) < 4 or (is_before_christ and year < 1)):
         raise Unparsable(text)
-    time = _time_ms(match, text)
-    result = intervals.days_from_civil(year, month, day) * DAY_MS + time
-    if keeps_zone:
-        result -= _zone_seconds(match["zone"], text) * 1000
-    return _check_int64(result, text)
+    if is_before_christ:
+        year = 1 - year
+    if not 1 <= month <= 12 or not 1 <= day <= days_of_month(year, month):
+        raise Unparsable(text)
+    ticks = days_from_civil(year, month, day) * TICKS_PER_DAY + _time_micros(match, is_lenient) // MICROS_PER_TICK
+    return check_int64(ticks - _zone_seconds(match, is_lenient) * TICKS_PER_SECOND if keeps_zone else ticks)
 
 
-def _check_int64(value: int, text: str) -> int:
+def check_int64(value: int) -> int:
     """Return the value, or raise Unparsable if it does not fit in a signed 64-bit integer."""
     if not -(2**63) <= value < 2**63:
-        raise Unparsable(text)
+        raise Unparsable(value)
     return value
 
 
-def _time_ms(match: re.Match[str], text: str) -> int:
-    return _time_micros(match, text) // 1000
+def _time_micros(match: re.Match[str], is_lenient: bool) -> int:
+    """Return the microseconds since midnight of a matched time. A leap second counts as the next second."""
+    hour, minute, second = int(match["hour"] or 0), int(match["minute"] or 0), int(match["second"] or 0)
+    micros = (hour * 3600 + minute * 60 + second) * 1_000_000 + int((match["fraction"] or "")[:6].ljust(6, "0"))
+    if hour > 24 or minute > 59 or second > 60 or (micros > MICROS_PER_DAY and not is_lenient):
+        raise Unparsable(match.string)
+    return micros
 
 
-def _time_micros(match: re.Match[str], text: str) -> int:
-    hour, minute, second = (int(match[name] or 0) for name in ("hour", "minute", "second"))
-    if hour > 23 or minute > 59 or second > 59:
-        raise Unparsable(text)
-    fraction = int((match["fraction"] or "0").ljust(9, "0")) // 1000
-    return (hour * 3600 + minute * 60 + second) * 1_000_000 + fraction
-
-
-def _zone_seconds(zone: str | None, text: str) -> int:
-    """Parse a UTC offset such as ``+01:30`` into seconds. ``text`` is the whole input, for the error."""
-    if zone is None or zone in "Zz":
+def _zone_seconds(match: re.Match[str], is_lenient: bool) -> int:
+    """Return the seconds east of UTC of a matched offset such as ``+01:30``."""
+    zone = match["zone"]
+    if zone is None or zone[0] not in "+-":
         return 0
     digits = zone[1:].replace(":", "")
     if len(digits) % 2:
         digits = "0" + digits
     hours, minutes, seconds = int(digits[0:2]), int(digits[2:4] or 0), int(digits[4:6] or 0)
     total = hours * 3600 + minutes * 60 + seconds
-    if minutes > 59 or total > _ZONE_MAX_S:
-        raise Unparsable(text)
+    if (minutes > 59 or total > _ZONE_MAX_S) and not is_lenient:
+        raise Unparsable(match.string)
     return -total if zone[0] == "-" else total
 
 
-def parse_time(text: str) -> list[int]:
-    """Parse a time with time zone into ``[microseconds since midnight, offset in seconds]``.
+def parse_time(text: str, *, is_lenient: bool = False) -> list[int]:
+    """Parse a time with time zone into ``[microseconds since midnight, seconds east of UTC]``.
 
-    A bare integer is taken as microseconds, unless it has 2, 4 or 6 digits.
+    A bare integer is taken as microseconds, unless it has 2, 4 or 6 digits. For ``is_lenient`` see
+    :func:`parse_timestamp`.
     """
     if _INTEGER.fullmatch(text) and len(text) not in (2, 4, 6):
         micros = int(text)
-        if not 0 <= micros <= 86_400_000_000:
+        if not 0 <= micros <= MICROS_PER_DAY:
             raise Unparsable(text)
         return [micros, 0]
     match = _TIME.fullmatch(text)
     if match is None:
         raise Unparsable(text)
-    return [_time_micros(match, text), _zone_seconds(match["zone"], text)]
+    return [_time_micros(match, is_lenient), _zone_seconds(match, is_lenient)]
 
 
 # --- intervals -------------------------------------------------------------------------------------------------------
 
-#: Unit → (months, days, milliseconds).
-_UNITS: Final[dict[str, tuple[int, int, int]]] = {
-    **dict.fromkeys(("millennium", "millennia", "millenniums", "mil", "mils"), (12_000, 0, 0)),
-    **dict.fromkeys(("century", "centuries", "cent", "c"), (1_200, 0, 0)),
-    **dict.fromkeys(("decade", "decades", "dec", "decs"), (120, 0, 0)),
-    **dict.fromkeys(("year", "years", "y", "yr", "yrs"), (12, 0, 0)),
-    **dict.fromkeys(("month", "months", "mon", "mons"), (1, 0, 0)),
-    **dict.fromkeys(("week", "weeks", "w"), (0, 7, 0)),
-    **dict.fromkeys(("day", "days", "d"), (0, 1, 0)),
-    **dict.fromkeys(("hour", "hours", "h", "hr", "hrs"), (0, 0, 3_600_000)),
-    **dict.fromkeys(("minute", "minutes", "min", "mins", "m"), (0, 0, 60_000)),
-    **dict.fromkeys(("second", "seconds", "sec", "secs", "s"), (0, 0, 1_000)),
-    **dict.fromkeys(("millisecond", "milliseconds", "msec", "msecs", "ms"), (0, 0, 1)),
+_Amount = int | decimal.Decimal
+_MONTHS, _DAYS, _TICKS = range(3)
+#: For each unit, the field of an interval that it counts in, and its size there. Any unit may also end in an ``s``.
+_UNITS: Final[dict[str, tuple[int, _Amount]]] = {
+    **dict.fromkeys(("millennium", "millennia", "mil"), (_MONTHS, 12_000)),
+    **dict.fromkeys(("century", "centuries", "cent", "c"), (_MONTHS, 1_200)),
+    **dict.fromkeys(("decade", "dec"), (_MONTHS, 120)),
+    **dict.fromkeys(("year", "yr", "y"), (_MONTHS, 12)),
+    **dict.fromkeys(("month", "mon"), (_MONTHS, 1)),
+    **dict.fromkeys(("week", "w"), (_DAYS, 7)),
+    **dict.fromkeys(("day", "d"), (_DAYS, 1)),
+    **dict.fromkeys(("hour", "hr", "h"), (_TICKS, TICKS_PER_HOUR)),
+    **dict.fromkeys(("minute", "min", "m"), (_TICKS, TICKS_PER_MINUTE)),
+    **dict.fromkeys(("second", "sec", "s"), (_TICKS, TICKS_PER_SECOND)),
+    **dict.fromkeys(("millisecond", "msec", "ms"), (_TICKS, TICKS_PER_MILLISECOND)),
+    **dict.fromkeys(("microsecond", "usec", "us"), (_TICKS, decimal.Decimal(1) / MICROS_PER_TICK)),
 }
-_MICROSECONDS: Final = frozenset({"microsecond", "microseconds", "usec", "usecs", "us"})
 _PERIOD: Final = re.compile(
-    r"(?P<sign>-?)P(?:(?P<years>-?\d+)Y)?(?:(?P<months>-?\d+)M)?(?:(?P<weeks>-?\d+)W)?(?:(?P<days>-?\d+)D)?"
-    r"(?:T(?:(?P<hours>-?\d+)H)?(?:(?P<minutes>-?\d+)M)?(?:(?P<seconds>-?\d+(?:\.\d+)?)S)?)?"
+    r"(-?)P(?:(-?\d+)Y)?(?:(-?\d+)M)?(?:(-?\d+)W)?(?:(-?\d+)D)?(?:T(?:(-?\d+)H)?(?:(-?\d+)M)?(?:(-?\d+(?:\.\d+)?)S)?)?"
 )
-_NUMBER: Final = re.compile(r"[+-]?\d+(?:\.\d+)?(?:[eE][+-]?\d+)?")
-_CLOCK: Final = re.compile(r"(?P<sign>[+-]?)(?P<hours>\d+):(?P<minutes>\d{1,2})(?::(?P<seconds>\d{1,2}(?:\.\d+)?))?")
-_YEAR_MONTH: Final = re.compile(r"(?P<sign>[+-]?)(?P<years>\d+)-(?P<months>\d+)")
-_NUMBER_AND_UNIT: Final = re.compile(r"([+-]?\d+(?:\.\d+)?)([a-zA-Z]+)")
+_PERIOD_UNITS: Final = ("year", "month", "week", "day", "hour", "minute", "second")
+_NUMBER: Final = r"[+-]?\d++(?:\.\d++)?(?:e[+-]?\d++)?+"
+#: One component of an interval. A number without a unit counts days before a time, and seconds at the end.
+_COMPONENT: Final = re.compile(
+    rf"\s*+(?:(?P<count>{_NUMBER})\s*+(?P<unit>[a-z]++)"
+    r"|(?P<sign>[+-]?)(?P<hour>\d++):(?P<minute>\d{1,2})(?::(?P<second>\d{1,2}(?:\.\d++)?))?(?![\d.:])"
+    r"|(?<!\S)(?P<year_sign>[+-]?)(?P<year>\d++)-(?P<month>\d++)(?!\S)"
+    rf"|(?<!\S)(?P<bare>{_NUMBER})(?:\Z|(?=(?P<before_time>\s++[+-]?\d++:))))"
+)
 
 
 def parse_interval(text: str) -> list[int]:
-    """Parse an interval in SQL standard (``1-2 3 4:05:06``), PostgreSQL (``1 year 2 mons``) or ISO 8601
-    (``P1Y2M3DT4H``) format.
+    """Parse an interval for a cast, which carries whole days out of the time and drops a fraction of a tick."""
+    return intervals.make_interval(*parse_interval_fields(text, int))
+
+
+def parse_interval_fields(text: str, to_ticks: Callable[[_Amount], int] = round) -> list[int]:
+    """Parse an interval into ``[months, days, ticks]``, in which ``36 hours`` stays a time.
+
+    It may be in the format of standard SQL (``1-2 3 4:05:06``), PostgreSQL (``1 year 2 mons``) or ISO 8601
+    (``P1Y2M3DT4H``). A fraction of a month or a day is carried down, and ``to_ticks`` rounds the time.
     """
-    period = _PERIOD.fullmatch(text)
-    if period is not None and len(text.lstrip("-")) > 1 and text[-1] not in "PT":
-        return _iso_interval(period)
-    if text != text.strip() or not text:
+    period = _PERIOD.fullmatch(text.strip())
+    if period is not None:
+        is_negated = bool(period[1])
+        parts = [(count, unit) for count, unit in zip(period.groups()[1:], _PERIOD_UNITS, strict=True) if count]
+    else:
+        words = text.strip().lower().removeprefix("@")
+        is_negated = words.endswith("ago") and words[-4:-3].isspace()
+        parts = _split_interval(words[:-3].rstrip() if is_negated else words)
+    if not parts:
         raise Unparsable(text)
-    words = [part for word in text.removeprefix("@").split() for part in _split_unit(word)]
-    is_ago = words[-1:] == ["ago"]
-    if is_ago:
-        words = words[:-1]
-    if not words:
-        raise Unparsable(text)
-    total = [0, 0, 0]
-    position = 0
-    while position < len(words):
-        used, parts = _parse_interval_component(words, position, text)
-        total = [a + b for a, b in zip(total, parts, strict=True)]
-        position += used
-    value = intervals.make_interval(*total)
-    return intervals.negate(value) if is_ago else value
+    totals: list[_Amount] = [0, 0, 0]
+    for count, unit in parts:
+        known = _UNITS.get(unit) or _UNITS.get(unit.removesuffix("s"))
+        if known is None:
+            raise Unparsable(text)
+        totals[known[0]] += _parse_amount(count) * known[1]
+    months, days, ticks = totals
+    days += (months - int(months)) * DAYS_PER_MONTH
+    ticks += (days - int(days)) * TICKS_PER_DAY
+    fields = [int(months), int(days), to_ticks(ticks)]
+    return intervals.negate(fields) if is_negated else fields
 
 
-def _split_unit(word: str) -> list[str]:
-    """Split a word such as ``1h`` into its number and its unit. Other words, such as ``1e3``, stay whole."""
-    match = None if _NUMBER.fullmatch(word) else _NUMBER_AND_UNIT.fullmatch(word)
-    return [word] if match is None else [match[1], match[2]]
+def _split_interval(text: str) -> list[tuple[str, str]]:
+    """Split a lower-case interval in SQL's or PostgreSQL's format into pairs of a number and a unit."""
+    parts, position = [], 0
+    while position < len(text):
+        found = _COMPONENT.match(text, position)
+        if found is None:
+            raise Unparsable(text)
+        position = found.end()
+        if found["count"]:
+            parts.append((found["count"], found["unit"]))
+        elif found["hour"]:
+            parts += [(found["sign"] + found[unit], unit) for unit in ("hour", "minute", "second") if found[unit]]
+        elif found["year"]:
+            parts += [(found["year_sign"] + found[unit], unit) for unit in ("year", "month")]
+        else:
+            parts.append((found["bare"], "day" if found["before_time"] else "second"))
+    return parts
 
 
-def _parse_interval_component(words: list[str], position: int, text: str) -> tuple[int, tuple[int, int, int]]:
-    """Parse the interval component at ``position``. Return the words consumed and its (months, days, milliseconds)."""
-    word = words[position]
-    if (clock := _CLOCK.fullmatch(word)) is not None:
-        milliseconds = _clock_ms(clock)
-        return 1, (0, 0, -milliseconds if clock["sign"] == "-" else milliseconds)
-    if (year_month := _YEAR_MONTH.fullmatch(word)) is not None:
-        months = int(year_month["years"]) * 12 + int(year_month["months"])
-        return 1, (-months if year_month["sign"] == "-" else months, 0, 0)
-    if not _NUMBER.fullmatch(word):
-        raise Unparsable(text)
-    if position + 1 < len(words) and words[position + 1].lower() in _MICROSECONDS:
-        return 2, _scale_unit(decimal.Decimal(word) / 1000, (0, 0, 1), text)
-    if position + 1 < len(words) and words[position + 1].lower() in _UNITS:
-        return 2, _scale_unit(decimal.Decimal(word), _UNITS[words[position + 1].lower()], text)
-    if position + 1 < len(words) and _CLOCK.fullmatch(words[position + 1]):
-        return 1, _scale_unit(decimal.Decimal(word), (0, 1, 0), text)
-    if position + 1 == len(words) and (position == 0 or _NUMBER.fullmatch(word)):
-        return 1, _scale_unit(decimal.Decimal(word), (0, 0, 1000), text)
-    raise Unparsable(text)
-
-
-def _clock_ms(clock: re.Match[str]) -> int:
-    seconds = decimal.Decimal(clock["seconds"] or 0)
-    return int(clock["hours"]) * 3_600_000 + int(clock["minutes"]) * 60_000 + int(seconds * 1000)
-
-
-def _scale_unit(count: decimal.Decimal, unit: tuple[int, int, int], text: str) -> tuple[int, int, int]:
-    """Multiply a (months, days, milliseconds) unit by a count. Raise Unparsable for a fraction of months or days."""
+def _parse_amount(text: str) -> _Amount:
+    """Parse the number of an interval's component exactly."""
+    if len(text) < limits.NUMBER_CHARS_MAX and text.isdigit():
+        return int(text)
+    try:
+        amount = decimal.Decimal(text)
+    except decimal.InvalidOperation as error:
+        raise Unparsable(text) from error
     # Converting 1e999999999 to an integer would take minutes.
-    if count.adjusted() > limits.NUMBER_CHARS_MAX or (count != int(count) and not unit[2]):
+    if amount.adjusted() > limits.NUMBER_CHARS_MAX:
         raise Unparsable(text)
-    months, days, milliseconds = (int(count * part) for part in unit)
-    return months, days, milliseconds
-
-
-def _iso_interval(period: re.Match[str]) -> list[int]:
-    def number(name: str) -> int:
-        return int(period[name] or 0)
-
-    months = number("years") * 12 + number("months")
-    days = number("weeks") * 7 + number("days")
-    milliseconds = number("hours") * 3_600_000 + number("minutes") * 60_000
-    milliseconds += int(decimal.Decimal(period["seconds"] or 0) * 1000)
-    value = intervals.make_interval(months, days, milliseconds)
-    return intervals.negate(value) if period["sign"] else value
+    return amount
 
 
 # --- shapes and arrays -----------------------------------------------------------------------------------------------
 
 _PAIR: Final = re.compile(r"\(\s*([^\s,]+)\s*,\s*([^\s,]+)\s*\)")
-_POINT: Final = re.compile(r"POINT\s*\(\s*(\S+)\s+(\S+)\s*\)", re.IGNORECASE)
+_POINT: Final = re.compile(r"(?:POINT\s*+)?(\(\s*+)?([^\s()]++)\s++([^\s()]++)(?(1)\s*+\))", re.IGNORECASE)
 
 
 def parse_point(text: str) -> list[float]:
-    """Parse ``POINT (lon lat)``, ``[lon, lat]`` or PostgreSQL's ``(lon,lat)`` into ``[longitude, latitude]``."""
-    match = _POINT.fullmatch(text.strip()) or _PAIR.fullmatch(text.strip())
-    if match is not None:
-        return validate_point([parse_float(match[1]), parse_float(match[2])], text)
-    try:
-        value = msgspec.json.decode(text)
-    except (msgspec.DecodeError, RecursionError) as error:
-        raise Unparsable(text) from error
-    return validate_point(value, text)
+    """Parse a point like :func:`parse_coordinates`, and check that it is a longitude and a latitude."""
+    return validate_point(parse_coordinates(text), text)
+
+
+def parse_coordinates(text: str) -> list[float]:
+    """Parse ``POINT (x y)``, ``[x, y]`` or PostgreSQL's ``(x,y)`` into two numbers."""
+    text = text.strip()
+    if text.startswith("["):
+        try:
+            return list(msgspec.json.decode(text, type=tuple[float, float]))
+        except msgspec.DecodeError as error:
+            raise Unparsable(text) from error
+    match = _PAIR.fullmatch(text) or _POINT.fullmatch(text)
+    if match is None:
+        raise Unparsable(text)
+    return [parse_float(number) for number in match.groups()[-2:]]
 
 
 def validate_point(value: Any, shown: object) -> list[float]:
@@ -348,27 +360,31 @@ def strip_array_bounds(text: str) -> str:
     return _BOUNDS.sub("", text.strip())
 
 
-def parse_array(text: str) -> list[Any]:
-    """Parse a PostgreSQL array literal such as ``{a,"b",NULL,{c}}`` into nested lists of strings and None."""
-    position, items = _parse_array_items(text.strip(), 0, 1)
+def parse_array(text: str, *, is_lenient: bool = False) -> list[Any]:
+    """Parse a PostgreSQL array literal such as ``{a,"b",NULL,{c}}`` into nested lists of strings and None.
+
+    With ``is_lenient``, quotes and opening braces inside an unquoted element belong to its value.
+    """
+    position, items = _parse_array_items(text.strip(), 0, 1, _LENIENT_ITEM if is_lenient else _PLAIN_ITEM)
     if position != len(text.strip()):
         raise Unparsable(text)
     return items
 
 
 #: Only these pad an element of an array. Other spaces, such as U+00A0 and U+3000, belong to its value.
-ARRAY_PADDING: Final = " \t\n\r\v\f"
+_ARRAY_PADDING: Final = " \t\n\r\v\f"
 _PLAIN_ITEM: Final = re.compile(r'(?>\s*+(?:[^{},"\s\\]++|\\.))++', re.ASCII | re.DOTALL)
+_LENIENT_ITEM: Final = re.compile(r'(?!")(?:\s*+(?:[^},\s\\]++|\\.))++', re.ASCII | re.DOTALL)
 _QUOTED_ITEM: Final = re.compile(r'"((?>[^"\\]++|\\.)*+)"', re.DOTALL)
 _ESCAPED: Final = re.compile(r"\\(.)", re.DOTALL)
 
 
-def unescape_array_item(text: str) -> str:
+def _unescape_array_item(text: str) -> str:
     """Remove the backslashes that protect the characters of an array element."""
     return _ESCAPED.sub(r"\1", text) if "\\" in text else text
 
 
-def _parse_array_items(text: str, position: int, depth: int) -> tuple[int, list[Any]]:
+def _parse_array_items(text: str, position: int, depth: int, plain_item: re.Pattern[str]) -> tuple[int, list[Any]]:
     """Parse the braced list at ``position``. Return the position after it and its items."""
     if not text.startswith("{", position) or depth > limits.STATEMENT_NESTING_MAX:
         raise Unparsable(text)
@@ -379,11 +395,11 @@ def _parse_array_items(text: str, position: int, depth: int) -> tuple[int, list[
     while True:
         item: Any
         if text.startswith("{", position):
-            position, item = _parse_array_items(text, position, depth + 1)
+            position, item = _parse_array_items(text, position, depth + 1, plain_item)
         elif (quoted := _QUOTED_ITEM.match(text, position)) is not None:
-            position, item = quoted.end(), unescape_array_item(quoted[1])
-        elif (plain := _PLAIN_ITEM.match(text, position)) is not None:
-            position, item = plain.end(), None if plain[0].lower() == "null" else unescape_array_item(plain[0])
+            position, item = quoted.end(), _unescape_array_item(quoted[1])
+        elif (plain := plain_item.match(text, position)) is not None:
+            position, item = plain.end(), None if plain[0].lower() == "null" else _unescape_array_item(plain[0])
         else:
             raise Unparsable(text)
         items.append(item)
@@ -396,6 +412,6 @@ def _parse_array_items(text: str, position: int, depth: int) -> tuple[int, list[
 
 
 def _skip_spaces(text: str, position: int) -> int:
-    while position < len(text) and text[position] in ARRAY_PADDING:
+    while position < len(text) and text[position] in _ARRAY_PADDING:
         position += 1
     return position

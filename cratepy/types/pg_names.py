@@ -129,5 +129,5 @@ def type_name(data_type: DataType) -> str:
     return (
         data_type.name
         if data_type.kind not in (TypeKind.TEXT, TypeKind.CHARACTER, TypeKind.NUMERIC, TypeKind.BIT)
-        else data_type.kind
+        else str(data_type.kind)
     )

@@ -1,11 +1,82 @@
-"""Formats intervals and times with a time zone, for PostgreSQL and HTTP clients and for casts to text.
+"""Formats timestamps, dates, intervals and times with a time zone.
 
-Protocols and functions share this module so that they agree. The format is PostgreSQL's, except that an interval's time
-is always printed, as in CrateDB. Where CrateDB prints intervals that PostgreSQL clients cannot parse (``-1 days
-00:00:-01``), PostgreSQL's signs are used.
+Timestamps and dates have two formats. Clients get CrateDB's, with every digit of the fraction and `` BC`` for early
+years. A cast to text gives the ``iso_`` format, without trailing zeros and with a sign for years outside 1 to 9999.
+
+Intervals are in PostgreSQL's format, except that the time is always printed, as in CrateDB. Where CrateDB prints
+intervals that PostgreSQL clients cannot parse (``-1 days 00:00:-01``), PostgreSQL's signs are used.
 """
 
 from __future__ import annotations
+
+from datetime import date
+from typing import Any, Final
+
+import pyarrow as pa
+
+from cratepy.types import lazy_compute as pc
+from cratepy.types.temporal import (
+    ARROW_TIMESTAMP,
+    FRACTION_DIGITS,
+    TICKS_PER_DAY,
+    YEAR_1,
+    YEAR_10000,
+    civil_from_days,
+    split_clock,
+)
+
+_EPOCH_ORDINAL: Final = date(1970, 1, 1).toordinal()
+_CLIENT_TIMESTAMP: Final = f"%s %02d:%02d:%02d.%0{FRACTION_DIGITS}d%s"
+#: Trailing zeros of a fraction, together with the point if nothing else follows it.
+_ZEROS: Final = r"\.0+$|(\.\d*[1-9])0+$"
+
+
+def timestamp_text(timestamp: int) -> str:
+    """Format a timestamp for clients, as ``2026-11-20 13:00:00.000``."""
+    day, era = _date_and_era(timestamp)
+    return _CLIENT_TIMESTAMP % (day, *split_clock(timestamp % TICKS_PER_DAY), era)
+
+
+def timestamptz_text(timestamp: int) -> str:
+    """Format a timestamp like :func:`timestamp_text`, with the offset, which is always ``+00``."""
+    text = timestamp_text(timestamp)
+    return f"{text[:-3]}+00 BC" if text.endswith(" BC") else f"{text}+00"
+
+
+def date_text(midnight: int) -> str:
+    """Format a date for clients, as ``2026-11-20``."""
+    return "".join(_date_and_era(midnight))
+
+
+def _date_and_era(timestamp: int) -> tuple[str, str]:
+    """Return the ``YYYY-MM-DD`` text of a timestamp's day and its era suffix, which is `` BC`` or empty."""
+    if YEAR_1 <= timestamp < YEAR_10000:
+        return date.fromordinal(_EPOCH_ORDINAL + timestamp // TICKS_PER_DAY).isoformat(), ""
+    year, month, day = civil_from_days(timestamp // TICKS_PER_DAY)
+    return f"{year if year > 0 else 1 - year:04d}-{month:02d}-{day:02d}", "" if year > 0 else " BC"
+
+
+def iso_date_text(midnight: int) -> str:
+    """Format a date for a cast to text, as ``2026-11-20``."""
+    year, month, day = civil_from_days(midnight // TICKS_PER_DAY)
+    shown = f"{year:04d}" if 1 <= year <= 9999 else f"{year:+05d}"
+    return f"{shown}-{month:02d}-{day:02d}"
+
+
+def iso_timestamp_text(timestamp: int) -> str:
+    """Format a timestamp for a cast to text, as ``2026-11-20 13:00:00`` or ``2026-11-20 13:00:00.25``."""
+    hours, minutes, seconds, fraction = split_clock(timestamp % TICKS_PER_DAY)
+    part = f".{fraction:0{FRACTION_DIGITS}d}".rstrip("0") if fraction else ""
+    return f"{iso_date_text(timestamp)} {hours:02d}:{minutes:02d}:{seconds:02d}{part}"
+
+
+def iso_timestamp_texts(array: Any) -> Any:
+    """Cast an Arrow array of timestamps or dates to text. Return None if a year would need a sign."""
+    ends = pc.min_max(array.cast(ARROW_TIMESTAMP).cast(pa.int64())).as_py()
+    if ends["min"] is not None and not YEAR_1 <= ends["min"] <= ends["max"] < YEAR_10000:
+        return None
+    texts = array.cast(pa.string())
+    return texts if pa.types.is_date(array.type) else pc.replace_substring_regex(texts, _ZEROS, r"\1")
 
 
 def interval_text(value: list[int]) -> str:
@@ -13,7 +84,7 @@ def interval_text(value: list[int]) -> str:
 
     The time is always included. As in PostgreSQL, a positive field that follows a negative one gets a ``+``.
     """
-    months, days, ms = value
+    months, days, ticks = value
     years = int(months / 12)
     parts: list[str] = []
     is_before_negative = False
@@ -22,11 +93,11 @@ def interval_text(value: list[int]) -> str:
             plus = "+" if is_before_negative and amount > 0 else ""
             parts.append(f"{plus}{amount} {unit}{'' if amount == 1 else 's'}")
             is_before_negative = amount < 0
-    sign = "-" if ms < 0 else "+" if is_before_negative and ms > 0 else ""
-    seconds, fraction = divmod(abs(ms), 1000)
-    minutes, seconds = divmod(seconds, 60)
-    hours, minutes = divmod(minutes, 60)
-    parts.append(f"{sign}{hours:02d}:{minutes:02d}:{seconds:02d}{f'.{fraction:03d}' if fraction else ''}")
+    sign = "-" if ticks < 0 else "+" if is_before_negative and ticks > 0 else ""
+    hours, minutes, seconds, fraction = split_clock(abs(ticks))
+    parts.append(
+        f"{sign}{hours:02d}:{minutes:02d}:{seconds:02d}{f'.{fraction:0{FRACTION_DIGITS}d}' if fraction else ''}"
+    )
     return " ".join(parts)
 
 

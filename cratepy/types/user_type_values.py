@@ -14,7 +14,8 @@ from typing import Any, Final, NamedTuple
 from cratepy.errors import BadRequest
 from cratepy.types.casts import cast_json_value, cast_to_text, convert
 from cratepy.types.data_types import BIGINT, TEXT, TIMESTAMPTZ, DataType, TypeKind
-from cratepy.types.values import DAY_MS, order_key
+from cratepy.types.temporal import TICKS_PER_DAY
+from cratepy.types.values import order_key
 
 EMPTY: Final = "empty"
 _PART: Final = re.compile(r'((?>[^",\\]++|\\.|"(?>[^"\\]++|\\.)*+")*+)(,|\Z)', re.DOTALL)
@@ -23,7 +24,7 @@ _ESCAPED: Final = re.compile(r'[\\"](.)', re.DOTALL)
 _BARE_PART: Final = re.compile(r'[^\s",()\\]+')
 _BARE_ITEM: Final = re.compile(r'(?!null\Z)[^\s",{}\\]+', re.IGNORECASE)
 #: The step between consecutive values of a discrete range, whose canonical form is ``[lower,upper)``.
-_STEPS: Final = {TypeKind.INTEGER: 1, TypeKind.BIGINT: 1, TypeKind.DATE: DAY_MS}
+_STEPS: Final = {TypeKind.INTEGER: 1, TypeKind.BIGINT: 1, TypeKind.DATE: TICKS_PER_DAY}
 
 #: A boundary between two values of a range's element type. Boundaries compare as tuples.
 Boundary = tuple[int, Any, bool]

@@ -20,6 +20,10 @@ from cratepy.types.canonical_strings import json_document
 from cratepy.types.data_types import DOUBLE, DataType, TypeKind
 from cratepy.types.ip_addresses import address_sort_key
 from cratepy.types.sortable_numbers import FRACTION_DIGITS_MAX, WHOLE_DIGITS_MAX, out_of_range
+from cratepy.types.temporal import (
+    TICKS_PER_DAY,
+    interval_length,
+)
 
 INTEGER_RANGES: Final[dict[TypeKind, tuple[int, int]]] = {
     TypeKind.BYTE: (-(2**7), 2**7 - 1),
@@ -31,8 +35,6 @@ INTEGER_RANGES: Final[dict[TypeKind, tuple[int, int]]] = {
     TypeKind.TIMESTAMP: (-(2**63), 2**63 - 1),
     TypeKind.DATE: (-(2**63), 2**63 - 1),
 }
-DAY_MS: Final = 86_400_000
-MONTH_MS: Final = 30 * DAY_MS
 #: A date is a 32-bit number of days.
 DATE_DAYS_MAX: Final = 2**31 - 1
 FLOAT32_MAX: Final = 3.4028234663852886e38
@@ -58,11 +60,11 @@ def checked_integer(value: int, kind: TypeKind) -> int:
     raise RowOverflow(overflow_message(kind))
 
 
-def checked_date(midnight_ms: int) -> int:
+def checked_date(midnight: int) -> int:
     """Return the value, or raise RowOverflow if it is outside the range of the date type."""
-    if abs(midnight_ms // DAY_MS) > DATE_DAYS_MAX:
+    if abs(midnight // TICKS_PER_DAY) > DATE_DAYS_MAX:
         raise RowOverflow("date out of range")
-    return midnight_ms
+    return midnight
 
 
 def decimal_of(value: str | int | float) -> decimal.Decimal:
@@ -125,7 +127,7 @@ def order_key(value: Any, data_type: DataType) -> Any:
     if kind == TypeKind.NUMERIC:
         return decimal.Decimal(value)
     if kind == TypeKind.INTERVAL:
-        return value[0] * MONTH_MS + value[1] * DAY_MS + value[2]
+        return interval_length(value)
     if kind == TypeKind.IP:
         return address_sort_key(value)
     if kind == TypeKind.ARRAY:
@@ -158,3 +160,6 @@ def _json_key(value: Any) -> Any:
     if isinstance(value, int | decimal.Decimal):
         return ("number", value)
     return ("null", 0) if value is None else ("text", value)
+
+
+DAY_MS = TICKS_PER_DAY  # The former name, until its last importers are changed.

@@ -64,7 +64,7 @@ def test_a_cast_gives_the_same_result_as_cratedb(source: str, value: Any, target
         (1e300, DOUBLE, REAL),
         ("12345.678", NUMERIC, numeric(6, 2)),
         ("2020-02-30", TEXT, TIMESTAMP),
-        ("2020-01-01 10", TEXT, TIMESTAMP),
+        ("2020-01-01 10:", TEXT, TIMESTAMP),
         ("", TEXT, INTERVAL),
         ("maybe", TEXT, BOOLEAN),
     ],

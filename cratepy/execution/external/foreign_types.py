@@ -32,6 +32,11 @@ from cratepy.types.data_types import (
     TypeKind,
     array_of,
 )
+from cratepy.types.temporal import (
+    TICKS_PER_DAY,
+    YEAR_1,
+    YEAR_10000,
+)
 
 _TIMES: Final = TIMESTAMP_KINDS | {TypeKind.DATE}
 #: Read in binary, because CrateDB's text of an array or an interval is ambiguous. Other types are read as text.
@@ -49,9 +54,8 @@ _BINARY_KINDS: Final = (
     }
 )
 #: PostgreSQL's ``-infinity`` and ``infinity`` are read as the first and last instants of the years 1 to 9999.
-_FIRST_MS: Final = -62_135_596_800_000
-_LAST_DAY_MS: Final = 253_402_214_400_000
-_LAST_MS: Final = _LAST_DAY_MS + 86_399_999
+_LAST_DAY: Final = YEAR_10000 - TICKS_PER_DAY
+_LAST_TIMESTAMP: Final = YEAR_10000 - 1
 
 
 def build_describe_sql(query: ForeignQuery) -> str:
@@ -66,7 +70,7 @@ def adapt_sql(query: ForeignQuery, remote: Sequence[int], values: Sequence[Any],
     ``remote`` has the remote type oid of each column.
     """
     reaches_infinity = any(
-        parameter.type.kind in _TIMES and value is not None and not _FIRST_MS + 1 < value < _LAST_DAY_MS
+        parameter.type.kind in _TIMES and value is not None and not YEAR_1 + 1 < value < _LAST_DAY
         for parameter, value in zip(query.parameters, values, strict=True)
     )
     items = {}
@@ -157,6 +161,6 @@ def _array_decoder(element: DataType, oid: int, dimensions: int) -> Decoder:
 
 def _infinity_replacements(remote: DataType) -> dict[bytes, bytes]:
     """Return a map from the binary encodings of the two infinities to the finite values that replace them."""
-    code, bits, last = (">i", 31, _LAST_DAY_MS) if remote.kind == TypeKind.DATE else (">q", 63, _LAST_MS)
+    code, bits, last = (">i", 31, _LAST_DAY) if remote.kind == TypeKind.DATE else (">q", 63, _LAST_TIMESTAMP)
     encode = binary_encoder(remote)
-    return {struct.pack(code, -(2**bits)): encode(_FIRST_MS), struct.pack(code, 2**bits - 1): encode(last)}
+    return {struct.pack(code, -(2**bits)): encode(YEAR_1), struct.pack(code, 2**bits - 1): encode(last)}

@@ -18,7 +18,9 @@ from cratepy.functions.scalar.arithmetic import decimal_quotient
 from cratepy.types import intervals
 from cratepy.types.casts import cast_to_text
 from cratepy.types.data_types import DataType, TypeKind
-from cratepy.types.intervals import DAY_MS
+from cratepy.types.temporal import (
+    interval_length,
+)
 from cratepy.types.values import DECIMAL_CONTEXT, decimal_of, exact_sum, numeric_text, order_key
 
 Collector = Callable[..., Any]
@@ -154,14 +156,9 @@ def _average(types: Types, result: DataType) -> Collector:
         if result.kind == TypeKind.NUMERIC:
             return numeric_text(decimal_quotient(exact_sum(present), decimal_of(len(present))))
         assert result.kind == TypeKind.INTERVAL
-        return intervals.make_interval(0, 0, int(sum(map(_interval_ms, present)) / len(present)))
+        return intervals.make_interval(0, 0, int(sum(map(interval_length, present)) / len(present)))
 
     return average
-
-
-def _interval_ms(value: list[int]) -> int:
-    """Return the length of an interval in milliseconds, counting a month as 30 days."""
-    return value[0] * 30 * DAY_MS + value[1] * DAY_MS + value[2]
 
 
 def _dispersion(*, is_sample: bool, is_root: bool) -> Callable[[Types, DataType], Collector]:
@@ -262,7 +259,7 @@ def _nan_last(number: float) -> tuple[bool, float]:
 
 
 def _percentile(types: Types, _result: DataType) -> Collector:
-    order = _interval_ms if types[0].kind == TypeKind.INTERVAL else _nan_last
+    order = interval_length if types[0].kind == TypeKind.INTERVAL else _nan_last
     present: Callable[[list[Any]], list[Any]] = _as_floats if types[0].kind == TypeKind.NUMERIC else _drop_nulls
 
     def percentile(values: list[Any], fractions: list[Any], _compression: list[Any] | None = None) -> Any:

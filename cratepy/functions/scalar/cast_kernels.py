@@ -24,8 +24,13 @@ from cratepy.functions.kernel_utils import (
 from cratepy.types import lazy_compute as pc
 from cratepy.types.arrow import arrow_type
 from cratepy.types.data_types import DATE, DOUBLE, REAL, TEXT, DataType, TypeKind
-from cratepy.types.timestamp_format import timestamp_texts
-from cratepy.types.values import DATE_DAYS_MAX, DAY_MS, INTEGER_RANGES
+from cratepy.types.temporal import (
+    ARROW_TIMESTAMP,
+    MICROS_PER_TICK,
+    TICKS_PER_DAY,
+)
+from cratepy.types.time_formatting import iso_timestamp_texts
+from cratepy.types.values import DATE_DAYS_MAX, INTEGER_RANGES
 
 _INTEGER: Final = r"-?[0-9]{1,18}"
 _FLOAT: Final = r"-?[0-9]+(?:\.[0-9]+)?(?:[eE][+-]?[0-9]{1,2})?"
@@ -42,7 +47,7 @@ def find_cast_kernel(source: DataType, target: DataType, *, is_implicit: bool = 
     if source.kind == TypeKind.TEXT:
         return _find_parsing_kernel(target)
     if source.is_timestamp or source == DATE:
-        return timestamp_texts if target == TEXT else _to_dates if target == DATE else None
+        return iso_timestamp_texts if target == TEXT else _to_dates if target == DATE else None
     if target.is_integer and (source.is_integer or source in (REAL, DOUBLE)):
         return partial(_to_integers, target=target)
     if source != DOUBLE:
@@ -133,7 +138,7 @@ def _to_reals(doubles: pa.Array) -> PartialResult:
 
 def _to_dates(timestamps: pa.Array) -> PartialResult:
     """Cast timestamps to days, marking those out of range for fallback."""
-    days: np.ndarray = to_numbers(timestamps) // DAY_MS
+    days: np.ndarray = to_numbers(timestamps) // TICKS_PER_DAY
     return PartialResult(pa.array(days.astype(np.int32), mask=null_mask(timestamps)), np.abs(days) > DATE_DAYS_MAX)
 
 
@@ -156,7 +161,9 @@ def _parse_timestamps(texts: pa.Array, *, keeps_zone: bool) -> PartialResult | N
             found = pc.coalesce(zoned, pc.if_else(has_zone, None, usual).cast(pa.timestamp("us")))
     except pa.ArrowInvalid:
         return None  # A day or an hour that does not exist.
-    return PartialResult(pa.array(to_numbers(found) // 1_000, pa.timestamp("ms"), mask=null_mask(found)), is_left)
+    return PartialResult(
+        pa.array(to_numbers(found) // MICROS_PER_TICK, ARROW_TIMESTAMP, mask=null_mask(found)), is_left
+    )
 
 
 def _format_doubles(doubles: pa.Array) -> PartialResult:

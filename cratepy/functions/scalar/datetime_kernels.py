@@ -25,13 +25,19 @@ from cratepy.functions.signatures import ArrowMaker
 from cratepy.types import lazy_compute as pc
 from cratepy.types.arrow import arrow_type, from_arrow
 from cratepy.types.data_types import DataType, TypeKind
-from cratepy.types.intervals import DAY_MS
+from cratepy.types.temporal import (
+    ARROW_TIMESTAMP,
+    NANOS_PER_TICK,
+    TICKS_PER_DAY,
+    TICKS_PER_HOUR,
+    TICKS_PER_MINUTE,
+    TICKS_PER_SECOND,
+)
 
 #: Above this, sums of milliseconds could overflow.
 _MS_MAX: Final = 2**60
 #: The difference of two timestamps within this range fits in the days of an interval.
 _DIFFERENCE_MS_MAX: Final = 2**56
-_NS_PER_MS: Final = 1_000_000
 #: Arrow's MONTH_DAY_NANO.
 _INTERVAL: Final = np.dtype([("months", "<i4"), ("days", "<i4"), ("nanoseconds", "<i8")])
 #: Values within this span are indexed directly instead of hashed. Timestamps usually arrive nearly sorted.
@@ -42,12 +48,12 @@ _PATTERN_CHARS_MAX: Final = 512
 #: The field of a timestamp that a pattern element shows: its unit and the next larger unit in milliseconds (0 for
 #: none).
 TimeField = tuple[int, int]
-DAY: Final[TimeField] = (DAY_MS, 0)
-HOUR: Final[TimeField] = (3_600_000, DAY_MS)
-MINUTE: Final[TimeField] = (60_000, 3_600_000)
-SECOND: Final[TimeField] = (1_000, 60_000)
-SECOND_OF_DAY: Final[TimeField] = (1_000, DAY_MS)
-FRACTION: Final[TimeField] = (1, 1_000)
+DAY: Final[TimeField] = (TICKS_PER_DAY, 0)
+HOUR: Final[TimeField] = (TICKS_PER_HOUR, TICKS_PER_DAY)
+MINUTE: Final[TimeField] = (TICKS_PER_MINUTE, TICKS_PER_HOUR)
+SECOND: Final[TimeField] = (TICKS_PER_SECOND, TICKS_PER_MINUTE)
+SECOND_OF_DAY: Final[TimeField] = (TICKS_PER_SECOND, TICKS_PER_DAY)
+FRACTION: Final[TimeField] = (1, TICKS_PER_SECOND)
 
 
 def time_kernel(compute: Callable[..., Any], place: int) -> ArrowMaker:
@@ -65,7 +71,7 @@ def time_kernel(compute: Callable[..., Any], place: int) -> ArrowMaker:
             ]
             if None in others or times.null_count == len(times):
                 return None
-            values = to_numbers(times.cast(pa.timestamp("ms")))
+            values = to_numbers(times.cast(ARROW_TIMESTAMP))
             found = compute(values, *others) if values.min() > -_MS_MAX and values.max() < _MS_MAX else None
             if found is None:
                 return None
@@ -95,8 +101,8 @@ def _dictionary_encode(values: np.ndarray) -> tuple[list[int], np.ndarray]:
 
 def map_by_day(compute: Callable[[int], int], values: np.ndarray) -> np.ndarray:
     """Call ``compute`` once with the midnight of each distinct day, and return each timestamp's result."""
-    days, places = _dictionary_encode(values // DAY_MS)
-    return np.array([compute(day * DAY_MS) for day in days])[places]
+    days, places = _dictionary_encode(values // TICKS_PER_DAY)
+    return np.array([compute(day * TICKS_PER_DAY) for day in days])[places]
 
 
 def shift_timestamps(values: np.ndarray, shift: Callable[[int], int]) -> np.ndarray:
@@ -105,7 +111,9 @@ def shift_timestamps(values: np.ndarray, shift: Callable[[int], int]) -> np.ndar
     The offset is computed once per day, and once per row only on days when the clocks change.
     """
     offsets = map_by_day(lambda start: shift(start) - start, values)
-    changing = np.flatnonzero(offsets != map_by_day(lambda start: shift(start + DAY_MS) - start - DAY_MS, values))
+    changing = np.flatnonzero(
+        offsets != map_by_day(lambda start: shift(start + TICKS_PER_DAY) - start - TICKS_PER_DAY, values)
+    )
     found = values + offsets
     found[changing] = list(map(shift, values[changing].tolist()))
     return found
@@ -151,9 +159,9 @@ def subtract_timestamps(left: Any, right: Any) -> PartialResult:
     """Subtract two arrays of timestamps into intervals of days and time. Extreme timestamps are marked for fallback."""
     first, second = to_numbers(left), to_numbers(right)
     is_far = (np.minimum(first, second) < -_DIFFERENCE_MS_MAX) | (np.maximum(first, second) > _DIFFERENCE_MS_MAX)
-    rest = np.fmod(between := np.where(is_far, 0, first - second), DAY_MS)
+    rest = np.fmod(between := np.where(is_far, 0, first - second), TICKS_PER_DAY)
     parts: np.ndarray = np.zeros(len(left), _INTERVAL)
-    parts["days"], parts["nanoseconds"] = (between - rest) // DAY_MS, rest * _NS_PER_MS
+    parts["days"], parts["nanoseconds"] = (between - rest) // TICKS_PER_DAY, rest * NANOS_PER_TICK
     nulls = null_mask(left, right)
     validity = None if nulls is None else pa.array(~nulls).buffers()[1]
     buffers = [validity, pa.py_buffer(parts.view(np.uint8))]
@@ -163,5 +171,7 @@ def subtract_timestamps(left: Any, right: Any) -> PartialResult:
 def interval_seconds(intervals: Any) -> PartialResult:
     """Return the length of each interval in seconds. Intervals with months are marked for fallback."""
     parts = np.frombuffer(intervals.buffers()[1], _INTERVAL, len(intervals), intervals.offset * _INTERVAL.itemsize)
-    lengths = parts["days"] * (DAY_MS / 1000) + parts["nanoseconds"] // _NS_PER_MS / 1000
+    lengths = (
+        parts["days"] * (TICKS_PER_DAY / TICKS_PER_SECOND) + parts["nanoseconds"] // NANOS_PER_TICK / TICKS_PER_SECOND
+    )
     return PartialResult(pa.array(lengths, mask=null_mask(intervals)), parts["months"] != 0)

@@ -12,9 +12,12 @@ import pyarrow as pa
 
 from cratepy.types.arrow import TEXT_KINDS, arrow_type, decimal_name
 from cratepy.types.data_types import DataType, TypeKind, common_type, decimal_digits
+from cratepy.types.temporal import (
+    ARROW_TIMESTAMP,
+    ENGINE_TIMESTAMP,
+)
 
 _INTEGER_RANK: Final = {TypeKind.BYTE: 0, TypeKind.SMALLINT: 1, TypeKind.INTEGER: 2, TypeKind.BIGINT: 3}
-_TIMESTAMP: Final = "Timestamp(Millisecond, None)"
 _NAMES: Final[dict[Any, str]] = {
     pa.null(): "Null",
     pa.bool_(): "Boolean",
@@ -26,7 +29,7 @@ _NAMES: Final[dict[Any, str]] = {
     pa.float64(): "Float64",
     pa.string_view(): "Utf8View",
     pa.date32(): "Date32",
-    pa.timestamp("ms"): _TIMESTAMP,
+    ARROW_TIMESTAMP: ENGINE_TIMESTAMP,
     pa.month_day_nano_interval(): "Interval(MonthDayNano)",
 }
 _INTEGER_DIGITS: Final = 20
@@ -94,7 +97,7 @@ def _from_integer(sql: str, source: DataType, target: DataType) -> str | None:
     if kind == TypeKind.BOOLEAN:
         return f"({sql} > 0)"
     if target.is_timestamp:
-        return f"arrow_cast(CAST({sql} AS BIGINT), '{_TIMESTAMP}')"
+        return f"arrow_cast(CAST({sql} AS BIGINT), '{ENGINE_TIMESTAMP}')"
     return None
 
 
@@ -103,8 +106,8 @@ def _from_time(sql: str, source: DataType, target: DataType) -> str | None:
     if source.is_timestamp and target.is_timestamp:
         return sql
     if source.kind == TypeKind.DATE and target.is_timestamp:
-        return f"arrow_cast({sql}, '{_TIMESTAMP}')"
-    milliseconds = f"arrow_cast(arrow_cast({sql}, '{_TIMESTAMP}'), 'Int64')"
+        return f"arrow_cast({sql}, '{ENGINE_TIMESTAMP}')"
+    milliseconds = f"arrow_cast(arrow_cast({sql}, '{ENGINE_TIMESTAMP}'), 'Int64')"
     if target.kind in (TypeKind.BIGINT, TypeKind.DOUBLE):
         return arrow_cast(milliseconds, target)
     return None

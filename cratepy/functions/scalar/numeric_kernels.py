@@ -18,7 +18,15 @@ from cratepy.functions.kernel_utils import PartialResult, constant_value_of, nul
 from cratepy.types import lazy_compute as pc
 from cratepy.types.arrow import arrow_type
 from cratepy.types.data_types import DOUBLE, DataType, TypeKind
-from cratepy.types.values import DAY_MS, INTEGER_RANGES, overflow_message
+from cratepy.types.temporal import (
+    ARROW_TIMESTAMP,
+    ARROW_UNIT,
+    TICKS_PER_DAY,
+    TICKS_PER_HOUR,
+    TICKS_PER_MINUTE,
+    TICKS_PER_SECOND,
+)
+from cratepy.types.values import INTEGER_RANGES, overflow_message
 
 #: Arrow's functions are listed by name, because looking up one of them loads them all.
 _CHECKED: Final = {
@@ -91,11 +99,11 @@ _ROUND: Final[dict[str, Callable[[Any], Any]]] = {
 
 #: Units of a fixed length, in milliseconds, and where the first one starts (weeks start on Mondays).
 _FIXED_UNITS: Final = {
-    "second": (1_000, 0),
-    "minute": (60_000, 0),
-    "hour": (3_600_000, 0),
-    "day": (DAY_MS, 0),
-    "week": (7 * DAY_MS, 4 * DAY_MS),
+    "second": (TICKS_PER_SECOND, 0),
+    "minute": (TICKS_PER_MINUTE, 0),
+    "hour": (TICKS_PER_HOUR, 0),
+    "day": (TICKS_PER_DAY, 0),
+    "week": (7 * TICKS_PER_DAY, 4 * TICKS_PER_DAY),
 }
 _MONTHS: Final = {"month": 1, "quarter": 3, "year": 12}
 
@@ -106,13 +114,13 @@ def truncate_timestamps(units: Any, timestamps: Any) -> Any | None:
     if unit is None or (unit.lower() not in _FIXED_UNITS and unit.lower() not in _MONTHS):
         return None
     unit = unit.lower()
-    values = to_numbers(timestamps.cast(pa.timestamp("ms")))
+    values = to_numbers(timestamps.cast(ARROW_TIMESTAMP))
     if unit in _FIXED_UNITS:
         width, origin = _FIXED_UNITS[unit]
         found = values - (values - origin) % width
     else:
         found = _month_starts(values, _MONTHS[unit])
-    return pa.array(found, mask=null_mask(timestamps)).cast(pa.timestamp("ms"))
+    return pa.array(found, mask=null_mask(timestamps)).cast(ARROW_TIMESTAMP)
 
 
 def _month_starts(values: Any, step: int) -> Any:
@@ -121,7 +129,7 @@ def _month_starts(values: Any, step: int) -> Any:
     If there are fewer days in the range than rows, the calendar is consulted once per day: 12 ns per row instead of
     150.
     """
-    days = values // DAY_MS
+    days = values // TICKS_PER_DAY
     first, last = int(days.min()), int(days.max())
     if last - first < len(values):
         return _month_starts_of_days(np.arange(first, last + 1), step)[days - first]
@@ -131,7 +139,7 @@ def _month_starts(values: Any, step: int) -> Any:
 def _month_starts_of_days(days: Any, step: int) -> Any:
     """Return, for each epoch day, the start of its period of ``step`` months in epoch milliseconds."""
     months = days.astype("datetime64[D]").astype("datetime64[M]").astype(np.int64)
-    return (months - months % step).astype("datetime64[M]").astype("datetime64[ms]").astype(np.int64)
+    return (months - months % step).astype("datetime64[M]").astype(f"datetime64[{ARROW_UNIT}]").astype(np.int64)
 
 
 def double_kernel(compute: Callable[..., Any]) -> Callable[[tuple[DataType, ...], DataType], Callable[..., Any] | None]:

@@ -15,14 +15,18 @@ from cratepy.functions.scalar.operators import array_depth
 from cratepy.functions.scalar.text.strings import ENCODERS
 from cratepy.functions.signatures import Declaration, signatures
 from cratepy.functions.table_functions import flatten_array
-from cratepy.types.canonical_strings import DAY_MICROS, bytea_bytes, bytea_text, time_micros, time_text
+from cratepy.types.canonical_strings import bytea_bytes, bytea_text, time_micros, time_text
 from cratepy.types.data_types import BYTEA, TIME, DataType, TypeKind, innermost
+from cratepy.types.temporal import (
+    MICROS_PER_DAY,
+    MICROS_PER_TICK,
+)
 from cratepy.types.values import order_key
 
 _READ: Final[dict[DataType, Callable[[str], Any]]] = {BYTEA: bytea_bytes, TIME: time_micros}
 _WRITE: Final[dict[DataType, Callable[[Any], str]]] = {
     BYTEA: bytea_text,
-    TIME: lambda micros: time_text(micros % DAY_MICROS),
+    TIME: lambda micros: time_text(micros % MICROS_PER_DAY),
 }
 
 
@@ -70,12 +74,16 @@ def _convert_encoding(value: str | bytes, encoding: str) -> str | bytes:
 
 def _time_plus(micros: int, other: list[int] | int) -> int:
     """Add to a time of day either an interval, giving a time in microseconds, or a date, giving a timestamp."""
-    return micros + other[2] * 1000 if isinstance(other, list) else other + micros // 1000
+    return micros + other[2] * MICROS_PER_TICK if isinstance(other, list) else other + micros // MICROS_PER_TICK
 
 
 def _time_minus(micros: int, other: list[int] | int) -> int | list[int]:
     """Subtract from a time of day either an interval, giving a time, or another time, giving an interval."""
-    return micros - other[2] * 1000 if isinstance(other, list) else [0, 0, round((micros - other) / 1000)]
+    return (
+        micros - other[2] * MICROS_PER_TICK
+        if isinstance(other, list)
+        else [0, 0, round((micros - other) / MICROS_PER_TICK)]
+    )
 
 
 def _contains_row(arguments: tuple[DataType, ...], _result: DataType) -> Callable[[Any, Any], bool]:

@@ -19,8 +19,8 @@ from cratepy.errors import CrateError
 from cratepy.model.plan.relations import OutputColumn
 from cratepy.protocols.postgres.oids import TYPE_NAMES_BY_OID
 from cratepy.types.arrow import from_arrow
-from cratepy.types.client_format import double_text, real_text
 from cratepy.types.data_types import DataType, TypeKind, http_type_id
+from cratepy.types.float_format import double_text, real_text
 from cratepy.types.pg_types import procedure_text
 from cratepy.types.time_formatting import interval_text
 

@@ -17,19 +17,20 @@ from typing import Any, Final
 import numpy as np
 import pyarrow as pa
 
-from cratepy.protocols.postgres.binary import (
-    POSTGRES_EPOCH_MS,
-    TIMESTAMP_MS_MAX,
-    TIMESTAMP_MS_MIN,
-    binary_encoder,
-    out_of_range,
-)
+from cratepy.protocols.postgres.binary import TIMESTAMP_MAX, TIMESTAMP_MIN, binary_encoder, out_of_range
 from cratepy.protocols.postgres.rows import RowEncoder
 from cratepy.protocols.postgres.text import text_encoder
 from cratepy.types import lazy_compute as pc
-from cratepy.types.arrow import MS_PER_DAY, from_arrow, is_text
-from cratepy.types.client_format import YEAR_1_MS, YEAR_10000_MS
+from cratepy.types.arrow import from_arrow, is_text
 from cratepy.types.data_types import ANY_JSON, INET, ORDERED_AS_TEXT, DataType, TypeKind
+from cratepy.types.temporal import (
+    MICROS_PER_TICK,
+    POSTGRES_EPOCH,
+    POSTGRES_EPOCH_DAYS,
+    TICKS_PER_DAY,
+    YEAR_1,
+    YEAR_10000,
+)
 
 #: The big-endian NumPy type of each kind whose binary format has a fixed width.
 _FIXED: Final = {
@@ -127,15 +128,15 @@ def _fixed_values(array: pa.Array, data_type: DataType) -> Any:
     if data_type.kind == TypeKind.BOOLEAN:
         return pc.fill_null(array, False).to_numpy(zero_copy_only=False)
     if data_type.is_timestamp:
-        ms = pc.fill_null(array.cast(pa.int64()), 0).to_numpy(zero_copy_only=False)
-        if len(ms):
-            for bound in (int(ms.min()), int(ms.max())):
-                if not TIMESTAMP_MS_MIN <= bound <= TIMESTAMP_MS_MAX:
+        ticks = pc.fill_null(array.cast(pa.int64()), 0).to_numpy(zero_copy_only=False)
+        if len(ticks):
+            for bound in (int(ticks.min()), int(ticks.max())):
+                if not TIMESTAMP_MIN <= bound <= TIMESTAMP_MAX:
                     raise out_of_range(bound)
-        return (ms - POSTGRES_EPOCH_MS) * 1000
+        return (ticks - POSTGRES_EPOCH) * MICROS_PER_TICK
     if data_type.kind == TypeKind.DATE:
         days = pc.fill_null(array.cast(pa.int32()), 0).to_numpy(zero_copy_only=False)
-        return days - POSTGRES_EPOCH_MS // MS_PER_DAY
+        return days - POSTGRES_EPOCH_DAYS
     return pc.fill_null(array, 0).to_numpy(zero_copy_only=False)
 
 
@@ -202,13 +203,13 @@ def _float_text(array: pa.Array) -> pa.Array | None:
 
 
 def _temporal_text(array: pa.Array, data_type: DataType) -> pa.Array | None:
-    ms = (
+    ticks = (
         array.cast(pa.int64())
         if data_type.is_timestamp
-        else pc.multiply(array.cast(pa.int32()).cast(pa.int64()), MS_PER_DAY)
+        else pc.multiply(array.cast(pa.int32()).cast(pa.int64()), TICKS_PER_DAY)
     )
-    bounds = pc.min_max(ms).as_py()
-    if bounds["min"] is not None and not (bounds["min"] >= YEAR_1_MS and bounds["max"] < YEAR_10000_MS):
+    bounds = pc.min_max(ticks).as_py()
+    if bounds["min"] is not None and not (bounds["min"] >= YEAR_1 and bounds["max"] < YEAR_10000):
         return None
     text = array.cast(pa.string())
     if data_type.kind != TypeKind.TIMESTAMPTZ:

@@ -17,15 +17,17 @@ from cratepy.protocols.postgres.oids import OID_OID
 from cratepy.protocols.postgres.text import json_bytes
 from cratepy.types.canonical_strings import bytea_bytes, time_micros
 from cratepy.types.data_types import INET, TEXT, DataType, TypeKind, type_oid
+from cratepy.types.temporal import (
+    MICROS_PER_TICK,
+    POSTGRES_EPOCH,
+    TICKS_PER_DAY,
+)
 from cratepy.types.user_type_values import Bounds, parse_composite, parse_range
 
 BinaryEncoder = Callable[[Any], bytes]
 
-#: 2000-01-01 in milliseconds since 1970-01-01: PostgreSQL's epoch.
-POSTGRES_EPOCH_MS: Final = 946_684_800_000
 #: Arrays of text are ``_text``, so their elements are ``text``.
 _TEXT_OID: Final = 25
-_DAY_MS: Final = 86_400_000
 _INT2 = struct.Struct(">h").pack
 _INT4 = struct.Struct(">i").pack
 _INT8 = struct.Struct(">q").pack
@@ -41,20 +43,20 @@ RANGE_EMPTY, LOWER_INCLUDED, UPPER_INCLUDED, LOWER_INFINITE, UPPER_INFINITE = 1,
 NUMERIC_NAN: Final = 0xC000
 
 
-#: The range of timestamps, in milliseconds, that fit in 64 bits of microseconds since PostgreSQL's epoch.
-TIMESTAMP_MS_MIN: Final = -(2**63 // 1000) + POSTGRES_EPOCH_MS
-TIMESTAMP_MS_MAX: Final = 2**63 // 1000 + POSTGRES_EPOCH_MS
+#: The range of timestamps that fit in 64 bits of microseconds since PostgreSQL's epoch.
+TIMESTAMP_MIN: Final = -(2**63 // MICROS_PER_TICK) + POSTGRES_EPOCH
+TIMESTAMP_MAX: Final = 2**63 // MICROS_PER_TICK + POSTGRES_EPOCH
 
 
-def out_of_range(value_ms: int) -> ConversionError:
+def out_of_range(value: int) -> ConversionError:
     """Build the error for a timestamp that the binary format cannot represent. The text format has no such limit."""
-    return ConversionError(f"Cannot send timestamp `{value_ms}` in binary format, it is out of range")
+    return ConversionError(f"Cannot send timestamp `{value}` in binary format, it is out of range")
 
 
-def _encode_timestamp(value_ms: int) -> bytes:
-    if not TIMESTAMP_MS_MIN <= value_ms <= TIMESTAMP_MS_MAX:
-        raise out_of_range(value_ms)
-    return _INT8((value_ms - POSTGRES_EPOCH_MS) * 1000)
+def _encode_timestamp(value: int) -> bytes:
+    if not TIMESTAMP_MIN <= value <= TIMESTAMP_MAX:
+        raise out_of_range(value)
+    return _INT8((value - POSTGRES_EPOCH) * MICROS_PER_TICK)
 
 
 def _encode_timetz(value: list[int]) -> bytes:
@@ -121,8 +123,8 @@ _ENCODERS: Final[dict[TypeKind, BinaryEncoder]] = {
     TypeKind.TIME: lambda value: _INT8(time_micros(value)),
     TypeKind.TIMESTAMPTZ: _encode_timestamp,
     TypeKind.TIMESTAMP: _encode_timestamp,
-    TypeKind.DATE: lambda value: _INT4((value - POSTGRES_EPOCH_MS) // _DAY_MS),
-    TypeKind.INTERVAL: lambda value: _INTERVAL(value[2] * 1000, value[1], value[0]),
+    TypeKind.DATE: lambda value: _INT4((value - POSTGRES_EPOCH) // TICKS_PER_DAY),
+    TypeKind.INTERVAL: lambda value: _INTERVAL(value[2] * MICROS_PER_TICK, value[1], value[0]),
     TypeKind.TIMETZ: _encode_timetz,
     TypeKind.OBJECT: json_bytes,
     TypeKind.GEO_SHAPE: json_bytes,

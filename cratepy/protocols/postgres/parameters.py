@@ -26,7 +26,6 @@ from cratepy.protocols.postgres.binary import (
     LOWER_INCLUDED,
     LOWER_INFINITE,
     NUMERIC_NAN,
-    POSTGRES_EPOCH_MS,
     RANGE_EMPTY,
     UPPER_INCLUDED,
     UPPER_INFINITE,
@@ -34,17 +33,22 @@ from cratepy.protocols.postgres.binary import (
 from cratepy.protocols.postgres.oids import BYTEA_OID, JSONB_OID, PARAMETER_TYPES
 from cratepy.protocols.postgres.repeated_binds import RepeatedColumn
 from cratepy.protocols.postgres.text_columns import text_column_reader
+from cratepy.types import parsing
 from cratepy.types.canonical_strings import PARSERS, bytea_text, time_text
 from cratepy.types.data_types import JSON_TEXT_KINDS, TEXT, DataType, TypeKind, type_oid
+from cratepy.types.ip_addresses import normalize_address
 from cratepy.types.memory_checks import reserve_for_parsing
-from cratepy.types.parameter_parsing import date_ms, interval_value, ip_text, timestamp_ms, timetz_value
-from cratepy.types.parsing import ARRAY_PADDING, strip_array_bounds, unescape_array_item
+from cratepy.types.parsing import strip_array_bounds
+from cratepy.types.temporal import (
+    MICROS_PER_TICK,
+    POSTGRES_EPOCH,
+    TICKS_PER_DAY,
+)
 from cratepy.types.user_type_values import EMPTY, Bounds, cast_to_user_type, format_composite, format_range
 
 Decoder = Callable[[bytes], Any]
 ColumnDecoder = Callable[[Sequence[bytes | None] | RepeatedColumn], ParameterColumn]
 
-_DAY_MS: Final = 86_400_000
 #: PostgreSQL's limit on the dimensions of an array.
 ARRAY_DIMENSIONS_MAX: Final = 6
 _INT_RANGES: Final = {
@@ -61,8 +65,6 @@ _BARE_ITEM: Final = rb"[!#-+\--\[\]-z|~]++(?> ++[!#-+\--\[\]-z|~]++)*+"
 _BARE_ITEMS: Final = re.compile(rb"\{%s(?>,%s)*+\}" % (_BARE_ITEM, _BARE_ITEM))
 _QUOTED_ITEMS: Final = re.compile(rb'\{"[^"\\]*+"(?>,"[^"\\]*+")*+\}')
 _SIZE_AT: Final = struct.Struct(">i").unpack_from
-_TRUE: Final = frozenset({"t", "true", "y", "yes", "on", "1", "tr", "tru", "ye"})
-_FALSE: Final = frozenset({"f", "false", "n", "no", "off", "0", "fa", "fal", "fals", "of"})
 
 
 def parameter_decoder(data_type: DataType, declared_oid: int, *, is_binary: bool) -> Decoder:
@@ -253,15 +255,6 @@ def _check_range(value: int, kind: TypeKind) -> int:
     return value if value < 2**31 or not kind.startswith("reg") else value - 2**32
 
 
-def _parse_boolean(text: str) -> bool:
-    word = text.strip().lower()
-    if word in _TRUE:
-        return True
-    if word in _FALSE:
-        return False
-    raise ValueError(text)
-
-
 def _parse_numeric(text: str) -> str:
     """Parse a numeric into decimal text without an exponent. Raise ValueError if it is invalid or not finite."""
     try:
@@ -271,17 +264,6 @@ def _parse_numeric(text: str) -> str:
     if not value.is_finite() or abs(value.adjusted()) > 131_072:
         raise ValueError(text)
     return format(value, "f")
-
-
-def _parse_point(text: str) -> Any:
-    stripped = text.strip()
-    if stripped[:1] == "(":
-        longitude, _, latitude = stripped.strip("()").partition(",")
-        return [float(longitude), float(latitude)]
-    if stripped[:1] == "[":
-        return list(msgspec.json.decode(stripped, type=tuple[float, float]))
-    words = stripped.upper().removeprefix("POINT").strip().strip("()").split()
-    return [float(words[0]), float(words[1])]
 
 
 def _parse_bit(text: str) -> str:
@@ -304,41 +286,49 @@ def _parse_vector(text: str) -> list[float]:
 
 
 _TEXT: Final[dict[TypeKind, Callable[[str], Any]]] = {
-    TypeKind.BOOLEAN: _parse_boolean,
+    TypeKind.BOOLEAN: lambda text: parsing.parse_boolean(text.strip()),
     TypeKind.REAL: float,
     TypeKind.DOUBLE: float,
     TypeKind.NUMERIC: _parse_numeric,
-    TypeKind.TIMESTAMPTZ: lambda text: timestamp_ms(text, with_zone=True),
-    TypeKind.TIMESTAMP: lambda text: timestamp_ms(text, with_zone=False),
-    TypeKind.DATE: date_ms,
-    TypeKind.TIMETZ: timetz_value,
-    TypeKind.INTERVAL: interval_value,
+    TypeKind.TIMESTAMPTZ: lambda text: parsing.parse_timestamp(text.strip(), keeps_zone=True, is_lenient=True),
+    TypeKind.TIMESTAMP: lambda text: parsing.parse_timestamp(text.strip(), keeps_zone=False, is_lenient=True),
+    TypeKind.DATE: lambda text: (
+        parsing.parse_timestamp(text.strip(), keeps_zone=False, is_lenient=True) // TICKS_PER_DAY * TICKS_PER_DAY
+    ),
+    TypeKind.TIMETZ: partial(parsing.parse_time, is_lenient=True),
+    TypeKind.INTERVAL: parsing.parse_interval_fields,
     TypeKind.UUID: lambda text: str(UUID(text.strip())),
-    TypeKind.IP: ip_text,
+    TypeKind.IP: lambda text: normalize_address(text.strip()),
     **PARSERS,
     TypeKind.OBJECT: _parse_json,
     TypeKind.GEO_SHAPE: _parse_shape,
-    TypeKind.GEO_POINT: _parse_point,
+    TypeKind.GEO_POINT: parsing.parse_coordinates,
     TypeKind.BIT: _parse_bit,
     TypeKind.OIDVECTOR: lambda text: [int(item) for item in text.replace(",", " ").strip("{}").split()],
     TypeKind.FLOAT_VECTOR: _parse_vector,
 }
 
 
-def _text_array(text: str, decode: Callable[[str], Any], depth: int, leaf_kind: str) -> list[Any]:
+def _text_array(text: str, decode: Callable[[str], Any], depth: int, leaf_kind: TypeKind) -> list[Any]:
     """Parse an array literal such as ``{a,"b c",NULL,{…}}``, or the JSON ``[…]`` in which nested arrays are printed."""
     stripped = strip_array_bounds(text)
     if stripped[:1] == "[":
         return _json_items(msgspec.json.decode(stripped, type=list), decode, depth, leaf_kind)
     if depth > ARRAY_DIMENSIONS_MAX:
         raise ValueError(text)
-    values, position = _array_level(stripped, 0, decode, depth)
-    if position != len(stripped):
-        raise ValueError(text)
-    return values
+    return _literal_items(parsing.parse_array(stripped, is_lenient=True), decode, depth)
 
 
-def _json_items(values: list[Any], decode: Callable[[str], Any], depth: int, leaf_kind: str) -> list[Any]:
+def _literal_items(items: list[Any], decode: Callable[[str], Any], depth: int) -> list[Any]:
+    """Parse the strings of a parsed array literal, which must have exactly ``depth`` dimensions."""
+    if any(isinstance(item, str if depth > 1 else list) for item in items):
+        raise ValueError("dimensions")
+    if depth > 1:
+        return [None if item is None else _literal_items(item, decode, depth - 1) for item in items]
+    return [None if item is None else decode(item) for item in items]
+
+
+def _json_items(values: list[Any], decode: Callable[[str], Any], depth: int, leaf_kind: TypeKind) -> list[Any]:
     """Convert the items of a JSON array to the element type. Scalars are parsed from their text."""
     items: list[Any] = []
     for value in values:
@@ -354,59 +344,7 @@ def _json_items(values: list[Any], decode: Callable[[str], Any], depth: int, lea
 
 
 #: The kinds whose values are themselves objects or lists.
-_JSON_LIKE: Final = frozenset({"object", "geo_shape", "geo_point", "float_vector"})
-
-
-def _array_level(text: str, position: int, decode: Callable[[str], Any], depth: int) -> tuple[list[Any], int]:
-    """Parse the braced list at ``position``, which must have exactly ``depth`` dimensions.
-
-    Return it and the next position.
-    """
-    if text[position : position + 1] != "{":
-        raise ValueError(text)
-    values: list[Any] = []
-    position += 1
-    while True:
-        while text[position] in ARRAY_PADDING:
-            position += 1
-        if text[position] == "}" and not values:
-            return values, position + 1
-        if text[position] == "{" and depth > 1:
-            value, position = _array_level(text, position, decode, depth - 1)
-        else:
-            value, position = _array_item(text, position, decode)
-            if depth > 1 and value is not None:
-                raise ValueError(text)
-        values.append(value)
-        while text[position] in ARRAY_PADDING:
-            position += 1
-        if text[position] == "}":
-            return values, position + 1
-        if text[position] != ",":
-            raise ValueError(text)
-        position += 1
-
-
-def _array_item(text: str, position: int, decode: Callable[[str], Any]) -> tuple[Any, int]:
-    """Parse one quoted or bare array element, and return it with the next position."""
-    if text[position] != '"':
-        end = position
-        while text[end] not in ",}":
-            end += 2 if text[end] == "\\" else 1
-        raw = text[position:end].rstrip(ARRAY_PADDING)
-        if (len(raw) - len(raw.rstrip("\\"))) % 2:
-            raw = text[position : position + len(raw) + 1]  # An escaped space is not padding.
-        if not raw or raw[0] == "{":
-            raise ValueError(text)
-        return (None if raw.upper() == "NULL" else decode(unescape_array_item(raw))), end
-    characters: list[str] = []
-    position += 1
-    while text[position] != '"':
-        if text[position] == "\\":
-            position += 1
-        characters.append(text[position])
-        position += 1
-    return decode("".join(characters)), position + 1
+_JSON_LIKE: Final = frozenset({TypeKind.OBJECT, TypeKind.GEO_SHAPE, TypeKind.GEO_POINT, TypeKind.FLOAT_VECTOR})
 
 
 # --- binary format ---------------------------------------------------------------------------------------------------
@@ -488,12 +426,12 @@ def _binary_timestamp(data: bytes) -> int:
     micros = _unpack_one(">q", data)
     if micros in (2**63 - 1, -(2**63)):
         raise ValueError("infinity")
-    return int(micros // 1000) + POSTGRES_EPOCH_MS
+    return int(micros // MICROS_PER_TICK) + POSTGRES_EPOCH
 
 
 def _binary_interval(data: bytes) -> list[int]:
     micros, days, months = struct.unpack(">qii", data)
-    return [months, days, math.floor(micros / 1000)]
+    return [months, days, micros // MICROS_PER_TICK]
 
 
 def _binary_address(data: bytes) -> str:
@@ -503,11 +441,11 @@ def _binary_address(data: bytes) -> str:
     An inet consists of family, mask bits, is-cidr flag, length and address.
     """
     if data[:1] not in (b"\x02", b"\x03"):
-        return ip_text(data.decode())
+        return normalize_address(data.decode().strip())
     _family, bits, _is_cidr, size = struct.unpack_from(">BBBB", data)
     if size != len(data) - 4 or bits != size * 8:
         raise ValueError("network")
-    return ip_text(str(ip_address(data[4:])))
+    return normalize_address(str(ip_address(data[4:])))
 
 
 def _binary_timetz(data: bytes) -> list[int]:
@@ -548,7 +486,7 @@ _BINARY: Final[dict[TypeKind, Decoder]] = {
     TypeKind.UUID: lambda data: str(UUID(bytes=data)),
     TypeKind.TIMESTAMPTZ: _binary_timestamp,
     TypeKind.TIMESTAMP: _binary_timestamp,
-    TypeKind.DATE: lambda data: _unpack_one(">i", data) * _DAY_MS + POSTGRES_EPOCH_MS,
+    TypeKind.DATE: lambda data: _unpack_one(">i", data) * TICKS_PER_DAY + POSTGRES_EPOCH,
     TypeKind.INTERVAL: _binary_interval,
     TypeKind.TIMETZ: _binary_timetz,
     TypeKind.BIT: _binary_bit,
@@ -650,4 +588,4 @@ def _sql_numbers(numbers: Any, data_type: DataType) -> Any:
         return numbers
     if len(numbers) and (int(numbers.min()) in _INFINITIES or int(numbers.max()) in _INFINITIES):
         return None
-    return numbers // 1_000 + POSTGRES_EPOCH_MS
+    return numbers // MICROS_PER_TICK + POSTGRES_EPOCH

@@ -8,8 +8,14 @@ from collections.abc import Callable
 from functools import partial
 from typing import Any, Final, NamedTuple
 
-from cratepy.types.client_format import timestamp_text
 from cratepy.types.data_types import TIMESTAMPTZ, DataType, TypeKind
+from cratepy.types.temporal import (
+    FRACTION_DIGITS,
+    TICKS_PER_DAY,
+    TICKS_PER_MINUTE,
+    TICKS_PER_SECOND,
+)
+from cratepy.types.time_formatting import timestamp_text
 
 DATE_STYLES: Final = {"iso": "ISO", "sql": "SQL", "postgres": "Postgres", "german": "German"}
 DATE_ORDERS: Final = {
@@ -20,7 +26,6 @@ DATE_ORDERS: Final = {
 #: The weekdays starting from 1970-01-01.
 _WEEKDAYS: Final = ("Thu", "Fri", "Sat", "Sun", "Mon", "Tue", "Wed")
 _MONTHS: Final = ("Jan", "Feb", "Mar", "Apr", "May", "Jun", "Jul", "Aug", "Sep", "Oct", "Nov", "Dec")
-_DAY_MS: Final = 86_400_000
 
 
 class Styles(NamedTuple):
@@ -36,16 +41,16 @@ class Styles(NamedTuple):
         return partial(_format_datetime, self, data_type) if is_styled else None
 
 
-def _format_datetime(styles: Styles, data_type: DataType, value_ms: int) -> str:
+def _format_datetime(styles: Styles, data_type: DataType, value: int) -> str:
     """Format a date or timestamp in the SQL, Postgres or German DateStyle."""
-    date, time, *era = timestamp_text(value_ms).split()
+    date, time, *era = timestamp_text(value).split()
     year, month, day = date.split("-")
     time = time.rstrip("0").rstrip(".")
     is_spelled = styles.date == "Postgres" and data_type.is_timestamp
     month = _MONTHS[int(month) - 1] if is_spelled else month
     pair = (day, month) if styles.order == "DMY" or styles.date == "German" else (month, day)
     if is_spelled:
-        words = [_WEEKDAYS[value_ms // _DAY_MS % 7], *pair, time, year]
+        words = [_WEEKDAYS[value // TICKS_PER_DAY % 7], *pair, time, year]
     else:
         words = [{"SQL": "/", "Postgres": "-", "German": "."}[styles.date].join((*pair, year))]
         words += [time] if data_type.is_timestamp else []
@@ -54,10 +59,17 @@ def _format_datetime(styles: Styles, data_type: DataType, value_ms: int) -> str:
 
 def _split_interval(interval: list[int]) -> tuple[float, ...]:
     """Split an interval into signed years, months, days, hours, minutes and seconds."""
-    months, days, ms = interval
-    years, minutes = int(months / 12), int(ms / 60_000)
+    months, days, ticks = interval
+    years, minutes = int(months / 12), int(ticks / TICKS_PER_MINUTE)
     hours = int(minutes / 60)
-    return years, months - 12 * years, days, hours, minutes - 60 * hours, (ms - 60_000 * minutes) / 1000
+    return (
+        years,
+        months - 12 * years,
+        days,
+        hours,
+        minutes - 60 * hours,
+        (ticks - TICKS_PER_MINUTE * minutes) / TICKS_PER_SECOND,
+    )
 
 
 def _format_iso_8601(interval: list[int]) -> str:
@@ -77,7 +89,11 @@ def _format_verbose(interval: list[int]) -> str:
 
 def _format_sql_standard(interval: list[int]) -> str:
     years, months, days, hours, minutes, seconds = map(abs, _split_interval(interval))
-    parts = (f"{years}-{months}", str(days), f"{hours}:{minutes:02}:{seconds:06.3f}".rstrip("0").rstrip("."))
+    parts = (
+        f"{years}-{months}",
+        str(days),
+        f"{hours}:{minutes:02}:{seconds:0{3 + FRACTION_DIGITS}.{FRACTION_DIGITS}f}".rstrip("0").rstrip("."),
+    )
     if min(interval) < 0 < max(interval) or (interval[0] and any(interval[1:])):
         return " ".join(("-" if amount < 0 else "+") + part for amount, part in zip(interval, parts, strict=True))
     text = parts[0] if interval[0] else " ".join(parts[1 if days else 2 :])

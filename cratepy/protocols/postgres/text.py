@@ -12,16 +12,10 @@ from typing import Any, Final
 from cratepy.protocols.postgres.oids import TYPE_NAMES_BY_OID
 from cratepy.protocols.postgres.styles import Styles
 from cratepy.types.arrow import json_text
-from cratepy.types.client_format import (
-    date_text,
-    double_text,
-    real_text,
-    timestamp_text,
-    timestamptz_text,
-)
 from cratepy.types.data_types import CONSTRUCTED_KINDS, INT2VECTOR, DataType, TypeKind
+from cratepy.types.float_format import double_text, real_text
 from cratepy.types.pg_types import procedure_text
-from cratepy.types.time_formatting import interval_text, timetz_text
+from cratepy.types.time_formatting import date_text, interval_text, timestamp_text, timestamptz_text, timetz_text
 
 TextEncoder = Callable[[Any], bytes]
 

@@ -13,6 +13,11 @@ import pyarrow as pa
 
 from cratepy.types import lazy_compute as pc
 from cratepy.types.data_types import DataType, TypeKind
+from cratepy.types.temporal import (
+    ARROW_TIMESTAMP,
+    ARROW_TIMESTAMP_UTC,
+    FRACTION_DIGITS,
+)
 
 Reader = Callable[[Sequence[bytes | None]], list[Any] | None]
 
@@ -20,7 +25,7 @@ Reader = Callable[[Sequence[bytes | None]], list[Any] | None]
 _VALUES_MIN: Final = 32
 _INTEGERS: Final = {TypeKind.BYTE: 2**7, TypeKind.SMALLINT: 2**15, TypeKind.INTEGER: 2**31, TypeKind.BIGINT: 2**63}
 _DAY: Final = r"^[0-9]{4}-[0-9]{2}-[0-9]{2}"
-_TIME: Final = _DAY + r"[ T][0-9]{2}:[0-9]{2}:[0-9]{2}(?:\.[0-9]{1,3})?"
+_TIME: Final = _DAY + r"[ T][0-9]{2}:[0-9]{2}:[0-9]{2}" + rf"(?:\.[0-9]{{1,{FRACTION_DIGITS}}})?"
 _ZONE: Final = r"(?:Z|[+-][0-9]{2}(?::?[0-9]{2})?)$"
 
 
@@ -60,9 +65,9 @@ def _read_timestamps(column: Sequence[bytes | None], *, with_zone: bool) -> list
     try:
         texts = texts.cast(pa.string())
         if pc.all(pc.match_substring_regex(texts, _TIME + "$")).as_py():
-            times = texts.cast(pa.timestamp("ms"))
+            times = texts.cast(ARROW_TIMESTAMP)
         elif with_zone and pc.all(pc.match_substring_regex(texts, _TIME + _ZONE)).as_py():
-            times = texts.cast(pa.timestamp("ms", "UTC"))
+            times = texts.cast(ARROW_TIMESTAMP_UTC)
         else:
             return None
     except pa.ArrowInvalid:

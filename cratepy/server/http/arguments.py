@@ -21,7 +21,6 @@ from cratepy.protocols.postgres.parameters import parameter_decoder
 from cratepy.server.session.session import check_parameter_count
 from cratepy.types.canonical_strings import document_text
 from cratepy.types.casts import format_for_message
-from cratepy.types.client_format import double_text
 from cratepy.types.data_types import (
     BIGINT,
     BOOLEAN,
@@ -33,6 +32,7 @@ from cratepy.types.data_types import (
     TypeKind,
     innermost,
 )
+from cratepy.types.float_format import double_text
 
 #: The non-array kinds whose values may be JSON arrays, and the kinds whose values are JSON objects.
 _KINDS_OF_LISTS: Final = frozenset({TypeKind.GEO_POINT, TypeKind.FLOAT_VECTOR, TypeKind.OIDVECTOR})

@@ -19,7 +19,7 @@ from cratepy.storage.segment.encoding import ColumnChunk, Encoding
 from cratepy.storage.segment.segment import Segment
 from cratepy.storage.segment.sketches import distinct_count
 from cratepy.storage.shard import Shard
-from cratepy.types.arrow import MS_PER_DAY
+from cratepy.types.temporal import TICKS_PER_DAY
 
 _T = TypeVar("_T")
 _FLAG_VALUES_MAX: Final = 4
@@ -53,7 +53,7 @@ def estimate_column_statistics(
     bounds = (min(numbers), max(numbers)) if numbers else None
     if bounds and isinstance(bounds[0], int):
         is_date = any(block.schema.field(source).type == pa.date32() for block in blocks[-1:] if block.has(source))
-        span = (bounds[1] - bounds[0]) // (MS_PER_DAY if is_date else 1) + 1
+        span = (bounds[1] - bounds[0]) // (TICKS_PER_DAY if is_date else 1) + 1
         distinct = span if distinct > span * (_SATURATION_RATIO if sketched else 1) else distinct
     return ColumnStatistics(
         bounds=bounds,

@@ -18,7 +18,6 @@ from cratepy.protocols.postgres.oids import parameter_type
 from cratepy.protocols.postgres.parameters import column_decoder, parameter_decoder
 from cratepy.protocols.postgres.repeated_binds import RepeatedColumn
 from cratepy.protocols.postgres.text import text_encoder
-from cratepy.types.client_format import double_text, real_text
 from cratepy.types.data_types import (
     BIGINT,
     BOOLEAN,
@@ -45,6 +44,7 @@ from cratepy.types.data_types import (
     array_of,
     type_oid,
 )
+from cratepy.types.float_format import double_text, real_text
 
 BIT4 = DataType("bit", length=4)
 PAIR = DataType("record", fields=(Field("a", TEXT), Field("b", INTEGER)))

@@ -11,7 +11,7 @@ import pyarrow as pa
 import pytest
 
 from cratepy.storage.operations import WriteBatch
-from cratepy.types.arrow import MS_PER_DAY, to_arrow
+from cratepy.types.arrow import to_arrow
 from cratepy.types.data_types import (
     BIGINT,
     BOOLEAN,
@@ -25,6 +25,7 @@ from cratepy.types.data_types import (
     TIMESTAMPTZ,
     DataType,
 )
+from cratepy.types.temporal import TICKS_PER_DAY
 from tests.storage.shards import open_shard, table
 
 ROWS = 3_000
@@ -44,7 +45,7 @@ COLUMNS: dict[str, tuple[DataType, Make]] = {
     "booleans": (BOOLEAN, lambda chance, row: chance.random() < 0.5),
     "always true": (BOOLEAN, lambda chance, row: True),
     "times": (TIMESTAMPTZ, lambda chance, row: 1_700_000_000_000 + chance.randrange(1 << 40)),
-    "days": (DATE, lambda chance, row: (19_000 + chance.randrange(3_000)) * MS_PER_DAY),
+    "days": (DATE, lambda chance, row: (19_000 + chance.randrange(3_000)) * TICKS_PER_DAY),
     "texts": (TEXT, lambda chance, row: f"t{chance.randrange(ROWS)}"),
     "nothing": (BIGINT, lambda chance, row: None),
     "nothing at first": (BIGINT, lambda chance, row: None if row < 1_000 else row),

@@ -47,6 +47,9 @@ from cratepy.execution.external.files.sources import SourceFile
 from cratepy.records import dataclass
 from cratepy.storage.operations import ColumnRange
 from cratepy.types.memory_checks import reserve_for_parsing
+from cratepy.types.temporal import (
+    ARROW_UNIT,
+)
 
 _GZIP: Final = b"\x1f\x8b"
 _ZSTD: Final = b"\x28\xb5\x2f\xfd"
@@ -137,7 +140,11 @@ def open_parquet(file: SourceFile, raw: IO[bytes], **options: Any) -> Any:
         raise BadCopyFileFormat(f"{ENDS_TOO_EARLY}: its Parquet footer is missing")
     # The INT96 timestamps of Spark and Hive exceed the range of nanosecond timestamps.
     return pq.ParquetFile(
-        file.path or raw, coerce_int96_timestamp_unit="ms", arrow_extensions_enabled=True, pre_buffer=False, **options
+        file.path or raw,
+        coerce_int96_timestamp_unit=ARROW_UNIT,
+        arrow_extensions_enabled=True,
+        pre_buffer=False,
+        **options,
     )
 
 

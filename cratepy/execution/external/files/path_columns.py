@@ -16,8 +16,9 @@ from cratepy.execution.external.files.sources import SourceFile
 from cratepy.execution.external.files.values.cells import convert_strings
 from cratepy.execution.writes.rows.layout import TableLayout
 from cratepy.storage.operations import ColumnRange
-from cratepy.types.arrow import MS_PER_DAY, from_arrow
+from cratepy.types.arrow import from_arrow
 from cratepy.types.data_types import BIGINT, DATE, TEXT, DataType
+from cratepy.types.temporal import TICKS_PER_DAY
 
 #: Hive, Spark and Arrow write the first for NULL, and DuckDB writes either.
 _NULL_FOLDERS: Final = ("__HIVE_DEFAULT_PARTITION__", "NULL")
@@ -124,7 +125,7 @@ def may_have_matches(
         if data_type == BIGINT:
             value = int(text)
         elif data_type == DATE:
-            value = (datetime.date.fromisoformat(text) - _EPOCH).days * MS_PER_DAY
+            value = (datetime.date.fromisoformat(text) - _EPOCH).days * TICKS_PER_DAY
         if _is_below(value, wanted.minimum) or _is_below(wanted.maximum, value):
             return False
     return True

@@ -47,7 +47,12 @@ from cratepy.types.data_types import (
     innermost,
     stored_common_type,
 )
-from cratepy.types.values import DAY_MS, INTEGER_RANGES, checked_date
+from cratepy.types.temporal import (
+    ARROW_TIMESTAMP,
+    ARROW_TIMESTAMP_UTC,
+    TICKS_PER_DAY,
+)
+from cratepy.types.values import INTEGER_RANGES, checked_date
 
 #: Converts a non-null SQL value to the value that a column stores. It raises a Python, Arrow or CrateError exception if
 #: the value needs the columnar path.
@@ -211,7 +216,7 @@ def _check_integer(low: int, high: int, value: Any) -> int:
 
 
 def _convert_date(value: Any) -> int:
-    return checked_date(_check_integer(*INTEGER_RANGES[TypeKind.DATE], value) // DAY_MS * DAY_MS)
+    return checked_date(_check_integer(*INTEGER_RANGES[TypeKind.DATE], value) // TICKS_PER_DAY * TICKS_PER_DAY)
 
 
 def _convert_double(value: Any) -> float:
@@ -391,16 +396,16 @@ def _parse_timestamps(array: pa.Array, data_type: DataType) -> pa.Array:
     if pc.any(pc.match_substring_regex(array, _NO_TIMESTAMP)).as_py():
         raise pa.ArrowInvalid("a timestamp string needs individual conversion")
     try:
-        return _cast(array, pa.timestamp("ms"))
+        return _cast(array, ARROW_TIMESTAMP)
     except pa.ArrowInvalid:
         some = array.drop_null()
         if len(some) and some[0].as_py().lstrip("-").isdigit():
             # Milliseconds, which Arrow does not parse as timestamps.
-            return _cast(array, pa.int64()).view(pa.timestamp("ms"))
+            return _cast(array, pa.int64()).view(ARROW_TIMESTAMP)
         if data_type.kind != TypeKind.TIMESTAMPTZ:
             # Without a time zone an offset is dropped rather than applied, so convert individually.
             raise
-        return _cast(array, pa.timestamp("ms", tz="UTC")).cast(pa.timestamp("ms"))
+        return _cast(array, ARROW_TIMESTAMP_UTC).cast(ARROW_TIMESTAMP)
 
 
 def _build_isolating_errors(values: list[Any], data_type: DataType, errors: dict[int, CrateError]) -> pa.Array:

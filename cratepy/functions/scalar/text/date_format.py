@@ -26,7 +26,13 @@ from cratepy.functions.scalar.datetimes import iso_week, time_zone, to_local
 from cratepy.functions.signatures import Declaration, signatures
 from cratepy.types import intervals
 from cratepy.types.data_types import DataType, TypeKind
-from cratepy.types.intervals import DAY_MS, civil_from_days, days_from_civil
+from cratepy.types.temporal import (
+    MICROS_PER_TICK,
+    TICKS_PER_DAY,
+    civil_from_days,
+    days_from_civil,
+    split_clock,
+)
 
 MONTHS: Final = (
     "January", "February", "March", "April", "May", "June", "July", "August", "September", "October", "November",
@@ -41,13 +47,13 @@ _JULIAN_EPOCH: Final = 2_440_588
 class TimestampFields:
     """The calendar and clock fields of a timestamp."""
 
-    __slots__ = ("day", "day_of_year", "days", "hour", "minute", "month", "ms", "second", "weekday", "year")
+    __slots__ = ("day", "day_of_year", "days", "hour", "micros", "minute", "month", "second", "weekday", "year")
 
     def __init__(self, timestamp: int) -> None:
-        self.days, time = divmod(timestamp, DAY_MS)
+        self.days, time = divmod(timestamp, TICKS_PER_DAY)
         self.year, self.month, self.day = civil_from_days(self.days)
-        self.hour, self.minute, self.second = time // 3_600_000, time // 60_000 % 60, time // 1000 % 60
-        self.ms = time % 1000
+        self.hour, self.minute, self.second, fraction = split_clock(time)
+        self.micros = fraction * MICROS_PER_TICK
         self.weekday = (self.days + 3) % 7
         self.day_of_year = self.days - days_from_civil(self.year, 1, 1) + 1
 
@@ -78,7 +84,7 @@ def _sunday_week(m: TimestampFields) -> tuple[int, int]:
     week = _week_of_year(m, 6)
     if week:
         return m.year, week
-    last_day = TimestampFields((days_from_civil(m.year, 1, 1) - 1) * DAY_MS)
+    last_day = TimestampFields((days_from_civil(m.year, 1, 1) - 1) * TICKS_PER_DAY)
     return m.year - 1, _week_of_year(last_day, 6)
 
 
@@ -89,7 +95,7 @@ _MYSQL: Final[dict[str, Callable[[TimestampFields], str]]] = {
     "D": lambda m: f"{m.day}{ordinal_suffix(m.day)}",
     "d": lambda m: f"{m.day:02d}",
     "e": lambda m: str(m.day),
-    "f": lambda m: f"{m.ms:03d}000",
+    "f": lambda m: f"{m.micros:06d}",
     "H": lambda m: f"{m.hour:02d}",
     "h": lambda m: f"{m.hour12:02d}",
     "I": lambda m: f"{m.hour12:02d}",
@@ -142,7 +148,7 @@ def _date_format_row(*arguments: Any) -> str:
 
 def _fraction(digits: int) -> Callable[[TimestampFields], str]:
     """Return a formatter for the first ``digits`` digits of the fraction of a second."""
-    return lambda m: str(m.ms * 1000 // 10 ** (6 - digits))
+    return lambda m: str(m.micros // 10 ** (6 - digits))
 
 
 _POSTGRES: Final[dict[str, Callable[[TimestampFields], str]]] = {
@@ -153,8 +159,8 @@ _POSTGRES: Final[dict[str, Callable[[TimestampFields], str]]] = {
     "SSSSS": lambda m: str(m.hour * 3600 + m.minute * 60 + m.second),
     "SSSS": lambda m: str(m.hour * 3600 + m.minute * 60 + m.second),
     "SS": lambda m: f"{m.second:02d}",
-    "MS": lambda m: f"{m.ms:03d}",
-    "US": lambda m: f"{m.ms:03d}000",
+    "MS": lambda m: f"{m.micros // 1000:03d}",
+    "US": lambda m: f"{m.micros:06d}",
     **{f"FF{digits}": _fraction(digits) for digits in range(1, 7)},
     "Y,YYY": lambda m: f"{m.year // 1000},{m.year % 1000:03d}",
     "YYYY": lambda m: f"{m.year:04d}",
@@ -185,7 +191,7 @@ _POSTGRES: Final[dict[str, Callable[[TimestampFields], str]]] = {
     "D": lambda m: str((m.weekday + 1) % 7 + 1),
     "IW": lambda m: f"{iso_week(m.days)[1]:02d}",
     "WW": lambda m: (
-        f"{(m.day_of_year + TimestampFields(days_from_civil(m.year, 1, 1) * DAY_MS).weekday - 1) // 7 + 1:02d}"
+        f"{(m.day_of_year + TimestampFields(days_from_civil(m.year, 1, 1) * TICKS_PER_DAY).weekday - 1) // 7 + 1:02d}"
     ),
     "W": lambda m: str((m.day - 1) // 7 + 1),
     "CC": lambda m: f"{(m.year + 99) // 100:02d}",
@@ -241,7 +247,7 @@ def to_char(timestamp: int, pattern: str) -> str:
 def _to_char_row(arguments: tuple[DataType, ...], _result: DataType) -> Callable[[Any, str], str]:
     if arguments[0].kind != TypeKind.INTERVAL:
         return to_char
-    year_one = days_from_civil(0, 1, 1) * DAY_MS
+    year_one = days_from_civil(0, 1, 1) * TICKS_PER_DAY
     return lambda value, pattern: to_char(intervals.add_to_timestamp(year_one, value), pattern)
 
 

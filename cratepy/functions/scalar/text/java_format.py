@@ -16,10 +16,13 @@ from typing import Any, Final
 from cratepy import limits
 from cratepy.errors import SQLParseError
 from cratepy.model.catalog.oids import SYSTEM_RELATIONS
-from cratepy.types import intervals
 from cratepy.types.casts import cast_to_text
 from cratepy.types.data_types import DataType, TypeKind
-from cratepy.types.intervals import DAY_MS
+from cratepy.types.temporal import (
+    TICKS_PER_DAY,
+    TICKS_PER_SECOND,
+    civil_from_days,
+)
 
 _SPECIFIER: Final = re.compile(r"%(?:(\d{1,99})\$)?([-#+ 0,(<]*+)(\d{1,99})?(?:\.(\d{1,99}))?([tT]?[a-zA-Z%])")
 _INTEGERS: Final = frozenset({TypeKind.BYTE, TypeKind.SMALLINT, TypeKind.INTEGER, TypeKind.BIGINT})
@@ -162,6 +165,6 @@ def _format_float(value: Any, data_type: DataType, conversion: str, flags: str, 
 def _format_date_field(value: Any, data_type: DataType, letter: str) -> str:
     if (not data_type.is_timestamp and data_type.kind != TypeKind.DATE) or letter not in _DATES:
         return _raise_type_mismatch(f"t{letter}", data_type)
-    days, time = divmod(value, DAY_MS)
-    seconds = time // 1000
-    return _DATES[letter].format(*intervals.civil_from_days(days), seconds // 3600, seconds // 60 % 60, seconds % 60)
+    days, time = divmod(value, TICKS_PER_DAY)
+    seconds = time // TICKS_PER_SECOND
+    return _DATES[letter].format(*civil_from_days(days), seconds // 3600, seconds // 60 % 60, seconds % 60)

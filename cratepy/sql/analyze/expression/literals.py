@@ -34,6 +34,10 @@ from cratepy.types.data_types import (
     TypeKind,
     numeric_of,
 )
+from cratepy.types.temporal import (
+    TICKS_PER_HOUR,
+    TICKS_PER_MINUTE,
+)
 
 if TYPE_CHECKING:
     from cratepy.sql.analyze.expression.expressions import ExpressionAnalyzer
@@ -116,8 +120,8 @@ def _parse_interval(text: str) -> list[int]:
 
 
 def _truncate_interval(value: list[int], last: str) -> list[int]:
-    """Return [months, days, ms] without the fields that are less significant than the unit ``last``."""
-    months, days, ms = value
+    """Return [months, days, ticks] without the fields that are less significant than the unit ``last``."""
+    months, days, ticks = value
     level = _INTERVAL_FIELD_ORDER[last]
     if level == 0:
         return [months - months % 12 if months >= 0 else -(-months - -months % 12), 0, 0]
@@ -125,10 +129,10 @@ def _truncate_interval(value: list[int], last: str) -> list[int]:
         return [months, 0, 0]
     if level == 2:
         return [months, days, 0]
-    unit = {3: 3_600_000, 4: 60_000}.get(level)
+    unit = {3: TICKS_PER_HOUR, 4: TICKS_PER_MINUTE}.get(level)
     if unit is None:
         return value
-    return [months, days, (abs(ms) - abs(ms) % unit) * (1 if ms >= 0 else -1)]
+    return [months, days, (abs(ticks) - abs(ticks) % unit) * (1 if ticks >= 0 else -1)]
 
 
 def analyze_parameter(a: ExpressionAnalyzer, node: tree.ParameterNode) -> Expression:

@@ -35,6 +35,9 @@ from cratepy.records import dataclass
 from cratepy.types import lazy_compute as pc
 from cratepy.types.arrow import stored_type
 from cratepy.types.data_types import TEXT, DataType, TypeKind
+from cratepy.types.temporal import (
+    ARROW_TIMESTAMP_UTC,
+)
 
 _TRUE: Final = ["true", "t", "TRUE", "True"]
 _FALSE: Final = ["false", "f", "FALSE", "False"]
@@ -130,7 +133,7 @@ def _parse_with_arrow(
         ):
             types[str(index)] = pa.string()
         elif data_type.kind == TypeKind.TIMESTAMPTZ and mode == "zoned":
-            types[str(index)] = pa.timestamp("ms", tz="UTC")
+            types[str(index)] = ARROW_TIMESTAMP_UTC
         else:
             types[str(index)] = stored_type(data_type)
     try:

@@ -17,18 +17,21 @@ import pyarrow as pa
 from cratepy.errors import ConversionError, UnsupportedFeature
 from cratepy.execution.writes.rows.values import convert_raw
 from cratepy.model.plan.relations import OutputColumn
-from cratepy.types.arrow import JSON_KINDS, MS_PER_DAY, from_arrow, is_text, stored_type
+from cratepy.types.arrow import JSON_KINDS, from_arrow, is_text, stored_type
 from cratepy.types.canonical_strings import bytea_bytes, document_text, time_micros
 from cratepy.types.data_types import JSON_TEXT_KINDS, TIMESTAMPTZ, DataType, TypeKind, innermost
+from cratepy.types.temporal import (
+    ARROW_TIMESTAMP_UTC,
+    TICKS_PER_DAY,
+)
 
-_UTC_TIMESTAMP: Final = pa.timestamp("ms", "UTC")
 #: For each type kind, the function that converts a SQL value to the Python value that Arrow needs for the native type.
 _CONVERTERS: Final[dict[TypeKind, Callable[[Any], Any]]] = {
     TypeKind.UUID: lambda value: UUID(value).bytes,
     TypeKind.BYTEA: bytea_bytes,
     TypeKind.TIME: time_micros,
     TypeKind.NUMERIC: Decimal,
-    TypeKind.DATE: lambda value: value // MS_PER_DAY,
+    TypeKind.DATE: lambda value: value // TICKS_PER_DAY,
 }
 
 
@@ -59,7 +62,7 @@ class ParquetColumns:
 
 
 def _default_type(data_type: DataType) -> pa.DataType:
-    return _UTC_TIMESTAMP if data_type == TIMESTAMPTZ else stored_type(data_type)
+    return ARROW_TIMESTAMP_UTC if data_type == TIMESTAMPTZ else stored_type(data_type)
 
 
 def _native_type(data_type: DataType, *, is_storage: bool = False) -> pa.DataType:

@@ -24,7 +24,7 @@ from cratepy.model.catalog.guessed_types import is_guessed_at
 from cratepy.model.catalog.names import check_key_name
 from cratepy.model.catalog.schema import ColumnDefinition, Keys
 from cratepy.storage.operations import ColumnRange
-from cratepy.types.arrow import MS_PER_DAY, TEXT_KINDS
+from cratepy.types.arrow import TEXT_KINDS
 from cratepy.types.canonical_strings import bytea_text
 from cratepy.types.data_types import (
     BIGINT,
@@ -50,6 +50,11 @@ from cratepy.types.data_types import (
     is_undetermined,
     numeric,
     object_of,
+)
+from cratepy.types.temporal import (
+    ARROW_TIMESTAMP,
+    ARROW_UNIT,
+    TICKS_PER_DAY,
 )
 from cratepy.types.utf8 import is_utf8
 
@@ -99,12 +104,12 @@ def may_match(group: Any, schema: pa.Schema, ranges: Sequence[ColumnRange]) -> b
         if pa.types.is_timestamp(of) and known.physical_type == "INT64":
             least, most = (
                 pa.array([known.min_raw, known.max_raw], of)
-                .cast(pa.timestamp("ms"), safe=False)
+                .cast(ARROW_TIMESTAMP, safe=False)
                 .cast(pa.int64())
                 .to_pylist()
             )
         elif pa.types.is_date32(of):
-            least, most = known.min_raw * MS_PER_DAY, known.max_raw * MS_PER_DAY
+            least, most = known.min_raw * TICKS_PER_DAY, known.max_raw * TICKS_PER_DAY
         elif pa.types.is_signed_integer(of) or pa.types.is_string(_canonical_type(of)):
             least, most = known.min_raw, known.max_raw
         else:
@@ -267,11 +272,11 @@ def _canonical_type(arrow_type: pa.DataType) -> pa.DataType:
 
 def _canonical_scalar_type(arrow_type: pa.DataType) -> pa.DataType:
     if pa.types.is_timestamp(arrow_type):
-        return pa.timestamp("ms")
+        return ARROW_TIMESTAMP
     if pa.types.is_time(arrow_type):
         return pa.time64("us")
     if pa.types.is_duration(arrow_type):
-        return pa.duration("ms")
+        return pa.duration(ARROW_UNIT)
     if (
         pa.types.is_large_string(arrow_type)
         or pa.types.is_string_view(arrow_type)
@@ -282,7 +287,7 @@ def _canonical_scalar_type(arrow_type: pa.DataType) -> pa.DataType:
 
 
 def _time_as_timestamp(arrow_type: pa.DataType) -> pa.DataType:
-    return pa.timestamp("ms") if pa.types.is_date(arrow_type) else arrow_type
+    return ARROW_TIMESTAMP if pa.types.is_date(arrow_type) else arrow_type
 
 
 def _time_as_integer(arrow_type: pa.DataType) -> pa.DataType:

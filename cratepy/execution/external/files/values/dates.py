@@ -15,6 +15,9 @@ from typing import Final
 import pyarrow as pa
 
 from cratepy.types import lazy_compute as pc
+from cratepy.types.temporal import (
+    TICKS_PER_DAY,
+)
 
 _MONTHS: Final = ("jan", "feb", "mar", "apr", "may", "jun", "jul", "aug", "sep", "oct", "nov", "dec")
 _MONTH: Final = (
@@ -46,7 +49,7 @@ _MONTH_DAY_YEAR: Final = re.compile(r"(?:0[1-9]|1[0-2])(?:0[1-9]|[12]\d|3[01])(?
 #: The maximum length of a digit-only date with some surrounding spaces. Most columns have only longer strings and are
 #: skipped.
 _DIGITS_MAX: Final = 18
-_JANUARY_MS: Final = 31 * 86_400_000
+_JANUARY_END: Final = 31 * TICKS_PER_DAY
 #: Eight-digit placeholders that mean "no date".
 _PLACEHOLDER_DATES: Final = frozenset({"00000000", "99999999", "99991231"})
 
@@ -90,7 +93,7 @@ def january_1970_example(numbers: pa.Array) -> int | None:
     """
     ends = pc.min_max(numbers).as_py()
     least, most = ends["min"], ends["max"]
-    return least if least is not None and least > 0 and most < _JANUARY_MS else None
+    return least if least is not None and least > 0 and most < _JANUARY_END else None
 
 
 def date_order_hint(text: str) -> str:

@@ -20,6 +20,9 @@ from cratepy.execution.external.files.values.numbers import make_number_normaliz
 from cratepy.model.catalog.schema import SettingValue
 from cratepy.types import lazy_compute as pc
 from cratepy.types.data_types import BIGINT, BOOLEAN, DATE, DOUBLE, TEXT, TIMESTAMP, TIMESTAMPTZ, DataType
+from cratepy.types.temporal import (
+    FINER_THAN_TICK,
+)
 
 _MISSING: Final = frozenset({"", "na", "n/a", "#n/a", "null", "none", "nil", "\\n", "-", "?"})
 _DAY: Final = r"\d{4}-\d\d-\d\d"
@@ -38,7 +41,6 @@ _PATTERNS: Final = {
 }
 #: The less usual forms of ISO 8601.
 _OTHER_ISO: Final = r"^\d{4}-?(\d\d-?\d\d|W\d\d-?\d)([T ]\d\d[\d:.,]*(Z|[+-]\d\d(:?\d\d)?)?)?$"
-_FINER_THAN_MS: Final = r":\d\d[.,]\d{3}0*[1-9]"
 #: 192.168.100.200 would pass for a number with groups of thousands.
 _ADDRESS: Final = r"^\s*\d+(\.\d+){3}\s*$"
 _CHOICES: Final = {"decimal_separator": (",", "."), "date_order": ("dmy", "mdy", "ymd")}
@@ -144,7 +146,7 @@ class StringColumnInference:
         if any(one.type == TIMESTAMPTZ for one in self._candidates):
             unusual = odd[TIMESTAMPTZ]
             if pc.any(pc.match_substring(values, ".")).as_py() or len(unusual):
-                self._record_example("microseconds", values, _FINER_THAN_MS)
+                self._record_example("microseconds", values, FINER_THAN_TICK)
             self._record_example("short year", unusual, SHORT_YEAR)
             self._record_example("week", unusual, WEEK)
             self._is_iso &= pc.all(pc.match_substring_regex(unusual, _OTHER_ISO)).as_py() is not False
