@@ -209,7 +209,7 @@ def test_a_bulk_reports_every_item() -> None:
 @pytest.mark.parametrize(
     ("headers", "body"),
     [
-        ("Content-Encoding: gzip\r\n", gzip.compress(ONE.encode())),
+        ("Content-Encoding: gzip\r\n", gzip.compress(ONE.encode(), mtime=0)),
         ("Content-Encoding: deflate\r\n", zlib.compress(ONE.encode())),
         ("Content-Encoding: deflate\r\n", zlib.compress(ONE.encode())[2:-4]),
         ("Content-Encoding: identity\r\n", ONE.encode()),
