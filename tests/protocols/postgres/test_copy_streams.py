@@ -142,7 +142,7 @@ _STAMPS = st.one_of(
 @given(data=st.data())
 def test_a_text_format_column_decodes_like_its_single_values(kind: Any, values: Any, data: Any) -> None:
     """Common forms take the vectorized path. Other forms and errors must give the same outcome."""
-    texts, zone = data.allocate(values)
+    texts, zone = data.draw(values)
     column = [None if text is None else (text + zone).encode() for text in texts]
     if kind is TIMESTAMPTZ:
         column += [b"2024-05-06 07:08:09.123" + zone.encode()] * 32  # enough values for the vectorized path
