@@ -5,12 +5,33 @@ from __future__ import annotations
 from collections.abc import Mapping, Sequence
 from dataclasses import field
 from pathlib import Path
+from typing import Any
 
 from cratepy.cluster.allocation.gateway import GatewayOptions
 from cratepy.cluster.coordination.settings import CoordinationSettings
-from cratepy.cluster.discovery.seeds import SeedOptions
 from cratepy.cluster.transport.security import TransportSecurity
 from cratepy.records import dataclass
+
+
+@dataclass(frozen=True, slots=True, kw_only=True)
+class SeedOptions:
+    """The settings that configure seed discovery."""
+
+    #: discovery.seed_hosts
+    hosts: tuple[str, ...] = ()
+    #: discovery.seed_providers: ``file``, ``srv``, ``ec2``.
+    providers: tuple[str, ...] = ()
+    #: path.conf: the directory of ``unicast_hosts.txt``.
+    config_path: Path | None = None
+    #: discovery.srv.query and discovery.srv.resolver (``host`` or ``host:port``; empty for the system resolver).
+    srv_query: str = ""
+    srv_resolver: str = ""
+    #: discovery.ec2.*, without the prefix.
+    ec2: Mapping[str, Any] = field(default_factory=dict)
+
+    @property
+    def is_empty(self) -> bool:
+        return not (self.hosts or self.providers)
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)

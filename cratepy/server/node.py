@@ -30,8 +30,7 @@ from cratepy import CRATEDB_VERSION, __version__, limits, machine
 from cratepy.clock import Clock
 from cratepy.cluster.allocation.gateway import GatewayOptions
 from cratepy.cluster.coordination.settings import CoordinationSettings
-from cratepy.cluster.discovery.seeds import SeedOptions
-from cratepy.cluster.options import ClusterOptions
+from cratepy.cluster.options import ClusterOptions, SeedOptions
 from cratepy.cluster.service import ClusterService
 from cratepy.cluster.state.node_directory import DirectoryInUse
 from cratepy.cluster.state.state_log import StateDamaged

@@ -22,7 +22,9 @@ import msgspec
 import trio
 
 from cratepy import limits
-from cratepy.cluster.discovery.seeds import Address, Seeds, parse_address
+from cratepy.cluster.discovery.addresses import parse_address
+from cratepy.cluster.discovery.seeds import Seeds
+from cratepy.cluster.transport.network import Address
 from cratepy.cluster.transport.transport import HandshakeRefused, Transport
 from cratepy.errors import CrateError, PeerUnavailable, RequestTimeout
 from cratepy.model.cluster.state import NodeInfo

@@ -15,7 +15,8 @@ from itertools import islice
 from typing import Any, Final
 
 from cratepy import limits
-from cratepy.cluster.discovery.seeds import DEFAULT_PORT, Address, SeedError
+from cratepy.cluster.discovery.addresses import DEFAULT_PORT, SeedError
+from cratepy.cluster.transport.network import Address
 
 _TIMEOUT_S: Final = 3
 _HOST_TYPES: Final = {

@@ -12,73 +12,22 @@ from __future__ import annotations
 
 import logging
 import math
-import re
-from collections.abc import Awaitable, Callable, Mapping, Sequence
-from dataclasses import field
+from collections.abc import Awaitable, Callable, Sequence
 from pathlib import Path
-from typing import Any, Final
+from typing import Final
 
 import trio
 
 from cratepy import limits
-from cratepy.records import dataclass
+from cratepy.cluster.discovery.addresses import SeedError, is_address, parse_address
+from cratepy.cluster.options import SeedOptions
+from cratepy.cluster.transport.network import Address
 
 logger = logging.getLogger(__name__)
 
-Address = tuple[str, int]
-DEFAULT_PORT: Final = 4300
 HOSTS_FILE: Final = "unicast_hosts.txt"
 #: The maximum number of bytes read from the hosts file.
 _HOSTS_FILE_BYTES_MAX: Final = 1024 * 1024
-#: A host that is safe to log and to resolve: no whitespace, no control characters and no URL.
-_HOST: Final = re.compile(r"[^\s\x00-\x20\x7f/]{1,255}")
-
-
-def parse_address(text: str) -> Address:
-    """Parse ``host``, ``host:port``, ``[v6]`` or ``[v6]:port`` into a host and port.
-
-    Raise ValueError if it is malformed.
-    """
-    text = text.strip()
-    if text.startswith("["):
-        host, bracket, rest = text[1:].partition("]")
-        if not bracket or (rest and not rest.startswith(":")):
-            raise ValueError(f"not an address: {text!r}")
-        port_text = rest[1:]
-    elif text.count(":") > 1:
-        host, port_text = text, ""  # an IPv6 address without brackets has no port
-    else:
-        host, _, port_text = text.partition(":")
-    port = int(port_text) if port_text else DEFAULT_PORT
-    if not is_address(host, port):
-        raise ValueError(f"not an address: {text!r}")
-    return host, port
-
-
-def is_address(host: object, port: object) -> bool:
-    """Return True if the untrusted values are a well-formed host and port."""
-    return isinstance(host, str) and isinstance(port, int) and bool(_HOST.fullmatch(host)) and 0 < port < 65_536
-
-
-@dataclass(frozen=True, slots=True, kw_only=True)
-class SeedOptions:
-    """The settings that configure seed discovery."""
-
-    #: discovery.seed_hosts
-    hosts: tuple[str, ...] = ()
-    #: discovery.seed_providers: ``file``, ``srv``, ``ec2``.
-    providers: tuple[str, ...] = ()
-    #: path.conf: the directory of ``unicast_hosts.txt``.
-    config_path: Path | None = None
-    #: discovery.srv.query and discovery.srv.resolver (``host`` or ``host:port``; empty for the system resolver).
-    srv_query: str = ""
-    srv_resolver: str = ""
-    #: discovery.ec2.*, without the prefix.
-    ec2: Mapping[str, Any] = field(default_factory=dict)
-
-    @property
-    def is_empty(self) -> bool:
-        return not (self.hosts or self.providers)
 
 
 class _Provider:
@@ -219,7 +168,3 @@ def _describe_invalid_addresses(texts: Sequence[str]) -> str | None:
         return None
     more = f" and {len(texts) - 3} more" if len(texts) > 3 else ""
     return f"invalid node addresses: {', '.join(repr(text[:100]) for text in texts[:3])}{more}"
-
-
-class SeedError(Exception):
-    """Raised when a seed provider cannot supply addresses. The message gives the reason."""

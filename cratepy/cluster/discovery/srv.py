@@ -13,7 +13,8 @@ import dns.asyncresolver
 import dns.exception
 import dns.inet
 
-from cratepy.cluster.discovery.seeds import Address, SeedError, parse_address
+from cratepy.cluster.discovery.addresses import SeedError, parse_address
+from cratepy.cluster.transport.network import Address
 
 _DNS_PORT = 53
 

@@ -20,7 +20,7 @@ from typing import Any, Final
 
 import msgspec
 
-from cratepy.cluster.discovery.seeds import parse_address
+from cratepy.cluster.discovery.addresses import parse_address
 from cratepy.cluster.state.node_directory import NodeDirectory
 from cratepy.cluster.state.state_log import StateLog
 from cratepy.errors import CrateError

@@ -23,7 +23,9 @@ import trio
 import trio.testing
 
 from cratepy import limits
-from cratepy.cluster.discovery.seeds import Address, SeedOptions, Seeds
+from cratepy.cluster.discovery.seeds import Seeds
+from cratepy.cluster.options import SeedOptions
+from cratepy.cluster.transport.network import Address
 
 QUERY = "_crate._srv.example.com."
 
