@@ -15,9 +15,9 @@ from cratepy.execution.commands.passwords import run_role_command
 from cratepy.execution.commands.resizes import run_resize
 from cratepy.execution.commands.snapshots import SnapshotStatements
 from cratepy.execution.commands.statements import KillExecutor, explain, run_command, table_required_empty
+from cratepy.execution.distributed.distributed_copy import DistributedCopy
 from cratepy.execution.distributed.profiles import Profiles
 from cratepy.execution.external.files.copy_to import CopyToExecutor
-from cratepy.execution.external.files.distributed_copy import DistributedCopy
 from cratepy.execution.external.service import ExternalData
 from cratepy.execution.multi_step import run_multi_step
 from cratepy.execution.results import Result

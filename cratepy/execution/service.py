@@ -31,12 +31,13 @@ from cratepy.errors import (
 )
 from cratepy.execution.commands.alter_cluster import AlterClusterExecutor
 from cratepy.execution.commands.statements import KillExecutor, classify_plan
+from cratepy.execution.distributed.distributed_copy import DistributedCopy
 from cratepy.execution.distributed.phases import NodeServices, to_client_error
 from cratepy.execution.distributed.queries import QueryRunner
 from cratepy.execution.distributed.query_context import QueryRegistry
 from cratepy.execution.distributed.unroutable import unroutable_error
 from cratepy.execution.engine.engine import Engine
-from cratepy.execution.external.files.distributed_copy import DistributedCopy
+from cratepy.execution.external.files.local_copy import LocalCopy
 from cratepy.execution.external.service import ExternalData
 from cratepy.execution.fast_path import FastPath
 from cratepy.execution.jobs import Job, JobRegistry
@@ -140,7 +141,6 @@ class ExecutionService:
             reader=reader,
             key_reads=key_reads,
             sequences=sequences,
-            outside=outside,
             run_query=self.run_query,
             show_everywhere=shards.replicator.wait_visible_on_replicas,
             clock=clock,
@@ -155,8 +155,9 @@ class ExecutionService:
             run=self._resume_in_task,
             name_of=self._node_name,
         )
+        self._local_copy = LocalCopy(cluster=cluster, blocks=self._writes.blocks, outside=outside)
         self._readers = DistributedCopy(
-            cluster, copy=self._writes.copy_from, execute=partial(self.execute, timeout_s=None)
+            cluster, copy=self._local_copy.copy_from, execute=partial(self.execute, timeout_s=None)
         )
         self._plans = PlanExecutor(
             cluster=cluster,
@@ -426,7 +427,7 @@ class ExecutionService:
         return [uuid for uuid in on_disk if uuid not in state.tables]
 
     def progress(self, job_id: str) -> JobProgress | None:
-        copy = self._writes.copy_progress(job_id)
+        copy = self._local_copy.progress(job_id)
         if copy is None:
             return None
         return JobProgress(bytes_done=copy.bytes_done, bytes_total=copy.bytes_total, rows=copy.rows_written)

@@ -1,20 +1,17 @@
-"""Executes INSERT, UPDATE, DELETE, COPY FROM, REFRESH and OPTIMIZE, and serves other nodes' writes to local primaries.
+"""Executes INSERT, UPDATE, DELETE, REFRESH and OPTIMIZE, and serves other nodes' writes to local primaries.
 
 A statement returns a Result, or one BulkItem per parameter row, and every row reported as written is durable. This
 module wires the components together. A write passes through these layers:
-- `InsertExecutor`, `UpdateDeleteExecutor` and `CopyFromExecutor` interpret the statement and decide what to do with
-  failed rows.
+- `InsertExecutor` and `UpdateDeleteExecutor` interpret the statement and decide what to do with failed rows.
 - `BlockWriter` and `Updater` complete the rows with the write program, and run the optimistic update loop.
 - `WriteRouter` and `RetryingWrite` send rows to the primaries of their shards, and retry on stale routing.
 - `PrimaryWriter` and `RemoteWrites` write to the shard with group commit, applying each remote request at most once.
-
-Here COPY FROM reads only this node's files. ``distributed_copy.py`` distributes it over other nodes.
 """
 
 from __future__ import annotations
 
 from collections.abc import Awaitable, Callable, Sequence
-from typing import TYPE_CHECKING, Any, assert_never
+from typing import Any, assert_never
 
 import trio
 
@@ -31,7 +28,6 @@ from cratepy.errors import (
     UnsupportedFeature,
 )
 from cratepy.execution.engine.engine import Engine
-from cratepy.execution.external.files.progress import CopyProgress
 from cratepy.execution.results import BulkItem, Result
 from cratepy.execution.scan.key_reads import KeyReads
 from cratepy.execution.scan.row_reader import RowReader
@@ -49,7 +45,6 @@ from cratepy.execution.writes.updater import Updater
 from cratepy.model.cluster.partitions import tables_with_shards
 from cratepy.model.cluster.state import ClusterState
 from cratepy.model.plan.plans import (
-    CopyFromPlan,
     DeletePlan,
     InsertPlan,
     OptimizePlan,
@@ -58,7 +53,6 @@ from cratepy.model.plan.plans import (
     StatementContext,
     UpdatePlan,
 )
-from cratepy.outbound.access_policy import ExternalAccessPolicy
 from cratepy.shards.primary.durability import Durability
 from cratepy.shards.primary.primary_routing import newer_than
 from cratepy.shards.primary.remote_writes import RemoteWrites
@@ -77,9 +71,6 @@ from cratepy.shards.primary.write_requests import (
 from cratepy.shards.primary.writer import PrimaryWriter
 from cratepy.storage.shard import Shard
 from cratepy.storage.store import ShardStore
-
-if TYPE_CHECKING:
-    from cratepy.execution.external.files.copy_from import CopyFromExecutor
 
 #: Asks a node to perform an action on shards, and returns the shards that it does not have.
 _Ask = Callable[[str, list[tuple[str, int]]], Awaitable[list[tuple[str, int]]]]
@@ -100,7 +91,6 @@ class WriteService:
         reader: RowReader,
         key_reads: KeyReads,
         clock: Clock,
-        outside: ExternalAccessPolicy,
         sequences: Sequences | None = None,
     ) -> None:
         self._cluster = cluster
@@ -159,9 +149,8 @@ class WriteService:
             run_query=run_query,
             singles=singles,
         )
-        self._blocks = blocks
-        self._outside = outside
-        self._copier: CopyFromExecutor | None = None
+        #: COPY FROM writes its rows through this.
+        self.blocks = blocks
 
     def register(self) -> None:
         """Register the handlers for other nodes' write, refresh and optimize requests.
@@ -204,20 +193,6 @@ class WriteService:
     async def delete(self, plan: DeletePlan, context: StatementContext) -> Result:
         """Execute a DELETE, and return the number of deleted rows or the rows of RETURNING."""
         return await self._update_delete.delete(plan, context)
-
-    async def copy_from(self, plan: CopyFromPlan, context: StatementContext) -> Result:
-        """Execute COPY FROM for this node's share of the files, and return the row count or the summary."""
-        if self._copier is None:
-            from cratepy.execution.external.files.copy_from import (
-                CopyFromExecutor,  # most nodes never need the file readers
-            )
-
-            self._copier = CopyFromExecutor(cluster=self._cluster, blocks=self._blocks, outside=self._outside)
-        return await self._copier.copy_from(plan, context)
-
-    def copy_progress(self, job_id: str) -> CopyProgress | None:
-        """Return the progress of a running COPY FROM, or None if the job is not one."""
-        return None if self._copier is None else self._copier.progress(job_id)
 
     # --- bulk --------------------------------------------------------------------------------------------------------
 

@@ -29,6 +29,7 @@ from cratepy.errors import (
     RequestTimeout,
     RowDivisionByZero,
 )
+from cratepy.execution.external.files.local_copy import LocalCopy
 from cratepy.execution.results import Result
 from cratepy.execution.scan.key_reads import KeyReads
 from cratepy.execution.scan.row_reader import RowReader
@@ -288,6 +289,7 @@ class Node:
         self.cluster: Any = None
         self.writes: Any = None
         self.key_reads: Any = None
+        self.copies: Any = None
         self.counts: Any = None
 
     def start(self, shared: SharedState) -> None:
@@ -304,9 +306,9 @@ class Node:
             durability=durability,
             reader=reader,
             key_reads=self.key_reads,
-            outside=ExternalAccessPolicy(),
             clock=self.clock,
         )
+        self.copies = LocalCopy(cluster=self.cluster, blocks=self.writes.blocks, outside=ExternalAccessPolicy())
         self.counts = TableCounts(cluster=self.cluster, store=self.store)  # type: ignore[arg-type]
         self.writes.register()
         self.key_reads.register()

@@ -31,7 +31,7 @@ def plan(uris: Any, *, targets: tuple[str, ...] | None = None, summary: bool = F
 
 
 async def copy(cluster: Cluster, *args: Any, **more: Any) -> Any:
-    return await cluster.first.writes.copy_from(plan(*args, **more), context())
+    return await cluster.first.copies.copy_from(plan(*args, **more), context())
 
 
 def write(path: Path, name: str, data: str | bytes) -> str:

@@ -349,7 +349,7 @@ def test_no_rows_are_lost_when_many_chunks_are_written_concurrently(
             path = write(tmp_path, "many.csv", "id,t,d,b\n" + lines)
             assert (await copy(cluster, path)).rowcount == 3_000
             assert len(cluster.rows(("c1",))) == 3_000
-            assert cluster.first.writes.copy_progress("job-1") is None
+            assert cluster.first.copies.progress("job-1") is None
 
     trio.run(main)
 
