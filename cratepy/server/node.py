@@ -38,8 +38,8 @@ from cratepy.cluster.transport.cluster_secret import from_secret
 from cratepy.cluster.transport.security import SecurityError, TransportSecurity, from_files, is_loopback
 from cratepy.config import NodeConfig
 from cratepy.errors import CrateError
-from cratepy.execution.external.access_policy import ExternalAccessPolicy
 from cratepy.model.catalog.roles import Role
+from cratepy.outbound.access_policy import ExternalAccessPolicy
 from cratepy.server.auth.authentication import Authenticator
 from cratepy.server.auth.client_tls import ClientCertificates, ClientTls
 from cratepy.server.auth.first_user import create_first_user, read_first_user

@@ -17,7 +17,7 @@ from cratepy.model.masking import mask_secrets
 
 #: Shown instead of a secret, as in CrateDB.
 MASKED: Final = "[xxxxx]"
-#: The kind of user who specified the host of an outgoing connection. ``execution.external.access_policy`` decides what
+#: The kind of user who specified the host of an outgoing connection. ``outbound.access_policy`` decides what
 #: each may reach.
 Authority = Literal["user", "administrator", "superuser"]
 #: The settings that decide where a repository's requests, and so its credentials, are sent.
