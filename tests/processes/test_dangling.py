@@ -4,7 +4,7 @@ from __future__ import annotations
 
 from pathlib import Path
 
-from demo.processes import Cluster, Node, polls
+from harness.processes import Cluster, Node, polls
 
 
 def _wait(what: str, is_true: object) -> None:

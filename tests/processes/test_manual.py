@@ -6,7 +6,7 @@ import psycopg
 import pytest
 
 from cratepy.config import load_config
-from demo.processes import Cluster
+from harness.processes import Cluster
 from tests.processes.guides import sql_blocks
 from tests.reference.pages import DIRECTORY, pages
 
