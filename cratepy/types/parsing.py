@@ -237,7 +237,7 @@ _PERIOD: Final = re.compile(
     r"(-?)P(?:(-?\d+)Y)?(?:(-?\d+)M)?(?:(-?\d+)W)?(?:(-?\d+)D)?(?:T(?:(-?\d+)H)?(?:(-?\d+)M)?(?:(-?\d+(?:\.\d+)?)S)?)?"
 )
 _PERIOD_UNITS: Final = ("year", "month", "week", "day", "hour", "minute", "second")
-_NUMBER: Final = r"[+-]?\d++(?:\.\d++)?(?:e[+-]?\d++)?+"
+_NUMBER: Final = r"[+-]?\d++(?:\.\d++)?(?>e[+-]?\d++)?+"
 #: One component of an interval. A number without a unit counts days before a time, and seconds at the end.
 _COMPONENT: Final = re.compile(
     rf"\s*+(?:(?P<count>{_NUMBER})\s*+(?P<unit>[a-z]++)"
@@ -374,7 +374,7 @@ def parse_array(text: str, *, is_lenient: bool = False) -> list[Any]:
 #: Only these pad an element of an array. Other spaces, such as U+00A0 and U+3000, belong to its value.
 _ARRAY_PADDING: Final = " \t\n\r\v\f"
 _PLAIN_ITEM: Final = re.compile(r'(?>\s*+(?:[^{},"\s\\]++|\\.))++', re.ASCII | re.DOTALL)
-_LENIENT_ITEM: Final = re.compile(r'(?!")(?:\s*+(?:[^},\s\\]++|\\.))++', re.ASCII | re.DOTALL)
+_LENIENT_ITEM: Final = re.compile(r'(?!")(?>\s*+(?:[^},\s\\]++|\\.))++', re.ASCII | re.DOTALL)
 _QUOTED_ITEM: Final = re.compile(r'"((?>[^"\\]++|\\.)*+)"', re.DOTALL)
 _ESCAPED: Final = re.compile(r"\\(.)", re.DOTALL)
 
