@@ -9,7 +9,7 @@ from __future__ import annotations
 
 import functools
 from collections import ChainMap
-from collections.abc import Callable, Iterator, Mapping
+from collections.abc import Callable, Mapping
 from typing import Any, Final, assert_never
 
 from cratepy.errors import CircuitBreaking, CrateError
@@ -35,6 +35,7 @@ from cratepy.model.plan.expressions import (
     Window,
 )
 from cratepy.model.plan.plans import StatementContext
+from cratepy.model.plan.relations import Limit
 from cratepy.types.casts import convert, try_convert
 from cratepy.types.data_types import DataType
 
@@ -139,78 +140,9 @@ def row_function(name: str, arguments: tuple[DataType, ...], result: DataType) -
     return with_size_check(declaration.name, compute, arguments, result)
 
 
-def subexpressions(expression: Expression) -> Iterator[Expression]:
-    """Yield the expression and all of its descendants, in pre-order."""
-    waiting = [expression]
-    while waiting:
-        part = waiting.pop()
-        yield part
-        if type(part) is Call:
-            waiting.extend(reversed(part.arguments))
-        elif type(part) is not Column and type(part) is not Literal:
-            waiting.extend(reversed(children(part)))
-
-
-def children(expression: Expression) -> tuple[Expression, ...]:
-    """Return the direct subexpressions of an expression."""
-    match expression:
-        case Literal() | Column() | OuterColumn() | Parameter() | SubqueryValue():
-            return ()
-        case Call():
-            return expression.arguments
-        case Cast():
-            return (expression.argument,)
-        case Case():
-            parts = [part for branch in expression.branches for part in (branch.condition, branch.value)]
-            return (*parts, expression.default)
-        case InList():
-            return (expression.operand, *expression.items)
-        case Aggregate():
-            keys = tuple(key.expression for key in expression.order_by)
-            return expression.arguments + keys + ((expression.filter,) if expression.filter is not None else ())
-        case Window():
-            keys = tuple(key.expression for key in expression.order_by)
-            condition = (expression.filter,) if expression.filter is not None else ()
-            return expression.arguments + expression.partition_by + keys + condition
-        case _:
-            assert_never(expression)
-
-
-def has_columns(expression: Expression) -> bool:
-    """Return True if the expression contains a column, an aggregate or a window function, and so depends on rows."""
-    return any(isinstance(part, Column | OuterColumn | Aggregate | Window) for part in subexpressions(expression))
-
-
-def is_foldable(expression: Expression) -> bool:
-    """Return True if the expression may be constant-folded, given values for its columns.
-
-    It must have no parameters, no subquery values, and no function that is costly or non-deterministic, such as
-    ``now()``.
-    """
-    for part in subexpressions(expression):
-        if isinstance(part, Parameter | SubqueryValue):
-            return False
-        if isinstance(part, Call):
-            declaration = declaration_of(part.function)
-            if not declaration.is_deterministic or declaration.is_costly:
-                return False
-    return True
-
-
-#: Functions that have side effects.
-_WITH_EFFECT: Final = frozenset({"pg_sleep", "set_config"})
-
-
-def has_side_effect(expression: Expression) -> bool:
-    """Return True if evaluating the expression has a side effect."""
-    return any(isinstance(part, Call) and part.function in _WITH_EFFECT for part in subexpressions(expression))
-
-
-def is_volatile(expression: Expression) -> bool:
-    """Return True if the expression can give a different value each time within a statement, as random() does."""
-    for part in subexpressions(expression):
-        if isinstance(part, Call):
-            declaration = declaration_of(part.function)
-            if not declaration.is_deterministic and not declaration.takes_context:
-                return True
-    return False
+def limit_end(limit: Limit, context: StatementContext) -> int | None:
+    """Return a limit's count plus its offset, capped at the largest bigint, or None if it has no count."""
+    count, offset = (
+        evaluate_expression(one, NO_COLUMNS, context) if one else None for one in (limit.count, limit.offset)
+    )
+    return None if count is None else min(count + (offset or 0), 2**63 - 1)

@@ -16,18 +16,13 @@ from functools import reduce
 from typing import Any, Final
 
 from cratepy.errors import CrateError
-from cratepy.functions.evaluate import (
-    NO_COLUMNS,
-    has_columns,
-    has_side_effect,
-    is_foldable,
-    is_volatile,
-    subexpressions,
-)
+from cratepy.functions.evaluate import NO_COLUMNS
 from cratepy.functions.evaluate import evaluate_expression as evaluated
+from cratepy.functions.registry import declaration_of
 from cratepy.functions.scalar.datetimes import offset_change_ms
 from cratepy.functions.scalar.operators import array_depth
 from cratepy.functions.table_functions import flatten_array
+from cratepy.functions.volatility import is_foldable, is_volatile
 from cratepy.model.catalog.schema import ColumnDefinition, TableDefinition
 from cratepy.model.catalog.table_blocks import check_blocks
 from cratepy.model.cluster.partitions import parse_key_string, partitions_of
@@ -35,6 +30,7 @@ from cratepy.model.cluster.state import ClusterState
 from cratepy.model.plan.expressions import Call, Cast, Column, Expression, InList, Literal, Parameter, SubqueryValue
 from cratepy.model.plan.plans import StatementContext
 from cratepy.model.plan.relations import PartitionColumn, Scan
+from cratepy.model.plan.walk import column_ids, has_columns, subexpressions
 from cratepy.types.data_types import BOOLEAN, TypeKind
 
 #: A partition: its SQL values in the order of the PARTITIONED BY columns, followed by its uuid.
@@ -56,8 +52,6 @@ _COMPARISONS: Final[dict[str, Callable[[Any, Any], bool]]] = {
 _MIRRORED: Final = {"op_=": "op_=", "op_<": "op_>", "op_<=": "op_>=", "op_>": "op_<", "op_>=": "op_<="}
 #: The negation of each comparison.
 _OPPOSITE: Final = {"op_<": "op_>=", "op_<=": "op_>", "op_>": "op_<=", "op_>=": "op_<"}
-#: Functions that are non-decreasing in one argument when the others are constant, with the index of that argument.
-_MONOTONE: Final = {"date_trunc": -1, "date_bin": 1, "floor": 0, "ceil": 0, "ceiling": 0, "extract_year": 0}
 #: A placeholder context for evaluating expressions when no statement is running.
 _NO_STATEMENT: Final = StatementContext(job_id="", handler_id="", user="", text="", now_ms=0)
 
@@ -87,12 +81,8 @@ def filters_whole_partitions(scan: Scan) -> bool:
     """
     if scan.filter is None:
         return True
-    named = {part.id for part in subexpressions(scan.filter) if isinstance(part, Column)}
-    return (
-        named <= _partition_column_indexes(scan).keys()
-        and not is_volatile(scan.filter)
-        and not has_side_effect(scan.filter)
-    )
+    named = column_ids(scan.filter)
+    return named <= _partition_column_indexes(scan).keys() and not is_volatile(scan.filter)
 
 
 def whole_partitions(state: ClusterState, scan: Scan, context: StatementContext) -> list[str]:
@@ -121,7 +111,7 @@ def partitions_before(
         if column.source == f"c{time.oid}":
             bounds[index] = bound_ms
         elif generated is not None and _is_monotone(generated):
-            if {part.id for part in subexpressions(generated) if isinstance(part, Column)} == {time.oid}:
+            if column_ids(generated) == {time.oid}:
                 bounds[index] = _partition_bound(generated, bound_ms, is_lower=True)
     if not bounds:
         return None
@@ -264,7 +254,7 @@ class _PrunerBuilder:
         """Return a pruner that evaluates the expression for each partition, or None unless it reads only partition
         columns.
         """
-        named = {part.id for part in subexpressions(expression) if isinstance(part, Column)}
+        named = column_ids(expression)
         if not named or not named <= self._places.keys() or not self._is_computable(expression):
             return None
         places = {column_id: self._places[column_id] for column_id in named}
@@ -293,7 +283,7 @@ class _PrunerBuilder:
         """Return True if the expression may be evaluated now, given whether a statement is running."""
         if self._context is None:
             return is_foldable(expression)
-        return not is_volatile(expression) and not has_side_effect(expression)
+        return not is_volatile(expression)
 
     def _is_generated_from(self, generated: Expression, column: Column) -> bool:
         """Return True if the generated expression is a deterministic function of this column alone."""
@@ -400,8 +390,10 @@ def _is_monotone(generated: Expression) -> bool:
             return {generated.type.kind, argument.type.kind} <= _INTEGERS | _TIMES and _is_monotone(argument)
         case Call(function="op_/", arguments=(argument, Literal(value=int(divisor)))) if divisor > 0:
             return argument.type.kind in _INTEGERS | _TIMES and _is_monotone(argument)
-        case Call(function=function, arguments=arguments) if function in _MONOTONE:
-            changing = arguments[_MONOTONE[function]]
+        case Call(function=function, arguments=arguments) if (
+            index := declaration_of(function).monotonic_argument
+        ) is not None:
+            changing = arguments[index]
             others = [argument for argument in arguments if argument is not changing]
             return all(not has_columns(other) and is_foldable(other) for other in others) and _is_monotone(changing)
         case _:

@@ -88,7 +88,6 @@ class Resolution(msgspec.Struct, frozen=True):
     function: str
     argument_types: tuple[DataType, ...]
     result_type: DataType
-    is_deterministic: bool = True
     returns_set: bool = False
 
 
@@ -215,7 +214,7 @@ def resolve(name: str, argument_types: Sequence[DataType], *, shown: str | None 
         raise _unknown_function_error(name, argument_types, shown)
     binding = _bind_or_raise(declaration.name, declaration.signatures, tuple(argument_types), shown)
     result = bounded_result(declaration.name, binding.parameters, binding.result)
-    return Resolution(declaration.name, binding.parameters, result, declaration.is_deterministic)
+    return Resolution(declaration.name, binding.parameters, result)
 
 
 def resolve_aggregate(
@@ -267,7 +266,7 @@ def _resolve_set(
     binding = _table_binding(declaration, argument_types, shown)
     columns = declaration.columns(binding.parameters, binding.result)
     result = columns[0][1] if len(columns) == 1 else DataType(TypeKind.RECORD)
-    return Resolution(declaration.name, binding.parameters, result, True, True)
+    return Resolution(declaration.name, binding.parameters, result, returns_set=True)
 
 
 def _table_binding(

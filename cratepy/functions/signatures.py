@@ -16,10 +16,12 @@ A function has up to three implementations, which must agree:
 
 from __future__ import annotations
 
+import enum
 import functools
 from collections.abc import Callable, Sequence
 from typing import Any, Final, cast
 
+from cratepy.model.plan.expressions import Call
 from cratepy.records import dataclass
 from cratepy.types.cast_rules import can_cast
 from cratepy.types.data_types import (
@@ -41,6 +43,17 @@ RowMaker = Callable[[tuple[DataType, ...], DataType], Callable[..., Any]]
 #: Chooses an Arrow kernel in the same way, or returns None. :mod:`cratepy.functions.kernel_utils` describes what a
 #: kernel may return.
 ArrowMaker = Callable[[tuple[DataType, ...], DataType], Callable[..., Any] | None]
+
+
+class Volatility(enum.Enum):
+    """When a function may return another value for the same arguments. The levels are those of PostgreSQL."""
+
+    #: Never. A call with constant arguments may be folded into a cached plan.
+    IMMUTABLE = enum.auto()
+    #: In another statement, as ``now()`` does. Calls may be moved and merged, but not folded.
+    STABLE = enum.auto()
+    #: On every call, as ``random()`` does. Calls are never moved, duplicated or merged.
+    VOLATILE = enum.auto()
 
 
 @dataclass(frozen=True, slots=True)
@@ -79,11 +92,23 @@ class Declaration:
     takes_context: bool = False
     #: The function needs the catalog in its statement context.
     reads_catalog: bool = False
-    is_deterministic: bool = True
+    volatility: Volatility = Volatility.IMMUTABLE
+    #: A call changes something, so the planner treats it like a volatile one even if its value is stable.
+    has_side_effect: bool = False
+    #: Whether some argument values make the function raise an error, or a function that decides this for one call from
+    #: its types and literals. A call that cannot raise may be evaluated for rows that do not need it.
+    can_raise: bool | Callable[[Call], bool] = True
+    #: The index of an argument in which the function is non-decreasing while the others are constant. Partition
+    #: pruning uses this.
+    monotonic_argument: int | None = None
     #: One call may take over a millisecond, so it is not constant-folded. Unlike compilation, execution can be
     #: cancelled.
     is_costly: bool = False
     doc: str = ""
+
+    @property
+    def is_immutable(self) -> bool:
+        return self.volatility is Volatility.IMMUTABLE
 
 
 @dataclass(frozen=True, slots=True)

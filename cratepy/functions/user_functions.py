@@ -12,7 +12,7 @@ from typing import Any, Final
 import msgspec
 
 from cratepy import limits
-from cratepy.functions.signatures import Declaration
+from cratepy.functions.signatures import Declaration, Volatility
 from cratepy.model.catalog.catalog_objects import UserFunction
 from cratepy.types.arrow import from_arrow, to_arrow
 from cratepy.types.data_types import DataType, array_of
@@ -39,7 +39,7 @@ def argument_types(function: UserFunction) -> tuple[DataType, ...]:
 def user_declaration(name: str) -> Declaration:
     """Build the declaration of a user-defined function from its name in a plan.
 
-    It is marked non-deterministic, so that planning and pruning never call it.
+    It is declared volatile, so that planning and pruning never call it.
     """
     function = planned_function(name)
 
@@ -49,4 +49,6 @@ def user_declaration(name: str) -> Declaration:
         arrays = [to_arrow([value], kind) for value, kind in zip(values, argument_types(function), strict=True)]
         return from_arrow(call_function(function, arrays, 1, lambda: None), function.result)[0]
 
-    return Declaration(name=name, signatures=(), row=row, takes_null=True, is_deterministic=False, is_costly=True)
+    return Declaration(
+        name=name, signatures=(), row=row, takes_null=True, volatility=Volatility.VOLATILE, is_costly=True
+    )

@@ -15,10 +15,10 @@ from cratepy.execution.engine.engine import Engine
 from cratepy.execution.engine.inputs import FragmentInput
 from cratepy.execution.engine.kernels import FragmentStatus
 from cratepy.execution.engine.sessions import ExecutionMode
-from cratepy.execution.engine.trees import nodes
 from cratepy.model.plan.compile_budget import CompileBudget
 from cratepy.model.plan.plans import QueryPlan, StatementContext
 from cratepy.model.plan.relations import ExchangeInput, KeyRead, Relation, RowCount, Scan, output_columns
+from cratepy.model.plan.walk import operators
 from cratepy.sql.compiler import compile_text
 from cratepy.sql.session_view import SessionView
 from tests.sql.plan.building import state
@@ -95,7 +95,7 @@ def _relations(plan: QueryPlan) -> Iterator[Relation]:
 
 
 def _inputs(relation: Relation) -> Iterator[FragmentInput]:
-    for leaf in nodes(relation):
+    for leaf in operators(relation):
         if isinstance(leaf, Scan | KeyRead | RowCount | ExchangeInput):
             columns = output_columns(leaf)
             yield FragmentInput(columns, [[batch_of_rows([(None,) * len(columns)] * 2, columns)]])

@@ -147,7 +147,7 @@ def is_long(request: pytest.FixtureRequest) -> bool:
 
 @pytest.mark.parametrize(
     "declaration",
-    [one for one in SCALARS if one.is_deterministic and one.name not in PLANNED and any(calls_of(one))],
+    [one for one in SCALARS if one.is_immutable and one.name not in PLANNED and any(calls_of(one))],
     ids=lambda one: one.name,
 )
 def test_a_function_stays_within_the_memory_of_the_node(

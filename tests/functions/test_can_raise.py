@@ -8,7 +8,7 @@ from typing import Any
 
 import pytest
 
-from cratepy.functions.can_raise import TOTAL_FUNCTIONS, may_fail
+from cratepy.functions.can_raise import may_fail
 from cratepy.functions.evaluate import evaluate_expression
 from cratepy.functions.registry import SCALARS
 from cratepy.model.plan.expressions import Call, Cast, Column, Expression, Literal
@@ -67,9 +67,9 @@ def test_a_total_function_never_raises(call: Call) -> None:
     evaluate_with_edge_values(call, [argument.type for argument in call.arguments])
 
 
-def test_every_listed_total_function_exists_and_is_exercised() -> None:
-    special = {"op_and", "op_or", "op_not", "if", "concat_ws"}
-    assert TOTAL_FUNCTIONS - {call.function for call in TOTAL_CALLS} <= special
+def test_every_function_that_is_declared_never_to_raise_is_exercised() -> None:
+    special = {"op_and", "op_or", "op_not", "if", "concat_ws", "_bind"}
+    assert {one.name for one in SCALARS if not one.can_raise} - {call.function for call in TOTAL_CALLS} <= special
 
 
 CASTS = [

@@ -14,10 +14,10 @@ import msgspec
 
 from cratepy import limits
 from cratepy.execution.engine.constants import compute_constants
-from cratepy.functions.evaluate import has_columns
 from cratepy.model.plan.expressions import Call, Column, Expression, Literal
 from cratepy.model.plan.plans import QueryPlan, StatementContext
 from cratepy.model.plan.relations import OutputColumn
+from cratepy.model.plan.walk import has_columns
 from cratepy.types.data_types import DataType
 
 _SLEEPERS: Final = frozenset({"pg_sleep"})

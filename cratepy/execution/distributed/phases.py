@@ -55,7 +55,6 @@ from cratepy.execution.engine.engine import Engine
 from cratepy.execution.engine.failures import FilesNotDecoded, GroupsExhausted
 from cratepy.execution.engine.inputs import FileChunks, FragmentInput
 from cratepy.execution.engine.partitioning import Partitioning
-from cratepy.execution.engine.trees import has_subquery_or_recursion
 from cratepy.execution.external.service import ExternalData
 from cratepy.execution.jobs import JobRegistry, Operation
 from cratepy.execution.local_operators import run_operators as run_operators
@@ -75,6 +74,7 @@ from cratepy.model.plan.relations import (
     children,
     output_columns,
 )
+from cratepy.model.plan.walk import has_subquery_or_recursion
 from cratepy.records import dataclass
 from cratepy.shards.lifecycle.workers import Workers
 from cratepy.types.data_types import IDENTICAL_KINDS, TypeKind

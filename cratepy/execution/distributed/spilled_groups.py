@@ -22,14 +22,8 @@ from cratepy.execution.engine.engine import Engine
 from cratepy.execution.engine.inputs import FragmentInput
 from cratepy.execution.engine.operator_metrics import PROFILED_DATA_FRAMES
 from cratepy.execution.engine.partitioning import Partitioning, take_rows
-from cratepy.execution.engine.trees import (
-    has_subquery_or_recursion,
-    identity_items,
-    limit_end,
-    nodes,
-    referenced_column_ids,
-)
 from cratepy.execution.scan.sources import leaves
+from cratepy.functions.evaluate import limit_end
 from cratepy.model.plan.expressions import Literal
 from cratepy.model.plan.plans import StatementContext
 from cratepy.model.plan.relations import (
@@ -47,6 +41,7 @@ from cratepy.model.plan.relations import (
     output_columns,
     with_children,
 )
+from cratepy.model.plan.walk import has_subquery_or_recursion, identity_items, operators, referenced_column_ids
 from cratepy.shards.lifecycle.workers import Workers
 from cratepy.types.data_types import BIGINT, IDENTICAL_KINDS
 
@@ -59,8 +54,8 @@ def find_spillable_aggregation(relation: Relation) -> Aggregation | None:
         return None
     found = [
         node
-        for node in nodes(relation)
-        if isinstance(node, Aggregation) and _hashed_keys(node) and not any(map(_may_multiply_rows, nodes(node)))
+        for node in operators(relation)
+        if isinstance(node, Aggregation) and _hashed_keys(node) and not any(map(_may_multiply_rows, operators(node)))
     ]
     return found[-1] if found else None
 
@@ -185,7 +180,7 @@ def _plan_per_partition(
 
     That plan includes the filters and projections above the aggregation, and a top-k if one follows.
     """
-    parents = {id(child): node for node in nodes(relation) for child in children(node)}
+    parents = {id(child): node for node in operators(relation) for child in children(node)}
     top: Relation = grouping
     while isinstance(above := parents.get(id(top)), Filter | Project) and output_columns(above):
         top = above
@@ -199,7 +194,7 @@ def _plan_per_partition(
 
 def _inputs_before(relation: Relation, wanted: Relation) -> int:
     """Return the number of input leaves to the left of the operator ``wanted``."""
-    found = list(nodes(relation))
+    found = list(operators(relation))
     index = next(index for index, node in enumerate(found) if node is wanted)
     return sum(len(leaves(node)) for node in found[:index] if not children(node))
 

@@ -17,10 +17,11 @@ import trio
 from cratepy import limits
 from cratepy.execution.distributed.exchange import Outbox, Receiver, forward_batches
 from cratepy.execution.distributed.messages import RunPlan
-from cratepy.execution.engine.trees import limit_end, referenced_column_ids
 from cratepy.execution.scan.block_rows import forces_optimizations
+from cratepy.functions.evaluate import limit_end
 from cratepy.model.plan.plans import Phase
 from cratepy.model.plan.relations import Limit, Project, Scan, Sort, output_columns
+from cratepy.model.plan.walk import referenced_column_ids
 
 #: An exchange of keys takes as long as reading and sending this many values on each node.
 _VALUES_MIN: Final = 2_048

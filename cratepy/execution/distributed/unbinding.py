@@ -4,16 +4,14 @@
 
 from __future__ import annotations
 
-import itertools
 from typing import Any, TypeVar
 
 import msgspec
 
 from cratepy import limits
 from cratepy.errors import StatementTooComplex
-from cratepy.execution.engine.substitution import map_expression
-from cratepy.functions.evaluate import subexpressions
 from cratepy.model.plan.expressions import BIND, BOUND_OPERAND, Call, Expression, Literal
+from cratepy.model.plan.walk import count_nodes, replace_subexpressions
 from cratepy.types.data_types import DataType
 
 _T = TypeVar("_T")
@@ -45,7 +43,7 @@ def _expand(bind: Call) -> Expression:
                 return bind.arguments[index]
         return None
 
-    body = map_expression(bind.arguments[-1], operand_for)
-    if next(itertools.islice(subexpressions(body), limits.UNBOUND_NODES_MAX, None), None) is not None:
+    body = replace_subexpressions(bind.arguments[-1], operand_for)
+    if count_nodes(body, up_to=limits.UNBOUND_NODES_MAX + 1) > limits.UNBOUND_NODES_MAX:
         raise StatementTooComplex("Statement is too complex for the nodes that run an earlier version")
     return body

@@ -21,13 +21,14 @@ from cratepy.errors import (
     RowOverflow,
     ValueConversionError,
 )
-from cratepy.execution.engine.substitution import map_expression
-from cratepy.functions.can_raise import TOTAL_FUNCTIONS
-from cratepy.functions.evaluate import NO_COLUMNS, children, evaluate_expression, has_columns, is_foldable
+from cratepy.functions.evaluate import NO_COLUMNS, evaluate_expression
+from cratepy.functions.registry import SCALARS
+from cratepy.functions.volatility import is_foldable
 from cratepy.model.catalog.oids import SYSTEM_RELATIONS
 from cratepy.model.plan.compile_budget import leave_event_loop, spend
 from cratepy.model.plan.expressions import Call, Case, Cast, Expression, Literal, Parameter
 from cratepy.model.plan.plans import StatementContext
+from cratepy.model.plan.walk import child_expressions, has_columns, map_child_expressions, replace_subexpressions
 from cratepy.types.arrow import is_text
 from cratepy.types.casts import convert
 from cratepy.types.data_types import DataType, TypeKind, innermost
@@ -72,8 +73,8 @@ def fold(expressions: Sequence[Expression]) -> list[Expression]:
 _LargeValues = dict[int, tuple[Expression, Literal]]
 #: Functions that may leave some of their arguments unevaluated.
 _LAZY: Final = frozenset({"coalesce", "op_and", "op_or", "if"})
-#: Functions whose result is about as large as their arguments.
-_NOT_ENLARGING: Final = TOTAL_FUNCTIONS | {"_array", "_map", "_row"}
+#: Functions whose result is about as large as their arguments. Any other would raise if its result were too large.
+_NOT_ENLARGING: Final = {one.name for one in SCALARS if not one.can_raise} | {"_array", "_map", "_row"}
 #: The bytes of a constant that count as one step of the compilation.
 _BYTES_PER_STEP: Final = 256
 
@@ -87,9 +88,9 @@ def _fold_expression(expression: Expression, large: _LargeValues) -> Expression:
         return expression
     is_lazy = isinstance(expression, Case) or (isinstance(expression, Call) and expression.function in _LAZY)
     fold_part = _try_fold if is_lazy else _fold_expression
-    expression = map_expression(expression, lambda part: None if part is expression else fold_part(part, large))
+    expression = map_child_expressions(expression, lambda part: fold_part(part, large))
     if has_columns(expression) or not is_foldable(expression):
-        for part in children(expression) if large else ():
+        for part in child_expressions(expression) if large else ():
             large.pop(id(part), None)
         return expression
     if isinstance(expression, Call) and expression.function not in _NOT_ENLARGING and _may_be_large(expression.type):
@@ -101,7 +102,11 @@ def _fold_expression(expression: Expression, large: _LargeValues) -> Expression:
         is_plain_cast = isinstance(expression, Cast) and not expression.is_try and not is_padded
         if is_plain_cast and isinstance(expression, Cast) and isinstance(expression.argument, Literal):
             return Literal(_cast_literal(expression, expression.argument), expression.type)
-        known = map_expression(expression, lambda part: large.pop(id(part), (part, None))[1]) if large else expression
+        known = (
+            replace_subexpressions(expression, lambda part: large.pop(id(part), (part, None))[1])
+            if large
+            else expression
+        )
         value = Literal(evaluate_expression(known, NO_COLUMNS, _NO_STATEMENT), expression.type)
     except CrateError as error:
         raise to_constant_error(error) from error

@@ -44,10 +44,9 @@ from cratepy.execution.engine.rewrite.decorrelate import decorrelate_subqueries
 from cratepy.execution.engine.rewrite.float_keys import apply_comparison_keys
 from cratepy.execution.engine.sessions import ExecutionMode, SessionOptions, SessionPool, hash_function
 from cratepy.execution.engine.stream import FragmentStream
-from cratepy.execution.engine.substitution import substitute_columns
 from cratepy.execution.engine.window.frame_sizes import with_frame_sizes
 from cratepy.execution.engine.window.window_stages import split_windows
-from cratepy.functions.evaluate import children, evaluate_expression
+from cratepy.functions.evaluate import evaluate_expression
 from cratepy.functions.scalar.engine_casts import arrow_cast
 from cratepy.model.plan.expressions import Column, Expression
 from cratepy.model.plan.plans import StatementContext
@@ -59,6 +58,7 @@ from cratepy.model.plan.relations import (
     Relation,
     output_columns,
 )
+from cratepy.model.plan.walk import subexpressions, substitute
 from cratepy.model.settings.access_paths import AccessPath, is_open
 from cratepy.model.settings.session_settings import OPERATION_LIMIT
 from cratepy.records import dataclass
@@ -315,7 +315,7 @@ class Engine:
         # Renumber the columns: ids become names in the engine's SQL, and those of ``excluded`` are negative.
         columns = tuple(OutputColumn(index, column.name, column.type) for index, column in enumerate(referenced))
         numbered = {old.id: Column(new.id, new.name, new.type) for old, new in zip(referenced, columns, strict=True)}
-        items = tuple(Item(item.id, item.name, substitute_columns(item.expression, numbered)) for item in items)
+        items = tuple(Item(item.id, item.name, substitute(item.expression, numbered)) for item in items)
         selected = batch.select([f"c{column.id}" for column in referenced])
         given = FragmentInput(columns, [[selected.rename_columns([f"c{column.id}" for column in columns])]])
         project = Project(ExchangeInput(0, columns), items)
@@ -472,14 +472,5 @@ def _evaluate_in_python(items: tuple[Item, ...], batch: pa.RecordBatch, context:
 
 def _referenced_columns(items: Sequence[Item]) -> dict[int, OutputColumn]:
     """Return the columns that the items refer to, by id."""
-    found: dict[int, OutputColumn] = {}
-
-    def visit(expression: Expression) -> None:
-        if isinstance(expression, Column):
-            found.setdefault(expression.id, OutputColumn(expression.id, expression.name, expression.type))
-        for child in children(expression):
-            visit(child)
-
-    for item in items:
-        visit(item.expression)
-    return found
+    parts = (part for item in items for part in subexpressions(item.expression))
+    return {part.id: OutputColumn(part.id, part.name, part.type) for part in parts if isinstance(part, Column)}

@@ -16,8 +16,9 @@ import pyarrow as pa
 from cratepy import limits
 from cratepy.errors import CircuitBreaking
 from cratepy.execution.engine.kernels import encode_values
-from cratepy.functions.evaluate import NO_COLUMNS, evaluate_expression, has_columns, is_volatile, subexpressions
+from cratepy.functions.evaluate import NO_COLUMNS, evaluate_expression
 from cratepy.functions.registry import is_table_function, table_function_of
+from cratepy.functions.volatility import is_constant
 from cratepy.model.plan.expressions import Call, Expression, Literal, OuterColumn
 from cratepy.model.plan.plans import StatementContext
 from cratepy.model.plan.relations import (
@@ -39,6 +40,7 @@ from cratepy.model.plan.relations import (
     output_columns,
     with_children,
 )
+from cratepy.model.plan.walk import has_columns, subexpressions
 from cratepy.records import dataclass
 from cratepy.storage.operations import ColumnRange
 from cratepy.types.arrow import arrow_schema
@@ -227,7 +229,7 @@ def _streamed_series(relation: ProjectSet, context: StatementContext) -> Series 
     """
     match relation:
         case ProjectSet(Values(rows=((),)), (Item(expression=Call("generate_series") as call),)):
-            if any(has_columns(argument) or is_volatile(argument) for argument in call.arguments):
+            if not all(map(is_constant, call.arguments)):
                 return None
             values = [evaluate_expression(argument, NO_COLUMNS, context) for argument in call.arguments]
             series = None if None in values else _long_series(output_columns(relation), values)

@@ -10,8 +10,8 @@ from cratepy.execution.batches import batch_bytes, widest_row_bytes
 from cratepy.execution.engine.batch_sizes import NARROWEST_BATCH_ROWS
 from cratepy.execution.engine.inputs import EngineInput, FragmentInput, ParquetFiles, unread_bytes
 from cratepy.execution.engine.sessions import ExecutionMode, SessionOptions
-from cratepy.execution.engine.trees import nodes
 from cratepy.model.plan.relations import Aggregation, Apply, Join, ProjectSet, Relation, SetOperation, WindowCalculation
+from cratepy.model.plan.walk import operators
 from cratepy.types.value_sizes import has_variable_size
 
 #: Inputs with fewer rows run in one partition, because starting threads would cost more than it saves.
@@ -48,7 +48,7 @@ def choose_session_config(
 
     ``batch_rows_max`` is the most rows that its kernels and joins may receive at once.
     """
-    operators, is_parallel = list(nodes(relation)), mode is ExecutionMode.PARALLEL
+    nodes, is_parallel = list(operators(relation)), mode is ExecutionMode.PARALLEL
     has_enough_memory = memory_bytes >= limits.ENGINE_MEMORY_BYTES
     batch_rows = min(
         batch_rows_max,
@@ -57,33 +57,31 @@ def choose_session_config(
     if not is_parallel:
         batch_rows = min(batch_rows, max(NARROW_BATCH_ROWS[ExecutionMode.NARROW], memory_bytes // _POOL_BYTES_PER_ROW))
     scanners = threads * (_JOIN_PARTITIONS if has_join(relation) else 1) if is_parallel else 1
-    sides = [node.likely_rows for node in operators if isinstance(node, Join)]
+    sides = [node.likely_rows for node in nodes if isinstance(node, Join)]
     # After running out of memory, the planner's estimates are suspect. Let the engine choose from the actual row
     # counts.
     is_chosen = bool(sides) and is_parallel and all(sides)
     largest = max((one.row_count for one in inputs), default=0)
-    groups = min(largest, max((node.likely_rows for node in operators if isinstance(node, Aggregation)), default=0))
+    groups = min(largest, max((node.likely_rows for node in nodes if isinstance(node, Aggregation)), default=0))
     is_spread = is_parallel and memory_bytes >= limits.HEAVY_FRAGMENT_BYTES and groups > _CACHED_GROUPS_MAX
     return SessionOptions(
         max(scanners, _GROUP_PARTITIONS) if is_spread else scanners,
         batch_rows,
         mode,
-        any(isinstance(node, SetOperation) for node in operators),
+        any(isinstance(node, SetOperation) for node in nodes),
         has_small_builds=is_chosen and all(min(rows) <= _SHARED_BUILD_ROWS_MAX for rows in sides if rows),
         has_chosen_sides=is_chosen,
         has_long_probes=is_chosen and has_enough_memory and largest > _SHARED_BUILD_ROWS_MAX,
         memory_bytes=memory_bytes if has_own_pool else 0,
         has_small_groups=is_spread and groups * _SMALL_GROUP_ROWS >= largest,
         scan_partitions=scanners,
-        repartitions_inputs=not is_parallel
-        or any(map(_may_multiply_rows, operators))
-        or not all(map(_is_batches, inputs)),
+        repartitions_inputs=not is_parallel or any(map(_may_multiply_rows, nodes)) or not all(map(_is_batches, inputs)),
     )
 
 
 def repeated_row_bytes(relation: Relation, inputs: Sequence[EngineInput]) -> int:
     """Estimate the combined size of the inputs' widest rows if an operator may repeat a row. Otherwise return 0."""
-    if not any(isinstance(node, Join | ProjectSet | WindowCalculation) for node in nodes(relation)):
+    if not any(isinstance(node, Join | ProjectSet | WindowCalculation) for node in operators(relation)):
         return 0
     return sum(_row_bytes(given) for given in inputs if isinstance(given, FragmentInput))
 
@@ -105,7 +103,7 @@ def has_join(relation: Relation) -> bool:
     """Return True if the engine will run a join for the relation, which it also does for INTERSECT and EXCEPT."""
     return any(
         isinstance(node, Join | Apply) or (isinstance(node, SetOperation) and node.kind in ("intersect", "except"))
-        for node in nodes(relation)
+        for node in operators(relation)
     )
 
 

@@ -21,7 +21,7 @@ from cratepy.execution.engine.batch_sizes import BatchTooLarge
 from cratepy.execution.engine.constants import compute_constants
 from cratepy.execution.engine.inputs import FragmentInput
 from cratepy.execution.engine.kernels import collect_within_limit, encode_values
-from cratepy.functions.evaluate import evaluate_expression, subexpressions
+from cratepy.functions.evaluate import evaluate_expression
 from cratepy.functions.registry import declaration_of
 from cratepy.model.plan.expressions import Aggregate, Call, Column, Expression, OuterColumn, SortKey, Window
 from cratepy.model.plan.plans import StatementContext
@@ -41,6 +41,7 @@ from cratepy.model.plan.relations import (
     SystemScan,
     output_columns,
 )
+from cratepy.model.plan.walk import count_nodes, subexpressions
 from cratepy.model.settings.access_paths import AccessPath, is_open
 from cratepy.records import dataclass
 from cratepy.types.arrow import from_arrow
@@ -154,7 +155,7 @@ def _expression_cost(expressions: Sequence[Expression], rows: int) -> float:
     """
     if any(_needs_engine(expression) for expression in expressions):
         return math.inf
-    nodes = sum(1 for expression in expressions for _ in subexpressions(expression))
+    nodes = sum(map(count_nodes, expressions))
     return max(len(expressions), nodes // _NODES_PER_VALUE) * rows
 
 
@@ -164,7 +165,7 @@ def _needs_engine(expression: Expression) -> bool:
         match part:
             case OuterColumn() | Aggregate() | Window():
                 return True
-            case Call() if not declaration_of(part.function).is_deterministic:
+            case Call() if not declaration_of(part.function).is_immutable:
                 return True
     return False
 

@@ -15,13 +15,12 @@ from typing import Final
 import numpy as np
 import pyarrow as pa
 
-from cratepy.execution.engine.trees import conjunction
 from cratepy.execution.scan.block_rows import BlockRows
 from cratepy.execution.scan.dictionaries import ScanDictionary, build_scan_dictionary
 from cratepy.execution.scan.pre_execution import PreExecution, only_column, take_sample
-from cratepy.functions.evaluate import has_columns, subexpressions
 from cratepy.model.plan.expressions import Call, Column, Expression, InList, Literal, conjuncts
 from cratepy.model.plan.relations import ExchangeInput, Filter, Relation
+from cratepy.model.plan.walk import conjunction, has_columns, subexpressions
 from cratepy.storage.operations import ColumnRange
 from cratepy.storage.segment.encoding import is_fixed_width
 from cratepy.types.arrow import MS_PER_DAY

@@ -19,7 +19,6 @@ import pyarrow as pa
 
 from cratepy.execution.batches import batch_bytes, batch_of
 from cratepy.execution.engine.inputs import FragmentInput
-from cratepy.execution.engine.trees import column_of, identity_items, referenced_column_ids
 from cratepy.execution.scan.block_rows import BlockRows
 from cratepy.execution.scan.dictionaries import ScanDictionary, build_scan_dictionary, distinct_values
 from cratepy.execution.scan.dictionary_filters import may_have_dictionary
@@ -36,6 +35,7 @@ from cratepy.model.plan.relations import (
     Relation,
     output_columns,
 )
+from cratepy.model.plan.walk import identity_items, reference, referenced_column_ids
 from cratepy.records import dataclass
 from cratepy.storage.segment.column_cache import VIEW_BYTES
 from cratepy.types.arrow import arrow_schema
@@ -89,7 +89,7 @@ async def group_by_codes(step: Aggregation, leaf: ExchangeInput, steps: PreExecu
     keys = [one for key in step.keys if (one := await _encode_key(key, blocks, steps))]
     if not keys:
         return step
-    inner = {one.key.id: Item(steps.new_id(), one.key.name, column_of(one.code)) for one in keys}
+    inner = {one.key.id: Item(steps.new_id(), one.key.name, reference(one.code)) for one in keys}
     grouped = msgspec.structs.replace(step, keys=tuple(inner.get(key.id, key) for key in step.keys))
     named = referenced_column_ids(grouped)
     kept = tuple(column for column in blocks[0].columns if column.id in named)
@@ -146,6 +146,6 @@ def _join_key_values(groups: Relation, code: Item, key: _CodedKey, steps: PreExe
     count = len(key.values)
     columns = OutputColumn(steps.new_id(), "", INTEGER), OutputColumn(key.key.id, key.key.name, key.key.expression.type)
     batch = batch_of(arrow_schema(columns), [pa.array(np.arange(count, dtype=np.int32)), key.values], count)
-    equal = Call("op_=", (Column(code.id, code.name, INTEGER), column_of(columns[0])), BOOLEAN)
+    equal = Call("op_=", (Column(code.id, code.name, INTEGER), reference(columns[0])), BOOLEAN)
     values = steps.add_input(FragmentInput(columns, [[batch]]))
     return Join("inner", groups, values, equal, likely_rows=(count + 1, count), follows_key=True)

@@ -22,11 +22,12 @@ from cratepy import limits
 from cratepy.errors import BadRequest, CrateError
 from cratepy.execution.engine.constants import compute_constants
 from cratepy.functions.analysis.match_options import match_options
-from cratepy.functions.evaluate import evaluate_expression, has_columns, subexpressions
+from cratepy.functions.evaluate import evaluate_expression
 from cratepy.model.catalog.full_text import IndexedSource, MatchQuery, PrefixQuery, TermsQuery, TextQuery
 from cratepy.model.plan.expressions import Call, Column, Expression, InList, conjuncts
 from cratepy.model.plan.plans import StatementContext
 from cratepy.model.plan.relations import MATCH_SOURCE_PREFIX, Scan, TextMatch
+from cratepy.model.plan.walk import column_ids, has_columns
 from cratepy.model.settings.access_paths import AccessPath, is_open
 from cratepy.records import dataclass
 from cratepy.storage.operations import ColumnRange, SearchRequest
@@ -205,7 +206,7 @@ def _build_filtered_top_k_search(
     if wanted is None or condition is None or not 0 < wanted <= attempt <= limits.BEST_FILTERED_ROWS:
         return lambda shard: shard.search(request)
     best = replace(request, limit=attempt, ranges=())
-    named = {part.id for part in subexpressions(condition) if isinstance(part, Column)}
+    named = column_ids(condition)
     columns = [(c, source) for c, source in zip(scan.columns, sources, strict=True) if c.id in named]
 
     def passes(batch: pa.RecordBatch) -> int:

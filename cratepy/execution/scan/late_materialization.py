@@ -16,18 +16,11 @@ import pyarrow as pa
 
 from cratepy import limits
 from cratepy.execution.engine.inputs import FragmentInput
-from cratepy.execution.engine.trees import (
-    column_of,
-    expressions_of,
-    identity_items,
-    limit_end,
-    nodes,
-    referenced_column_ids,
-)
 from cratepy.execution.scan.block_rows import POSITION_BITS, ROW_NUMBER, BlockRows, UnsearchedRows, row_count
 from cratepy.execution.scan.pre_execution import PreExecution, take_sample
 from cratepy.execution.scan.top_k_pruning import best_rank, can_rank_blocks, rank
 from cratepy.functions.can_raise import may_fail
+from cratepy.functions.evaluate import limit_end
 from cratepy.model.plan.expressions import Column, Literal, SortKey
 from cratepy.model.plan.relations import (
     ExchangeInput,
@@ -41,6 +34,7 @@ from cratepy.model.plan.relations import (
     children,
     with_children,
 )
+from cratepy.model.plan.walk import expressions_of, identity_items, operators, reference, referenced_column_ids
 from cratepy.model.settings.access_paths import AccessPath, is_open
 from cratepy.types.arrow import arrow_schema, from_arrow
 from cratepy.types.data_types import BIGINT
@@ -137,14 +131,14 @@ async def _select_global_top_k(
     own = await steps.workers.compute(lambda: pa.concat_batches([block.read() for block in narrow]))
     # The row number column may have another id on other nodes.
     others = [batch.rename_columns(own.schema.names) for batch in await peers.exchange_keys(own)]
-    ordered = Sort(steps.add_input(FragmentInput(columns, [[own, *others]])), (*keys, SortKey(column_of(columns[-1]))))
+    ordered = Sort(steps.add_input(FragmentInput(columns, [[own, *others]])), (*keys, SortKey(reference(columns[-1]))))
     batches = await steps.execute(Project(Limit(ordered, Literal(count, BIGINT)), identity_items(columns[-1:])))
     return blocks if batches is None else await steps.workers.compute(_take_by_row_numbers, blocks, batches, first)
 
 
 def _can_materialize_late(step: Relation, steps: PreExecution) -> bool:
     """Return True if late materialization is enabled and the operators' expressions are safe to evaluate twice."""
-    expressions = (one for node in nodes(step) for one in expressions_of(node))
+    expressions = (one for node in operators(step) for one in expressions_of(node))
     return is_open(AccessPath.LATE_READING, steps.context.settings) and all(map(steps.is_repeatable, expressions))
 
 
@@ -161,7 +155,7 @@ async def _select_output_rows(step: Relation, blocks: Sequence[BlockRows], steps
 
 
 def _add_row_numbers(
-    blocks: Sequence[BlockRows], named: set[int], steps: PreExecution, first: int = 0
+    blocks: Sequence[BlockRows], named: frozenset[int], steps: PreExecution, first: int = 0
 ) -> tuple[tuple[OutputColumn, ...], list[BlockRows]]:
     """Restrict the blocks to the ``named`` columns and append a row number column.
 

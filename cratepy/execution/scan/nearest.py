@@ -18,12 +18,11 @@ from cratepy import limits
 from cratepy.errors import BadRequest
 from cratepy.execution.engine.constants import compute_constants
 from cratepy.execution.engine.engine import Engine
-from cratepy.execution.engine.trees import conjunction
 from cratepy.execution.scan.index_scans import SCORE, ScanReader, build_scan_reader
-from cratepy.functions.evaluate import subexpressions
-from cratepy.model.plan.expressions import Column, Expression, conjuncts
+from cratepy.model.plan.expressions import conjuncts
 from cratepy.model.plan.plans import StatementContext
 from cratepy.model.plan.relations import MATCH_SOURCE_PREFIX, NEAREST, Item, Scan, ScanColumn, TextMatch
+from cratepy.model.plan.walk import column_ids, conjunction
 from cratepy.model.settings.access_paths import AccessPath, is_open
 from cratepy.storage.operations import ColumnRange
 from cratepy.storage.read.scanning import LiveBlock
@@ -51,7 +50,7 @@ class _KnnSearch:
     def __init__(self, scan: Scan, context: StatementContext, ranges: Sequence[ColumnRange], engine: Engine) -> None:
         self._scan, self._context, self._ranges, self._engine = scan, context, ranges, engine
         self._stored = {c.id: c.source for c in scan.columns if not c.source.startswith((MATCH_SOURCE_PREFIX, SCORE))}
-        own = [one for one in conjuncts(scan.filter) if _column_ids(one) <= self._stored.keys()]
+        own = [one for one in conjuncts(scan.filter) if column_ids(one) <= self._stored.keys()]
         self._condition = conjunction(own) if own else None
 
     def read_nearest(self, shard: Shard) -> list[pa.RecordBatch]:
@@ -124,7 +123,7 @@ class _KnnSearch:
         """Return a mask of the block's rows that pass the scan's other conditions, or None if there are no such
         conditions.
         """
-        if self._condition is None or not (ids := _column_ids(self._condition)):
+        if self._condition is None or not (ids := column_ids(self._condition)):
             return None
         batch = pa.record_batch({f"c{one}": block.column(self._stored[one]) for one in ids})
         passes = self._engine.evaluate((Item(0, "", self._condition),), batch, self._context).column(0)
@@ -137,7 +136,3 @@ def _similarities(ids: pa.Array, found: Sequence[pa.RecordBatch]) -> pa.Array:
         return pa.nulls(len(ids), pa.float32())
     rows = pa.concat_batches(found)
     return rows[SCORE].take(pc.index_in(ids.cast(pa.string()), rows["_id"].cast(pa.string())))
-
-
-def _column_ids(expression: Expression) -> set[int]:
-    return {part.id for part in subexpressions(expression) if isinstance(part, Column)}

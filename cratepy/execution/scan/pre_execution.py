@@ -18,7 +18,6 @@ from cratepy.errors import CrateError
 from cratepy.execution.batches import batch_bytes, batch_of, batch_of_rows
 from cratepy.execution.engine.engine import Engine
 from cratepy.execution.engine.inputs import FragmentInput, LazyRows, unread_bytes
-from cratepy.execution.engine.trees import nodes
 from cratepy.execution.local_operators import run_operators
 from cratepy.execution.scan.block_rows import (
     CELL_ROWS_MAX,
@@ -28,10 +27,11 @@ from cratepy.execution.scan.block_rows import (
     read_all,
     row_count,
 )
-from cratepy.functions.evaluate import has_side_effect, is_volatile, subexpressions
+from cratepy.functions.volatility import is_volatile
 from cratepy.model.plan.expressions import Column, Expression
 from cratepy.model.plan.plans import StatementContext
 from cratepy.model.plan.relations import ExchangeInput, Item, OutputColumn, Project, Relation, output_columns
+from cratepy.model.plan.walk import operators, subexpressions
 from cratepy.model.settings.access_paths import AccessPath, is_open
 from cratepy.shards.lifecycle.workers import Workers
 from cratepy.storage.segment.column_cache import take_rows
@@ -113,7 +113,7 @@ class PreExecution:
         """Return True if the expression is deterministic and has no side effects, so it may be evaluated any number of
         times.
         """
-        return not (self.context.calls_user_functions or is_volatile(expression) or has_side_effect(expression))
+        return not (self.context.calls_user_functions or is_volatile(expression))
 
     async def prepare_inputs(self, relation: Relation) -> list[FragmentInput]:
         """Return the inputs for the relation's leaves, in the engine's order.
@@ -122,7 +122,7 @@ class PreExecution:
         """
         found = []
         bytes_left = self.held_bytes_max // 2
-        for leaf in (node for node in nodes(relation) if isinstance(node, ExchangeInput)):
+        for leaf in (node for node in operators(relation) if isinstance(node, ExchangeInput)):
             fragment_input, blocks = self.inputs[leaf.phase], self.blocks(leaf.phase)
             if blocks and fragment_input.row_count <= CELL_ROWS_MAX and not self.is_forced:
                 fragment_input = FragmentInput(fragment_input.columns, [await self.workers.compute(read_all, blocks)])

@@ -27,10 +27,11 @@ from typing import Any, Final
 
 from cratepy.errors import CrateError
 from cratepy.execution.writes.rows.values import evaluate_constants
-from cratepy.functions.evaluate import has_columns, has_side_effect, is_volatile
+from cratepy.functions.volatility import is_volatile
 from cratepy.model.plan.expressions import Call, Cast, Column, Expression, InList, Literal, Parameter, operands
 from cratepy.model.plan.plans import StatementContext
 from cratepy.model.plan.relations import ExternalScan, Scan
+from cratepy.model.plan.walk import has_columns
 from cratepy.model.settings.access_paths import AccessPath, is_open
 from cratepy.records import dataclass
 from cratepy.storage.operations import ColumnRange, Scalar
@@ -283,7 +284,7 @@ def _is_constant(expression: Expression) -> bool:
     """Return True if the expression has the same value for all rows and has no side effects."""
     if isinstance(expression, Literal | Parameter):
         return True
-    return not has_side_effect(expression) and not has_columns(expression) and not is_volatile(expression)
+    return not has_columns(expression) and not is_volatile(expression)
 
 
 def _combine_and(one: _Constraints, other: _Constraints) -> _Constraints:

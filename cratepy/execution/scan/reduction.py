@@ -24,12 +24,6 @@ import xxhash
 from cratepy import limits
 from cratepy.execution.engine.engine import Engine
 from cratepy.execution.engine.inputs import FragmentInput
-from cratepy.execution.engine.trees import (
-    has_subquery_or_recursion,
-    largest_id,
-    nodes,
-    referenced_column_ids,
-)
 from cratepy.execution.scan.block_rows import (
     BlockRows,
 )
@@ -58,6 +52,7 @@ from cratepy.model.plan.relations import (
     output_columns,
     with_children,
 )
+from cratepy.model.plan.walk import has_subquery_or_recursion, largest_id, operators, referenced_column_ids
 from cratepy.model.settings.access_paths import AccessPath, is_open
 from cratepy.shards.lifecycle.workers import Workers
 from cratepy.types.arrow import arrow_schema
@@ -241,13 +236,13 @@ class _ScanReducer:
         if self._steps.is_forced or join.likely_rows is None or min(join.likely_rows) > limits.EARLY_ROWS_MAX:
             return self._steps.is_forced
         is_here = isinstance(side, ExchangeInput) and not self._steps.blocks(side.phase)
-        if not is_here and not any(self._drops_rows(node) for node in nodes(side)):
+        if not is_here and not any(self._drops_rows(node) for node in operators(side)):
             return False
         grouped = {
             leaf.phase
-            for node in nodes(join)
+            for node in operators(join)
             if isinstance(node, Aggregation)
-            for leaf in nodes(node)
+            for leaf in operators(node)
             if isinstance(leaf, ExchangeInput)
         }
         return not join.follows_key or any(number in grouped or self._steps.is_large(number) for number in targets)
@@ -267,11 +262,11 @@ class _ScanReducer:
                 await apply_row_tests(number, [test], self._steps)
 
 
-def _used_columns(relation: Relation) -> set[int]:
+def _used_columns(relation: Relation) -> frozenset[int]:
     """Return the ids of the columns that expressions refer to, that the relation outputs, or that a set operation uses
     by position.
     """
-    branches = [child for node in nodes(relation) if isinstance(node, SetOperation) for child in node.children]
+    branches = [child for node in operators(relation) if isinstance(node, SetOperation) for child in node.children]
     return referenced_column_ids(relation) | {
         column.id for one in (relation, *branches) for column in output_columns(one)
     }

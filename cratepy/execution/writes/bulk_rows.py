@@ -26,12 +26,13 @@ from cratepy.execution.writes.rows.values import (
     evaluate_constants,
     to_storage_array,
 )
-from cratepy.functions.evaluate import is_volatile, subexpressions
 from cratepy.functions.exact_values import raw_value
+from cratepy.functions.volatility import is_volatile
 from cratepy.model.plan.expressions import Cast, Expression, Literal, Parameter
 from cratepy.model.plan.parameter_columns import ParameterColumn, columns_of_rows, values_of_column
 from cratepy.model.plan.plans import InsertPlan, StatementContext
 from cratepy.model.plan.relations import Item
+from cratepy.model.plan.walk import subexpressions
 from cratepy.records import dataclass
 from cratepy.types.arrow import from_arrow
 from cratepy.types.data_types import UNDEFINED, DataType, TypeKind, innermost

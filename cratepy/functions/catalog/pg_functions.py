@@ -12,7 +12,7 @@ from dataclasses import field
 from typing import Final
 
 from cratepy.errors import ConversionError, NothingDrawn, RelationUnknown, SchemaUnknown
-from cratepy.functions.signatures import Declaration, signatures
+from cratepy.functions.signatures import Declaration, Volatility, signatures
 from cratepy.model.catalog.catalog_facts import CatalogFacts
 from cratepy.model.catalog.catalog_objects import ForeignTable, UserFunction
 from cratepy.model.catalog.names import DEFAULT_SCHEMA, RelationName, quote_identifier
@@ -305,7 +305,7 @@ def catalog_function(name: str, types: str, row: Callable[..., object], *, takes
         row=row,
         takes_null=takes_null,
         takes_context=True,
-        is_deterministic=False,
+        volatility=Volatility.STABLE,
         reads_catalog=True,
     )
 
@@ -355,7 +355,7 @@ DECLARATIONS: Final[tuple[Declaration, ...]] = (
         ),
         row_of=lambda arguments, _result: _get_viewdef_by_name if arguments[0].kind == TypeKind.TEXT else _get_viewdef,
         takes_context=True,
-        is_deterministic=False,
+        volatility=Volatility.STABLE,
         reads_catalog=True,
     ),
 )

@@ -13,7 +13,7 @@ from typing import Any, Final
 
 from cratepy.errors import FunctionUnknown, RoleUnknown, SQLParseError
 from cratepy.functions.catalog.pg_functions import find_relation_name, find_schema_name, split_qualified_name
-from cratepy.functions.signatures import Declaration, signatures
+from cratepy.functions.signatures import Declaration, Volatility, signatures
 from cratepy.model.catalog.names import CATALOG_NAME, SUPERUSER
 from cratepy.model.catalog.oids import DATABASE_OID, role_oid
 from cratepy.model.catalog.roles import Access, Permission, Role
@@ -167,7 +167,7 @@ def _declare(name: str, types: tuple[str, ...], row: Callable[..., Any]) -> Decl
         signatures=signatures(*types),
         row=row,
         takes_context=True,
-        is_deterministic=False,
+        volatility=Volatility.STABLE,
         reads_catalog=True,
     )
 

@@ -14,7 +14,7 @@ from typing import Any, Final
 from cratepy import CRATEDB_VERSION, POSTGRES_VERSION, __version__
 from cratepy.clock import SystemClock
 from cratepy.errors import SettingUnknown, SQLParseError
-from cratepy.functions.signatures import Declaration, signatures
+from cratepy.functions.signatures import Declaration, Volatility, signatures
 from cratepy.model.catalog.names import CATALOG_NAME, DEFAULT_SCHEMA, SUPERUSER
 from cratepy.model.catalog.oids import schema_oid
 from cratepy.model.catalog.temporary_schemas import is_temporary
@@ -113,13 +113,13 @@ def _declare_with_context(
         signatures=signatures(*types.split("; ")),
         row=row,
         takes_context=True,
-        is_deterministic=False,
+        volatility=Volatility.STABLE,
         doc=doc,
     )
 
 
 def _declare(name: str, types: str, row: Callable[..., Any], *, takes_null: bool = False, doc: str = "") -> Declaration:
-    """Declare a deterministic function that needs no context."""
+    """Declare an immutable function that needs no context."""
     return Declaration(name=name, signatures=signatures(*types.split("; ")), row=row, takes_null=takes_null, doc=doc)
 
 
@@ -137,7 +137,14 @@ DECLARATIONS: Final[tuple[Declaration, ...]] = (
     _declare("current_database", "-> text", lambda: CATALOG_NAME),
     _declare("current_catalog", "-> text", lambda: CATALOG_NAME),
     _declare_with_context("current_setting", "text -> text; text,boolean -> text", _current_setting),
-    _declare_with_context("set_config", "text,text,boolean -> text", _set_config),
+    Declaration(
+        name="set_config",
+        signatures=signatures("text,text,boolean -> text"),
+        row=_set_config,
+        takes_context=True,
+        volatility=Volatility.STABLE,
+        has_side_effect=True,
+    ),
     _declare_with_context("pg_backend_pid", "-> integer", lambda context: context.backend_pid),
     _declare_with_context("pg_postmaster_start_time", "-> timestamptz", lambda context: context.now_ms),
     _declare_with_context("pg_is_in_recovery", "-> boolean", lambda _context: False),
@@ -191,16 +198,19 @@ DECLARATIONS: Final[tuple[Declaration, ...]] = (
         name="pg_sleep",
         signatures=signatures("double -> boolean"),
         row=_check_sleep_argument,
-        is_deterministic=False,
+        volatility=Volatility.VOLATILE,
         doc="waits; the executor does the waiting before the statement runs",
     ),
     Declaration(
-        name="gen_random_text_uuid", signatures=signatures("-> text"), row=_random_text_id, is_deterministic=False
+        name="gen_random_text_uuid",
+        signatures=signatures("-> text"),
+        row=_random_text_id,
+        volatility=Volatility.VOLATILE,
     ),
     Declaration(
         name="gen_random_uuid",
         signatures=signatures("-> uuid"),
         row=_CLOCK.new_id,
-        is_deterministic=False,
+        volatility=Volatility.VOLATILE,
     ),
 )

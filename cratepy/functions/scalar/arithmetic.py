@@ -17,6 +17,7 @@ from cratepy.errors import RowDivisionByZero, RowOverflow
 from cratepy.functions.scalar.datetime_kernels import subtract_timestamps
 from cratepy.functions.scalar.numeric_kernels import checked_arithmetic, float_power
 from cratepy.functions.signatures import ArrowMaker, Declaration, Signature, signatures
+from cratepy.model.plan.expressions import Call, Literal
 from cratepy.types import intervals
 from cratepy.types.arrow import DECIMAL128_DIGITS_MAX, decimal_name
 from cratepy.types.data_types import INTEGER_DIGITS, DataType, TypeKind, decimal_digits
@@ -306,6 +307,18 @@ def _numeric_power(left: str, right: str) -> str:
         raise RowOverflow(out_of_range().message) from error
 
 
+def can_overflow(call: Call) -> bool:
+    """Return True unless all arguments are floats, whose arithmetic gives infinity or NaN instead of an error."""
+    return any(argument.type.kind not in (TypeKind.REAL, TypeKind.DOUBLE) for argument in call.arguments)
+
+
+def _division_can_raise(call: Call) -> bool:
+    """Return True if a division or remainder can raise. For integers, only the divisors 0 and -1 can."""
+    divisor = call.arguments[-1]
+    is_safe = call.type.is_integer and isinstance(divisor, Literal) and divisor.value not in (0, -1)
+    return not is_safe and can_overflow(call)
+
+
 def _declare_operator(symbol: str, texts: tuple[str, ...], strict: tuple[Signature, ...] = ()) -> Declaration:
     """Build the declaration of a binary arithmetic operator."""
     return Declaration(
@@ -315,6 +328,7 @@ def _declare_operator(symbol: str, texts: tuple[str, ...], strict: tuple[Signatu
         row_of=_arithmetic_row(symbol),
         sql=_arithmetic_sql(symbol),
         arrow=_arithmetic_arrow(symbol),
+        can_raise=_division_can_raise if symbol in ("/", "%") else can_overflow,
         doc=f"a {symbol} b",
     )
 
@@ -331,6 +345,7 @@ DECLARATIONS: Final[tuple[Declaration, ...]] = (
         signatures=signatures(*_SAME_TYPE_SIGNATURES),
         row_of=_arithmetic_row("%"),
         sql=_arithmetic_sql("%"),
+        can_raise=_division_can_raise,
         doc="the remainder, with the sign of the dividend",
     ),
     Declaration(
@@ -339,6 +354,7 @@ DECLARATIONS: Final[tuple[Declaration, ...]] = (
         signatures=signatures("double,double -> double", "numeric,numeric -> numeric"),
         row_of=_power_row,
         arrow=lambda _arguments, result: float_power if result.kind != TypeKind.NUMERIC else None,
+        can_raise=can_overflow,
         doc="a to the power of b",
     ),
     Declaration(
@@ -356,6 +372,7 @@ DECLARATIONS: Final[tuple[Declaration, ...]] = (
         row_of=_negate_row,
         sql=lambda arguments, result: "(- {0})" if result.kind in _FLOATS else None,
         arrow=checked_arithmetic("negate"),
+        can_raise=can_overflow,
         doc="the number with the other sign",
     ),
 )

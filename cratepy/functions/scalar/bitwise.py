@@ -54,6 +54,7 @@ DECLARATIONS: Final[tuple[Declaration, ...]] = tuple(
         ),
         row_of=_bitwise_row(symbol),
         arrow=_bitwise_arrow(symbol),
+        can_raise=False,
     )
     for symbol in _COMPUTE
 )

@@ -60,6 +60,7 @@ DECLARATIONS: Final[tuple[Declaration, ...]] = (
         row=_coalesce,
         sql="coalesce({args})",
         takes_null=True,
+        can_raise=False,
         doc="the first argument that is not NULL",
     ),
     Declaration(
@@ -70,6 +71,7 @@ DECLARATIONS: Final[tuple[Declaration, ...]] = (
             "nullif({0}, {1})" if arguments[0].kind in (TypeKind.INTEGER, TypeKind.BIGINT, TypeKind.TEXT) else None
         ),
         takes_null=True,
+        can_raise=False,
         doc="NULL if both arguments are equal, else the first",
     ),
     Declaration(
@@ -78,6 +80,7 @@ DECLARATIONS: Final[tuple[Declaration, ...]] = (
         row_of=_greatest_least_row(max),
         sql=_greatest_least_sql("greatest"),
         takes_null=True,
+        can_raise=False,
         doc="the largest argument; NULLs are ignored",
     ),
     Declaration(
@@ -86,6 +89,7 @@ DECLARATIONS: Final[tuple[Declaration, ...]] = (
         row_of=_greatest_least_row(min),
         sql=_greatest_least_sql("least"),
         takes_null=True,
+        can_raise=False,
         doc="the smallest argument; NULLs are ignored",
     ),
     Declaration(
@@ -96,10 +100,11 @@ DECLARATIONS: Final[tuple[Declaration, ...]] = (
             "CASE WHEN {0} THEN {1} ELSE {2} END" if len(arguments) == 3 else "CASE WHEN {0} THEN {1} END"
         ),
         takes_null=True,
+        can_raise=False,
         doc="the second argument if the condition is true, else the third",
     ),
     # These two have no signatures, so SQL cannot call them. ``is_costly`` keeps an operand from being constant-folded.
-    Declaration(name=BIND, signatures=(), row=_computed_by_evaluator, takes_null=True),
+    Declaration(name=BIND, signatures=(), row=_computed_by_evaluator, takes_null=True, can_raise=False),
     Declaration(name=BOUND_OPERAND, signatures=(), row=_computed_by_evaluator, is_costly=True),
     Declaration(
         name="case",

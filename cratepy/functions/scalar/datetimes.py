@@ -21,7 +21,8 @@ import numpy as np
 from cratepy.errors import SQLParseError
 from cratepy.functions.scalar.datetime_kernels import interval_seconds, map_by_day, shift_timestamps, time_kernel
 from cratepy.functions.scalar.numeric_kernels import truncate_timestamps
-from cratepy.functions.signatures import Declaration, signatures
+from cratepy.functions.signatures import Declaration, Volatility, signatures
+from cratepy.model.plan.expressions import Call, Literal
 from cratepy.types import intervals
 from cratepy.types.data_types import DataType, TypeKind
 from cratepy.types.intervals import DAY_MS, civil_from_days, days_from_civil
@@ -348,6 +349,16 @@ def _age(context: Any, left: int, right: int | None = None) -> list[int]:
     return intervals.age(left, right)
 
 
+_COMMON_UNITS: Final = frozenset({"second", "minute", "hour", "day", "week", "month", "quarter", "year"})
+_FIELDS_THAT_NEVER_RAISE: Final = _COMMON_UNITS | {"day_of_week", "day_of_year"}
+
+
+def _date_trunc_can_raise(call: Call) -> bool:
+    """Return True if the call has a time zone, or its unit may be unknown."""
+    unit = call.arguments[0]
+    return len(call.arguments) != 2 or not isinstance(unit, Literal) or str(unit.value).lower() not in _COMMON_UNITS
+
+
 def _declare_extract(field: str) -> Declaration:
     """Build the declaration of ``extract_<field>``."""
     interval = () if field in _NOT_OF_INTERVALS else ("interval -> integer",)
@@ -358,6 +369,8 @@ def _declare_extract(field: str) -> Declaration:
         row_of=_extract_row(field),
         sql=_extract_sql(field),
         arrow=None if field in _NATIVE_PARTS else time_kernel(functools.partial(map_by_day, _FROM_TIMESTAMP[field]), 0),
+        can_raise=field not in _FIELDS_THAT_NEVER_RAISE,
+        monotonic_argument=0 if field == "year" else None,
         doc=f"the {field.replace('_', ' ')} of a timestamp or interval",
     )
 
@@ -372,6 +385,7 @@ DECLARATIONS: Final[tuple[Declaration, ...]] = (
     *(_declare_extract(field) for field in _FROM_TIMESTAMP),
     Declaration(
         name="extract_epoch",
+        can_raise=False,
         signatures=signatures("timestamp -> double", "timestamptz -> double", "date -> double", "interval -> double"),
         row_of=_epoch_row,
         arrow=_epoch_arrow,
@@ -387,6 +401,8 @@ DECLARATIONS: Final[tuple[Declaration, ...]] = (
         signatures=signatures(*_DATE_TRUNC_SIGNATURES),
         row=_date_trunc,
         arrow=_date_trunc_arrow,
+        can_raise=_date_trunc_can_raise,
+        monotonic_argument=-1,
         doc="the start of a unit",
     ),
     Declaration(
@@ -396,6 +412,7 @@ DECLARATIONS: Final[tuple[Declaration, ...]] = (
         ),
         row=_date_bin,
         arrow=time_kernel(_date_bins, 1),
+        monotonic_argument=1,
         doc="the start of the interval a timestamp falls in, counted from an origin",
     ),
     Declaration(
@@ -412,7 +429,7 @@ DECLARATIONS: Final[tuple[Declaration, ...]] = (
         signatures=signatures("-> timestamptz"),
         row=_now,
         takes_context=True,
-        is_deterministic=False,
+        volatility=Volatility.STABLE,
         doc="the start of the statement",
     ),
     Declaration(
@@ -420,7 +437,7 @@ DECLARATIONS: Final[tuple[Declaration, ...]] = (
         signatures=signatures("-> timestamptz", "integer -> timestamptz"),
         row=_now,
         takes_context=True,
-        is_deterministic=False,
+        volatility=Volatility.STABLE,
     ),
     Declaration(
         name="current_date",
@@ -428,14 +445,14 @@ DECLARATIONS: Final[tuple[Declaration, ...]] = (
         signatures=signatures("-> date"),
         row=lambda context: context.now_ms - context.now_ms % DAY_MS,
         takes_context=True,
-        is_deterministic=False,
+        volatility=Volatility.STABLE,
     ),
     Declaration(
         name="current_time",
         signatures=signatures("-> timetz", "integer -> timetz"),
         row=_current_time,
         takes_context=True,
-        is_deterministic=False,
+        volatility=Volatility.STABLE,
     ),
     Declaration(
         name="_interval_length",
@@ -448,6 +465,6 @@ DECLARATIONS: Final[tuple[Declaration, ...]] = (
         signatures=signatures("timestamp,timestamp -> interval", "timestamp -> interval"),
         row=_age,
         takes_context=True,
-        is_deterministic=False,
+        volatility=Volatility.STABLE,
     ),
 )

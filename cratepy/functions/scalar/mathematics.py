@@ -14,9 +14,10 @@ from typing import Any, Final
 
 from cratepy.clock import SystemClock
 from cratepy.errors import RowDivisionByZero, RowOverflow, SQLParseError
+from cratepy.functions.scalar.arithmetic import can_overflow
 from cratepy.functions.scalar.decimal_math import DECIMAL_FUNCTIONS
 from cratepy.functions.scalar.numeric_kernels import checked_arithmetic, double_kernel, make_rounding_kernel
-from cratepy.functions.signatures import Declaration, signatures
+from cratepy.functions.signatures import Declaration, Volatility, signatures
 from cratepy.types import lazy_compute as pc
 from cratepy.types.data_types import DataType, TypeKind, decimal_digits
 from cratepy.types.float_format import float_text
@@ -259,6 +260,7 @@ DECLARATIONS: Final[tuple[Declaration, ...]] = (
         row_of=_abs_row,
         sql=lambda _arguments, result: "abs({0})" if result.kind in _FLOATS else None,
         arrow=checked_arithmetic("abs"),
+        can_raise=can_overflow,
         doc="the number without its sign",
     ),
     Declaration(
@@ -279,6 +281,7 @@ DECLARATIONS: Final[tuple[Declaration, ...]] = (
         row_of=_rounding_row(math.ceil, decimal.ROUND_CEILING),
         sql=_rounding_sql("ceil"),
         arrow=_rounding_arrow("ceil"),
+        monotonic_argument=0,
     ),
     Declaration(
         name="floor",
@@ -286,6 +289,7 @@ DECLARATIONS: Final[tuple[Declaration, ...]] = (
         row_of=_rounding_row(math.floor, decimal.ROUND_FLOOR),
         sql=_rounding_sql("floor"),
         arrow=_rounding_arrow("floor"),
+        monotonic_argument=0,
     ),
     Declaration(
         name="round",
@@ -360,6 +364,10 @@ DECLARATIONS: Final[tuple[Declaration, ...]] = (
     ),
     Declaration(name="pi", signatures=signatures("-> double"), row=lambda: math.pi),
     Declaration(
-        name="random", signatures=signatures("-> double"), row=_CLOCK.random, sql="random()", is_deterministic=False
+        name="random",
+        signatures=signatures("-> double"),
+        row=_CLOCK.random,
+        sql="random()",
+        volatility=Volatility.VOLATILE,
     ),
 )

@@ -219,6 +219,7 @@ def _declare_comparison(symbol: str, candidates: tuple[Signature, ...]) -> Decla
         row_of=_comparison_row(symbol),
         sql=_comparison_sql(symbol),
         arrow=None if symbol in ("=", "<>") else make_address_comparison(COMPARISONS[symbol]),
+        can_raise=False,
     )
 
 
@@ -246,6 +247,7 @@ DECLARATIONS: Final[tuple[Declaration, ...]] = (
         row_of=_is_distinct_row,
         sql=_is_distinct_sql,
         takes_null=True,
+        can_raise=False,
         doc="like <>, with NULL as a value",
     ),
     Declaration(
@@ -254,6 +256,7 @@ DECLARATIONS: Final[tuple[Declaration, ...]] = (
         row_of=lambda arguments, result: _negation(_is_distinct_row(arguments, result)),
         sql=lambda arguments, result: "({0} IS NOT DISTINCT FROM {1})" if _is_distinct_sql(arguments, result) else None,
         takes_null=True,
+        can_raise=False,
     ),
     Declaration(
         name="op_and",
@@ -261,6 +264,7 @@ DECLARATIONS: Final[tuple[Declaration, ...]] = (
         row=sql_and,
         sql="({0} AND {1})",
         takes_null=True,
+        can_raise=False,
     ),
     Declaration(
         name="op_or",
@@ -268,9 +272,14 @@ DECLARATIONS: Final[tuple[Declaration, ...]] = (
         row=sql_or,
         sql="({0} OR {1})",
         takes_null=True,
+        can_raise=False,
     ),
     Declaration(
-        name="op_not", signatures=signatures("boolean -> boolean"), row=lambda value: not value, sql="(NOT {0})"
+        name="op_not",
+        signatures=signatures("boolean -> boolean"),
+        row=lambda value: not value,
+        sql="(NOT {0})",
+        can_raise=False,
     ),
     Declaration(
         name="op_isnull",
@@ -278,6 +287,7 @@ DECLARATIONS: Final[tuple[Declaration, ...]] = (
         row=lambda value: value is None,
         sql="({0} IS NULL)",
         takes_null=True,
+        can_raise=False,
     ),
     Declaration(
         name="op_is_true",
@@ -285,6 +295,7 @@ DECLARATIONS: Final[tuple[Declaration, ...]] = (
         row=lambda value: value is True,
         sql="({0} IS TRUE)",
         takes_null=True,
+        can_raise=False,
     ),
     Declaration(
         name="op_is_false",
@@ -292,6 +303,7 @@ DECLARATIONS: Final[tuple[Declaration, ...]] = (
         row=lambda value: value is False,
         sql="({0} IS FALSE)",
         takes_null=True,
+        can_raise=False,
     ),
     Declaration(
         name="ignore3vl",
@@ -299,6 +311,7 @@ DECLARATIONS: Final[tuple[Declaration, ...]] = (
         row=lambda value: value is True,
         sql="({0} IS TRUE)",
         takes_null=True,
+        can_raise=False,
         doc="NULL as false",
     ),
     Declaration(
@@ -309,6 +322,7 @@ DECLARATIONS: Final[tuple[Declaration, ...]] = (
         row_of=_concat_row,
         sql=_concat_sql,
         takes_null=True,
+        can_raise=False,
         doc="texts, arrays or objects one after the other",
     ),
     Declaration(
@@ -326,6 +340,7 @@ DECLARATIONS: Final[tuple[Declaration, ...]] = (
             row_of=quantified_row(any_of, symbol),
             arrow=quantified_kernel(symbol, is_all=False),
             takes_null=True,
+            can_raise=False,
         )
         for symbol in _COMPARE
     ),
@@ -337,6 +352,7 @@ DECLARATIONS: Final[tuple[Declaration, ...]] = (
             row_of=quantified_row(all_of, symbol),
             arrow=quantified_kernel(symbol, is_all=True),
             takes_null=True,
+            can_raise=False,
         )
         for symbol in _COMPARE
     ),

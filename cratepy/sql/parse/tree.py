@@ -6,7 +6,7 @@ them.
 
 from __future__ import annotations
 
-from typing import TYPE_CHECKING
+from typing import TYPE_CHECKING, Any
 
 import msgspec
 
@@ -384,3 +384,13 @@ class Query(msgspec.Struct, frozen=True):
 
 
 QueryBody = Select | SetNode | ValuesNode | Query
+
+
+def is_same_syntax(one: Any, other: Any) -> bool:
+    """Return True if two syntax nodes are equal, ignoring their positions in the SQL text."""
+    if isinstance(one, tuple) and isinstance(other, tuple):
+        return len(one) == len(other) and all(map(is_same_syntax, one, other))
+    if not isinstance(one, msgspec.Struct) or type(one) is not type(other):
+        return bool(one == other)
+    names = [name for name in one.__struct_fields__ if name != "start" or not isinstance(getattr(one, name), int)]
+    return all(is_same_syntax(getattr(one, name), getattr(other, name)) for name in names)

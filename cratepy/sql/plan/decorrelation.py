@@ -13,16 +13,16 @@ import msgspec
 
 from cratepy.model.plan.expressions import Call, Column, Expression, Literal, OuterColumn, conjuncts
 from cratepy.model.plan.relations import Filter, Item, Join, Limit, Project, Relation, Sort
-from cratepy.records import dataclass
-from cratepy.sql.plan.walk import (
-    columns_of,
-    conjunction,
-    nodes,
-    outer_columns_of,
+from cratepy.model.plan.walk import (
+    column_ids,
+    outer_column_ids,
     outer_references,
     output_ids,
+    subexpressions,
     transform,
 )
+from cratepy.records import dataclass
+from cratepy.sql.plan.predicates import merge_predicates
 
 Ids = frozenset[int]
 
@@ -86,14 +86,14 @@ def _pull_filter(relation: Filter, outer: Ids) -> Decorrelated | None:
     if below is None:
         return None
     own, pulled = _split_correlated(conjuncts(relation.predicate), outer)
-    predicate = conjunction(own)
+    predicate = merge_predicates(own)
     child = below.relation if predicate is None else Filter(below.relation, predicate)
     return Decorrelated(child, (*below.predicates, *pulled))
 
 
 def _pull_project(relation: Project, outer: Ids) -> Decorrelated | None:
     """Pull correlated predicates up through a projection, adding the columns that they need to its output."""
-    if any(outer_columns_of(item.expression) & outer for item in relation.items):
+    if any(outer_column_ids(item.expression) & outer for item in relation.items):
         return None
     below = _pull(relation.child, outer)
     if below is None:
@@ -102,7 +102,7 @@ def _pull_project(relation: Project, outer: Ids) -> Decorrelated | None:
     inner = output_ids(below.relation)
     extra: dict[int, Item] = {}
     for predicate in below.predicates:
-        for node in nodes(predicate):
+        for node in subexpressions(predicate):
             if isinstance(node, Column) and node.id in inner and node.id not in given:
                 extra[node.id] = Item(node.id, node.name, node)
     return Decorrelated(Project(below.relation, (*relation.items, *extra.values())), below.predicates)
@@ -118,7 +118,7 @@ def _pull_join(relation: Join, outer: Ids) -> Decorrelated | None:
         # The condition of a left join decides which rows match, not which are returned, so it has to stay.
         return Decorrelated(msgspec.structs.replace(relation, left=left.relation), left.predicates)
     own, pulled = _split_correlated(conjuncts(relation.condition), outer)
-    condition = conjunction(own)
+    condition = merge_predicates(own)
     join = Join("cross" if condition is None else "inner", left.relation, right.relation, condition)
     return Decorrelated(join, (*left.predicates, *right.predicates, *pulled))
 
@@ -127,8 +127,8 @@ def _split_correlated(predicates: Sequence[Expression], outer: Ids) -> tuple[lis
     """Split predicates into those that do not refer to ``outer`` columns and those that do, rewritten to ordinary
     columns.
     """
-    own = [p for p in predicates if not outer_columns_of(p) & outer]
-    return own, [localize_outer_columns(p, outer) for p in predicates if outer_columns_of(p) & outer]
+    own = [p for p in predicates if not outer_column_ids(p) & outer]
+    return own, [localize_outer_columns(p, outer) for p in predicates if outer_column_ids(p) & outer]
 
 
 def localize_outer_columns(expression: Expression, outer: Ids) -> Expression:
@@ -149,7 +149,7 @@ def split_correlated_equality(predicate: Expression, outer: Ids) -> tuple[Expres
     match predicate:
         case Call(function="op_=", arguments=(one, other)):
             for outside, inside in ((one, other), (other, one)):
-                named = columns_of(outside)
-                if named and named <= outer and columns_of(inside) and not columns_of(inside) & outer:
+                named = column_ids(outside)
+                if named and named <= outer and column_ids(inside) and not column_ids(inside) & outer:
                     return outside, inside
     return None

@@ -18,6 +18,7 @@ import msgspec
 
 from cratepy import limits
 from cratepy.functions.scalar.comparison_keys import FLOAT_KINDS
+from cratepy.functions.volatility import is_volatile
 from cratepy.model.catalog.schema import TableDefinition
 from cratepy.model.catalog.subcolumns import get_key_column
 from cratepy.model.cluster.state import ClusterState
@@ -49,19 +50,11 @@ from cratepy.model.plan.relations import (
     output_columns,
     with_children,
 )
+from cratepy.model.plan.walk import column_ids, expressions_of, has_columns, map_keys, operators, subexpressions
 from cratepy.records import dataclass
 from cratepy.sql.plan.distribute.placement import shard_sources
+from cratepy.sql.plan.predicates import merge_predicates
 from cratepy.sql.plan.rules.columns import prune_columns
-from cratepy.sql.plan.volatility import VOLATILE_FUNCTIONS, calls_any, is_volatile
-from cratepy.sql.plan.walk import (
-    columns_of,
-    conjunction,
-    expressions_of,
-    is_constant,
-    map_keys,
-    nodes,
-    operators,
-)
 from cratepy.types.data_types import BOOLEAN, INTEGER_KINDS, DataType, TypeKind
 
 #: The system columns available in a read by key. ``_score`` is NULL because nothing is scored; ``_docid`` needs a scan.
@@ -129,7 +122,8 @@ def as_key_read(relation: Relation, state: ClusterState) -> Relation | None:
     pinned = None if table is None else _extract_keys(scan, table.definition)
     if pinned is None:
         return None
-    if any(calls_any(e, VOLATILE_FUNCTIONS | _INDEX_FUNCTIONS) for operator in above for e in expressions_of(operator)):
+    expressions = (expression for operator in above for expression in expressions_of(operator))
+    if any(is_volatile(one, counts_user_functions=False) or _needs_index(one) for one in expressions):
         return None
     read = KeyRead(
         table_uuid=scan.table_uuid,
@@ -161,7 +155,7 @@ def _attach_operator(operator: Project | Sort | Limit, child: Relation) -> Relat
         # The read copies a value each time that it is selected, whereas a projection checks the size.
         case KeyRead(filter=None) if len(operator.items) <= len(chosen) + _REPEATED_COLUMNS_MAX:
             stored = {column.id: column for column in child.columns}
-            taken = [(item, stored[column]) for item in operator.items for column in columns_of(item.expression)]
+            taken = [(item, stored[column]) for item in operator.items for column in column_ids(item.expression)]
             columns = tuple(ScanColumn(item.id, item.name, column.type, column.source) for item, column in taken)
             return msgspec.structs.replace(child, columns=columns)
         case Limit():
@@ -244,7 +238,7 @@ def _extract_key_array(predicate: Expression, sources: dict[int, str], *, is_by_
         match part:
             case Call(function="op_any_=", arguments=(operand, array)) if not isinstance(array, Literal):
                 column, element = _key_column(operand), array.type.element
-                is_known = column is not None and column.id in sources and is_constant(array)
+                is_known = column is not None and column.id in sources and not has_columns(array)
                 if (
                     not is_known
                     or element is None
@@ -252,7 +246,7 @@ def _extract_key_array(predicate: Expression, sources: dict[int, str], *, is_by_
                     or element.kind == TypeKind.NUMERIC
                 ):
                     continue
-                others = conjunction([other for i, other in enumerate(parts) if i != index])
+                others = merge_predicates([other for i, other in enumerate(parts) if i != index])
                 keys = _with_both_zeros(array, element) if element.kind in FLOAT_KINDS else array
                 return _PinnedKeys((), others, is_by_id, key_list=keys)
             case _:
@@ -282,7 +276,7 @@ def _residual_predicate(predicate: Expression, sources: dict[int, str]) -> Expre
     keyed = _combine_and([keys for keys in found if keys is not None])
     if keyed is None or not keyed.is_exact:
         return predicate
-    return conjunction([part for part, keys in zip(parts, found, strict=True) if keys is None])
+    return merge_predicates([part for part, keys in zip(parts, found, strict=True) if keys is None])
 
 
 def _deduplicate_keys(keys: list[tuple[Expression, ...]]) -> tuple[tuple[Expression, ...], ...]:
@@ -296,7 +290,7 @@ def _deduplicate_keys(keys: list[tuple[Expression, ...]]) -> tuple[tuple[Express
 
 def _needs_index(expression: Expression) -> bool:
     """Return True if the expression calls ``match`` or ``analyze_knn_match``, which need an index."""
-    return any(isinstance(node, Call) and node.function in _INDEX_FUNCTIONS for node in nodes(expression))
+    return any(isinstance(node, Call) and node.function in _INDEX_FUNCTIONS for node in subexpressions(expression))
 
 
 def _allowed_keys(predicate: Expression, sources: dict[int, str]) -> KeySet | None:
@@ -325,7 +319,7 @@ def _keys_from_values(operand: Expression, values: Sequence[Expression], sources
     if column is None or column.id not in sources or len(values) > limits.PRIMARY_KEY_GETS_MAX:
         return None
     source = sources[column.id]
-    if not all(is_constant(value) and value.type.kind == operand.type.kind for value in values):
+    if not all(not has_columns(value) and value.type.kind == operand.type.kind for value in values):
         return None
     known = [value for value in values if not (isinstance(value, Literal) and value.value is None)]
     if column.type.kind == TypeKind.NUMERIC and any(value.type != column.type for value in known):

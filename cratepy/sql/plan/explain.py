@@ -59,10 +59,10 @@ from cratepy.model.plan.relations import (
     children,
     output_columns,
 )
+from cratepy.model.plan.walk import column_ids, expressions_of, operators, subexpressions
 from cratepy.sql.plan.distribute.joins import find_equi_join_keys
 from cratepy.sql.plan.formatting import expression_text, expressions_text, items_text, keys_text
 from cratepy.sql.plan.optimizer import Optimized
-from cratepy.sql.plan.walk import columns_of, expressions_of, nodes, operators
 
 #: A function that returns the text to append to an operator's line, such as its estimated rows. It may be empty.
 Note = Callable[[Relation], str]
@@ -308,7 +308,7 @@ def row_by_row_text(plan: QueryPlan) -> str:
     These are the ones that have neither engine SQL nor an Arrow kernel.
     """
     used = (one for phase in plan.phases for operator in operators(phase.relation) for one in expressions_of(operator))
-    parts = (part for one in used for part in nodes(one) if isinstance(part, Call | Cast) and columns_of(part))
+    parts = (part for one in used for part in subexpressions(one) if isinstance(part, Call | Cast) and column_ids(part))
     names = sorted({name for part in parts if (name := _name_if_row_by_row(part))})
     return f"In Python, row by row: {', '.join(names)}" if names and direct_leaf(plan) is None else ""
 
@@ -322,7 +322,7 @@ def _name_if_row_by_row(part: Call | Cast) -> str:
 
 
 def _is_row_by_row(call: Call) -> bool:
-    if call.function in ("op_like", "op_ilike") and columns_of(call.arguments[1]):
+    if call.function in ("op_like", "op_ilike") and column_ids(call.arguments[1]):
         return True
     if expand_quantified_like(call) is not None or call.function == "if":
         return False
@@ -331,7 +331,7 @@ def _is_row_by_row(call: Call) -> bool:
     if (
         call.function.startswith(("op_any_", "op_all_"))
         and "like" not in call.function
-        and not columns_of(call.arguments[1])
+        and not column_ids(call.arguments[1])
     ):
         return False
     known, types = declaration_of(call.function), tuple(argument.type for argument in call.arguments)

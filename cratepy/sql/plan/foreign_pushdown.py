@@ -17,6 +17,7 @@ from msgspec.structs import replace
 from sqlglot import exp
 
 from cratepy import limits
+from cratepy.functions.volatility import is_volatile
 from cratepy.model.plan.expressions import (
     Aggregate,
     Call,
@@ -40,9 +41,9 @@ from cratepy.model.plan.relations import (
     children,
     with_children,
 )
+from cratepy.model.plan.walk import has_columns, is_pass_through
+from cratepy.sql.plan.predicates import merge_predicates
 from cratepy.sql.plan.rules.limits import max_input_rows
-from cratepy.sql.plan.volatility import is_volatile
-from cratepy.sql.plan.walk import conjunction, is_constant, is_pass_through
 from cratepy.types.data_types import INTERVAL, NUMERIC_KINDS, TIMESTAMP_KINDS, Field, TypeKind
 
 _COMPARISONS: Final = {
@@ -161,7 +162,9 @@ class _RemoteQuery:
             compared=tuple(sorted(self._compared)),
             keys=tuple(sorted(self._keys)),
         )
-        return replace(self._scan, columns=tuple(columns), filter=conjunction(self._local_conditions), origin=origin)
+        return replace(
+            self._scan, columns=tuple(columns), filter=merge_predicates(self._local_conditions), origin=origin
+        )
 
     def _record_keys(self, *expressions: Expression) -> None:
         """Record the columns among these expressions as ones whose values the remote query compares with each other."""
@@ -176,7 +179,7 @@ class _RemoteQuery:
         kind = expression.type.kind
         if kind not in kinds or is_volatile(expression) or len(self._parameters) >= limits.FOREIGN_PARAMETERS_MAX:
             raise _NotPushable
-        if is_constant(expression):
+        if not has_columns(expression):
             self._parameters.append(expression)
             parameter = exp.Parameter(this=exp.Literal.number(len(self._parameters)))
             # Use our type name, which both PostgreSQL and CrateDB know. sqlglot would write DECIMAL for numeric.
@@ -200,11 +203,11 @@ class _RemoteQuery:
             case Call("op_like", (text, Literal(str(written)) as pattern)) if "\\" not in written:
                 return exp.paren(self._translate(text).like(self._translate(pattern)))
             case Call(name, (left, right)) if name in _COMPARISONS:
-                if not is_constant(left) and not is_constant(right):
+                if has_columns(left) and has_columns(right):
                     self._record_keys(left, right)
                 return exp.paren(self._translate_comparison(name, left, right))
             case InList(operand, items):
-                if not all(map(is_constant, items)):
+                if any(map(has_columns, items)):
                     self._record_keys(operand, *items)
                 return exp.paren(self._translate(operand, _EQUAL).isin(*map(self._translate, items)))
             case Aggregate(name, arguments, filter=None, order_by=()) if name in _AGGREGATES:
@@ -230,7 +233,7 @@ class _RemoteQuery:
                 this=self._translate(left, _EQUAL if name in ("op_=", "op_<>") else _ORDERED),
                 expression=self._translate(right),
             )
-        if not is_constant(right) or name in ("op_=", "op_<>"):
+        if has_columns(right) or name in ("op_=", "op_<>"):
             raise _NotPushable
         # Every remote instant within a millisecond is read as that millisecond.
         bound = right if name in ("op_<", "op_>=") else Call("op_+", (right, Literal([0, 0, 1], INTERVAL)), right.type)

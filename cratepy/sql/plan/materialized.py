@@ -11,7 +11,7 @@ from collections.abc import Callable, Iterable, Sequence
 
 from cratepy.model.plan.plans import MATERIALIZED, MATERIALIZED_FOR_STEPS, QueryPlan, SubPlan
 from cratepy.model.plan.relations import Item, MaterializedScan, Project, Relation, output_columns
-from cratepy.sql.plan.walk import all_ids, operators, reference
+from cratepy.model.plan.walk import operators, reference, unused_ids
 
 
 def plan_materialized(
@@ -61,6 +61,6 @@ def _with_columns(relation: Relation, sources: set[str]) -> Relation:
     One is always kept: a batch without columns loses its row count.
     """
     columns = output_columns(relation)
-    first_id = max(all_ids(relation)) + 1
+    first_id = next(unused_ids(relation))
     indexes = [index for index in range(len(columns)) if str(index) in sources] or [0]
     return Project(relation, tuple(Item(first_id + index, str(index), reference(columns[index])) for index in indexes))

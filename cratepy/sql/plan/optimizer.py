@@ -19,6 +19,7 @@ from typing import Final
 from cratepy import limits
 from cratepy.model.catalog.schema import SettingValue
 from cratepy.model.plan.relations import Relation, output_columns
+from cratepy.model.plan.walk import balance_chains, map_expressions, map_relations, unused_ids
 from cratepy.model.settings.access_paths import AccessPath, is_open
 from cratepy.records import dataclass
 from cratepy.sql.plan.cost.estimates import UNKNOWN, Estimates
@@ -38,7 +39,6 @@ from cratepy.sql.plan.rules.limits import push_limits_down, push_sorts_down
 from cratepy.sql.plan.rules.matches import require_matches, take_best_matches
 from cratepy.sql.plan.rules.subcolumns import take_leaves
 from cratepy.sql.plan.subqueries import Subqueries, rewrite_subqueries
-from cratepy.sql.plan.walk import all_ids, balance_chains, map_expressions, map_relations
 
 Rule = Callable[[Relation], Relation]
 
@@ -116,7 +116,7 @@ def optimize(
     relation = map_relations(relation, lambda operator: map_expressions(operator, balance_chains))
     current = _record_step(relation, fold_constants(relation, fold), "fold_constants", steps)
     current = _record_step(current, split_disjunctions(current), "split_disjunctions", steps)
-    subqueries = Subqueries(itertools.count(max(all_ids(current), default=0) + 1).__next__)
+    subqueries = Subqueries(unused_ids(current).__next__)
     current = _record_step(current, rewrite_subqueries(current, subqueries), "rewrite_subqueries", steps)
     current = apply_rules(current, steps, rules)
     optimized = [OptimizedSubquery(s.slot, s.kind, apply_rules(s.relation, [], rules)) for s in subqueries.found]

@@ -18,6 +18,7 @@ from typing import Final
 
 import msgspec
 
+from cratepy.functions.volatility import is_volatile
 from cratepy.model.plan.expressions import (
     FALSE,
     TRUE,
@@ -48,17 +49,8 @@ from cratepy.model.plan.relations import (
     output_columns,
     with_children,
 )
-from cratepy.records import dataclass
-from cratepy.sql.plan.decorrelation import (
-    localize_outer_columns,
-    pull_for_existence,
-    pull_up_predicates,
-    split_correlated_equality,
-)
-from cratepy.sql.plan.volatility import VOLATILE_FUNCTIONS, calls_any, is_repeatable_relation
-from cratepy.sql.plan.walk import (
-    columns_of,
-    conjunction,
+from cratepy.model.plan.walk import (
+    column_ids,
     map_relations,
     operators,
     outer_references,
@@ -68,6 +60,15 @@ from cratepy.sql.plan.walk import (
     substitute,
     with_output,
 )
+from cratepy.records import dataclass
+from cratepy.sql.plan.decorrelation import (
+    localize_outer_columns,
+    pull_for_existence,
+    pull_up_predicates,
+    split_correlated_equality,
+)
+from cratepy.sql.plan.predicates import merge_predicates
+from cratepy.sql.plan.repeatability import is_repeatable_relation
 from cratepy.types.data_types import BIGINT, BOOLEAN, INTEGER, TypeKind, array_of
 
 #: The comparisons that ANY and ALL support over an array.
@@ -116,7 +117,7 @@ def rewrite_subqueries(relation: Relation, subqueries: Subqueries) -> Relation:
 
 
 def _has_volatile_operand(apply: Apply) -> bool:
-    return apply.operand is not None and calls_any(apply.operand, VOLATILE_FUNCTIONS)
+    return apply.operand is not None and is_volatile(apply.operand, counts_user_functions=False)
 
 
 def _with_operand_column(apply: Apply, column_id: int) -> Relation:
@@ -172,7 +173,7 @@ def _rewrite_filter(relation: Filter, subqueries: Subqueries) -> Relation:
         value = Item(apply.id, apply.name, TRUE if wants_true is not None else FALSE)
         base = Project(joined, (*(pass_through(c) for c in output_columns(base)), value))
         answered.append(predicate)
-    predicate = conjunction([p for p in asked if p not in answered])
+    predicate = merge_predicates([p for p in asked if p not in answered])
     return base if predicate is None else Filter(base, predicate)
 
 
@@ -187,9 +188,9 @@ def _filter_before_knn_match(joined: Relation, subqueries: Subqueries) -> Relati
         case Filter(child=Join() as join):
             return with_children(joined, [_filter_before_knn_match(join, subqueries)])
         case Join(condition=Call("op_=", (one, other))) if _has_knn_match(joined.left):
-            operand, value = (one, other) if columns_of(one) <= output_ids(joined.left) else (other, one)
+            operand, value = (one, other) if column_ids(one) <= output_ids(joined.left) else (other, one)
             values = Project(joined.right, (Item(subqueries.new_id(), "value", value),))
-            is_separable = columns_of(operand) <= output_ids(joined.left) and columns_of(value) <= output_ids(
+            is_separable = column_ids(operand) <= output_ids(joined.left) and column_ids(value) <= output_ids(
                 joined.right
             )
             if not is_separable or value.type.kind == TypeKind.ARRAY or not is_self_contained(values):
@@ -219,7 +220,7 @@ def _as_join(apply: Apply, left: Relation, *, is_wanted: bool, subqueries: Subqu
         if pulled is None:
             return None
         right = rewrite_subqueries(pulled.relation, subqueries)
-        return Join("semi" if is_wanted else "anti", left, right, conjunction(pulled.predicates) or TRUE)
+        return Join("semi" if is_wanted else "anti", left, right, merge_predicates(pulled.predicates) or TRUE)
     if apply.kind == "any" and apply.operator == "op_=":
         return _in_join(apply, left, subqueries) if is_wanted else _not_in_join(apply, left, subqueries)
     if apply.kind == "all" and apply.operator == "op_<>" and is_wanted:
@@ -233,7 +234,7 @@ def _in_join(apply: Apply, left: Relation, subqueries: Subqueries) -> Relation |
     if pulled is None:
         return None
     right = rewrite_subqueries(pulled.relation, subqueries)
-    return Join("semi", left, right, conjunction([_equality(apply), *pulled.predicates]))
+    return Join("semi", left, right, merge_predicates([_equality(apply), *pulled.predicates]))
 
 
 def _not_in_join(apply: Apply, left: Relation, subqueries: Subqueries) -> Relation | None:
@@ -248,7 +249,7 @@ def _not_in_join(apply: Apply, left: Relation, subqueries: Subqueries) -> Relati
         # The row is dropped if the comparison is true or unknown.
         unknown = Call("op_or", (_is_null(operand), _is_null(value)), BOOLEAN)
         either = Call("op_or", (equality, unknown), BOOLEAN)
-        return Join("anti", left, right, conjunction([*pulled.predicates, either]))
+        return Join("anti", left, right, merge_predicates([*pulled.predicates, either]))
     slot = subqueries.add("scalar", _summarize_for_not_in(right, value, subqueries.new_id))
     state = SubqueryValue(slot, INTEGER)
     is_empty = Call("op_=", (state, Literal(0, INTEGER)), BOOLEAN)
@@ -306,7 +307,7 @@ def _substitute_match_term(left: Relation, apply_id: int, value: Expression) -> 
     """Substitute a subquery's precomputed value into each MATCH below the Apply that uses it as the search term."""
 
     def change(operator: Relation) -> Relation:
-        if not isinstance(operator, Scan) or not any(apply_id in columns_of(match.text) for match in operator.matches):
+        if not isinstance(operator, Scan) or not any(apply_id in column_ids(match.text) for match in operator.matches):
             return operator
         matches = [msgspec.structs.replace(m, text=substitute(m.text, {apply_id: value})) for m in operator.matches]
         return msgspec.structs.replace(operator, matches=tuple(matches))
@@ -353,7 +354,7 @@ def _decorrelate_aggregate(apply: Apply, new_id: Callable[[], int]) -> Relation 
     pulled = pull_up_predicates(right.child, outer)
     if (
         pulled is None
-        or any(columns_of(i.expression) & outer for i in right.aggregates)
+        or any(column_ids(i.expression) & outer for i in right.aggregates)
         or outer_references(right) - outer
     ):
         return None
@@ -377,5 +378,5 @@ def _decorrelate_aggregate(apply: Apply, new_id: Callable[[], int]) -> Relation 
         conditions.append(Call("op_=", (outside, Column(keys[-1].id, "key", inside.type)), BOOLEAN))
     grouped = Aggregation(pulled.relation, tuple(keys), right.aggregates)
     value = items[0].expression if items is not None else reference(output_columns(right)[0])
-    joined = Join("left", apply.left, grouped, conjunction(conditions))
+    joined = Join("left", apply.left, grouped, merge_predicates(conditions))
     return _with_value(apply, joined, substitute(localize_outer_columns(value, outer), empty))

@@ -7,7 +7,7 @@ columns by position.
 
 from __future__ import annotations
 
-from itertools import count
+from collections.abc import Iterator
 
 from cratepy.model.plan.relations import (
     Filter,
@@ -22,12 +22,12 @@ from cratepy.model.plan.relations import (
     output_columns,
     with_children,
 )
-from cratepy.sql.plan.walk import all_ids, map_relations, reference
+from cratepy.model.plan.walk import map_relations, reference, unused_ids
 
 
 def with_unique_columns(relation: Relation) -> Relation:
     """Return the relation with a distinct id for every output column."""
-    ids = count(max(all_ids(relation), default=0) + 1)
+    ids = unused_ids(relation)
 
     def change(operator: Relation) -> Relation:
         if isinstance(operator, SetOperation | RecursiveQuery):
@@ -37,7 +37,7 @@ def with_unique_columns(relation: Relation) -> Relation:
     return _renumber_duplicates(map_relations(relation, change), ids)
 
 
-def _renumber_duplicates(relation: Relation, ids: count[int]) -> Relation:
+def _renumber_duplicates(relation: Relation, ids: Iterator[int]) -> Relation:
     """If the relation's output repeats a column id, add a projection that gives each repetition a new id."""
     columns = output_columns(relation)
     if len({column.id for column in columns}) == len(columns):

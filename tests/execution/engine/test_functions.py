@@ -113,7 +113,7 @@ def calls() -> Iterator[tuple[Declaration, tuple[DataType, ...], DataType]]:
     for declaration in SCALARS:
         if declaration.sql is None and declaration.arrow is None:
             continue
-        if not declaration.is_deterministic:
+        if not declaration.is_immutable:
             continue
         for signature in declaration.signatures:
             if CONSTRUCTED in signature.parameters:

@@ -26,7 +26,7 @@ from cratepy.model.plan.relations import (
     Sort,
     output_columns,
 )
-from cratepy.sql.plan.walk import conjunction
+from cratepy.sql.plan.predicates import merge_predicates
 from cratepy.types.data_types import BIGINT, BOOLEAN, DOUBLE, INTEGER, TEXT, DataType
 
 TABLES: dict[str, tuple[tuple[str, DataType], ...]] = {
@@ -128,7 +128,7 @@ def either(*parts: Expression) -> Expression:
 
 
 def both(*parts: Expression) -> Expression:
-    result = conjunction(parts)
+    result = merge_predicates(parts)
     assert result is not None
     return result
 

@@ -19,7 +19,7 @@ from cratepy.model.plan.relations import (
     WindowCalculation,
     output_columns,
 )
-from cratepy.sql.plan.walk import transform
+from cratepy.model.plan.walk import transform
 from cratepy.types.data_types import BIGINT, BOOLEAN, INTEGER
 from tests.sql.plan.building import Builder, aggregate, both, call, count_all, either, eq, gt, lit, negated
 

@@ -11,8 +11,8 @@ import pytest
 
 from cratepy.model.plan.plans import direct_leaf
 from cratepy.model.plan.relations import Relation, Scan, SystemScan
+from cratepy.model.plan.walk import operators
 from cratepy.sql.plan.direct_reads import as_key_read, as_row_count
-from cratepy.sql.plan.walk import operators
 from tests.sql.plan import test_physical
 from tests.sql.plan.building import Builder, state
 from tests.sql.plan.random_relations import random_relation

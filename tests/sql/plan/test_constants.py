@@ -9,9 +9,9 @@ import pytest
 from cratepy.errors import DivisionByZero
 from cratepy.model.plan.expressions import Branch, Call, Case, Column, Expression, Literal
 from cratepy.model.plan.relations import ProjectSet, Relation
+from cratepy.model.plan.walk import map_child_expressions
 from cratepy.sql.plan.explain import operator_text
 from cratepy.sql.plan.rules.constants import fold_constants, simplify_node
-from cratepy.sql.plan.walk import map_child_expressions
 from cratepy.types.data_types import BOOLEAN, INTEGER
 from tests.sql.plan.building import Builder, call, eq, gt, lit, parameter, where
 

@@ -11,8 +11,8 @@ from cratepy.model.catalog.schema import ColumnDefinition, TableDefinition
 from cratepy.model.cluster.state import ClusterState
 from cratepy.model.plan.plans import DeletePlan, ExplainPlan, Plan, QueryPlan, direct_leaf
 from cratepy.model.plan.relations import Scan
+from cratepy.model.plan.walk import operators
 from cratepy.sql.compiler import compile_text
-from cratepy.sql.plan.walk import operators
 from cratepy.sql.session_view import SessionView
 from cratepy.types.data_types import INTEGER, TEXT
 from tests.sql.plan.building import state

@@ -29,11 +29,11 @@ from cratepy.model.plan.relations import (
     WindowCalculation,
     output_columns,
 )
+from cratepy.model.plan.walk import operators
 from cratepy.sql.analyze.statements import AnalyzedQuery
 from cratepy.sql.plan.cost.estimates import Estimates
 from cratepy.sql.plan.explain import logical_text, phases_text
 from cratepy.sql.plan.planner import PlannedQuery, PlannerContext, plan_analyzed_query
-from cratepy.sql.plan.walk import operators
 from cratepy.types.data_types import BIGINT, DOUBLE, INTEGER, TEXT, array_of
 from tests.sql.plan.building import (
     Builder,

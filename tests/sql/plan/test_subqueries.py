@@ -4,9 +4,9 @@ from __future__ import annotations
 
 from cratepy.model.plan.expressions import Column, Expression, OuterColumn, SubqueryValue
 from cratepy.model.plan.relations import Apply, Join, Limit, Relation, children
+from cratepy.model.plan.walk import expressions_of, operators, subexpressions
 from cratepy.sql.plan.explain import tree_text
 from cratepy.sql.plan.optimizer import Optimized, optimize
-from cratepy.sql.plan.walk import expressions_of, nodes, operators
 from cratepy.types.data_types import BIGINT, INTEGER
 from tests.sql.plan.building import (
     Builder,
@@ -45,7 +45,7 @@ def _slots(relation: Relation) -> set[int]:
         node.slot
         for operator in operators(relation)
         for expression in expressions_of(operator)
-        for node in nodes(expression)
+        for node in subexpressions(expression)
         if isinstance(node, SubqueryValue)
     }
 

@@ -47,14 +47,16 @@ from cratepy.functions.aggregate.array_collectors import ArrayCollector, drop_re
 from cratepy.functions.aggregate.collectors import Collector, make_collector
 from cratepy.functions.aggregate.distinct_count import rewrite_as_count_distinct
 from cratepy.functions.aggregate.frame_aggregates import aggregate_frames
-from cratepy.functions.evaluate import NO_COLUMNS, evaluate_expression, has_columns, is_volatile
+from cratepy.functions.evaluate import NO_COLUMNS, evaluate_expression
 from cratepy.functions.kernel_utils import to_numbers
 from cratepy.functions.registry import aggregate_of, window_of
 from cratepy.functions.scalar.arithmetic import decimal_quotient
 from cratepy.functions.scalar.comparison_keys import FLOAT_KINDS, canonicalize_nan, comparison_key, may_hold_floats
 from cratepy.functions.scalar.engine_casts import arrow_cast, arrow_name
 from cratepy.functions.size_prediction import aggregate_growth_bytes
+from cratepy.functions.volatility import is_constant
 from cratepy.model.plan.expressions import Aggregate, Expression, FrameBound, Literal, SortKey, Window, WindowFrame
+from cratepy.model.plan.walk import has_columns
 from cratepy.types import lazy_compute as pc
 from cratepy.types.arrow import arrow_type, from_arrow, is_text
 from cratepy.types.data_types import INTERVAL, NUMERIC, DataType, TypeKind, array_of, decimal_digits
@@ -89,7 +91,7 @@ def render_aggregate(expression: Aggregate, ctx: RenderContext, over: str = "", 
         render(argument, ctx) if has_columns(argument) else ctx.disguise_constant(render(argument, ctx))
         for argument in _native_arguments(expression)
     ]
-    if template == SUM_OF_HALVES and (expression.is_distinct or _is_constant(expression.arguments[0])):
+    if template == SUM_OF_HALVES and (expression.is_distinct or is_constant(expression.arguments[0])):
         template = SUM_AS_DECIMAL
     filled = template.format(
         *arguments,
@@ -151,7 +153,7 @@ def _rewrite_hyperloglog(expression: Aggregate, ctx: RenderContext) -> Aggregate
     if expression.function != "hyperloglog_distinct":
         return expression
     first, *rest = expression.arguments
-    if any(not _is_constant(argument) for argument in rest):
+    if any(not is_constant(argument) for argument in rest):
         return expression
     known = (Literal(evaluate_expression(argument, NO_COLUMNS, ctx.context), argument.type) for argument in rest)
     return rewrite_as_count_distinct(msgspec.structs.replace(expression, arguments=(first, *known)))
@@ -262,7 +264,7 @@ def _render_collected(expression: Aggregate, types: tuple[DataType, ...], ctx: R
     first, *rest = expression.arguments
     constants: tuple[Any, ...] | None = None
     engine_deduplicates = not expression.is_distinct or _is_distinct_in_engine(expression)
-    if engine_deduplicates and all(_is_constant(argument) for argument in rest):
+    if engine_deduplicates and all(is_constant(argument) for argument in rest):
         constants = tuple(evaluate_expression(argument, NO_COLUMNS, ctx.context) for argument in rest)
     collected = expression.arguments if constants is None else (first,)
     values = [_render_accounted(canonicalize_nan(one) if expression.is_distinct else one, ctx) for one in collected]
@@ -309,7 +311,7 @@ def _is_distinct_in_engine(expression: Aggregate) -> bool:
     keys = [key.expression for key in expression.order_by if has_columns(key.expression)]
     is_in_order = not keys or (first.type.kind not in SORTED_BY and all(key == first for key in keys))
     has_nested_floats = may_hold_floats(first.type) and first.type.kind not in FLOAT_KINDS
-    return is_in_order and not has_nested_floats and all(map(_is_constant, rest))
+    return is_in_order and not has_nested_floats and all(map(is_constant, rest))
 
 
 def _with_distinct_rows(compute: Collector, types: Sequence[DataType]) -> Collector:
@@ -338,10 +340,6 @@ def _render_accounted(argument: Expression, ctx: RenderContext) -> str:
         if is_text(argument.type)
         else value
     )
-
-
-def _is_constant(expression: Expression) -> bool:
-    return not has_columns(expression) and not is_volatile(expression)
 
 
 def _with_growth_check(kernel: ArrayCollector, name: str, constants: tuple[Any, ...] | None) -> ArrayCollector:

@@ -21,8 +21,6 @@ import pyarrow as pa
 
 from cratepy.execution.engine.batch_sizes import check_repeated_row
 from cratepy.execution.engine.rendering.expressions import RenderContext
-from cratepy.execution.engine.trees import nodes
-from cratepy.functions.evaluate import subexpressions
 from cratepy.model.plan.expressions import Call, Column, Expression, Literal, conjuncts
 from cratepy.model.plan.relations import (
     Aggregation,
@@ -49,6 +47,7 @@ from cratepy.model.plan.relations import (
     children,
     output_columns,
 )
+from cratepy.model.plan.walk import column_ids, count_nodes, operators, subexpressions
 from cratepy.records import dataclass
 from cratepy.types.arrow import arrow_type
 from cratepy.types.data_types import TypeKind
@@ -109,7 +108,7 @@ class JoinGuard:
         arrays = [column for column in output_columns(side) if column.type.kind == TypeKind.ARRAY]
         if not arrays:
             return check
-        read = {column.id for node in nodes(side) if isinstance(node, ExchangeInput) for column in node.columns}
+        read = {column.id for node in operators(side) if isinstance(node, ExchangeInput) for column in node.columns}
         if not (computed := [column for column in arrays if column.id not in read]):
             return check
         status, types = self._ctx.status, [arrow_type(column.type) for column in computed]
@@ -195,7 +194,7 @@ def _choose_check_column(columns: Sequence[OutputColumn], join: Join) -> OutputC
     From a check on a key, the engine infers one on the other side's key and evaluates it for all rows of that side.
     """
     equalities = [part for part in conjuncts(join.condition) if _is_equality(part, join)]
-    keys = {part.id for equality in equalities for part in subexpressions(equality) if isinstance(part, Column)}
+    keys = column_ids(*equalities)
     return min(columns, key=lambda column: (column.id in keys, not column.type.is_integer))
 
 
@@ -242,10 +241,9 @@ def _is_costly(condition: Expression) -> bool:
     """Return True if evaluating the condition takes much longer than producing a pair, as anything but a little
     arithmetic does.
     """
-    parts = list(subexpressions(condition))
-    return len(parts) > _CHEAP_PARTS_MAX or any(
+    return count_nodes(condition, up_to=_CHEAP_PARTS_MAX + 1) > _CHEAP_PARTS_MAX or any(
         not (part.type.is_integer or part.type.kind in (TypeKind.BOOLEAN, TypeKind.REAL, TypeKind.DOUBLE))
-        for part in parts
+        for part in subexpressions(condition)
     )
 
 
@@ -274,7 +272,7 @@ def _is_equality(condition: Expression, join: Join) -> bool:
 
 
 def _side(expression: Expression, left: set[int], right: set[int]) -> str:
-    ids = {part.id for part in subexpressions(expression) if isinstance(part, Column)}
+    ids = column_ids(expression)
     if ids and ids <= left:
         return "left"
     return "right" if ids and ids <= right else "both"

@@ -55,14 +55,16 @@ from cratepy.execution.engine.rendering.repetition import (
 from cratepy.execution.engine.rendering.short_circuit import chain_as_case, guard_conditions, guard_operand, split_chain
 from cratepy.execution.engine.rendering.string_copies import TextCopy, describe_copy, is_copying
 from cratepy.functions import can_raise
-from cratepy.functions.evaluate import NO_COLUMNS, evaluate_expression, has_columns, is_volatile, row_function
+from cratepy.functions.evaluate import NO_COLUMNS, evaluate_expression, row_function
 from cratepy.functions.registry import declaration_of, table_function_of
 from cratepy.functions.scalar.cast_kernels import cast_name, find_cast_kernel
 from cratepy.functions.scalar.comparison_keys import canonicalize_nan, comparison_key
 from cratepy.functions.scalar.engine_casts import arrow_cast, arrow_name, native_cast
 from cratepy.functions.scalar.text.patterns import compile_like, expand_quantified_like
 from cratepy.functions.scalar.text.strings import is_native_split_part
+from cratepy.functions.signatures import Volatility
 from cratepy.functions.user_functions import USER_FUNCTION, planned_function
+from cratepy.functions.volatility import is_constant, is_volatile
 from cratepy.model.catalog.oids import SYSTEM_RELATIONS
 from cratepy.model.plan.expressions import (
     BIND,
@@ -85,6 +87,7 @@ from cratepy.model.plan.expressions import (
 )
 from cratepy.model.plan.plans import StatementContext
 from cratepy.model.plan.relations import Item, OutputColumn
+from cratepy.model.plan.walk import has_columns
 from cratepy.records import dataclass
 from cratepy.types.arrow import arrow_type, is_text
 from cratepy.types.casts import convert, try_convert
@@ -256,7 +259,7 @@ def render_item(item: Item, ctx: RenderContext) -> str:
 
 
 def _render_node(expression: Expression, ctx: RenderContext) -> str:
-    if not isinstance(expression, Literal | Column) and not has_columns(expression) and not is_volatile(expression):
+    if not isinstance(expression, Literal | Column) and is_constant(expression):
         constant = _render_constant(expression, ctx)
         if constant is not None:
             return constant
@@ -524,7 +527,7 @@ def _render_quantified(expression: Call, ctx: RenderContext) -> str | None:
     symbol, is_all = expression.function[len("op_any_") :], expression.function.startswith("op_all_")
     if array.type.element != operand.type or not compares_like_python(operand.type) or symbol not in _ORDERS:
         return None
-    if has_columns(array) or is_volatile(array) or not has_columns(operand):
+    if not is_constant(array) or not has_columns(operand):
         return None
     values = evaluate_expression(array, NO_COLUMNS, ctx.context)
     if values is None:
@@ -568,7 +571,7 @@ def _as_decimals(comparison: Call, ctx: RenderContext) -> Call:
     """
     for index, argument in enumerate(comparison.arguments):
         other = comparison.arguments[1 - index]
-        if argument.type != NUMERIC or not isinstance(argument, Cast) or has_columns(other) or is_volatile(other):
+        if argument.type != NUMERIC or not isinstance(argument, Cast) or not is_constant(other):
             continue
         value = evaluate_expression(other, NO_COLUMNS, ctx.context)
         target = NUMERIC if value is None else common_type(argument.argument.type, numeric_of(value))
@@ -720,7 +723,7 @@ def _render_kernel_call(
             return lambda counter: encode_values([compute() for _ in range(len(counter))], result)
         slow = row_kernel(name, compute, types, result, ctx.status, takes_null=declaration.takes_null)
         shortened = (
-            once_per_distinct_value if declaration.is_deterministic and result.element is None else lambda same: same
+            once_per_distinct_value if declaration.is_immutable and result.element is None else lambda same: same
         )
         if fast is None:
             return shortened(slow)
@@ -728,7 +731,7 @@ def _render_kernel_call(
             return shortened(fallback_kernel(fast, slow, result))
         return fallback_kernel(fast, shortened(slow), result)
 
-    is_changing = not declaration.is_deterministic and not declaration.takes_context
+    is_changing = declaration.volatility is Volatility.VOLATILE
     is_light = fast is not None and not declaration.is_costly
     inputs = arrow_types(types) if types else [pa.float64()]
     kernel_name = ctx.add_kernel(
@@ -794,7 +797,7 @@ def _render_in_list(expression: InList, ctx: RenderContext) -> str:
     if not is_native:
         return f"({join_conditions(_render_equalities(expression, expression.items, ctx), 'OR')})"
     if len(expression.items) > ITEMS_INLINE_MAX and compares_like_python(operand.type):
-        if not any(has_columns(item) or is_volatile(item) for item in expression.items):
+        if all(map(is_constant, expression.items)):
             values = [evaluate_expression(item, NO_COLUMNS, ctx.context) for item in expression.items]
             return _render_membership(operand, values, ctx, is_all=False)
     if others:

@@ -18,7 +18,7 @@ from __future__ import annotations
 
 import itertools
 import re
-from collections.abc import Container, Iterable, Iterator
+from collections.abc import Container, Iterable, Iterator, Set
 from dataclasses import field, replace
 from typing import Final, assert_never
 
@@ -40,16 +40,7 @@ from cratepy.execution.engine.rendering.expressions import (
 )
 from cratepy.execution.engine.rendering.short_circuit import guard_join_conditions
 from cratepy.execution.engine.rewrite.float_keys import split_off_nan
-from cratepy.execution.engine.trees import (
-    column_ids,
-    column_of,
-    identity_items,
-    key_columns,
-    largest_id,
-    nodes,
-    with_key_columns,
-    with_order_columns,
-)
+from cratepy.execution.engine.rewrite.sort_keys import key_columns, with_key_columns, with_order_columns
 from cratepy.execution.engine.window.window_groups import group_by_sort, sort_expressions
 from cratepy.execution.engine.window.window_memory import render_window_memory_check
 from cratepy.functions.evaluate import NO_COLUMNS, evaluate_expression
@@ -80,6 +71,7 @@ from cratepy.model.plan.relations import (
     WindowCalculation,
     output_columns,
 )
+from cratepy.model.plan.walk import column_ids, identity_items, operators, reference, unused_ids
 from cratepy.records import dataclass
 from cratepy.types.data_types import TypeKind
 
@@ -160,8 +152,8 @@ class Renderer:
 
     def render_query(self, relation: Relation) -> str:
         """Render the relation tree as one SQL query."""
-        self._column_ids = _unused_ids(relation)
-        if any(isinstance(node, Join) and _padded_sides(node) for node in nodes(relation)):
+        self._column_ids = unused_ids(relation)
+        if any(isinstance(node, Join) and _padded_sides(node) for node in operators(relation)):
             self._key_columns = key_columns(relation, merges_joins=self._gathers_sides)
         select, wanted = self._build_select(relation), output_columns(relation)
         if select.source_sql and select.is_bare and not select.is_filtered and select.columns == wanted:
@@ -220,7 +212,7 @@ class Renderer:
         """
         return self._make_opaque(select, set()) if select.exposes_order or select.is_limited else select
 
-    def _make_opaque(self, select: _Select, keys: set[int]) -> _Select:
+    def _make_opaque(self, select: _Select, keys: Set[int]) -> _Select:
         """Pass all columns of a SELECT block through ``opaque``.
 
         For the columns in ``keys``, also hide whether they are constant.
@@ -247,7 +239,7 @@ class Renderer:
         added = tuple(Item(next(self._column_ids), "", key.expression) for key in select.order)
         columns = tuple(OutputColumn(item.id, "", item.expression.type) for item in added)
         order = tuple(
-            msgspec.structs.replace(key, expression=column_of(column))
+            msgspec.structs.replace(key, expression=reference(column))
             for key, column in zip(select.order, columns, strict=True)
         )
         items = identity_items(select.columns) if select.items is None else select.items
@@ -260,7 +252,7 @@ class Renderer:
         huge LIMIT would keep it too, but the engine cannot spill a sort with a limit.
         """
         rows = self._wrap(replace(select, offset=0))
-        rows = self._make_opaque(rows, column_ids(key.expression for key in rows.order))
+        rows = self._make_opaque(rows, column_ids(*(key.expression for key in rows.order)))
         number = f"c{next(self._column_ids)}"
         shown = _opaque_columns(rows)
         shown.append(f"row_number() OVER (ORDER BY {render_sort_keys(rows.order, self._ctx)}) AS {number}")
@@ -318,7 +310,7 @@ class Renderer:
         while isinstance(relation, Filter | Project | ProjectSet | Sort):
             relation = relation.child
         if self._has_partitions and not isinstance(relation, ExchangeInput | Aggregation):
-            select = self._make_opaque(select, column_ids(key.expression for key in keys))
+            select = self._make_opaque(select, column_ids(*(key.expression for key in keys)))
         return self._drop_order(select)
 
     def _add_filter(self, select: _Select, predicate: Expression) -> _Select:
@@ -386,7 +378,7 @@ class Renderer:
         )
         if child.items is not None:
             child = self._wrap(child)
-        if not relation.keys and any(isinstance(n, Aggregation) and not n.keys for n in nodes(relation.child)):
+        if not relation.keys and any(isinstance(n, Aggregation) and not n.keys for n in operators(relation.child)):
             # To answer an aggregate from statistics, the engine looks down through single-input operators and may find
             # the inner aggregate instead. A cross join stops it.
             child = replace(child, source=f"{child.source} CROSS JOIN (SELECT 1 AS one) AS {self._new_alias()}")
@@ -420,7 +412,7 @@ class Renderer:
         relation = with_key_columns(relation, self._column_ids)
         rows = self._wrap(self._build_select(relation.child))
         groups = group_by_sort(relation.items, rows.order)
-        rows = self._make_opaque(rows, column_ids(key for group in groups for key in sort_expressions(group)))
+        rows = self._make_opaque(rows, column_ids(*(key for group in groups for key in sort_expressions(group))))
         source, shown = rows.source, _opaque_columns(rows)
         if check := render_window_memory_check(relation, self._guard.rows_max(relation.child), self._ctx):
             # Without the limit the check would be pushed down, and count rows that filters and joins drop.
@@ -508,7 +500,7 @@ class Renderer:
             return source
         # A merge join with an additional condition fails on NULLs in a column that was not nullable before the join,
         # such as a count.
-        read = {column.id for node in nodes(relation) if isinstance(node, ExchangeInput) for column in node.columns}
+        read = {column.id for node in operators(relation) if isinstance(node, ExchangeInput) for column in node.columns}
         columns = output_columns(relation)
         hidden = {column.id for column in columns} - read
         return f"(SELECT {_hide_constants(columns, hidden)} FROM {source}) AS {self._new_alias()}" if hidden else source
@@ -597,8 +589,3 @@ def _opaque_columns(select: _Select, varying: Container[int] = ()) -> list[str]:
     keys = [key.expression.id for key in select.order if isinstance(key.expression, Column)]
     ids = dict.fromkeys([*(column.id for column in select.columns), *keys])
     return [f"{(_hide_constant if one in varying else opaque)(f'c{one}')} AS c{one}" for one in ids]
-
-
-def _unused_ids(relation: Relation) -> Iterator[int]:
-    """Yield column ids that the tree does not use. The tree is walked only when the first id is requested."""
-    yield from itertools.count(largest_id(relation) + 1)

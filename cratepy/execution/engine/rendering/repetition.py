@@ -8,7 +8,6 @@ operand once to a kernel.
 
 from __future__ import annotations
 
-import itertools
 import math
 import re
 from collections.abc import Callable, Sequence
@@ -19,11 +18,13 @@ import pyarrow as pa
 from cratepy import limits
 from cratepy.errors import StatementTooComplex
 from cratepy.execution.engine.kernels import FragmentStatus, fallback_kernel, once_per_distinct_value, row_kernel
-from cratepy.functions.evaluate import OPERANDS_KEY, evaluate_expression, is_volatile, subexpressions
+from cratepy.functions.evaluate import OPERANDS_KEY, evaluate_expression
 from cratepy.functions.scalar.engine_casts import arrow_cast
+from cratepy.functions.volatility import is_volatile
 from cratepy.model.plan.expressions import BOUND_OPERAND, Call, Case, Column, Expression, Literal
 from cratepy.model.plan.plans import StatementContext
 from cratepy.model.plan.relations import Item
+from cratepy.model.plan.walk import count_nodes, subexpressions
 from cratepy.types import lazy_compute as pc
 from cratepy.types.data_types import DataType, TypeKind
 
@@ -82,7 +83,9 @@ class RepetitionTracker:
             return True
         copies = self.copies * times
         nodes_max = max(limits.SMALL_OPERAND_NODES_MAX // self.copies, limits.COPIED_NODES_MAX // 2 // copies)
-        if (copies > limits.RENDERED_COPIES_MAX and _has_more_nodes(operand, nodes_max)) or is_volatile(operand):
+        if (
+            copies > limits.RENDERED_COPIES_MAX and count_nodes(operand, up_to=nodes_max + 1) > nodes_max
+        ) or is_volatile(operand):
             return False
         self._repeated[id(operand)] = (operand, times)
         return True
@@ -90,10 +93,6 @@ class RepetitionTracker:
     def copies_of(self, operand: Expression) -> int:
         """Return how many times the operand's parent duplicates it."""
         return self._repeated.get(id(operand), (operand, 1))[1]
-
-
-def _has_more_nodes(operand: Expression, count: int) -> bool:
-    return next(itertools.islice(subexpressions(operand), count, None), None) is not None
 
 
 def added_height(sql: str) -> int:

@@ -17,9 +17,9 @@ from typing import Final
 
 import msgspec
 
-from cratepy.execution.engine.trees import conjunction
-from cratepy.functions.evaluate import is_volatile, subexpressions
-from cratepy.model.plan.expressions import FALSE, TRUE, Aggregate, Branch, Call, Case, Column, Expression, Literal
+from cratepy.functions.volatility import is_volatile
+from cratepy.model.plan.expressions import FALSE, TRUE, Aggregate, Branch, Call, Case, Expression, Literal
+from cratepy.model.plan.walk import column_ids, conjunction
 from cratepy.types.data_types import BOOLEAN, DataType
 
 MayFail = Callable[[Expression], bool]
@@ -140,7 +140,7 @@ def _is_join_key(condition: Expression, left: frozenset[int]) -> bool:
 
 def _side(expression: Expression, left: frozenset[int]) -> str:
     """Return "left" or "right" if the expression refers to only that side of the join, and "both" otherwise."""
-    ids = {part.id for part in subexpressions(expression) if isinstance(part, Column)}
+    ids = column_ids(expression)
     if ids and ids <= left:
         return "left"
     return "both" if not ids or ids & left else "right"

@@ -9,8 +9,8 @@ from __future__ import annotations
 from collections.abc import Callable
 from typing import Final
 
-from cratepy.functions.evaluate import has_columns, is_volatile
 from cratepy.functions.size_prediction import COPYING_IN_ENGINE
+from cratepy.functions.volatility import is_constant
 from cratepy.model.plan.expressions import Call, Cast, Expression
 from cratepy.records import dataclass
 from cratepy.types.data_types import TypeKind
@@ -35,20 +35,20 @@ class TextCopy:
         """Return True if this argument of one of the expression's calls needs a size check."""
         if self.operands or self.constant_bytes < _LONG_CONSTANTS_BYTES:
             return _has_unknown_size(argument)
-        return argument.type.kind == TypeKind.TEXT and not _is_constant(argument) and not is_copying(argument)
+        return argument.type.kind == TypeKind.TEXT and not is_constant(argument) and not is_copying(argument)
 
 
 def is_copying(expression: Expression) -> bool:
     """Return True if the expression is a non-constant call of a built-in engine function that copies strings."""
     is_call = isinstance(expression, Call) and expression.function in COPYING_IN_ENGINE
-    return is_call and expression.type.kind == TypeKind.TEXT and not _is_constant(expression)
+    return is_call and expression.type.kind == TypeKind.TEXT and not is_constant(expression)
 
 
 def _has_unknown_size(argument: Expression) -> bool:
     is_number = isinstance(argument, Cast) and not has_variable_size(argument.argument.type)
     if is_number and argument.type.length is None:
         return False
-    return has_variable_size(argument.type) and not _is_constant(argument) and not is_copying(argument)
+    return has_variable_size(argument.type) and not is_constant(argument) and not is_copying(argument)
 
 
 def describe_copy(call: Call, constant_bytes: Callable[[Expression], int]) -> TextCopy:
@@ -65,9 +65,5 @@ def describe_copy(call: Call, constant_bytes: Callable[[Expression], int]) -> Te
         elif _has_unknown_size(part):
             operands += 1
         else:
-            known += constant_bytes(part) if _is_constant(part) else _SHORT_TEXT_BYTES
+            known += constant_bytes(part) if is_constant(part) else _SHORT_TEXT_BYTES
     return TextCopy(operands, known)
-
-
-def _is_constant(expression: Expression) -> bool:
-    return not has_columns(expression) and not is_volatile(expression)

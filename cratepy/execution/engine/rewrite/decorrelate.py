@@ -27,15 +27,6 @@ import msgspec
 from cratepy import limits
 from cratepy.errors import StatementTooComplex
 from cratepy.execution.engine.rewrite.dependent_join import DependentJoinPushdown
-from cratepy.execution.engine.trees import (
-    column_of,
-    conjunction,
-    identity_items,
-    largest_id,
-    nodes,
-    not_distinct_from,
-    outer_columns,
-)
 from cratepy.functions.scalar.comparison_keys import FLOAT_KINDS, reciprocal
 from cratepy.model.plan.expressions import (
     FALSE,
@@ -74,6 +65,15 @@ from cratepy.model.plan.relations import (
     WindowCalculation,
     output_columns,
 )
+from cratepy.model.plan.walk import (
+    conjunction,
+    identity_items,
+    not_distinct_from,
+    operators,
+    outer_columns,
+    reference,
+    unused_ids,
+)
 from cratepy.types.data_types import BIGINT, BOOLEAN, TypeKind, array_of
 
 _NEGATED: Final = {"op_=": "op_<>", "op_<>": "op_=", "op_<": "op_>=", "op_<=": "op_>", "op_>": "op_<=", "op_>=": "op_<"}
@@ -90,11 +90,11 @@ def decorrelate_subqueries(relation: Relation) -> Relation:
 
     Raise UnsupportedFeature for outer columns below a RIGHT or FULL JOIN.
     """
-    if not any(isinstance(node, Apply) for node in nodes(relation)):
+    if not any(isinstance(node, Apply) for node in operators(relation)):
         return relation
-    written = sum(1 for _ in nodes(relation))
+    written = sum(1 for _ in operators(relation))
     operators_max = limits.DECORRELATED_OPERATORS_BASE + limits.DECORRELATED_OPERATORS_FACTOR * written
-    return _Decorrelator(itertools.count(largest_id(relation) + 1), operators_max).rewrite(relation)
+    return _Decorrelator(unused_ids(relation), operators_max).rewrite(relation)
 
 
 class _Decorrelator:
@@ -138,14 +138,15 @@ class _Decorrelator:
         left = self.rewrite(relation.left)
         self._left_sides[relation.id] = left
         columns = output_columns(left)
-        outer = outer_columns(relation.right, frozenset(column.id for column in columns))
+        own = {column.id for column in columns}
+        outer = {number: column for number, column in outer_columns(relation.right).items() if number in own}
         right = relation.right
         keys: dict[int, Column] = {}
         if outer:
             wanted = tuple(column for column in columns if column.id in outer)
             # A subquery can distinguish -0.0 from 0.0 although they are equal, so a float's reciprocal is an additional
             # outer value.
-            floats = [column_of(column) for column in wanted if column.type.kind in FLOAT_KINDS]
+            floats = [reference(column) for column in wanted if column.type.kind in FLOAT_KINDS]
             source = self._outer_value_source(relation, outer.keys())
             if signs := tuple(self._new_item("sign", reciprocal(number)) for number in floats):
                 left = Project(left, (*identity_items(columns), *signs))
@@ -169,7 +170,7 @@ class _Decorrelator:
                 value = Call("op_not", (value,), BOOLEAN)
             case _:
                 raise AssertionError(relation.kind)
-        if next(itertools.islice(nodes(joined), self._operators_max, None), None) is not None:
+        if next(itertools.islice(operators(joined), self._operators_max, None), None) is not None:
             raise StatementTooComplex(
                 f"Statement is too complex: its correlated subqueries need more than {self._operators_max} operators"
             )
@@ -210,14 +211,14 @@ class _Decorrelator:
             "left",
             left,
             right,
-            conjunction([not_distinct_from(column_of(columns[outer]), key) for outer, key in keys.items()]),
+            conjunction([not_distinct_from(reference(columns[outer]), key) for outer, key in keys.items()]),
         )
 
     def _rewrite_scalar(
         self, relation: Apply, left: Relation, right: Relation, keys: dict[int, Column]
     ) -> tuple[Relation, Expression]:
         """Return the join and the value expression for a scalar subquery."""
-        value = column_of(_value_column(relation.right))
+        value = reference(_value_column(relation.right))
         only = self._new_item("only", Aggregate("_only", (value,), relation.type))
         grouped, keys = self._group_by_outer_values(right, keys, (only,))
         return self._join_back(left, grouped, keys), Column(only.id, only.name, relation.type)
@@ -235,7 +236,7 @@ class _Decorrelator:
         self, relation: Apply, left: Relation, right: Relation, keys: dict[int, Column]
     ) -> tuple[Relation, Expression]:
         """Return the join and the value expression for an ARRAY subquery, preserving its order."""
-        value = column_of(_value_column(relation.right))
+        value = reference(_value_column(relation.right))
         kind = array_of(value.type)
         right, order = self._expose_sort_keys(right)
         values = self._new_item("values", Aggregate("array_agg", (value,), kind, order_by=order))
@@ -272,7 +273,7 @@ class _Decorrelator:
         assert relation.operand is not None
         if operator == "op_=":
             return self._rewrite_equals_any(relation, left, right, keys)
-        value = column_of(_value_column(relation.right))
+        value = reference(_value_column(relation.right))
         kind = array_of(value.type)
         values = self._new_item("values", Aggregate("array_agg", (value,), kind))
         grouped, keys = self._group_by_outer_values(right, keys, (values,))
@@ -289,7 +290,7 @@ class _Decorrelator:
         """
         operand = relation.operand
         assert operand is not None
-        value = column_of(_value_column(relation.right))
+        value = reference(_value_column(relation.right))
         rows = self._new_item("rows", Aggregate("count", (), BIGINT))
         present = self._new_item("present", Aggregate("count", (value,), BIGINT))
         counts, count_keys = self._group_by_outer_values(right, keys, (rows, present))
@@ -306,7 +307,7 @@ class _Decorrelator:
         ]
         for outer, item in distinct_keys.items():
             conditions.append(
-                not_distinct_from(column_of(columns[outer]), Column(item.id, item.name, item.expression.type))
+                not_distinct_from(reference(columns[outer]), Column(item.id, item.name, item.expression.type))
             )
         joined = Join("left", joined, marked, conjunction(conditions))
 

@@ -14,16 +14,6 @@ from typing import Final, assert_never
 import msgspec
 
 from cratepy.errors import UnsupportedFeature
-from cratepy.execution.engine.substitution import bind_outer_columns, map_sort_keys
-from cratepy.execution.engine.trees import (
-    column_of,
-    conjunction,
-    identity_items,
-    map_expressions,
-    nodes,
-    not_distinct_from,
-    outer_columns,
-)
 from cratepy.functions.table_functions import ordinality_of
 from cratepy.model.plan.expressions import (
     Aggregate,
@@ -59,6 +49,17 @@ from cratepy.model.plan.relations import (
     Values,
     WindowCalculation,
     output_columns,
+)
+from cratepy.model.plan.walk import (
+    bind_outer_columns,
+    conjunction,
+    identity_items,
+    map_all_expressions,
+    map_keys,
+    not_distinct_from,
+    operators,
+    outer_columns,
+    reference,
 )
 from cratepy.records import dataclass
 from cratepy.types.data_types import BIGINT, BOOLEAN
@@ -119,9 +120,7 @@ class DependentJoinPushdown:
                 return self._push_join(relation)
             case Sort():
                 child = self.push(relation.child)
-                keys = map_sort_keys(
-                    relation.keys, lambda e: child.outer_values.get(e.id) if isinstance(e, OuterColumn) else None
-                )
+                keys = map_keys(relation.keys, lambda key: bind_outer_columns(key, child.outer_values))
                 return Decorrelated(Sort(child.relation, keys), child.outer_values)
             case Limit():
                 return self._push_limit(relation)
@@ -143,13 +142,13 @@ class DependentJoinPushdown:
                 assert_never(relation)
 
     def _is_correlated(self, relation: Relation) -> bool:
-        return bool(outer_columns(relation, self._outer)) or any(
-            isinstance(node, RecursiveReference) and node.name in self._recursions for node in nodes(relation)
+        return not self._outer.isdisjoint(outer_columns(relation)) or any(
+            isinstance(node, RecursiveReference) and node.name in self._recursions for node in operators(relation)
         )
 
     def _domain(self) -> Decorrelated:
         """Return the relation of the distinct outer values, with fresh column ids."""
-        items = {c.id: Item(next(self._ids), c.name, column_of(c)) for c in self._wanted}
+        items = {c.id: Item(next(self._ids), c.name, reference(c)) for c in self._wanted}
         known = {outer: Column(item.id, item.name, item.expression.type) for outer, item in items.items()}
         return Decorrelated(Aggregation(self._left, tuple(items.values()), ()), known)
 
@@ -414,4 +413,4 @@ def _rename_outer_columns(relation: Relation, known: dict[int, Column]) -> Relat
         renamed = {outer: OuterColumn(c.id, c.name, c.type) for outer, c in known.items()}
         return bind_outer_columns(expression, renamed)
 
-    return map_expressions(relation, change)
+    return map_all_expressions(relation, change)

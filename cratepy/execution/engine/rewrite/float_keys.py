@@ -6,14 +6,11 @@ rendered. Rows keep their own values, so a -0.0 is returned as -0.0, also as the
 
 from __future__ import annotations
 
-import itertools
 import math
 from collections.abc import Iterator, Sequence
 
 import msgspec
 
-from cratepy.execution.engine.trees import column_of, conjunction, identity_items, largest_id
-from cratepy.functions.evaluate import has_columns
 from cratepy.functions.scalar.comparison_keys import (
     FLOAT_KINDS,
     canonicalize_nan,
@@ -49,6 +46,7 @@ from cratepy.model.plan.relations import (
     output_columns,
     with_children,
 )
+from cratepy.model.plan.walk import conjunction, has_columns, identity_items, reference, unused_ids
 from cratepy.types.arrow import is_text
 from cratepy.types.data_types import BOOLEAN, DOUBLE, INTEGER, REAL
 
@@ -59,10 +57,7 @@ def apply_comparison_keys(relation: Relation) -> Relation:
     The output columns stay the same. The tree must not contain subqueries.
     """
 
-    def unused_ids() -> Iterator[int]:
-        yield from itertools.count(largest_id(relation) + 1)
-
-    return _Rewriter(unused_ids()).rewrite(relation)
+    return _Rewriter(unused_ids(relation)).rewrite(relation)
 
 
 def key_order(keys: Sequence[SortKey]) -> tuple[SortKey, ...]:
@@ -166,14 +161,14 @@ class _Rewriter:
             for number, child in enumerate(operation.children)
         )
         rows = SetOperation(kind="union_all", children=branches, columns=(*values, origin))
-        keys = tuple(Item(new.id, new.name, column_of(old)) for old, new in zip(values, operation.columns, strict=True))
+        keys = tuple(Item(new.id, new.name, reference(old)) for old, new in zip(values, operation.columns, strict=True))
         aggregates: list[Item] = []
         conditions: list[Expression] = []
         if operation.kind != "union":
             # INTERSECT needs a row from each branch. EXCEPT needs all rows to come from the first.
             function, count = ("bool_or", len(branches)) if operation.kind == "intersect" else ("bool_and", 1)
             for number in range(count):
-                is_of_branch = Call("op_=", (column_of(origin), Literal(number, INTEGER)), BOOLEAN)
+                is_of_branch = Call("op_=", (reference(origin), Literal(number, INTEGER)), BOOLEAN)
                 conditions.append(self._add(aggregates, Aggregate(function, (is_of_branch,), BOOLEAN)))
         groups = self._group_by_keys(Aggregation(rows, keys, tuple(aggregates)))
         return (
@@ -189,7 +184,7 @@ class _Rewriter:
         0.0.
         """
         items: list[Item] = []
-        for column in map(column_of, output_columns(branch)):
+        for column in map(reference, output_columns(branch)):
             self._add(items, canonicalize_nan(column) if column.type.kind in FLOAT_KINDS else comparison_key(column))
         return Project(branch, tuple(items))
 

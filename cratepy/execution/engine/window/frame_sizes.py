@@ -7,15 +7,13 @@ the function therefore computes the bytes of each row's result, and ``window_mem
 
 from __future__ import annotations
 
-import itertools
 from collections.abc import Iterator
 from typing import Final
 
 import msgspec
 
-from cratepy.execution.engine.trees import identity_items, largest_id
-from cratepy.functions.evaluate import has_columns, is_volatile
 from cratepy.functions.registry import aggregate_of, is_aggregate
+from cratepy.functions.volatility import is_volatile
 from cratepy.model.plan.expressions import Call, Cast, Expression, Literal, Window
 from cratepy.model.plan.relations import (
     Item,
@@ -26,6 +24,7 @@ from cratepy.model.plan.relations import (
     output_columns,
     with_children,
 )
+from cratepy.model.plan.walk import has_columns, identity_items, unused_ids
 from cratepy.types.arrow import is_text
 from cratepy.types.data_types import BIGINT, INTEGER, TypeKind
 
@@ -45,9 +44,6 @@ def with_frame_sizes(relation: Relation, *, has_wide_rows: bool) -> Relation:
     Functions that pick one value are measured only with ``has_wide_rows``, because measuring is not free.
     """
 
-    def unused_ids() -> Iterator[int]:
-        yield from itertools.count(largest_id(relation) + 1)
-
     def rewrite(node: Relation) -> Relation:
         node = with_children(node, [rewrite(child) for child in children(node)])
         if not isinstance(node, WindowCalculation):
@@ -64,7 +60,7 @@ def with_frame_sizes(relation: Relation, *, has_wide_rows: bool) -> Relation:
             with_children(node, [WindowCalculation(node.child, sizes)]), identity_items(output_columns(node))
         )
 
-    ids = unused_ids()
+    ids = unused_ids(relation)
     return rewrite(relation)
 
 

@@ -15,17 +15,17 @@ aggregate then gathers each row's frame as a list. That streams, but its cost gr
 
 from __future__ import annotations
 
-import itertools
 from collections.abc import Iterator
 from typing import Final
 
 import msgspec
 
 from cratepy.execution.engine.rendering.expressions import SORTED_BY
-from cratepy.execution.engine.trees import identity_items, largest_id, with_key_columns
+from cratepy.execution.engine.rewrite.sort_keys import with_key_columns
 from cratepy.functions.aggregate.frame_aggregates import BITWISE_AGGREGATES, FLOAT_AGGREGATES
-from cratepy.functions.evaluate import NO_COLUMNS, evaluate_expression, has_columns, is_volatile
+from cratepy.functions.evaluate import NO_COLUMNS, evaluate_expression
 from cratepy.functions.scalar.comparison_keys import FLOAT_KINDS
+from cratepy.functions.volatility import is_constant
 from cratepy.model.plan.expressions import (
     Branch,
     Call,
@@ -49,6 +49,7 @@ from cratepy.model.plan.relations import (
     output_columns,
     with_children,
 )
+from cratepy.model.plan.walk import identity_items, unused_ids
 from cratepy.types.data_types import BIGINT, DOUBLE, TypeKind
 
 #: The prefix of the name of a second-stage function.
@@ -81,9 +82,6 @@ def split_windows(relation: Relation, context: StatementContext, *, prefers_stre
         is_slow = window.ignores_nulls and window.function in _FRAME_END_FUNCTIONS
         return is_slow and not (prefers_streaming and can_stream(window))
 
-    def unused_ids() -> Iterator[int]:
-        yield from itertools.count(largest_id(relation) + 1)
-
     def rewrite(node: Relation) -> Relation:
         node = with_children(node, [rewrite(child) for child in children(node)])
         if isinstance(node, WindowCalculation) and (split := {item.id for item in node.items if is_split(item)}):
@@ -91,7 +89,7 @@ def split_windows(relation: Relation, context: StatementContext, *, prefers_stre
             return Project(stages, identity_items(output_columns(node)))
         return node
 
-    ids = unused_ids()
+    ids = unused_ids(relation)
     return rewrite(relation)
 
 
@@ -136,7 +134,7 @@ def _engine_takes_arguments(window: Window, context: StatementContext) -> bool:
     position = _COUNT_ARGUMENTS.get(window.function)
     if position is None or len(window.arguments) <= position:
         return True
-    if any(has_columns(argument) or is_volatile(argument) for argument in window.arguments[position:]):
+    if not all(map(is_constant, window.arguments[position:])):
         return False
     count = evaluate_expression(window.arguments[position], NO_COLUMNS, context)
     if count is None:

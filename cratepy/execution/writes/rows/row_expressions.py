@@ -14,15 +14,14 @@ import pyarrow as pa
 import trio
 
 from cratepy import limits
-from cratepy.errors import CircuitBreaking, CrateError, FunctionUnknown, ScriptStopped, VersionConflict
+from cratepy.errors import CircuitBreaking, CrateError, ScriptStopped, VersionConflict
 from cratepy.execution.batches import copied_bytes
 from cratepy.execution.engine.engine import PYTHON_ROWS_MAX, Engine
-from cratepy.execution.engine.substitution import map_expression
-from cratepy.functions.evaluate import subexpressions
-from cratepy.functions.registry import resolve
+from cratepy.functions.registry import declaration_of, is_scalar
 from cratepy.model.plan.expressions import Call, Column, Expression, Parameter
 from cratepy.model.plan.plans import StatementContext
 from cratepy.model.plan.relations import Item
+from cratepy.model.plan.walk import replace_subexpressions, subexpressions
 from cratepy.types.arrow import arrow_type
 from cratepy.types.memory_checks import TooLargeForEventLoop, call_on_event_loop, reserve
 
@@ -50,19 +49,9 @@ def referenced_columns(items: Iterable[Item]) -> dict[int, Column]:
 
 
 def is_deterministic(expression: Expression) -> bool:
-    """Return True if the expression always gives the same value for the same row.
-
-    ``now()`` does so within a statement.
-    """
-    for part in subexpressions(expression):
-        if isinstance(part, Call):
-            try:
-                resolution = resolve(part.function, [argument.type for argument in part.arguments])
-            except FunctionUnknown:
-                continue
-            if not resolution.is_deterministic:
-                return False
-    return True
+    """Return True if the expression always gives the same value for the same row, which ``now()`` does not."""
+    calls = (part for part in subexpressions(expression) if isinstance(part, Call))
+    return all(declaration_of(call.function).is_immutable for call in calls if is_scalar(call.function))
 
 
 def parameter_column_id(index: int) -> int:
@@ -80,7 +69,7 @@ def with_columns_for_parameters(expression: Expression) -> Expression:
             return None
         return Column(parameter_column_id(part.index), f"${part.index + 1}", part.type)
 
-    return map_expression(expression, change)
+    return replace_subexpressions(expression, change)
 
 
 def evaluate(

@@ -30,13 +30,14 @@ from cratepy.execution.writes.rows.values import (
     to_storage_array,
     value_converter,
 )
-from cratepy.functions.evaluate import evaluate_expression, subexpressions
+from cratepy.functions.evaluate import evaluate_expression
 from cratepy.functions.scalar.json_documents import to_document
 from cratepy.model.catalog.schema import ColumnDefinition
 from cratepy.model.catalog.subcolumns import split_path
 from cratepy.model.plan.expressions import Column, Expression, Literal, SubqueryValue
 from cratepy.model.plan.plans import StatementContext
 from cratepy.model.plan.relations import Item
+from cratepy.model.plan.walk import subexpressions
 from cratepy.storage.text.fields import refused_rows
 from cratepy.types import lazy_compute as pc
 from cratepy.types.arrow import from_arrow

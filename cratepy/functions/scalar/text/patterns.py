@@ -397,9 +397,28 @@ def _quantified_declarations() -> tuple[Declaration, ...]:
 
 _LIKE_SIGNATURES: Final = signatures("text,text -> boolean", "text,text,text -> boolean")
 
+
+def _like_can_raise(call: Call) -> bool:
+    """Return True if the call has an ESCAPE clause, or its pattern may end with the escape character."""
+    pattern = call.arguments[-1]
+    return len(call.arguments) != 2 or not isinstance(pattern, Literal) or str(pattern.value).endswith("\\")
+
+
 DECLARATIONS: Final[tuple[Declaration, ...]] = (
-    Declaration(name="op_like", signatures=_LIKE_SIGNATURES, row=_make_like(False), sql=_like_sql("LIKE")),
-    Declaration(name="op_ilike", signatures=_LIKE_SIGNATURES, row=_make_like(True), sql=_like_sql("ILIKE")),
+    Declaration(
+        name="op_like",
+        signatures=_LIKE_SIGNATURES,
+        row=_make_like(False),
+        sql=_like_sql("LIKE"),
+        can_raise=_like_can_raise,
+    ),
+    Declaration(
+        name="op_ilike",
+        signatures=_LIKE_SIGNATURES,
+        row=_make_like(True),
+        sql=_like_sql("ILIKE"),
+        can_raise=_like_can_raise,
+    ),
     Declaration(
         name="op_~",
         is_costly=True,

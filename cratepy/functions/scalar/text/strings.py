@@ -288,13 +288,21 @@ def _declare(
     sql: str | TemplateChooser | None = None,
     arrow: Callable[..., Any] | None = None,
     aliases: tuple[str, ...] = (),
+    can_raise: bool = True,
     doc: str = "",
 ) -> Declaration:
     """Build the declaration of a string function."""
     texts = (types,) if isinstance(types, str) else types
     maker = None if arrow is None else lambda _arguments, _result: arrow
     return Declaration(
-        name=name, aliases=aliases, signatures=signatures(*texts), row=row, sql=sql, arrow=maker, doc=doc
+        name=name,
+        aliases=aliases,
+        signatures=signatures(*texts),
+        row=row,
+        sql=sql,
+        arrow=maker,
+        can_raise=can_raise,
+        doc=doc,
     )
 
 
@@ -331,19 +339,49 @@ def _concat_sql(arguments: tuple[DataType, ...], result: DataType) -> str | None
     return _as_view(parts[0])
 
 
+def _substring_can_raise(call: Call) -> bool:
+    """Return True if the call may have a negative length or a malformed pattern."""
+    last = call.arguments[-1]
+    if not last.type.is_integer:
+        return True
+    is_valid_length = isinstance(last, Literal) and isinstance(last.value, int) and last.value >= 0
+    return len(call.arguments) != 2 and not is_valid_length
+
+
 DECLARATIONS: Final[tuple[Declaration, ...]] = (
-    _declare("char_length", "text -> integer", len, sql="CAST(character_length({0}) AS INT)", aliases=("length",)),
     _declare(
-        "octet_length", "text -> integer", lambda text: len(text.encode("utf-8")), sql="CAST(octet_length({0}) AS INT)"
+        "char_length",
+        "text -> integer",
+        len,
+        sql="CAST(character_length({0}) AS INT)",
+        aliases=("length",),
+        can_raise=False,
     ),
     _declare(
-        "bit_length", "text -> integer", lambda text: 8 * len(text.encode("utf-8")), sql="CAST(bit_length({0}) AS INT)"
+        "octet_length",
+        "text -> integer",
+        lambda text: len(text.encode("utf-8")),
+        sql="CAST(octet_length({0}) AS INT)",
+        can_raise=False,
     ),
-    _declare("lower", "text -> text", str.lower, sql=_as_view("lower({0})")),
-    _declare("upper", "text -> text", str.upper, sql=_as_view("upper({0})")),
+    _declare(
+        "bit_length",
+        "text -> integer",
+        lambda text: 8 * len(text.encode("utf-8")),
+        sql="CAST(bit_length({0}) AS INT)",
+        can_raise=False,
+    ),
+    _declare("lower", "text -> text", str.lower, sql=_as_view("lower({0})"), can_raise=False),
+    _declare("upper", "text -> text", str.upper, sql=_as_view("upper({0})"), can_raise=False),
     _declare("initcap", "text -> text", _initcap),
-    _declare("reverse", "text -> text", lambda text: text[::-1], sql=_as_view("reverse({0})")),
-    _declare("ascii", "text -> integer", lambda text: ord(text[0]) if text else 0, sql="CAST(ascii({0}) AS INT)"),
+    _declare("reverse", "text -> text", lambda text: text[::-1], sql=_as_view("reverse({0})"), can_raise=False),
+    _declare(
+        "ascii",
+        "text -> integer",
+        lambda text: ord(text[0]) if text else 0,
+        sql="CAST(ascii({0}) AS INT)",
+        can_raise=False,
+    ),
     _declare("chr", "integer -> text", _chr),
     Declaration(
         name="substring",
@@ -352,10 +390,11 @@ DECLARATIONS: Final[tuple[Declaration, ...]] = (
         row_of=_substring_row,
         sql=_substring_sql,
         arrow=lambda _arguments, _result: regex_substring_kernel,
+        can_raise=_substring_can_raise,
         doc="characters from a position, or the part that matches a pattern",
     ),
-    _declare("left", "text,integer -> text", _left, sql=_as_view("left({0}, {1})")),
-    _declare("right", "text,integer -> text", _right, sql=_as_view("right({0}, {1})")),
+    _declare("left", "text,integer -> text", _left, sql=_as_view("left({0}, {1})"), can_raise=False),
+    _declare("right", "text,integer -> text", _right, sql=_as_view("right({0}, {1})"), can_raise=False),
     _declare(
         "lpad",
         ("text,integer -> text", "text,integer,text -> text"),
@@ -383,26 +422,36 @@ DECLARATIONS: Final[tuple[Declaration, ...]] = (
         _trim,
         sql=lambda arguments, _result: _as_view("btrim({args})") if len(arguments) < 3 else None,
     ),
-    _declare("btrim", ("text -> text", "text,text -> text"), _trim, sql=_as_view("btrim({args})")),
+    _declare("btrim", ("text -> text", "text,text -> text"), _trim, sql=_as_view("btrim({args})"), can_raise=False),
     _declare(
         "ltrim",
         ("text -> text", "text,text -> text"),
         lambda text, c=_TRIMMED: _trim(text, c, "LEADING"),
         sql=_as_view("ltrim({args})"),
+        can_raise=False,
     ),
     _declare(
         "rtrim",
         ("text -> text", "text,text -> text"),
         lambda text, c=_TRIMMED: _trim(text, c, "TRAILING"),
         sql=_as_view("rtrim({args})"),
+        can_raise=False,
     ),
     _declare(
-        "strpos", "text,text -> integer", lambda text, part: text.find(part) + 1, sql="CAST(strpos({0}, {1}) AS INT)"
+        "strpos",
+        "text,text -> integer",
+        lambda text, part: text.find(part) + 1,
+        sql="CAST(strpos({0}, {1}) AS INT)",
+        can_raise=False,
     ),
     _declare(
-        "position", "text,text -> integer", lambda part, text: text.find(part) + 1, sql="CAST(strpos({1}, {0}) AS INT)"
+        "position",
+        "text,text -> integer",
+        lambda part, text: text.find(part) + 1,
+        sql="CAST(strpos({1}, {0}) AS INT)",
+        can_raise=False,
     ),
-    _declare("starts_with", "text,text -> boolean", str.startswith, sql="starts_with({0}, {1})"),
+    _declare("starts_with", "text,text -> boolean", str.startswith, sql="starts_with({0}, {1})", can_raise=False),
     _declare("split_part", "text,text,integer -> text", _split_part),
     Declaration(
         name="string_to_array",
@@ -437,6 +486,7 @@ DECLARATIONS: Final[tuple[Declaration, ...]] = (
         row_of=_concat_row,
         sql=_concat_sql,
         takes_null=True,
+        can_raise=False,
         doc="arguments one after the other; NULL counts as empty",
     ),
     Declaration(
@@ -451,6 +501,7 @@ DECLARATIONS: Final[tuple[Declaration, ...]] = (
         row=_concat_ws,
         arrow=lambda _arguments, _result: concat_ws_kernel,
         takes_null=True,
+        can_raise=False,
     ),
     Declaration(name="format", signatures=signatures("text,V... -> text"), row_of=_format_row, takes_null=True),
     Declaration(

@@ -9,13 +9,13 @@ import msgspec
 from cratepy.errors import ColumnValidation
 from cratepy.model.catalog.schema import TableDefinition
 from cratepy.model.plan.expressions import Column
+from cratepy.model.plan.walk import subexpressions
 from cratepy.sql.analyze.context import Context
 from cratepy.sql.analyze.ddl.storable import check_storable
 from cratepy.sql.analyze.ddl.stored_expressions import table_scope, to_stored_sql
 from cratepy.sql.analyze.expression.coercion import cast_to
 from cratepy.sql.analyze.expression.expressions import ExpressionAnalyzer
 from cratepy.sql.analyze.expression.naming import format_syntax_node
-from cratepy.sql.analyze.walk import nodes
 from cratepy.sql.parse import statement_tree
 from cratepy.types.data_types import TypeKind
 
@@ -40,7 +40,7 @@ def analyze_generated_columns(
         tree_node, text = written.generated
         a = ExpressionAnalyzer(context, scope, clause="a generated column")
         expression = a.analyze(tree_node)
-        for part in nodes(expression):
+        for part in subexpressions(expression):
             if isinstance(part, Column) and names.get(part.id) in generated:
                 raise ColumnValidation(
                     f"Validation failed for {written.name}: Generated column cannot be based on generated column "

@@ -34,6 +34,7 @@ from cratepy.model.cluster.routing import routing_shards_of
 from cratepy.model.plan.expressions import Column
 from cratepy.model.plan.plans import CommandPlan, InsertPlan
 from cratepy.model.plan.relations import ExternalScan, Project, Relation, Scan, children, output_columns
+from cratepy.model.plan.walk import subexpressions
 from cratepy.sql.analyze.admin.settings import evaluate_constant, table_settings
 from cratepy.sql.analyze.context import Context
 from cratepy.sql.analyze.ddl.generated_columns import analyze_generated_columns
@@ -54,7 +55,6 @@ from cratepy.sql.analyze.query.queries import analyze_query, cast_columns
 from cratepy.sql.analyze.query.scope import Scope
 from cratepy.sql.analyze.statements import AnalyzedCreateTableAs, AnalyzedInsert, AnalyzedQuery
 from cratepy.sql.analyze.suggestions import unknown_column
-from cratepy.sql.analyze.walk import nodes
 from cratepy.sql.parse import statement_tree, tree
 from cratepy.types.data_types import BOOLEAN, UNDEFINED, DataType, TypeKind, numeric
 
@@ -239,7 +239,7 @@ def analyze_check_constraints(
         expression = a.analyze(tree_node)
         if expression.type != BOOLEAN:
             expression = cast_to(context, expression, BOOLEAN)
-        for part in nodes(expression):
+        for part in subexpressions(expression):
             if column is not None and isinstance(part, Column) and part.name != split_path(column)[0]:
                 raise UnsupportedFeature(
                     f"CHECK constraint on column `{column}` cannot refer to column `{part.name}`. "

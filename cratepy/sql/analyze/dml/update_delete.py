@@ -12,6 +12,7 @@ from cratepy.model.catalog.schema import TableDefinition
 from cratepy.model.catalog.subcolumns import split_path
 from cratepy.model.plan.expressions import Call, Cast, Column, Expression, conjuncts
 from cratepy.model.plan.relations import Filter, Item, OutputColumn, Project, WindowCalculation, output_columns
+from cratepy.model.plan.walk import column_ids, subexpressions
 from cratepy.sql.analyze.context import Context
 from cratepy.sql.analyze.ddl import stored_expressions
 from cratepy.sql.analyze.dml.targets import analyze_assignment, highest_oid, returned_columns, returning_items
@@ -26,7 +27,6 @@ from cratepy.sql.analyze.statements import (
     AnalyzedQuery,
     AnalyzedUpdate,
 )
-from cratepy.sql.analyze.walk import column_ids, nodes
 from cratepy.sql.parse import statement_tree, tree
 
 #: The first output columns of the query that finds the rows to change.
@@ -159,7 +159,7 @@ def _expects_version(where: Expression | None) -> bool:
     """
     if where is None:
         return False
-    named = {node.name for node in nodes(where) if isinstance(node, Column)} & _VERSIONING
+    named = {node.name for node in subexpressions(where) if isinstance(node, Column)} & _VERSIONING
     if not named:
         return False
     if "_version" in named and len(named) > 1:

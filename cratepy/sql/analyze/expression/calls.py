@@ -32,8 +32,8 @@ from cratepy.sql.analyze.expression.naming import format_syntax_node, output_nam
 from cratepy.sql.analyze.expression.session_calls import SESSION_CALLS
 from cratepy.sql.analyze.expression.shared_operands import share_operands
 from cratepy.sql.analyze.query.table_sizes import SIZE_FUNCTIONS, rewrite_size_call
-from cratepy.sql.analyze.walk import is_same_syntax
 from cratepy.sql.parse import tree
+from cratepy.sql.parse.tree import is_same_syntax
 from cratepy.types.data_types import (
     ANY_JSON,
     BIGINT,

@@ -36,6 +36,7 @@ from cratepy.model.plan.relations import (
     children,
     with_children,
 )
+from cratepy.model.plan.walk import subexpressions
 from cratepy.records import dataclass
 from cratepy.sql.analyze.admin.settings import evaluate_constant
 from cratepy.sql.analyze.expression.coercion import cast_to
@@ -50,7 +51,6 @@ from cratepy.sql.analyze.query.scope import (
     matches_qualifier,
     with_match,
 )
-from cratepy.sql.analyze.walk import nodes
 from cratepy.sql.parse import tree
 from cratepy.sql.plan.formatting import expression_text
 from cratepy.sql.plan.subqueries import is_self_contained
@@ -170,7 +170,7 @@ def analyze_knn_match(a: ExpressionAnalyzer, node: tree.Function) -> Expression:
     if target.type.kind != TypeKind.FLOAT_VECTOR or target.index is None:
         raise SQLParseError(f"knn_match needs a column of type float_vector, not of '{target.type.name}'")
     term, k = _analyze_term(a, vector, DataType(TypeKind.FLOAT_VECTOR)), cast_to(a.context, a.analyze(count), INTEGER)
-    if any(isinstance(part, Column | OuterColumn) for part in nodes(k)):
+    if any(isinstance(part, Column | OuterColumn) for part in subexpressions(k)):
         raise UnsupportedFeature("The number of neighbours of knn_match is a constant or a parameter")
     wanted = TextMatch(
         source="",
@@ -189,7 +189,7 @@ def _add_match_column(a: ExpressionAnalyzer, target: _Target, wanted: TextMatch)
         column: Expression = target.source.add_match(wanted)
     else:
         column = _expose_match(target, wanted, a.context.next_id())
-    if target.depth and any(isinstance(part, Column) for part in nodes(wanted.text)):
+    if target.depth and any(isinstance(part, Column) for part in subexpressions(wanted.text)):
         raise UnsupportedFeature("A subquery as the query term of MATCH must be in the same query as the matched table")
     for _ in range(target.depth):
         column = as_outer(column)
@@ -366,7 +366,7 @@ def _analyze_term(a: ExpressionAnalyzer, node: tree.Node, kind: DataType = TEXT)
     if values and (a.clause != "WHERE" or not all(is_self_contained(value.right) for value in values)):
         raise UnsupportedFeature("A subquery as the query term of MATCH must not depend on rows")
     known = {value.id for value in values}
-    if any(isinstance(part, Column | OuterColumn) and part.id not in known for part in nodes(term)):
+    if any(isinstance(part, Column | OuterColumn) and part.id not in known for part in subexpressions(term)):
         raise UnsupportedFeature(f"The query term of MATCH must not depend on columns: {format_syntax_node(node)}")
     if isinstance(term, Literal) and term.value is None:
         raise SQLParseError("cannot use NULL as query term in match predicate")

@@ -9,10 +9,10 @@ from __future__ import annotations
 from collections.abc import Callable, Sequence
 
 from cratepy import limits
-from cratepy.functions.evaluate import is_volatile
+from cratepy.functions.volatility import is_volatile
 from cratepy.model.plan.expressions import Expression, bind_operands
+from cratepy.model.plan.walk import count_nodes
 from cratepy.sql.analyze.expression.coercion import default_to_any_json
-from cratepy.sql.plan.walk import count_nodes
 
 
 def share_operands(

@@ -30,6 +30,7 @@ from cratepy.model.plan.relations import (
     Values,
     output_columns,
 )
+from cratepy.model.plan.walk import column_ids, outer_columns
 from cratepy.records import dataclass
 from cratepy.sql.analyze.catalog import CatalogView
 from cratepy.sql.analyze.context import VIEW_DEPTH_MAX, Context
@@ -44,7 +45,6 @@ from cratepy.sql.analyze.query.lateral import analyze_lateral_function, column_n
 from cratepy.sql.analyze.query.materialization import needs_materializing, read_materialized
 from cratepy.sql.analyze.query.scope import DerivedSource, Scope, Source, TableSource, WithBinding
 from cratepy.sql.analyze.query.table_sizes import SIZES, built_in_views
-from cratepy.sql.analyze.walk import outer_ids
 from cratepy.sql.parse import tree
 from cratepy.sql.parse.parser import parse
 from cratepy.types.data_types import BIGINT, innermost
@@ -398,7 +398,7 @@ def _outer_dependencies(applies: list[PendingApply]) -> list[set[int]]:
 
     Subqueries that are compared with each other share their ids, because they must be on the same side of the join.
     """
-    named = [outer_ids(apply.right) | _operand_ids(apply) for apply in applies]
+    named = [{*outer_columns(apply.right), *_operand_ids(apply)} for apply in applies]
     for user, apply in enumerate(applies):
         for used, other in enumerate(applies):
             if other.id in _operand_ids(apply):
@@ -408,10 +408,8 @@ def _outer_dependencies(applies: list[PendingApply]) -> list[set[int]]:
     return named
 
 
-def _operand_ids(apply: PendingApply) -> set[int]:
-    from cratepy.sql.analyze.walk import column_ids  # needed only for this rare case
-
-    return set() if apply.operand is None else column_ids(apply.operand)
+def _operand_ids(apply: PendingApply) -> frozenset[int]:
+    return frozenset() if apply.operand is None else column_ids(apply.operand)
 
 
 def _analyze_using(

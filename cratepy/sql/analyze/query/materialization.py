@@ -19,6 +19,7 @@ from typing import Any, Final
 import msgspec
 
 from cratepy.errors import UnsupportedFeature
+from cratepy.functions.volatility import is_volatile
 from cratepy.model.catalog.names import RelationName
 from cratepy.model.plan.expressions import Column, SortKey
 from cratepy.model.plan.relations import (
@@ -33,11 +34,11 @@ from cratepy.model.plan.relations import (
     Sort,
     output_columns,
 )
+from cratepy.model.plan.walk import expressions_of, operators, pass_through
 from cratepy.sql.analyze.context import Context
 from cratepy.sql.parse import tree
+from cratepy.sql.plan.repeatability import depends_on_row_order
 from cratepy.sql.plan.subqueries import is_self_contained
-from cratepy.sql.plan.volatility import VOLATILE_FUNCTIONS, calls_any, depends_on_row_order, is_volatile
-from cratepy.sql.plan.walk import expressions_of, operators, pass_through
 from cratepy.types.data_types import BIGINT
 
 _SUBQUERIES: Final = (tree.ScalarSubquery, tree.ArraySubquery, tree.ExistsNode, tree.InSubquery, tree.Quantified)
@@ -109,7 +110,9 @@ def needs_materializing(name: str, relation: Relation, readers: WithReaders, *, 
         is_needed = is_wanted and readers.count(name) > 1 and not readers.searches_an_index
     if not is_needed or is_self_contained(relation):
         return is_needed
-    if readers.count(name) > 1 and any(calls_any(expression, VOLATILE_FUNCTIONS) for expression in expressions):
+    if readers.count(name) > 1 and any(
+        is_volatile(expression, counts_user_functions=False) for expression in expressions
+    ):
         raise UnsupportedFeature(
             f'WITH query "{name}" calls a volatile function and refers to an outer query, so it can be read only once'
         )

@@ -28,13 +28,13 @@ from cratepy.model.plan.relations import (
     SystemScan,
     TextMatch,
 )
+from cratepy.model.plan.walk import map_child_expressions
 from cratepy.records import dataclass
 from cratepy.sql.analyze.catalog import SystemTable
 from cratepy.sql.analyze.context import Context
 from cratepy.sql.analyze.query.materialization import WithReaders
 from cratepy.sql.analyze.suggestions import unknown_column
 from cratepy.sql.parse import tree
-from cratepy.sql.plan.walk import map_child_expressions
 from cratepy.types.data_types import BOOLEAN, INTEGER, DataType, Field, object_of
 
 

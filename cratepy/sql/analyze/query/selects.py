@@ -20,6 +20,7 @@ refer to a column that is not a group key.
 
 from __future__ import annotations
 
+from collections.abc import Set
 from dataclasses import field, replace
 
 import msgspec
@@ -41,6 +42,7 @@ from cratepy.model.plan.relations import (
     WindowCalculation,
     output_columns,
 )
+from cratepy.model.plan.walk import column_ids, expression_key, map_child_expressions, outer_columns, subexpressions
 from cratepy.records import dataclass
 from cratepy.sql.analyze.context import Context
 from cratepy.sql.analyze.expression.coercion import default_to_any_json
@@ -50,9 +52,7 @@ from cratepy.sql.analyze.expression.time_comparisons import note_milliseconds
 from cratepy.sql.analyze.query.from_clause import FromClause, analyze_from, with_applies
 from cratepy.sql.analyze.query.queries import UNORDERED_KINDS, QueryRelation, ordinal, sort_key
 from cratepy.sql.analyze.query.scope import Scope, TableSource, WithBinding
-from cratepy.sql.analyze.walk import column_ids, expression_key, nodes, outer_ids
 from cratepy.sql.parse import tree
-from cratepy.sql.plan.walk import map_child_expressions
 from cratepy.types.data_types import BOOLEAN, TypeKind
 
 _ALL_FUNCTION_KINDS = frozenset({"aggregate", "window", "set"})
@@ -169,7 +169,7 @@ def _collect(clauses: Clauses, a: ExpressionAnalyzer) -> None:
 def _analyze_group_by(clauses: Clauses, select: tree.Select) -> None:
     if select.groups_all:
         for output in clauses.outputs:
-            if not any(isinstance(node, Aggregate | Window) for node in nodes(output.expression)):
+            if not any(isinstance(node, Aggregate | Window) for node in subexpressions(output.expression)):
                 _add_group_key(clauses, output.expression, output.name)
         clauses.is_grouped = True
     for node in select.group_by:
@@ -180,9 +180,9 @@ def _analyze_group_by(clauses: Clauses, select: tree.Select) -> None:
 
 
 def _add_group_key(clauses: Clauses, expression: Expression, name: str) -> None:
-    if any(isinstance(node, Aggregate) for node in nodes(expression)):
+    if any(isinstance(node, Aggregate) for node in subexpressions(expression)):
         raise GroupingError("Aggregate functions are not allowed in GROUP BY")
-    if any(isinstance(node, Window) for node in nodes(expression)):
+    if any(isinstance(node, Window) for node in subexpressions(expression)):
         raise SQLParseError("Window functions are not allowed in GROUP BY")
     set_ids = {item.id for item in clauses.sets}
     if column_ids(expression) & set_ids:
@@ -287,7 +287,11 @@ def _analyze_distinct_on(clauses: Clauses, written: tuple[tree.Node, ...], windo
         raise SQLParseError("SELECT DISTINCT ON expressions must match initial ORDER BY expressions")
     keys = tuple(sort_key(expression, item) for expression, item in order)
     used = (*groups, *(key.expression for key in keys))
-    if clauses.qualify is not None or clauses.sets or any(isinstance(n, Window) for e in used for n in nodes(e)):
+    if (
+        clauses.qualify is not None
+        or clauses.sets
+        or any(isinstance(n, Window) for e in used for n in subexpressions(e))
+    ):
         raise UnsupportedFeature("DISTINCT ON needs a subquery to follow QUALIFY, window functions or table functions")
     clauses.qualify = equals_one(row_number(groups, keys))
     clauses.has_window = True
@@ -378,7 +382,7 @@ def _add_aggregation(clauses: Clauses, relation: Relation) -> Relation:
             operands[apply.id] = None if apply.operand is None else replaced(apply.operand)
     early, late = _split_applies(clauses, keys, aggregates)
     for column_id in sorted(
-        {i for apply in late for i in outer_ids(apply.right)} & dependent.keys() - plain_keys.keys()
+        {i for apply in late for i in outer_columns(apply.right)} & dependent.keys() - plain_keys.keys()
     ):
         keep(dependent[column_id])
     _check_outer_columns(relation, late, set(plain_keys))
@@ -414,7 +418,7 @@ def _check_outer_columns(relation: Relation, late: list[PendingApply], key_ids: 
         return
     hidden = {column.id: column.name for column in output_columns(relation) if column.id not in key_ids}
     for apply in late:
-        for column_id in sorted(outer_ids(apply.right)):
+        for column_id in sorted(outer_columns(apply.right)):
             if column_id in hidden:
                 raise _ungrouped_column_error(hidden[column_id])
 
@@ -432,7 +436,7 @@ def _split_applies(
     )
 
 
-def _partition_applies(applies: list[PendingApply], ids: set[int]) -> tuple[list[PendingApply], list[PendingApply]]:
+def _partition_applies(applies: list[PendingApply], ids: Set[int]) -> tuple[list[PendingApply], list[PendingApply]]:
     """Split the subqueries into those needed to compute the columns ``ids``, and the rest.
 
     The first group includes subqueries that the operands of its members use. The order is kept: dependencies come

@@ -25,9 +25,9 @@ from cratepy.model.plan.relations import (
     children,
 )
 from cratepy.model.plan.statistics import ColumnStatistics
+from cratepy.model.plan.walk import column_ids
 from cratepy.sql.plan.cost.estimates import Estimates
 from cratepy.sql.plan.distribute.joins import find_equi_join_keys
-from cratepy.sql.plan.walk import columns_of
 
 #: The default selectivity of an equality on a column that is not a key.
 EQUALITY_SELECTIVITY: Final = 0.1
@@ -122,7 +122,7 @@ def _selectivity(condition: Expression | None, relation: Relation, estimates: Es
         if outside is None:
             selectivity *= _conjunct_selectivity(part, relation, estimates)
         else:
-            within[columns_of(part)] = within.get(columns_of(part), 1.0) - outside
+            within[column_ids(part)] = within.get(column_ids(part), 1.0) - outside
     return selectivity * math.prod(max(rest, _RANGE_SELECTIVITY_MIN) for rest in within.values())
 
 
@@ -144,8 +144,8 @@ def _conjunct_selectivity(condition: Expression, relation: Relation, estimates: 
     match condition:
         case Call(function="op_or"):
             return min(1.0, sum(_selectivity(part, relation, estimates) for part in disjuncts(condition)))
-        case Call(function="op_=", arguments=(one, other)) if not (columns_of(one) and columns_of(other)):
-            return _equality_selectivity(one if columns_of(one) else other, relation, estimates)
+        case Call(function="op_=", arguments=(one, other)) if not (column_ids(one) and column_ids(other)):
+            return _equality_selectivity(one if column_ids(one) else other, relation, estimates)
         case Call(function="op_<>", arguments=(operand, Literal())):
             return max(EQUALITY_SELECTIVITY, 1 - _equality_selectivity(operand, relation, estimates))
         case Call(function="op_not", arguments=(negated,)):

@@ -6,10 +6,10 @@ import msgspec
 
 from cratepy.model.plan.expressions import Column
 from cratepy.model.plan.relations import Aggregation, Filter, Join, Limit, Project, Relation, Scan, Sort, children
+from cratepy.model.plan.walk import map_relations, output_ids
 from cratepy.sql.plan.cost.cardinality import estimate_cardinality
 from cratepy.sql.plan.cost.estimates import Estimates
 from cratepy.sql.plan.distribute.joins import find_equi_join_keys
-from cratepy.sql.plan.walk import map_relations, output_ids
 
 #: A cache by ``id(join)``: the join, the columns of its left side, and the columns that its condition equates.
 _JoinColumns = dict[int, tuple[Join, frozenset[int], set[int]]]

@@ -26,10 +26,10 @@ from cratepy.model.plan.relations import (
     children,
     with_children,
 )
+from cratepy.model.plan.walk import expressions_of, operators, outer_references, subexpressions
 from cratepy.sql.plan.cost.cardinality import estimate_cardinality
 from cratepy.sql.plan.cost.estimates import Estimates
-from cratepy.sql.plan.volatility import is_repeatable_relation
-from cratepy.sql.plan.walk import expressions_of, nodes, operators, outer_references
+from cratepy.sql.plan.repeatability import is_repeatable_relation
 
 
 def mark_common_aggregations(plan: QueryPlan, estimates: Estimates) -> QueryPlan:
@@ -66,7 +66,9 @@ def _may_be_shared(groups: Aggregation, estimates: Estimates) -> bool:
     keep.
     """
     below = list(operators(groups))
-    parts = (part for operator in below for expression in expressions_of(operator) for part in nodes(expression))
+    parts = (
+        part for operator in below for expression in expressions_of(operator) for part in subexpressions(expression)
+    )
     return (
         all(isinstance(operator, Scan) for operator in below if not children(operator))
         and not any(isinstance(part, SubqueryValue) for part in parts)

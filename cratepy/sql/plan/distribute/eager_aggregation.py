@@ -30,10 +30,10 @@ from typing import Final
 import msgspec
 
 from cratepy import limits
+from cratepy.functions.volatility import is_volatile
 from cratepy.model.plan.expressions import Aggregate, Cast, Column, Expression
 from cratepy.model.plan.relations import (
     Aggregation,
-    Item,
     Join,
     OutputColumn,
     Project,
@@ -42,13 +42,12 @@ from cratepy.model.plan.relations import (
     output_columns,
     with_children,
 )
+from cratepy.model.plan.walk import column_ids, output_ids, pass_through
 from cratepy.sql.plan.cost.cardinality import estimate_cardinality
 from cratepy.sql.plan.cost.estimates import Estimates
 from cratepy.sql.plan.distribute.aggregations import pass_through_keys, split_aggregates
 from cratepy.sql.plan.distribute.fragments import is_partitionable
 from cratepy.sql.plan.distribute.joins import find_equi_join_keys
-from cratepy.sql.plan.volatility import is_volatile
-from cratepy.sql.plan.walk import columns_of, output_ids
 from cratepy.types.data_types import TypeKind
 
 #: The join kinds whose left (right) side may be grouped first: those that keep or drop all rows of a group alike.
@@ -82,7 +81,7 @@ def _group_before_join(
     if side is None or join.condition is None or not _can_aggregate_early(aggregation, join, output_ids(side)):
         return None
     bounds = {**known, **_bounds_of_keys(join, side, estimates)}
-    named = columns_of(join.condition, *(key.expression for key in aggregation.keys))
+    named = column_ids(join.condition, *(key.expression for key in aggregation.keys))
     keys = tuple(column for column in output_columns(side) if column.id in named)
     # Rows that the join would drop would not have been grouped at all.
     rows = min(estimate_cardinality(side, estimates) or 0, estimate_cardinality(join, estimates) or 0)
@@ -92,17 +91,12 @@ def _group_before_join(
     parts = split_aggregates(aggregation.aggregates, new_id) if all(_may_group(key) for key in keys) else None
     if parts is None:
         return None
-    whole = Aggregation(side, tuple(_pass_through(key) for key in keys), parts.partial)
+    whole = Aggregation(side, tuple(pass_through(key) for key in keys), parts.partial)
     partial = (_group_before_join(whole, estimates, bounds, new_id) if isinstance(side, Join) else None) or whole
     is_left = side is join.left
     joined = msgspec.structs.replace(join, left=partial) if is_left else msgspec.structs.replace(join, right=partial)
     merged = Aggregation(joined, aggregation.keys, parts.merged)
     return Project(merged, (*pass_through_keys(aggregation), *parts.final))
-
-
-def _pass_through(column: OutputColumn) -> Item:
-    """Return an item that passes the column through unchanged."""
-    return Item(column.id, column.name, Column(column.id, column.name, column.type))
 
 
 def _choose_side(join: Join, estimates: Estimates) -> Relation | None:
@@ -131,7 +125,7 @@ def _can_aggregate_early(aggregation: Aggregation, join: Join, ids: frozenset[in
         if (
             aggregate.order_by
             or not all(_cannot_fail(expression) for expression in given)
-            or not columns_of(*given) <= ids
+            or not column_ids(*given) <= ids
         ):
             return False
     return True

@@ -12,8 +12,8 @@ import msgspec
 
 from cratepy.model.plan.plans import HashPartition, Phase
 from cratepy.model.plan.relations import ExchangeInput, Relation, output_columns
+from cratepy.model.plan.walk import map_relations, operators, with_output
 from cratepy.sql.plan.rules.columns import prune_columns, remove_redundant_projects
-from cratepy.sql.plan.walk import map_relations, operators, with_output
 
 
 def prune_exchange_columns(phases: tuple[Phase, ...]) -> tuple[Phase, ...]:

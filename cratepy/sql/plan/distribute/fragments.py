@@ -19,9 +19,9 @@ from cratepy.model.cluster.state import ClusterState
 from cratepy.model.plan.expressions import Column
 from cratepy.model.plan.plans import Broadcast, Gather, HashPartition, Output, Phase, ShardSource
 from cratepy.model.plan.relations import ExchangeInput, Item, Project, Relation, output_columns
+from cratepy.model.plan.walk import operators
 from cratepy.records import dataclass
 from cratepy.sql.plan.cost.estimates import Estimates
-from cratepy.sql.plan.walk import operators
 from cratepy.types.data_types import DataType, TypeKind
 
 #: One set of equivalent columns per partitioning key. Rows that agree on one column of each set are on the same node.

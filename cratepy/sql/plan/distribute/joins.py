@@ -17,6 +17,7 @@ import msgspec
 
 from cratepy.model.plan.expressions import Call, Column, Expression, conjuncts
 from cratepy.model.plan.relations import Item, Join
+from cratepy.model.plan.walk import column_ids, output_ids
 from cratepy.sql.plan.distribute.fragments import (
     Fragment,
     FragmentBuilder,
@@ -25,7 +26,6 @@ from cratepy.sql.plan.distribute.fragments import (
     is_partitionable,
     merge_shard_sources,
 )
-from cratepy.sql.plan.walk import columns_of, output_ids
 from cratepy.types.data_types import TypeKind
 
 REPLICABLE_RIGHT: Final = frozenset({"inner", "cross", "left", "semi", "anti"})
@@ -145,7 +145,7 @@ def find_equi_join_keys(join: Join) -> list[KeyPair]:
 
 def _uses_only(expression: Expression, ids: frozenset[int]) -> bool:
     """Return True if the expression refers to at least one column, and only to columns in ``ids``."""
-    named = columns_of(expression)
+    named = column_ids(expression)
     return bool(named) and named <= ids
 
 

@@ -18,9 +18,9 @@ import msgspec
 
 from cratepy.model.plan.expressions import Aggregate, Column
 from cratepy.model.plan.relations import Aggregation, Item, Project, Relation, output_columns
+from cratepy.model.plan.walk import map_relations, pass_through
 from cratepy.sql.plan.cost.estimates import Estimates
 from cratepy.sql.plan.distribute.aggregations import pass_through_keys, split_aggregates
-from cratepy.sql.plan.walk import map_relations, pass_through
 
 
 def split_mixed_distinct(

@@ -19,11 +19,11 @@ on CrateDB's ``ExecutionPlan`` building (``Merge.ensureOnHandler``, ``GroupHashA
 from __future__ import annotations
 
 from dataclasses import replace
-from itertools import count
 from typing import assert_never
 
 import msgspec
 
+from cratepy.functions.volatility import is_volatile
 from cratepy.model.cluster.state import ClusterState
 from cratepy.model.plan.expressions import Column, Window
 from cratepy.model.plan.plans import QueryPlan, SubPlan
@@ -55,6 +55,7 @@ from cratepy.model.plan.relations import (
     output_columns,
     with_children,
 )
+from cratepy.model.plan.walk import expressions_of, unused_ids, with_output
 from cratepy.sql.plan.cost.estimates import Estimates
 from cratepy.sql.plan.cost.size_hints import add_size_hints
 from cratepy.sql.plan.distribute.aggregations import distribute_aggregation
@@ -72,10 +73,9 @@ from cratepy.sql.plan.distribute.joins import distribute_join
 from cratepy.sql.plan.distribute.mixed_distinct import split_mixed_distinct
 from cratepy.sql.plan.distribute.placement import shard_sources, system_nodes
 from cratepy.sql.plan.optimizer import Optimized
+from cratepy.sql.plan.repeatability import depends_on_row_order, is_repeatable_relation
 from cratepy.sql.plan.rules.limits import max_input_rows
 from cratepy.sql.plan.subqueries import is_self_contained
-from cratepy.sql.plan.volatility import depends_on_row_order, is_repeatable_relation, is_volatile
-from cratepy.sql.plan.walk import all_ids, expressions_of, with_output
 
 
 def plan_query(
@@ -94,7 +94,7 @@ def plan_query(
     """
 
     def phases_of(relation: Relation, wanted: tuple[OutputColumn, ...]) -> QueryPlan:
-        new_id = count(max(all_ids(relation), default=0) + 1).__next__
+        new_id = unused_ids(relation).__next__
         builder = FragmentBuilder(
             state=state, handler_id=handler_id, estimates=estimates, new_id=new_id, primaries_only=primaries_only
         )

@@ -14,7 +14,6 @@ aggregates have the same argument, and those without DISTINCT are insensitive to
 from __future__ import annotations
 
 from collections.abc import Callable
-from itertools import count
 from typing import Final
 
 import msgspec
@@ -32,7 +31,7 @@ from cratepy.model.plan.relations import (
     Sort,
     output_columns,
 )
-from cratepy.sql.plan.walk import all_ids, map_relations, pass_through
+from cratepy.model.plan.walk import map_relations, pass_through, unused_ids
 from cratepy.types.data_types import BIGINT, TypeKind
 
 #: Aggregates whose result is not affected by duplicate values.
@@ -44,7 +43,7 @@ ORDERED: Final = frozenset({"array_agg", "string_agg"})
 
 def split_distinct_aggregates(relation: Relation) -> Relation:
     """Rewrite DISTINCT aggregates that share one argument as ordinary aggregates over deduplicated rows."""
-    ids = count(max(all_ids(relation), default=0) + 1)
+    ids = unused_ids(relation)
 
     def change(operator: Relation) -> Relation:
         if not isinstance(operator, Aggregation):
@@ -60,7 +59,7 @@ def share_sums(relation: Relation) -> Relation:
     """Compute ``sum(x + 1), sum(x + 2), …`` from one ``sum(x)`` and one ``count(x)``, if the type of x rules out
     overflow.
     """
-    ids = count(max(all_ids(relation), default=0) + 1)
+    ids = unused_ids(relation)
 
     def change(operator: Relation) -> Relation:
         if not isinstance(operator, Aggregation):
@@ -113,7 +112,7 @@ def order_aggregated_rows(relation: Relation) -> Relation:
     An example is ``SELECT array_agg(x) FROM (SELECT x FROM t ORDER BY y) s``. Rows lose their order when they are
     grouped or come from several nodes, so the aggregate has to sort them itself.
     """
-    ids = count(max(all_ids(relation), default=0) + 1)
+    ids = unused_ids(relation)
 
     def change(operator: Relation) -> Relation:
         if not isinstance(operator, Aggregation) or not any(map(_takes_order, operator.aggregates)):

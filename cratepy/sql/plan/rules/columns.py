@@ -16,6 +16,7 @@ from typing import TypeVar
 import msgspec
 
 from cratepy import limits
+from cratepy.functions.volatility import is_volatile
 from cratepy.model.plan.expressions import Column, Literal, Parameter, SubqueryValue
 from cratepy.model.plan.relations import (
     MATCH_SOURCE_PREFIX,
@@ -45,15 +46,14 @@ from cratepy.model.plan.relations import (
     output_columns,
     with_children,
 )
-from cratepy.sql.plan.volatility import is_volatile
-from cratepy.sql.plan.walk import (
-    columns_of,
+from cratepy.model.plan.walk import (
+    column_ids,
     depth_of,
     map_items,
     map_relations,
-    nodes,
     outer_references,
     output_ids,
+    subexpressions,
     substitute,
     with_output,
 )
@@ -72,10 +72,10 @@ def prune(relation: Relation, needed: Ids) -> Relation:
     """Remove unused columns from the tree. The result returns at least the ``needed`` columns, and possibly more."""
     match relation:
         case Scan():
-            used = needed if relation.filter is None else needed | columns_of(relation.filter)
+            used = needed if relation.filter is None else needed | column_ids(relation.filter)
             return _prune_scan(relation, used)
         case KeyRead() | SystemScan():
-            used = needed if relation.filter is None else needed | columns_of(relation.filter)
+            used = needed if relation.filter is None else needed | column_ids(relation.filter)
             return _with_columns(relation, _select_needed(relation.columns, used))
         case ExchangeInput():
             return _with_columns(relation, _select_needed(relation.columns, needed))
@@ -84,12 +84,12 @@ def prune(relation: Relation, needed: Ids) -> Relation:
         case Values():
             return _prune_values(relation, needed)
         case Filter():
-            return with_children(relation, [prune(relation.child, needed | columns_of(relation.predicate))])
+            return with_children(relation, [prune(relation.child, needed | column_ids(relation.predicate))])
         case Project():
             return _prune_project(relation, needed)
         case ProjectSet():
             # Every item multiplies the rows, whether or not its column is needed.
-            used = columns_of(*(item.expression for item in relation.items))
+            used = column_ids(*(item.expression for item in relation.items))
             return with_children(relation, [prune(relation.child, (needed & output_ids(relation.child)) | used)])
         case Aggregation():
             return _prune_aggregation(relation, needed)
@@ -100,7 +100,7 @@ def prune(relation: Relation, needed: Ids) -> Relation:
         case Apply():
             return _prune_apply(relation, needed)
         case Sort():
-            used = columns_of(*(key.expression for key in relation.keys))
+            used = column_ids(*(key.expression for key in relation.keys))
             return with_children(relation, [prune(relation.child, needed | used)])
         case Limit():
             return with_children(relation, [prune(relation.child, needed)])
@@ -164,7 +164,7 @@ def _prune_values(values: Values, needed: Ids) -> Relation:
 
 def _prune_project(project: Project, needed: Ids) -> Relation:
     items = tuple(item for item in project.items if item.id in needed) or project.items[:1]
-    child = prune(project.child, columns_of(*(item.expression for item in items)))
+    child = prune(project.child, column_ids(*(item.expression for item in items)))
     if len(items) == len(project.items):
         return with_children(project, [child])
     return Project(child, items)
@@ -174,7 +174,7 @@ def _prune_aggregation(aggregation: Aggregation, needed: Ids) -> Relation:
     aggregates = tuple(item for item in aggregation.aggregates if item.id in needed)
     if not aggregation.keys:
         aggregates = aggregates or aggregation.aggregates[:1]
-    used = columns_of(*(item.expression for item in aggregation.keys + aggregates))
+    used = column_ids(*(item.expression for item in aggregation.keys + aggregates))
     child = prune(aggregation.child, used)
     if len(aggregates) == len(aggregation.aggregates):
         return with_children(aggregation, [child])
@@ -183,7 +183,7 @@ def _prune_aggregation(aggregation: Aggregation, needed: Ids) -> Relation:
 
 def _prune_window(window: WindowCalculation, needed: Ids) -> Relation:
     items = tuple(item for item in window.items if item.id in needed)
-    used = columns_of(*(item.expression for item in items))
+    used = column_ids(*(item.expression for item in items))
     child = prune(window.child, (needed & output_ids(window.child)) | used)
     if not items:
         return child
@@ -191,7 +191,7 @@ def _prune_window(window: WindowCalculation, needed: Ids) -> Relation:
 
 
 def _prune_join(join: Join, needed: Ids) -> Relation:
-    used = needed if join.condition is None else needed | columns_of(join.condition)
+    used = needed if join.condition is None else needed | column_ids(join.condition)
     left = prune(join.left, used & output_ids(join.left))
     return with_children(join, [left, prune(join.right, used & output_ids(join.right))])
 
@@ -202,7 +202,7 @@ def _prune_apply(apply: Apply, needed: Ids) -> Relation:
         return prune(apply.left, needed & output_ids(apply.left))
     used = needed | outer_references(apply.right)
     if apply.operand is not None:
-        used |= columns_of(apply.operand)
+        used |= column_ids(apply.operand)
     right = prune(apply.right, frozenset()) if apply.kind == "exists" else prune_columns(apply.right)
     return with_children(apply, [prune(apply.left, used & output_ids(apply.left)), right])
 
@@ -263,13 +263,13 @@ def _may_inline(inner: tuple[Item, ...], outer: Sequence[Item]) -> bool:
     columns = (item.expression for item in outer if isinstance(item.expression, Column))
     if any(types.get(column.id, column.type) != column.type for column in columns):
         return False  # The column is read as a wider type (varchar as text), which its expression does not have.
-    uses = Counter(n.id for item in outer for n in nodes(item.expression) if isinstance(n, Column))
+    uses = Counter(n.id for item in outer for n in subexpressions(item.expression) if isinstance(n, Column))
     computed = [item for item in inner if not isinstance(item.expression, Column | Literal | Parameter | SubqueryValue)]
     if any(uses[item.id] > 1 or is_volatile(item.expression) for item in computed):
         return False
     depths = {item.id: depth_of(item.expression) for item in computed}
     for item in outer if computed else ():
-        added = max((depths.get(column_id, 1) for column_id in columns_of(item.expression)), default=1) - 1
+        added = max((depths.get(column_id, 1) for column_id in column_ids(item.expression)), default=1) - 1
         depth = 1 if not added else depth_of(item.expression)
         if depth > 1 and depth + added > limits.MERGED_EXPRESSION_DEPTH_MAX:
             return False

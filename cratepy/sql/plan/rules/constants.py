@@ -18,6 +18,7 @@ import msgspec
 
 from cratepy.errors import CrateError
 from cratepy.functions.registry import declaration_of
+from cratepy.functions.volatility import is_foldable_function, is_volatile
 from cratepy.model.plan.expressions import (
     FALSE,
     TRUE,
@@ -33,8 +34,7 @@ from cratepy.model.plan.expressions import (
     operands,
 )
 from cratepy.model.plan.relations import Aggregation, ProjectSet, Relation, TableFunction
-from cratepy.sql.plan.volatility import is_foldable_function, is_volatile
-from cratepy.sql.plan.walk import map_child_expressions, map_expressions, map_relations, nodes, transform
+from cratepy.model.plan.walk import map_child_expressions, map_expressions, map_relations, subexpressions, transform
 from cratepy.types.data_types import BOOLEAN
 
 #: A function that evaluates deterministic calls and casts of constants. It returns a literal or the unchanged
@@ -122,7 +122,7 @@ def _is_foldable(expression: Expression) -> bool:
     return all(
         isinstance(node, Literal | Cast | InList)
         or (isinstance(node, Call) and is_foldable_function(node.function) and node.function not in _LAZY_FUNCTIONS)
-        for node in nodes(expression)
+        for node in subexpressions(expression)
     )
 
 
@@ -211,7 +211,7 @@ def _is_strict(call: Call) -> bool:
     if call.function in _LAZY_FUNCTIONS or declaration_of(call.function).takes_null or is_volatile(call):
         return False
     return all(
-        isinstance(argument, Literal) or any(isinstance(node, Column) for node in nodes(argument))
+        isinstance(argument, Literal) or any(isinstance(node, Column) for node in subexpressions(argument))
         for argument in call.arguments
     )
 
@@ -226,7 +226,7 @@ def _simplify_and_or(
     """Simplify an AND or OR of two operands, given the operator's neutral and absorbing constants."""
     if left == neutral:
         return right
-    if right == neutral or left == right:
+    if right == neutral or (left == right and not is_volatile(left)):
         return left
     if absorbing in (left, right):
         return absorbing

@@ -14,10 +14,11 @@ from collections.abc import Sequence
 
 from cratepy import limits
 from cratepy.functions.can_raise import may_fail
+from cratepy.functions.volatility import is_volatile
 from cratepy.model.plan.expressions import TRUE, Call, Expression, conjuncts, disjuncts
 from cratepy.model.plan.relations import Filter, Join, Relation, Scan
-from cratepy.sql.plan.volatility import is_volatile
-from cratepy.sql.plan.walk import columns_of, conjunction, map_expressions, map_relations, operators, output_ids
+from cratepy.model.plan.walk import column_ids, map_expressions, map_relations, operators, output_ids
+from cratepy.sql.plan.predicates import merge_predicates
 from cratepy.types.data_types import BOOLEAN
 
 
@@ -30,7 +31,7 @@ def split_disjunctions(relation: Relation) -> Relation:
     def split(predicate: Expression) -> Expression:
         written = conjuncts(predicate)
         parts = [part for condition in written for part in _factor_disjunction(condition, tables)]
-        return predicate if parts == written else conjunction(parts) or TRUE
+        return predicate if parts == written else merge_predicates(parts) or TRUE
 
     if len(tables) < 2:
         return relation
@@ -41,18 +42,18 @@ def _factor_disjunction(condition: Expression, tables: Sequence[frozenset[int]])
     """Return conjuncts equivalent to an OR: its common terms, an implied filter for each table, and
     the remaining OR.
     """
-    branches, named = [conjuncts(branch) for branch in disjuncts(condition)], columns_of(condition)
+    branches, named = [conjuncts(branch) for branch in disjuncts(condition)], column_ids(condition)
     if len(branches) < 2 or sum(map(len, branches)) > limits.SPLIT_DISJUNCTION_PARTS_MAX:
         return [condition]
     if any(named <= table for table in tables) or may_fail(condition) or is_volatile(condition):
         return [condition]
     common = [part for part in branches[0] if all(part in branch for branch in branches)]
     branches = [[part for part in branch if part not in common] for branch in branches]
-    own = [[[part for part in branch if set() < columns_of(part) <= table] for branch in branches] for table in tables]
+    own = [[[part for part in branch if set() < column_ids(part) <= table] for branch in branches] for table in tables]
     return [*common, *(_build_disjunction(of_table) for of_table in (*own, branches) if all(of_table))]
 
 
 def _build_disjunction(branches: Sequence[Sequence[Expression]]) -> Expression:
     """Build the OR of the branches, each of which is the AND of its terms."""
-    whole = [conjunction(branch) or TRUE for branch in branches]
+    whole = [merge_predicates(branch) or TRUE for branch in branches]
     return functools.reduce(lambda one, other: Call("op_or", (one, other), BOOLEAN), whole)

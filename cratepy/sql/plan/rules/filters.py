@@ -14,6 +14,7 @@ import msgspec
 
 from cratepy import limits
 from cratepy.functions.can_raise import may_fail
+from cratepy.functions.volatility import is_volatile
 from cratepy.model.plan.expressions import (
     TRUE,
     Call,
@@ -44,20 +45,18 @@ from cratepy.model.plan.relations import (
     output_columns,
     with_children,
 )
-from cratepy.sql.plan.volatility import is_volatile
-from cratepy.sql.plan.walk import (
-    columns_of,
-    conjunction,
+from cratepy.model.plan.walk import (
+    column_ids,
     count_nodes,
     depth_of,
-    is_constant,
-    is_false,
-    nodes,
-    outer_columns_of,
+    has_columns,
+    outer_column_ids,
     output_ids,
     reference,
+    subexpressions,
     substitute,
 )
+from cratepy.sql.plan.predicates import is_false, merge_predicates
 
 Predicates = Sequence[Expression]
 
@@ -83,13 +82,15 @@ def _push_predicates(relation: Relation, predicates: Predicates) -> Relation:
         case Scan() | SystemScan():
             if not predicates:
                 return relation
-            return msgspec.structs.replace(relation, filter=conjunction([*conjuncts(relation.filter), *predicates]))
+            return msgspec.structs.replace(
+                relation, filter=merge_predicates([*conjuncts(relation.filter), *predicates])
+            )
         case Project():
             return _push_project(relation, predicates)
         case ProjectSet() | Apply():
             # These only repeat or extend rows, so a predicate on the child's columns has the same result below them.
             below_ids = output_ids(children(relation)[0])
-            return _push_into_first_child(relation, predicates, [p for p in predicates if columns_of(p) <= below_ids])
+            return _push_into_first_child(relation, predicates, [p for p in predicates if column_ids(p) <= below_ids])
         case Aggregation():
             return _push_aggregation(relation, predicates)
         case WindowCalculation():
@@ -108,12 +109,12 @@ def _push_predicates(relation: Relation, predicates: Predicates) -> Relation:
 
 def _is_movable(predicate: Expression) -> bool:
     """Return True if a predicate may be pushed down: it is neither correlated nor volatile."""
-    return not outer_columns_of(predicate) and not is_volatile(predicate)
+    return not outer_column_ids(predicate) and not is_volatile(predicate)
 
 
 def _add_filter(relation: Relation, predicates: Predicates) -> Relation:
     """Put a Filter with the predicates on top of the relation, unless there are none."""
-    predicate = conjunction(predicates)
+    predicate = merge_predicates(predicates)
     return relation if predicate is None else Filter(relation, predicate)
 
 
@@ -150,7 +151,7 @@ def _rewrite_over(predicate: Expression, values: Mapping[int, Expression]) -> Ex
 
     It stays if it would grow too much: through a chain of projections like ``x + x`` it would double at each one.
     """
-    used = [values[node.id] for node in nodes(predicate) if isinstance(node, Column) and node.id in values]
+    used = [values[node.id] for node in subexpressions(predicate) if isinstance(node, Column) and node.id in values]
     computed = [value for value in used if not isinstance(value, Column | Literal)]
     nodes_left = limits.COPIED_NODES_MAX // max(1, len(computed) // 2)
     for value in computed:
@@ -169,7 +170,7 @@ def _push_aggregation(aggregation: Aggregation, predicates: Predicates) -> Relat
     movable: list[Expression] = []
     above: list[Expression] = []
     for predicate in predicates:
-        moved = _rewrite_over(predicate, keys) if keys and columns_of(predicate) <= keys.keys() else None
+        moved = _rewrite_over(predicate, keys) if keys and column_ids(predicate) <= keys.keys() else None
         if moved is not None:
             movable.append(moved)
         else:
@@ -188,7 +189,7 @@ def _push_window(window: WindowCalculation, predicates: Predicates) -> Relation:
         shared = keys if shared is None else shared & keys
     shared = shared or frozenset()
     return _push_into_first_child(
-        window, predicates, [p for p in predicates if columns_of(p) and columns_of(p) <= shared]
+        window, predicates, [p for p in predicates if column_ids(p) and column_ids(p) <= shared]
     )
 
 
@@ -213,9 +214,9 @@ def _push_join(join: Join, predicates: Predicates) -> Relation:
         on, predicates = [*on, *predicates], []
     elif join.kind in ("left", "semi", "anti"):
         # Left rows are preserved, so a predicate on left columns can move below. Semi and anti return only left rows.
-        above = [p for p in predicates if not columns_of(p) <= left_ids]
+        above = [p for p in predicates if not column_ids(p) <= left_ids]
     elif join.kind == "right":
-        above = [p for p in predicates if not columns_of(p) <= right_ids]
+        above = [p for p in predicates if not column_ids(p) <= right_ids]
     else:
         above = list(predicates)
     moved = _without(predicates, above)
@@ -224,14 +225,14 @@ def _push_join(join: Join, predicates: Predicates) -> Relation:
         # A semi join returns only matched rows, so a join condition is equivalent to a filter above it.
         on, to_left = [*on, *(p for p in to_left if may_fail(p))], [p for p in to_left if not may_fail(p)]
     # A predicate that can raise must not be evaluated on rows that have no match.
-    has_match = any(not columns_of(p) <= left_ids and not columns_of(p) <= right_ids for p in on)
+    has_match = any(not column_ids(p) <= left_ids and not column_ids(p) <= right_ids for p in on)
     keep: list[Expression] = []
     for predicate in on:
         is_movable = _is_movable(predicate) and not (has_match and may_fail(predicate))
         # The condition may filter a side only if that side's unmatched rows are not in the result.
-        if is_movable and join.kind in _LEFT_FILTERABLE and columns_of(predicate) <= left_ids:
+        if is_movable and join.kind in _LEFT_FILTERABLE and column_ids(predicate) <= left_ids:
             to_left.append(predicate)
-        elif is_movable and join.kind in _RIGHT_FILTERABLE and columns_of(predicate) <= right_ids:
+        elif is_movable and join.kind in _RIGHT_FILTERABLE and column_ids(predicate) <= right_ids:
             to_right.append(predicate)
         else:
             keep.append(predicate)
@@ -250,7 +251,7 @@ def _push_join(join: Join, predicates: Predicates) -> Relation:
             *(_derive_transitive_predicates(to_left, keep, right_ids) if join.kind in _RIGHT_FILTERABLE else []),
         ],
     )
-    condition = conjunction(keep)
+    condition = merge_predicates(keep)
     kind = join.kind
     if kind in ("inner", "cross"):
         kind = "cross" if condition is None else "inner"
@@ -278,11 +279,11 @@ def _derive_transitive_predicates(predicates: Predicates, on: Predicates, ids: f
     found: list[Expression] = []
     for predicate in predicates:
         match predicate:
-            case Call(function=name, arguments=(Column() as column, value)) if name in _ORDERINGS and is_constant(
+            case Call(function=name, arguments=(Column() as column, value)) if name in _ORDERINGS and not has_columns(
                 value
             ):
                 found.extend(substitute(predicate, {column.id: meant}) for meant in equal.get(column.id, ()))
-            case InList(operand=Column() as column) if all(is_constant(item) for item in predicate.items):
+            case InList(operand=Column() as column) if not any(map(has_columns, predicate.items)):
                 found.extend(substitute(predicate, {column.id: meant}) for meant in equal.get(column.id, ()))
     return found
 

@@ -13,10 +13,10 @@ from typing import Final
 
 import msgspec
 
+from cratepy.functions.volatility import is_volatile
 from cratepy.model.plan.expressions import Column, Expression
 from cratepy.model.plan.relations import Aggregation, Item, Project, Relation, output_columns
-from cratepy.sql.plan.volatility import is_volatile
-from cratepy.sql.plan.walk import columns_of, map_child_expressions, map_relations, pass_through
+from cratepy.model.plan.walk import column_ids, map_child_expressions, map_relations, pass_through
 from cratepy.types.data_types import IDENTICAL_KINDS
 
 #: The rule is skipped for more keys than this, because each key is compared with all the others.
@@ -60,7 +60,7 @@ def _express_with_keys(expression: Expression, keys: Sequence[Item]) -> Expressi
     """
     if is_volatile(expression):
         return None
-    usable = [key for key in keys if key.expression.type.kind in IDENTICAL_KINDS and columns_of(key.expression)]
+    usable = [key for key in keys if key.expression.type.kind in IDENTICAL_KINDS and column_ids(key.expression)]
     needs_row = False
 
     def replaced(part: Expression) -> Expression:

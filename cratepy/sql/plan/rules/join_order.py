@@ -19,8 +19,10 @@ from itertools import islice
 
 from cratepy import limits
 from cratepy.functions.can_raise import may_fail
+from cratepy.functions.volatility import is_volatile
 from cratepy.model.plan.expressions import Call, Expression, conjuncts
 from cratepy.model.plan.relations import Join, Project, Relation, children, output_columns, with_children
+from cratepy.model.plan.walk import column_ids, is_pass_through, output_ids, with_output
 from cratepy.records import dataclass
 from cratepy.sql.plan.cost.cardinality import (
     DEFAULT_SELECTIVITY,
@@ -29,8 +31,7 @@ from cratepy.sql.plan.cost.cardinality import (
     estimate_cardinality,
 )
 from cratepy.sql.plan.cost.estimates import UNKNOWN, Estimates
-from cratepy.sql.plan.volatility import is_volatile
-from cratepy.sql.plan.walk import columns_of, conjunction, is_pass_through, output_ids, with_output
+from cratepy.sql.plan.predicates import merge_predicates
 
 Members = frozenset[int]
 
@@ -97,7 +98,7 @@ def _push_semi_join_down(test: Join, estimates: Estimates) -> Relation:
         joins = joins.child
     if not _is_inner(joins) or test.condition is None or may_fail(test.condition) or is_volatile(test.condition):
         return test
-    members, named = list(_join_inputs(joins)), columns_of(test.condition) - output_ids(test.right)
+    members, named = list(_join_inputs(joins)), column_ids(test.condition) - output_ids(test.right)
     for index, member in enumerate(members):
         if named <= output_ids(member) and (estimate_cardinality(member, estimates) or math.inf) <= (
             estimate_cardinality(joins, estimates) or 0
@@ -134,7 +135,7 @@ def _collect_conditions(relation: Relation, members: Sequence[Relation], estimat
     so_far: dict[Members, list[float]] = {}
 
     def named(expression: Expression) -> Members:
-        return frozenset([owners[id_] for id_ in columns_of(expression)])
+        return frozenset([owners[id_] for id_ in column_ids(expression)])
 
     def known(predicate: Expression) -> _Condition:
         sides, selectivity = None, DEFAULT_SELECTIVITY
@@ -228,7 +229,7 @@ def _equates(condition: _Condition, left: _JoinTree, right: _JoinTree) -> bool:
 
 def _join_subtrees(left: _JoinTree, right: _JoinTree, conditions: Sequence[_Condition]) -> _JoinTree:
     """Join two subtrees on the given conditions, and estimate the rows and the cost of the result."""
-    on = conjunction([condition.expression for condition in conditions])
+    on = merge_predicates([condition.expression for condition in conditions])
     pairs = left.rows * right.rows
     rows = pairs
     for condition in conditions:

@@ -23,8 +23,8 @@ from cratepy.model.plan.relations import (
     Sort,
     output_columns,
 )
+from cratepy.model.plan.walk import map_keys, map_relations, reference, substitute
 from cratepy.sql.plan.rules.filters import empty_relation
-from cratepy.sql.plan.walk import map_keys, map_relations, reference, substitute
 from cratepy.types.data_types import BIGINT
 
 _BIGINT_MAX: Final = 2**63 - 1

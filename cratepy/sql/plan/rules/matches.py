@@ -12,8 +12,9 @@ import msgspec
 
 from cratepy.model.plan.expressions import Column, Expression, SortKey, conjuncts, disjuncts
 from cratepy.model.plan.relations import NEAREST, Limit, Relation, Scan, Sort, TopKLimit
+from cratepy.model.plan.walk import map_relations
+from cratepy.sql.plan.predicates import merge_predicates
 from cratepy.sql.plan.rules.limits import max_input_rows
-from cratepy.sql.plan.walk import conjunction, map_relations
 
 SCORE = "_score"
 
@@ -42,7 +43,7 @@ def _mark_required_matches(relation: Relation) -> Relation:
         msgspec.structs.replace(match, is_required=True) if match.source in required else match
         for match in relation.matches
     )
-    return msgspec.structs.replace(relation, filter=conjunction(rest), matches=matches)
+    return msgspec.structs.replace(relation, filter=merge_predicates(rest), matches=matches)
 
 
 def _with_alternatives(scan: Scan, predicates: Sequence[Expression], by_id: Mapping[int, str]) -> Scan:

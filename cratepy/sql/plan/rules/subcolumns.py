@@ -9,8 +9,6 @@ sub-column.
 
 from __future__ import annotations
 
-from itertools import count
-
 import msgspec
 
 from cratepy.model.catalog.full_text import subcolumn_path
@@ -43,15 +41,15 @@ from cratepy.model.plan.relations import (
     output_columns,
     with_children,
 )
-from cratepy.sql.plan.walk import (
-    all_ids,
+from cratepy.model.plan.walk import (
     expressions_of,
     is_pass_through,
     map_expressions,
-    nodes,
     operators,
     pass_through,
+    subexpressions,
     transform,
+    unused_ids,
     with_output,
 )
 from cratepy.types.data_types import TypeKind
@@ -83,7 +81,7 @@ class _SubcolumnRewriter:
 
     def __init__(self, objects: dict[int, tuple[Scan, ScanColumn]], relation: Relation) -> None:
         self._objects = objects
-        self._ids = count(max(all_ids(relation), default=0) + 1)
+        self._ids = unused_ids(relation)
         self._columns: dict[Key, ScanColumn | None] = {}
         self._available: dict[int, frozenset[int]] = {}
 
@@ -228,7 +226,7 @@ class _SubcolumnRewriter:
 
 
 def _has_subscript(expression: Expression) -> bool:
-    return any(isinstance(node, Call) and node.function == "subscript" for node in nodes(expression))
+    return any(isinstance(node, Call) and node.function == "subscript" for node in subexpressions(expression))
 
 
 def _subscript_key(expression: Expression) -> Key | None:

@@ -14,8 +14,6 @@ import trio
 
 from cratepy.errors import CardinalityViolation, UnsupportedFeature
 from cratepy.execution.engine.engine import Engine
-from cratepy.execution.engine.substitution import bind_outer_columns
-from cratepy.execution.engine.trees import map_expressions
 from cratepy.functions.scalar.operators import all_of, any_of, make_comparator
 from cratepy.model.plan.expressions import Column, Expression, Literal, OuterColumn, SortKey, Window
 from cratepy.model.plan.relations import (
@@ -34,6 +32,7 @@ from cratepy.model.plan.relations import (
     WindowCalculation,
     output_columns,
 )
+from cratepy.model.plan.walk import bind_outer_columns, map_all_expressions
 from cratepy.types.data_types import BIGINT, BOOLEAN, INTEGER, TEXT, DataType, array_of
 from tests.execution.engine.tables import (
     PEOPLE,
@@ -131,7 +130,7 @@ async def subquery_rows(engine: Engine, right: Relation, left_row: tuple[Any, ..
     def bound(expression: Expression) -> Expression:
         return bind_outer_columns(expression, values)
 
-    return await rows_async(engine, map_expressions(right, bound))
+    return await rows_async(engine, map_all_expressions(right, bound))
 
 
 def answer(kind: str, operator: str | None, operand: Any, found: list[tuple[Any, ...]], data_type: DataType) -> Any:

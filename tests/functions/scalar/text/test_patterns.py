@@ -13,7 +13,7 @@ from cratepy import limits
 from cratepy.errors import SQLParseError
 from cratepy.functions.registry import declaration_of
 from cratepy.functions.scalar.text.patterns import compile_like, regexp_matches
-from cratepy.sql.plan.volatility import is_foldable_function
+from cratepy.functions.volatility import is_foldable_function
 
 SLOW = "(?=a)(a|a)*[cd]"
 TEXT = "a" * 5_000 + "b"

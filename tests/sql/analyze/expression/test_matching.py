@@ -8,10 +8,10 @@ from cratepy.execution.engine.constants import fold
 from cratepy.model.catalog.full_text import IndexedSource
 from cratepy.model.plan.expressions import Call, Literal, Parameter, SubqueryValue
 from cratepy.model.plan.relations import Filter, Relation, Scan, TextMatch
+from cratepy.model.plan.walk import operators
 from cratepy.sql.analyze.statements import AnalyzedDelete, AnalyzedQuery, AnalyzedUpdate
 from cratepy.sql.plan.formatting import expression_text
 from cratepy.sql.plan.optimizer import optimize
-from cratepy.sql.plan.walk import operators
 from cratepy.types.data_types import DOUBLE, TEXT
 from tests.sql.analyze.helpers import analysis, error_of, with_tables
 

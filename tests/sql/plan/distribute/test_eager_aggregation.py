@@ -9,9 +9,9 @@ import pytest
 from cratepy import limits
 from cratepy.model.plan.plans import QueryPlan
 from cratepy.model.plan.relations import Aggregation, Join, Relation
+from cratepy.model.plan.walk import operators
 from cratepy.sql.plan.cost.estimates import Estimates
 from cratepy.sql.plan.distribute.eager_aggregation import apply_eager_aggregation
-from cratepy.sql.plan.walk import operators
 from cratepy.types.data_types import BIGINT, DOUBLE
 from tests.sql.plan.building import Builder, aggregate, both, call, count_all, eq, gt, state
 from tests.sql.plan.random_relations import random_relation

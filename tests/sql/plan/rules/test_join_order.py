@@ -11,10 +11,10 @@ from cratepy import limits
 from cratepy.model.plan.expressions import Column, Expression
 from cratepy.model.plan.plans import QueryPlan
 from cratepy.model.plan.relations import Join, Relation, Scan, children, output_columns
+from cratepy.model.plan.walk import operators
 from cratepy.sql.plan.cost.estimates import Estimates
 from cratepy.sql.plan.explain import logical_text
 from cratepy.sql.plan.rules.join_order import order_joins
-from cratepy.sql.plan.walk import operators
 from tests.sql.plan.building import Builder, both, call, eq, gt, lit, state, where
 from tests.sql.plan.random_relations import RelationGenerator
 from tests.sql.plan.simulation import Cluster, multiset

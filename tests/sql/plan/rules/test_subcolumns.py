@@ -18,9 +18,9 @@ from cratepy.model.plan.relations import (
     Sort,
     output_columns,
 )
+from cratepy.model.plan.walk import expressions_of, operators, subexpressions
 from cratepy.sql.plan.optimizer import apply_rules
 from cratepy.sql.plan.rules.subcolumns import take_leaves
-from cratepy.sql.plan.walk import expressions_of, nodes, operators
 from cratepy.types.data_types import BIGINT, BOOLEAN, TEXT, DataType, Field, array_of, object_of
 
 INNER = object_of((Field("c", TEXT),))
@@ -56,7 +56,7 @@ def subscripts(relation: Relation) -> int:
         isinstance(node, Call) and node.function == "subscript"
         for operator in operators(relation)
         for expression in expressions_of(operator)
-        for node in nodes(expression)
+        for node in subexpressions(expression)
     )
 
 

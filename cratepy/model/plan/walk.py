@@ -1,11 +1,14 @@
-"""Traverses and rewrites expressions and operator trees, for the rules and the planner.
+"""Traverses and rewrites expressions and operator trees. The analyzer, the planner and the engine all use it.
 
 These pure helpers list children, rebuild nodes, substitute columns and find the columns that an expression uses. A
 rewrite returns the same object for anything that does not change, so it is cheap to check whether a rule did anything.
+During a compilation, every step is charged to its budget.
 """
 
 from __future__ import annotations
 
+import itertools
+import math
 from collections.abc import Callable, Iterable, Iterator, Mapping, Sequence
 from operator import is_
 from typing import Final, assert_never
@@ -14,7 +17,7 @@ import msgspec
 
 from cratepy.model.plan.compile_budget import spend
 from cratepy.model.plan.expressions import (
-    FALSE,
+    TRUE,
     Aggregate,
     Branch,
     Call,
@@ -64,6 +67,7 @@ from cratepy.types.data_types import BOOLEAN
 ExpressionMap = Callable[[Expression], Expression]
 _LITERALS: Final = frozenset({Literal})
 _LEAVES: Final = frozenset({Literal, Column, OuterColumn, Parameter, SubqueryValue})
+_ROW_DEPENDENT: Final = frozenset({Column, OuterColumn, Aggregate, Window})
 
 
 # --- expressions -----------------------------------------------------------------------------------------------------
@@ -179,8 +183,21 @@ def transform(expression: Expression, change: ExpressionMap) -> Expression:
     return change(map_child_expressions(expression, lambda part: transform(part, change)))
 
 
-def nodes(expression: Expression) -> Iterator[Expression]:
-    """Yield the expression and all expressions nested in it, in pre-order."""
+def replace_subexpressions(expression: Expression, replace: Callable[[Expression], Expression | None]) -> Expression:
+    """Rewrite an expression top-down. ``replace`` returns the replacement of a node, or None to descend into it."""
+
+    def visit(node: Expression) -> Expression:
+        replacement = replace(node)
+        return map_child_expressions(node, visit) if replacement is None else replacement
+
+    return visit(expression)
+
+
+def subexpressions(expression: Expression) -> Iterator[Expression]:
+    """Yield the expression and all expressions nested in it, in pre-order.
+
+    The items of an IN list of literals are omitted, as in :func:`child_expressions`.
+    """
     stack = [expression]
     while stack:
         node = stack.pop()
@@ -189,10 +206,10 @@ def nodes(expression: Expression) -> Iterator[Expression]:
             stack.extend(reversed(child_expressions(node)))
 
 
-def count_nodes(expression: Expression, *, up_to: int) -> int:
+def count_nodes(expression: Expression, *, up_to: float = math.inf) -> int:
     """Count the nodes of the expression, the literals of IN lists included, but stop once there are ``up_to``."""
     count = 0
-    for node in nodes(expression):
+    for node in subexpressions(expression):
         count += 1 + (len(node.items) if isinstance(node, InList) and len(child_expressions(node)) == 1 else 0)
         if count >= up_to:
             break
@@ -207,14 +224,14 @@ def depth_of(expression: Expression) -> int:
     return depth
 
 
-def columns_of(*expressions: Expression) -> frozenset[int]:
+def column_ids(*expressions: Expression) -> frozenset[int]:
     """Return the ids of the columns that the expressions refer to, excluding those of an outer query."""
-    return frozenset(n.id for expression in expressions for n in nodes(expression) if isinstance(n, Column))
+    return frozenset(n.id for expression in expressions for n in subexpressions(expression) if isinstance(n, Column))
 
 
-def outer_columns_of(expression: Expression) -> frozenset[int]:
+def outer_column_ids(expression: Expression) -> frozenset[int]:
     """Return the ids of the outer query's columns that the expression refers to."""
-    return frozenset(node.id for node in nodes(expression) if isinstance(node, OuterColumn))
+    return frozenset(node.id for node in subexpressions(expression) if isinstance(node, OuterColumn))
 
 
 def substitute(expression: Expression, values: Mapping[int, Expression]) -> Expression:
@@ -228,26 +245,33 @@ def substitute(expression: Expression, values: Mapping[int, Expression]) -> Expr
     return transform(expression, change)
 
 
-def is_constant(expression: Expression) -> bool:
-    """Return True if the expression contains no column, outer column, aggregate or window function."""
-    return type(expression) is Literal or not any(
-        isinstance(node, Column | OuterColumn | Aggregate | Window) for node in nodes(expression)
-    )
+def bind_outer_columns(expression: Expression, values: Mapping[int, Expression]) -> Expression:
+    """Replace each outer column whose id is in ``values`` with the corresponding expression."""
+    return transform(expression, lambda node: values.get(node.id, node) if isinstance(node, OuterColumn) else node)
 
 
-def conjunction(predicates: Sequence[Expression]) -> Expression | None:
-    """Join predicates with AND, or return None if there are none. Duplicates are removed unless there are very many."""
-    different: list[Expression] = []
-    for predicate in predicates:
-        # Literals may hold lists, so expressions are unhashable and each is compared with all the others.
-        if len(predicates) > _COMPARED_MAX or predicate not in different:
-            different.append(predicate)
-    return _build_chain("op_and", different) if different else None
+def has_columns(expression: Expression) -> bool:
+    """Return True if the expression depends on rows: it has a column, an aggregate or a window function."""
+    return type(expression) is not Literal and not _ROW_DEPENDENT.isdisjoint(map(type, subexpressions(expression)))
+
+
+def expression_key(expression: Expression) -> bytes:
+    """Return a hashable key that is equal for equal expressions, which may contain lists and so are not hashable."""
+    return msgspec.msgpack.encode(expression)
+
+
+def not_distinct_from(left: Expression, right: Expression) -> Call:
+    """Return the expression ``left IS NOT DISTINCT FROM right``."""
+    return Call("op_is_not_distinct_from", (left, right), BOOLEAN)
+
+
+def conjunction(predicates: Sequence[Expression]) -> Expression:
+    """Join predicates with AND, in their order. Without any predicates, the result is TRUE."""
+    return _build_chain("op_and", predicates) if predicates else TRUE
 
 
 #: Longer chains of AND and OR are kept as balanced trees, so that walking them needs few frames of Python's stack.
 _CHAIN_MAX: Final = 16
-_COMPARED_MAX: Final = 200
 
 
 def _build_chain(function: str, terms: Sequence[Expression]) -> Expression:
@@ -268,11 +292,6 @@ def balance_chains(expression: Expression) -> Expression:
         if len(terms) > _CHAIN_MAX:
             return _build_chain(expression.function, [balance_chains(term) for term in terms])
     return map_child_expressions(expression, balance_chains)
-
-
-def is_false(predicate: Expression) -> bool:
-    """Return True if the predicate is the constant FALSE or NULL, and so keeps no row."""
-    return predicate == FALSE or (isinstance(predicate, Literal) and predicate.value is None)
 
 
 # --- relations -------------------------------------------------------------------------------------------------------
@@ -347,6 +366,11 @@ def map_expressions(relation: Relation, change: ExpressionMap) -> Relation:
             return _replace_if_changed(relation, count=count, offset=offset)
         case _:
             assert_never(relation)
+
+
+def map_all_expressions(relation: Relation, change: ExpressionMap) -> Relation:
+    """Apply ``change`` to the expressions of every operator in the tree."""
+    return map_relations(relation, lambda operator: map_expressions(operator, change))
 
 
 def _map_match(match: TextMatch, change: ExpressionMap) -> TextMatch:
@@ -436,6 +460,11 @@ def pass_through(column: OutputColumn) -> Item:
     return Item(column.id, column.name, reference(column))
 
 
+def identity_items(columns: Iterable[OutputColumn]) -> tuple[Item, ...]:
+    """Return projection items that pass these columns through unchanged."""
+    return tuple(map(pass_through, columns))
+
+
 def is_pass_through(item: Item) -> bool:
     """Return True if the item passes an input column through under the same id."""
     return isinstance(item.expression, Column) and item.expression.id == item.id
@@ -448,21 +477,47 @@ def with_output(relation: Relation, columns: Sequence[OutputColumn]) -> Relation
     """
     if output_columns(relation) == tuple(columns):
         return relation
-    return Project(relation, tuple(pass_through(column) for column in columns))
+    return Project(relation, identity_items(columns))
 
 
 def outer_references(relation: Relation) -> frozenset[int]:
     """Return the ids of the enclosing queries' columns that the tree refers to: outer columns that no Apply in it
     binds.
     """
-    own = frozenset(i for expression in expressions_of(relation) for i in outer_columns_of(expression))
+    own = frozenset(i for expression in expressions_of(relation) for i in outer_column_ids(expression))
     if isinstance(relation, Apply):
         inner = outer_references(relation.right) - output_ids(relation.left)
         return own | outer_references(relation.left) | inner
     return own.union(*(outer_references(child) for child in children(relation)))
 
 
-def all_ids(relation: Relation) -> Iterator[int]:
-    """Yield the id of every output column of every operator in the tree."""
-    for operator in operators(relation):
-        yield from (column.id for column in output_columns(operator))
+def outer_columns(relation: Relation) -> dict[int, OuterColumn]:
+    """Return all outer columns in the tree by id, including those that an Apply in the tree binds."""
+    nodes = (node for expression in _all_expressions(relation) for node in subexpressions(expression))
+    return {node.id: node for node in nodes if isinstance(node, OuterColumn)}
+
+
+def referenced_column_ids(relation: Relation) -> frozenset[int]:
+    """Return the ids of all columns that the tree's expressions refer to."""
+    return column_ids(*_all_expressions(relation))
+
+
+def _all_expressions(relation: Relation) -> Iterator[Expression]:
+    return (expression for operator in operators(relation) for expression in expressions_of(operator))
+
+
+def has_subquery_or_recursion(relation: Relation) -> bool:
+    """Return True if the tree has a subquery or a recursive query, so that part of it may run repeatedly or depend on
+    outer values.
+    """
+    return any(isinstance(node, Apply | RecursiveQuery) for node in operators(relation))
+
+
+def largest_id(relation: Relation) -> int:
+    """Return the largest id of an output column of any operator in the tree, or 0 if there is none."""
+    return max((column.id for operator in operators(relation) for column in output_columns(operator)), default=0)
+
+
+def unused_ids(relation: Relation) -> Iterator[int]:
+    """Yield column ids that the tree does not use. The tree is walked only when the first id is requested."""
+    yield from itertools.count(largest_id(relation) + 1)

@@ -4,17 +4,22 @@ from __future__ import annotations
 
 import sys
 
+import msgspec
+
 from cratepy.model.plan.expressions import TRUE, Expression, InList, OuterColumn, conjuncts, disjuncts
 from cratepy.model.plan.plans import key_read
-from cratepy.model.plan.relations import Apply
-from cratepy.sql.plan.walk import (
+from cratepy.model.plan.relations import Apply, Limit
+from cratepy.model.plan.walk import (
     balance_chains,
-    columns_of,
-    conjunction,
+    bind_outer_columns,
+    column_ids,
+    map_all_expressions,
+    outer_columns,
     outer_references,
     substitute,
     transform,
 )
+from cratepy.sql.plan.predicates import merge_predicates
 from cratepy.types.data_types import INTEGER
 from tests.sql.plan.building import Builder, both, call, either, eq, gt, lit, where
 from tests.sql.plan.test_physical import planned, state
@@ -26,8 +31,8 @@ def test_conjuncts_and_conjunction_are_inverse() -> None:
     parts = [eq(b["ta.a"], lit(i)) for i in range(3)]
     assert conjuncts(both(*parts)) == parts
     assert conjuncts(None) == conjuncts(TRUE) == []
-    assert conjunction([]) is None
-    assert conjunction([parts[0], parts[0]]) == parts[0]
+    assert merge_predicates([]) is None
+    assert merge_predicates([parts[0], parts[0]]) == parts[0]
 
 
 def test_an_unchanged_expression_stays_the_same_object() -> None:
@@ -45,7 +50,7 @@ def test_a_list_of_literals_is_kept_when_its_operand_changes() -> None:
     assert substitute(InList(b["ta.a"], literals), {b["ta.a"].id: b["ta.g"]}) == InList(b["ta.g"], literals)
     assert substitute(InList(b["ta.a"], mixed), {b["ta.g"].id: lit(3)}) == InList(b["ta.a"], (lit(1), lit(3)))
     assert substitute(InList(b["ta.a"], ()), {b["ta.a"].id: lit(3)}) == InList(lit(3), ())
-    assert columns_of(InList(b["ta.a"], mixed)) == {b["ta.a"].id, b["ta.g"].id}
+    assert column_ids(InList(b["ta.a"], mixed)) == {b["ta.a"].id, b["ta.g"].id}
 
 
 def test_an_inner_apply_provides_its_own_outer_columns() -> None:
@@ -68,3 +73,12 @@ def test_very_long_chains_need_no_deep_stack() -> None:
     assert len(read.keys) == count
     tests = both(*(call("op_<>", b["ta.a"], lit(i)) for i in range(300)))
     planned(where(scan, tests), state(3))
+
+
+def test_outer_columns_are_bound_in_limits_and_scan_filters_too() -> None:
+    b = Builder()
+    scan, outer = b.scan("ta"), OuterColumn(99, "x", INTEGER)
+    tree = Limit(msgspec.structs.replace(scan, filter=eq(b["ta.a"], outer)), outer, None)
+    assert outer_columns(tree) == {99: outer}
+    bound = map_all_expressions(tree, lambda expression: bind_outer_columns(expression, {99: lit(7)}))
+    assert bound == Limit(msgspec.structs.replace(scan, filter=eq(b["ta.a"], lit(7))), lit(7), None)

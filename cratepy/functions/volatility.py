@@ -1,0 +1,59 @@
+"""Determines which expressions may be moved, repeated, skipped or evaluated in advance.
+
+The answers follow from the declarations of the functions that an expression calls. See
+:class:`cratepy.functions.signatures.Volatility`.
+"""
+
+from __future__ import annotations
+
+from typing import Final
+
+from cratepy.functions.registry import SCALARS
+from cratepy.functions.signatures import Volatility
+from cratepy.functions.user_functions import USER_FUNCTION
+from cratepy.model.plan.expressions import Call, Expression, Parameter, SubqueryValue
+from cratepy.model.plan.walk import has_columns, subexpressions
+
+# These indexes of the declarations save a look-up for each node, which the compiler would notice.
+_VOLATILE: Final = frozenset(one.name for one in SCALARS if one.volatility is Volatility.VOLATILE)
+_VOLATILE_OR_WITH_EFFECT: Final = _VOLATILE | {one.name for one in SCALARS if one.has_side_effect}
+_FOLDABLE: Final = frozenset(
+    name for one in SCALARS if one.is_immutable and not one.is_costly for name in (one.name, *one.aliases)
+)
+
+
+def is_volatile(expression: Expression, *, counts_user_functions: bool = True) -> bool:
+    """Return True if it matters how often the expression is evaluated: its value may change, or it has a side effect.
+
+    User-defined functions are not expected to be volatile, but nothing guarantees it, so they count by default.
+    """
+    return _calls_any(expression, _VOLATILE_OR_WITH_EFFECT, or_user_function=counts_user_functions)
+
+
+def is_constant(expression: Expression) -> bool:
+    """Return True if the expression has the same value for all rows of a statement."""
+    return not has_columns(expression) and not _calls_any(expression, _VOLATILE, or_user_function=True)
+
+
+def _calls_any(expression: Expression, functions: frozenset[str], *, or_user_function: bool) -> bool:
+    return any(
+        type(node) is Call
+        and (node.function in functions or (or_user_function and node.function.startswith(USER_FUNCTION)))
+        for node in subexpressions(expression)
+    )
+
+
+def is_foldable_function(function: str) -> bool:
+    """Return True if a call of the function with constant arguments may be replaced by its value during planning."""
+    return function in _FOLDABLE
+
+
+def is_foldable(expression: Expression) -> bool:
+    """Return True if the expression may be constant-folded, given values for its columns.
+
+    It must have no parameters and no subquery values, and call only functions that are immutable and cheap.
+    """
+    return not any(
+        node.function not in _FOLDABLE if isinstance(node, Call) else isinstance(node, Parameter | SubqueryValue)
+        for node in subexpressions(expression)
+    )

@@ -1,0 +1,48 @@
+"""Determines whether an operator tree gives the same rows each time that a statement evaluates it."""
+
+from __future__ import annotations
+
+from typing import Final
+
+from cratepy.functions.volatility import is_volatile
+from cratepy.model.plan.expressions import Aggregate, Expression, Window
+from cratepy.model.plan.relations import Limit, Relation
+from cratepy.model.plan.walk import expressions_of, operators, subexpressions
+from cratepy.types.data_types import TypeKind
+
+_RANKS: Final = frozenset({"rank", "dense_rank", "percent_rank", "cume_dist"})
+_ORDER_INSENSITIVE_AGGREGATES: Final = frozenset({"count", "min", "max", "bool_and", "bool_or", "bit_and", "bit_or"})
+
+
+def depends_on_row_order(relation: Relation) -> bool:
+    """Return True if the result may change with the order in which rows arrive, which differs from run to run."""
+    return any(
+        isinstance(operator, Limit)
+        or any(
+            _is_order_sensitive(node) for expression in expressions_of(operator) for node in subexpressions(expression)
+        )
+        for operator in operators(relation)
+    )
+
+
+def _is_order_sensitive(node: Expression) -> bool:
+    """Return True if the node is an aggregate or window function whose value may depend on the row order."""
+    if not isinstance(node, Aggregate | Window) or node.function in _RANKS:
+        return False
+    if isinstance(node, Window) and node.frame is not None and node.frame.unit == "rows":
+        return True  # The frame separates rows that are equal in the window's order.
+    if node.function in ("sum", "avg"):
+        return any(argument.type.kind in (TypeKind.REAL, TypeKind.DOUBLE) for argument in node.arguments)
+    return node.function not in _ORDER_INSENSITIVE_AGGREGATES
+
+
+def is_repeatable_relation(relation: Relation) -> bool:
+    """Return True if evaluating the tree twice in one statement is certain to give the same rows.
+
+    Any limit makes this False: it picks rows in order of arrival unless its input is totally ordered, which is not
+    known here.
+    """
+    return not any(
+        isinstance(operator, Limit) or any(is_volatile(expression) for expression in expressions_of(operator))
+        for operator in operators(relation)
+    )
