@@ -176,6 +176,10 @@ TRANSPORT_STREAMS_MAX: Final = 4_096
 STREAM_UNCLAIMED_S: Final = 60.0
 #: Keys of finished streams that are remembered, so that a late sender is refused immediately.
 STREAM_TOMBSTONES_MAX: Final = 4_096
+#: A connection asks its peer to confirm the streams that have ended after this many, and otherwise every few seconds.
+STREAMS_PER_CONFIRMATION: Final = 256
+#: Ended streams that a peer may leave unconfirmed before no more are opened to it.
+UNCONFIRMED_STREAMS_MAX: Final = 16_384
 #: How long after the last one was seen a node that only knows the transport key of earlier versions may still rejoin.
 EARLIER_NODES_S: Final = 86_400.0
 #: A connection is dropped if sent bytes stay unacknowledged for this long.

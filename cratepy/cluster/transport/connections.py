@@ -15,6 +15,7 @@ from __future__ import annotations
 
 import inspect
 import logging
+from collections import deque
 from collections.abc import Awaitable, Callable
 from typing import Any, Final
 
@@ -121,6 +122,10 @@ class OutgoingConnection:
         self._unanswered_pings = 0
         self._waiting: dict[int, trio.lowlevel.Task | _PendingRequest] = {}
         self._streams: dict[int, StreamSender] = {}
+        #: The keys of the streams whose end the peer is not known to have received, by stream number.
+        self._unconfirmed_streams: dict[int, str] = {}
+        #: The streams that have ended, in order: the number that a ping needs to confirm each, and the stream's own.
+        self._ended_streams: deque[tuple[int, int]] = deque()
 
     async def request(self, action: str, payload: bytes, *, timeout_s: float) -> bytes:
         """Send a request and return the encoded reply.
@@ -195,9 +200,22 @@ class OutgoingConnection:
 
     def ping(self) -> int:
         """Send a ping, and return the number of earlier pings sent since the last frame from the peer."""
-        self._send_quietly(Kind.PING, 0)
+        self._send_quietly(Kind.PING, self._next_number)
         self._unanswered_pings += 1
         return self._unanswered_pings - 1
+
+    def confirm_streams(self) -> None:
+        """Ask the peer to confirm the streams that have ended.
+
+        Frames arrive in order, so the answer to a ping proves that everything sent before it has arrived.
+        """
+        if self._ended_streams:
+            self._send_quietly(Kind.PING, self._next_number)
+
+    @property
+    def unconfirmed_streams(self) -> list[str]:
+        """The keys of the streams that the peer may not have received to their end."""
+        return list(self._unconfirmed_streams.values())
 
     def open_stream(self, key: str) -> StreamSender:
         """Open a stream to the peer and return its sending end. The peer accepts or refuses it later."""
@@ -216,13 +234,20 @@ class OutgoingConnection:
         def end(error: tuple[str, str] | None) -> None:
             self._streams.pop(number, None)
             self._send_quietly(Kind.STREAM_END, number, _encode(StreamEnd(WireError(*error) if error else None)))
+            self._next_number += 1
+            self._ended_streams.append((self._next_number, number))
+            if len(self._ended_streams) % limits.STREAMS_PER_CONFIRMATION == 0:
+                self.confirm_streams()
 
         sender = StreamSender(push=push, end=end)
-        if len(self._streams) >= limits.TRANSPORT_STREAMS_MAX or not self._send_quietly(
-            Kind.STREAM_OPEN, number, _encode(StreamOpen(key))
+        if (
+            len(self._streams) >= limits.TRANSPORT_STREAMS_MAX
+            or len(self._ended_streams) >= limits.UNCONFIRMED_STREAMS_MAX
+            or not self._send_quietly(Kind.STREAM_OPEN, number, _encode(StreamOpen(key)))
         ):
             raise PeerUnavailable(self.peer_id, sent=False)
         self._streams[number] = sender
+        self._unconfirmed_streams[number] = key
         return sender
 
     def _send_quietly(self, kind: Kind, number: int, body: bytes | pa.Buffer = b"") -> bool:
@@ -266,12 +291,14 @@ class OutgoingConnection:
                 if (sender := self._streams.get(frame.number)) is not None:
                     sender.on_credit(1)
             case Kind.STREAM_CLOSE:
+                self._unconfirmed_streams.pop(frame.number, None)
                 if (sender := self._streams.pop(frame.number, None)) is not None:
                     sender.on_close()
             case Kind.PING:
                 self._send_quietly(Kind.PONG, frame.number)
             case Kind.PONG:
-                pass
+                while self._ended_streams and self._ended_streams[0][0] <= frame.number:
+                    self._unconfirmed_streams.pop(self._ended_streams.popleft()[1], None)
             case _:
                 raise FrameError(f"unexpected {frame.kind.name} frame from the node that accepted the connection")
 

@@ -105,6 +105,7 @@ class Transport:
         self._streams = StreamRegistry()
         self._on_connect: list[Callable[[str], None]] = []
         self._on_disconnect: list[Callable[[str], None]] = []
+        self._on_stream_lost: list[Callable[[str, str], None]] = []
         self._nursery: trio.Nursery | None = None
 
     # --- setting up --------------------------------------------------------------------------------------------------
@@ -130,6 +131,14 @@ class Transport:
         Requests in flight have failed by then.
         """
         self._on_disconnect.append(callback)
+
+    def on_stream_lost(self, callback: Callable[[str, str], None]) -> None:
+        """Register a callback that gets the node id and the key of each stream that a broken connection may have cut.
+
+        Only the sender can know this. The receiver never hears of a stream whose first frame was lost, and it does not
+        notice the end of a connection on which it sends nothing.
+        """
+        self._on_stream_lost.append(callback)
 
     async def run(self, *, task_status: trio.TaskStatus[int] = trio.TASK_STATUS_IGNORED) -> None:
         """Accept connections and keep peers connected until cancelled.
@@ -259,7 +268,7 @@ class Transport:
         return self._streams.claim(key)
 
     async def _sweep(self) -> None:
-        """Periodically expire unclaimed streams and overdue requests, and record whether a legacy node is connected."""
+        """Periodically expire unclaimed streams and overdue requests, confirm ended streams, and note legacy nodes."""
         while True:
             await trio.sleep(_SWEEP_S)
             self._streams.expire(now=self._clock.monotonic())
@@ -268,6 +277,7 @@ class Transport:
             for peer in self._peers.values():
                 if peer.connection is not None:
                     peer.connection.expire()
+                    peer.connection.confirm_streams()
 
     # --- peers -------------------------------------------------------------------------------------------------------
 
@@ -413,6 +423,9 @@ class Transport:
         finally:
             peer.connection = None
             logger.info("connection to node %s ended: %s", peer.node_id, connection.wire.reason)
+            for key in connection.unconfirmed_streams:
+                for callback in self._on_stream_lost:
+                    callback(peer.node_id, key)
             self._run_callbacks(self._on_disconnect, peer.node_id)
             if self.is_connected(peer.node_id):
                 # A new connection opened before this disconnect was reported. The last callback must reflect that.

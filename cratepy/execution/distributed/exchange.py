@@ -64,6 +64,11 @@ def stream_key(run_id: str, *, phase: int, sender: str) -> str:
     return f"{run_id}/{phase}/{sender}"
 
 
+def run_id_of_stream(key: str) -> str:
+    """Return the id of the query execution that a stream belongs to: the job id and the number of the execution."""
+    return "/".join(key.split("/")[:2])
+
+
 class Outbox:
     """The open outgoing streams of one phase on one node. Create it with :func:`open_outbox`."""
 

@@ -11,7 +11,7 @@ from __future__ import annotations
 
 from collections.abc import Callable, Mapping
 from dataclasses import field
-from typing import TYPE_CHECKING
+from typing import TYPE_CHECKING, TypeVar
 
 import trio
 
@@ -27,6 +27,8 @@ from cratepy.records import dataclass
 
 if TYPE_CHECKING:
     from cratepy.storage.shard import Shard
+
+_T = TypeVar("_T")
 
 
 @dataclass(slots=True, kw_only=True)
@@ -86,8 +88,9 @@ class QueryRegistry:
 
     def __init__(self) -> None:
         self._runs: dict[str, QueryContext] = {}
-        #: The error of each ended query, or None if it did not fail.
-        self._tombstones: dict[str, CrateError | None] = {}
+        self._tombstones: dict[str, None] = {}
+        #: The errors of ended queries. They are kept apart so that queries that succeed do not displace them.
+        self._failures: dict[str, CrateError] = {}
         self._one_ended = trio.Event()
 
     def add(self, run: QueryContext) -> None:
@@ -96,7 +99,9 @@ class QueryRegistry:
 
     def end(self, run: QueryContext) -> None:
         self._runs.pop(run.id, None)
-        self._add_tombstone(run.id, run.error)
+        _remember(self._tombstones, run.id, None)
+        if run.error is not None:
+            _remember(self._failures, run.id, run.error)
         self._one_ended.set()
         self._one_ended = trio.Event()
 
@@ -111,9 +116,17 @@ class QueryRegistry:
         """Stop the query, or prevent it from starting if it has not started yet."""
         run = self._runs.get(run_id)
         if run is None:
-            self._add_tombstone(run_id, None)
+            _remember(self._tombstones, run_id, None)
         else:
             run.stop()
+
+    def fail(self, run_id: str, error: CrateError) -> None:
+        """Fail a query that still needs other nodes. If it has ended here, keep the error for its handler node."""
+        run = self._runs.get(run_id)
+        if run is None:
+            _remember(self._failures, run_id, error)
+        elif not run.is_drained:
+            run.fail(error)
 
     def on_node_lost(self, node_id: str, *, own_id: str, name_of: Callable[[str], str]) -> None:
         """Fail the queries that the lost node handled, and those handled here that still need it."""
@@ -144,9 +157,11 @@ class QueryRegistry:
 
     def failure(self, run_id: str) -> CrateError | None:
         """Return the error of a query that has ended, or None if it did not fail or is unknown."""
-        return self._tombstones.get(run_id)
+        return self._failures.get(run_id)
 
-    def _add_tombstone(self, run_id: str, error: CrateError | None) -> None:
-        self._tombstones[run_id] = error
-        if len(self._tombstones) > limits.JOB_TOMBSTONES_MAX:
-            del self._tombstones[next(iter(self._tombstones))]
+
+def _remember(entries: dict[str, _T], run_id: str, value: _T) -> None:
+    """Add an entry unless the query has one, and drop the oldest when there are too many."""
+    entries.setdefault(run_id, value)
+    if len(entries) > limits.JOB_TOMBSTONES_MAX:
+        del entries[next(iter(entries))]

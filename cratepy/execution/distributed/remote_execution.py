@@ -10,10 +10,11 @@ import trio
 from cratepy import limits
 from cratepy.errors import NodeUnavailable, RequestTimeout, StaleRouting, error_to_wire
 from cratepy.execution.distributed import messages
+from cratepy.execution.distributed.exchange import run_id_of_stream
 from cratepy.execution.distributed.messages import CancelRun, RunFailed, RunOutcome, RunStatus, Started, StartRun
 from cratepy.execution.distributed.phases import NodeServices, run_phases
 from cratepy.execution.distributed.query_context import QueryContext, QueryRegistry
-from cratepy.execution.distributed.unroutable import node_stopping_error
+from cratepy.execution.distributed.unroutable import node_lost_error, node_stopping_error
 from cratepy.execution.scan.sources import resolve_shards
 from cratepy.shards.lifecycle.searchable_copies import SearchableCopies
 
@@ -43,6 +44,7 @@ class RemoteExecution:
         self._transport.register(messages.CANCEL, CancelRun, self._on_cancel)
         self._transport.register(messages.STATUS, RunStatus, self._on_status)
         self._transport.on_disconnect(self._on_disconnect)
+        self._transport.on_stream_lost(self._on_stream_lost)
 
     def stop(self) -> None:
         """Refuse new queries. This node's tasks end before the other nodes have all learned that it is stopping."""
@@ -107,6 +109,10 @@ class RemoteExecution:
 
     def _on_disconnect(self, node_id: str) -> None:
         self._runs.on_node_lost(node_id, own_id=self._services.node_id, name_of=self._services.name_of)
+
+    def _on_stream_lost(self, node_id: str, key: str) -> None:
+        """Fail the stream's query, even if it has ended here. The receiver would otherwise wait forever."""
+        self._runs.fail(run_id_of_stream(key), node_lost_error(self._services.name_of(node_id)))
 
     def _on_status(self, _: str, request: RunStatus) -> RunOutcome:
         error = self._runs.failure(request.run_id)

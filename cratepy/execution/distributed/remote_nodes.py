@@ -108,7 +108,7 @@ class RemoteNodes:
                 except (PeerUnavailable, RequestTimeout, CrateError):
                     continue  # a broken connection fails the query anyway
                 if fate.failure is not None:
-                    run.fail(error_from_wire(*fate.failure))
+                    self._runs.fail(run.id, error_from_wire(*fate.failure))
 
     def cancel(self, node_id: str, run_id: str) -> None:
         """Ask a node to cancel a query, now or as soon as the node reconnects."""
