@@ -23,7 +23,7 @@ import msgspec
 from cratepy import limits
 from cratepy.errors import ShardFailed
 from cratepy.storage.io.filesystem import FileSystem
-from cratepy.storage.replica.term_history import Terms
+from cratepy.storage.term_history import Terms
 
 FORMAT: Final = 1
 NAME: Final = "manifest"
@@ -77,7 +77,7 @@ class Manifest(msgspec.Struct, frozen=True, kw_only=True):
     #: The file of deleted ids that the change feed may still need, and the seq_no from which it is complete.
     tombstones: FileEntry | None = None
     deletes_known_from: int | None = None
-    #: The first seq_no of each primary term; see :mod:`cratepy.storage.replica.term_history`. Empty if written by an
+    #: The first seq_no of each primary term; see :mod:`cratepy.storage.term_history`. Empty if written by an
     #: earlier version.
     terms: Terms = ()
 

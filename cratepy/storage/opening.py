@@ -12,15 +12,16 @@ from concurrent.futures import Future, ThreadPoolExecutor
 from cratepy.errors import ShardFailed
 from cratepy.storage import recovery
 from cratepy.storage.buffer.write_buffer import WriteBuffer
-from cratepy.storage.buffer.writer import ShardWriter
-from cratepy.storage.core import DEFERRABLE_ERRORS, ShardCore
+from cratepy.storage.core.shard_core import DEFERRABLE_ERRORS, ShardCore
 from cratepy.storage.maintenance.maintainer import ShardMaintainer
 from cratepy.storage.manifest import Manifest
 from cratepy.storage.read.lookup import ShardState
 from cratepy.storage.replica.follower import PrimaryHistory, ShardFollower
-from cratepy.storage.replica.tombstones import Tombstones, read_tombstones
 from cratepy.storage.segment.segment import COLUMNS, segment_name
+from cratepy.storage.tombstones import Tombstones, read_tombstones
+from cratepy.storage.translog.replay import Replay
 from cratepy.storage.translog.shard_log import ShardLog
+from cratepy.storage.write.writer import ShardWriter
 
 
 def open_copy(
@@ -83,7 +84,7 @@ def _replay(
     The final flush follows Elasticsearch. If a translog fsync failed before the last process ended, the page cache may
     show data that never reached the disk, and no newly acknowledged write may depend on that data.
     """
-    replay = recovery.Replay(core.files, core.directory, core.manifest, is_new=core.was_created)
+    replay = Replay(core.files, core.directory, core.manifest, is_new=core.was_created)
     is_past_checkpoint = False
     with _BackgroundRefresher(core, maintainer) as refresher:
         ends = () if following is None else {following.global_checkpoint, *following.lineage.term_ends()}

@@ -13,7 +13,7 @@ import pyarrow as pa
 
 from cratepy.model.catalog.full_text import TextQuery
 from cratepy.records import dataclass
-from cratepy.storage.buffer.tuple_rows import TupleRow
+from cratepy.storage.rows.tuple_rows import TupleRow
 
 #: The reason why a row was not written. "duplicate": an ``insert`` of an existing id. "conflict": the row does not have
 #: the ``expected`` (seq_no, primary_term). "missing": a ``delete`` or an ``expected`` version for a row that does not

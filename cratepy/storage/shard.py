@@ -8,9 +8,9 @@ A row goes through these stages:
   merge    adjacent segments → one segment, concurrently with everything else
   flush    segments are fsynced → new manifest → old translog removed
 
-The work is done by :mod:`cratepy.storage.buffer.writer`, :mod:`cratepy.storage.maintenance.maintainer` and
-:mod:`cratepy.storage.maintenance.merger`. They share a :mod:`cratepy.storage.core`, which holds the locks and handles
-errors. Operations that involve other copies are under :attr:`Shard.replication`.
+The work is done by :mod:`cratepy.storage.write.writer`, :mod:`cratepy.storage.maintenance.maintainer` and
+:mod:`cratepy.storage.maintenance.merger`. They share the state and the locks in :mod:`cratepy.storage.core`.
+Operations that involve other copies are under :attr:`Shard.replication`.
 """
 
 from __future__ import annotations
@@ -27,13 +27,10 @@ from cratepy.clock import Clock
 from cratepy.errors import ShardFailed
 from cratepy.model.catalog.full_text import TextQuery
 from cratepy.model.catalog.schema import TableDefinition
-from cratepy.storage.buffer.new_ids import are_all_new_ids
-from cratepy.storage.buffer.tuple_rows import TupleRow
-from cratepy.storage.buffer.writer import ShardWriter
-from cratepy.storage.core import DEFERRABLE_ERRORS, ShardCore
+from cratepy.storage.core.global_checkpoint import GlobalCheckpoint
+from cratepy.storage.core.shard_core import DEFERRABLE_ERRORS, ShardCore
 from cratepy.storage.io.filesystem import FileSystem
 from cratepy.storage.maintenance.maintainer import ShardMaintainer
-from cratepy.storage.maintenance.merge_policy import LiveSegment
 from cratepy.storage.maintenance.merger import Pause, ShardMerger, no_pause
 from cratepy.storage.maintenance.scrub import scrub
 from cratepy.storage.opening import open_copy
@@ -45,23 +42,23 @@ from cratepy.storage.operations import (
     WriteBatch,
     WriteResult,
 )
-from cratepy.storage.read.large_integers import stores_large_integer
-from cratepy.storage.read.lookup import get_rows, last_buffered_seq_no
-from cratepy.storage.read.scanning import LiveBlock, live_blocks
+from cratepy.storage.read.lookup import are_all_new_ids, get_rows, last_buffered_seq_no
+from cratepy.storage.read.scanning import LiveBlock, live_blocks, stores_large_integer
 from cratepy.storage.replica.change_feed import ChangeFeed
 from cratepy.storage.replica.follower import PrimaryHistory
-from cratepy.storage.replica.global_checkpoint import GlobalCheckpoint
 from cratepy.storage.replica.replication import ShardReplication
-from cratepy.storage.replica.tombstones import read_tombstones
+from cratepy.storage.rows.tuple_rows import TupleRow
 from cratepy.storage.segment.blocks import Layout
 from cratepy.storage.segment.column_cache import ColumnCache
-from cratepy.storage.segment.segment import Segment, verify_segment
+from cratepy.storage.segment.segment import LiveSegment, Segment, verify_segment
 from cratepy.storage.segment.statistics import combine_bounds
 from cratepy.storage.segment.stored_blocks import SegmentDamaged
 from cratepy.storage.shard_stats import shard_metrics, shard_stats
 from cratepy.storage.text.matches import Matches
 from cratepy.storage.text.shard_text import ShardText
 from cratepy.storage.text.top_k import ShortSearch
+from cratepy.storage.tombstones import read_tombstones
+from cratepy.storage.write.writer import ShardWriter
 
 T = TypeVar("T")
 Q = TypeVar("Q")
@@ -292,8 +289,10 @@ class Shard:
 
     def stores_large_integer(self, source: str) -> bool:
         """Return True if any row, refreshed or not, has an integer beyond 2**53 in the column or sub-column."""
-        self._core.raise_if_unusable()
-        return stores_large_integer(self._core, source)
+        core = self._core
+        core.raise_if_unusable()
+        state = core.state
+        return stores_large_integer(state, self._live_blocks(state.segments, ()), source, core.layout)
 
     def scan(self, sources: Sequence[str], *, ranges: Sequence[ColumnRange] = ()) -> list[pa.RecordBatch]:
         """Return the live rows as of the last refresh, one batch per block, in execution representation with columns
@@ -310,7 +309,7 @@ class Shard:
         self._core.raise_if_unusable()
         self._core.check_sizes()
         self.prepare_for_search()
-        return live_blocks(self._core, self._core.state.segments, ranges)
+        return self._live_blocks(self._core.state.segments, ranges)
 
     def search(self, request: SearchRequest) -> list[pa.RecordBatch]:
         """Return the rows that match full-text queries, as of the last refresh. See :class:`SearchRequest`.
@@ -332,7 +331,11 @@ class Shard:
         """Return the live blocks of the segments that ``matches`` was computed on, skipping those that ``ranges`` rule
         out.
         """
-        return live_blocks(self._core, matches.segments, ranges)
+        return self._live_blocks(matches.segments, ranges)
+
+    def _live_blocks(self, segments: Sequence[LiveSegment], ranges: Sequence[ColumnRange]) -> list[LiveBlock]:
+        core = self._core
+        return live_blocks(segments, ranges, core.layout, core.cache, core.fail_as_corrupt)
 
     def search_top_k(self, request: SearchRequest) -> list[tuple[Any, ...]]:
         """Run a full-text search with a limit, and return the top rows as tuples of SQL values (``_doc`` and ``_raw``

@@ -6,7 +6,7 @@ from __future__ import annotations
 
 from typing import Final
 
-from cratepy.storage.core import ShardCore
+from cratepy.storage.core.shard_core import ShardCore
 from cratepy.storage.operations import SegmentStats, ShardStats
 
 

@@ -22,9 +22,9 @@ from cratepy.errors import DiskFull, ShardFailed
 from cratepy.model.catalog.full_text import IndexedSource, MatchQuery
 from cratepy.model.catalog.names import RelationName
 from cratepy.model.catalog.schema import ColumnDefinition, TableDefinition
-from cratepy.storage.buffer.tuple_rows import TupleRow
 from cratepy.storage.io.filesystem import FileSystem
 from cratepy.storage.operations import SearchRequest, WriteBatch
+from cratepy.storage.rows.tuple_rows import TupleRow
 from cratepy.storage.shard import Shard
 from cratepy.storage.store import ShardStore
 from cratepy.types.arrow import stored_type

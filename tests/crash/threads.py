@@ -18,8 +18,8 @@ import pyarrow as pa
 
 from cratepy.clock import FakeClock
 from cratepy.errors import ShardFailed
-from cratepy.storage.buffer.tuple_rows import TupleRow
 from cratepy.storage.operations import WriteBatch
+from cratepy.storage.rows.tuple_rows import TupleRow
 from cratepy.storage.shard import Shard
 from cratepy.storage.store import ShardStore
 from tests.crash.disk import FIRST_DRAWN, Faults, Image, SimulatedDisk

@@ -37,7 +37,7 @@ from cratepy.model.cluster.commands import (
 )
 from cratepy.model.cluster.state import ClusterState, NodeInfo, ShardRouting
 from cratepy.shards.replication.group import ReplicationGroup
-from cratepy.storage.replica.global_checkpoint import GlobalCheckpoint
+from cratepy.storage.core.global_checkpoint import GlobalCheckpoint
 from tests.cluster.states import definition, node
 
 UUID = "uuid-t"

@@ -12,10 +12,10 @@ import pyarrow as pa
 from cratepy.clock import FakeClock
 from cratepy.model.catalog.names import RelationName
 from cratepy.model.catalog.schema import ColumnDefinition, TableDefinition
-from cratepy.storage.buffer.tuple_rows import TupleRow
 from cratepy.storage.io.filesystem import FileSystem, RealFileSystem
 from cratepy.storage.operations import WriteBatch
 from cratepy.storage.replica.follower import PrimaryHistory
+from cratepy.storage.rows.tuple_rows import TupleRow
 from cratepy.storage.segment.column_cache import ColumnCache
 from cratepy.storage.shard import Shard
 from cratepy.types.arrow import stored_type

@@ -11,8 +11,8 @@ import pyarrow as pa
 import pytest
 
 from cratepy.errors import NotUtf8
-from cratepy.storage.buffer.tuple_rows import TupleRow
 from cratepy.storage.operations import WriteBatch
+from cratepy.storage.rows.tuple_rows import TupleRow
 from cratepy.types.arrow import stored_type
 from cratepy.types.data_types import TEXT, array_of
 from tests.storage.shards import COLUMNS, insert, open_shard, rows, scanned, table

@@ -16,7 +16,7 @@ import pyarrow as pa
 import xxhash
 
 from cratepy.records import dataclass
-from cratepy.storage.io.bulk_hashing import splitmix64
+from cratepy.storage.io.hashing import splitmix64
 from cratepy.storage.segment import column_cache
 
 _NULL_HASH: Final = np.uint64(0x9E3779B97F4A7C15)

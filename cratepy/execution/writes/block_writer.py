@@ -39,7 +39,7 @@ from cratepy.model.cluster.partitions import resolve_shard_key
 from cratepy.model.cluster.routing import IdGenerator
 from cratepy.model.plan.plans import StatementContext
 from cratepy.records import dataclass
-from cratepy.storage.buffer.ids import ids_at
+from cratepy.storage.rows.ids import ids_at
 from cratepy.types.arrow import stored_type
 from cratepy.types.data_types import DataType
 

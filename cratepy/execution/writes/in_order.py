@@ -16,7 +16,7 @@ from typing import Final
 from cratepy.errors import InternalError
 from cratepy.execution.scan.row_reader import RowReader
 from cratepy.execution.writes.rows.row_block import RowBlock
-from cratepy.storage.buffer.ids import ids_at
+from cratepy.storage.rows.ids import ids_at
 
 #: The error of rows after the failed statement. No client sees it, because the first error ends the reply.
 _NOT_RUN: Final = InternalError("A statement before this one has failed")

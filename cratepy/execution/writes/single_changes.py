@@ -28,7 +28,7 @@ from cratepy.model.cluster.partitions import resolve_shard_key, shard_key_of_id
 from cratepy.model.plan.plans import DeletePlan, StatementContext, UpdatePlan, key_read
 from cratepy.model.settings.access_paths import AccessPath, is_open
 from cratepy.shards.primary.writer import PrimaryWriter
-from cratepy.storage.buffer.tuple_rows import TupleRow
+from cratepy.storage.rows.tuple_rows import TupleRow
 
 
 class SingleRowChanges:

@@ -14,7 +14,7 @@ from cratepy.model.cluster.state import ShardCopy
 from cratepy.shards.lifecycle.searchable_copies import SearchableCopies
 from cratepy.shards.primary.local_primary import primary_nowait
 from cratepy.shards.primary.write_requests import encode_rows
-from cratepy.storage.replica.log_batches import HistoryTrimmed
+from cratepy.storage.translog.log_batches import HistoryTrimmed
 
 if TYPE_CHECKING:
     from cratepy.cluster.service import ClusterService

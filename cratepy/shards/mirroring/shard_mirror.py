@@ -26,9 +26,9 @@ from cratepy.records import dataclass
 from cratepy.shards.mirroring.change_requests import ReadChanges, ShardChanges
 from cratepy.shards.primary.write_requests import decode_rows
 from cratepy.shards.primary.writer import PrimaryWriter
-from cratepy.storage.buffer.ids import IdArray
 from cratepy.storage.operations import WriteBatch
 from cratepy.storage.replica.change_feed import DOUBLE_SUBCOLUMNS
+from cratepy.storage.rows.ids import IdArray
 from cratepy.storage.segment.blocks import ID, VERSION
 from cratepy.storage.shard import Shard
 from cratepy.types.arrow import stored_type

@@ -26,9 +26,9 @@ from cratepy.model.cluster.partitions import full_definition
 from cratepy.shards.primary.local_primary import may_decide_writes, primary_nowait, wait_for_primary
 from cratepy.shards.primary.write_requests import ShardWrite, ShardWritten, decode_rows, make_done_reply
 from cratepy.shards.primary.writer import PrimaryWriter, as_outcome_unknown
-from cratepy.storage.buffer.tuple_rows import decode_tuple_row
 from cratepy.storage.io.schema_cache import SchemaCache
 from cratepy.storage.operations import WriteBatch, WriteResult
+from cratepy.storage.rows.tuple_rows import decode_tuple_row
 from cratepy.storage.shard import Shard
 from cratepy.storage.store import ShardStore
 

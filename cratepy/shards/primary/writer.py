@@ -18,8 +18,8 @@ from cratepy.errors import CopiesBehind, CrateError, DiskFull, OutcomeUnknown, S
 from cratepy.model.catalog.schema import TableDefinition
 from cratepy.model.catalog.table_blocks import check_blocks
 from cratepy.shards.primary.durability import Durability, Waiter
-from cratepy.storage.buffer.tuple_rows import TupleRow
 from cratepy.storage.operations import WriteBatch, WriteResult
+from cratepy.storage.rows.tuple_rows import TupleRow
 from cratepy.storage.shard import Shard
 from cratepy.storage.store import ShardStore
 

@@ -1,7 +1,7 @@
 """Tracks the replicas of one shard on its primary, and computes the global checkpoint from their local checkpoints.
 
 The inputs are the shard's routing and the replies of the replicas. The result goes to the shard's
-:class:`~cratepy.storage.replica.global_checkpoint.GlobalCheckpoint`. Two rules ensure that no acknowledged write is
+:class:`~cratepy.storage.core.global_checkpoint.GlobalCheckpoint`. Two rules ensure that no acknowledged write is
 lost:
 
 - Every copy in the cluster state's ``in_sync`` set is tracked, even if it does not respond or has no node. Only the
@@ -14,7 +14,7 @@ from __future__ import annotations
 
 from collections.abc import Callable, Collection
 
-from cratepy.storage.replica.global_checkpoint import NO_REPLICAS, GlobalCheckpoint
+from cratepy.storage.core.global_checkpoint import NO_REPLICAS, GlobalCheckpoint
 from cratepy.storage.shard import Shard
 
 

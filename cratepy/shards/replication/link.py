@@ -40,8 +40,8 @@ from cratepy.shards.replication.replica_messages import (
 )
 from cratepy.storage.manifest import Manifest
 from cratepy.storage.replica.incoming import files_of
-from cratepy.storage.replica.log_batches import HistoryTrimmed, LogBatch
-from cratepy.storage.replica.log_reader import LogReader
+from cratepy.storage.translog.log_batches import HistoryTrimmed, LogBatch
+from cratepy.storage.translog.log_reader import LogReader
 
 if TYPE_CHECKING:
     import msgspec

@@ -24,8 +24,8 @@ from typing import Final, Literal
 import msgspec
 
 from cratepy.storage.manifest import Manifest
-from cratepy.storage.replica.log_batches import LogBatch
-from cratepy.storage.replica.term_history import TermHistory
+from cratepy.storage.term_history import TermHistory
+from cratepy.storage.translog.log_batches import LogBatch
 
 START_RECOVERY: Final = "replica/follow"
 REPLICATE_OPERATIONS: Final = "replica/take"

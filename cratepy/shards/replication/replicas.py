@@ -42,7 +42,7 @@ from cratepy.shards.replication.replica_messages import (
 )
 from cratepy.storage.replica.follower import Diverged, OutOfOrder, PrimaryHistory
 from cratepy.storage.replica.incoming import INCOMING_SUFFIX, IncomingCopy
-from cratepy.storage.replica.log_batches import LogBatch
+from cratepy.storage.translog.log_batches import LogBatch
 
 if TYPE_CHECKING:
     from cratepy.errors import CrateError

@@ -1,5 +1,4 @@
-"""The write path of a shard copy.
+"""The write buffer, where rows stay until the next refresh.
 
-Start with `writer.py`, which checks each row (`decisions.py`), appends it to the translog and adds it to the write
-buffer (`write_buffer.py`), where it stays until the next refresh.
+Start with `write_buffer.py`. `id_index.py` is its hash table for the ids of large batches.
 """

@@ -1,4 +1,4 @@
-"""Low-level helpers of the storage layer: the file system interface, hashing, checksums and row routing.
+"""Low-level helpers of the storage layer: the file system interface, hashing and checksums.
 
 Start with `filesystem.py`, which every durable operation goes through.
 """

@@ -1,5 +1,4 @@
 """Background work on shard copies: refresh, flush, merge and scrub.
 
-Start with `maintainer.py` for refresh and flush and `merger.py` for merges. `scheduler.py` decides when each of them
-runs.
+Start with `maintainer.py` for refresh and flush and `merger.py` for merges.
 """

@@ -19,14 +19,13 @@ import numpy as np
 from cratepy import limits
 from cratepy.storage import recovery
 from cratepy.storage.buffer.write_buffer import WriteBuffer
-from cratepy.storage.core import DEFERRABLE_ERRORS, ShardCore
+from cratepy.storage.core.shard_core import DEFERRABLE_ERRORS, ShardCore
 from cratepy.storage.io.filesystem import is_disk_full
 from cratepy.storage.maintenance import segment_files
-from cratepy.storage.maintenance.merge_policy import LiveSegment
 from cratepy.storage.manifest import Manifest
 from cratepy.storage.read.lookup import ShardState
-from cratepy.storage.replica.tombstones import Tombstones
-from cratepy.storage.segment.segment import Segment
+from cratepy.storage.segment.segment import LiveSegment, Segment
+from cratepy.storage.tombstones import Tombstones
 
 #: A write of fewer rows may run on the event loop, so it avoids triggering a refresh or flush for as long as it can.
 _MAINTENANCE_BATCH_ROWS: Final = 256

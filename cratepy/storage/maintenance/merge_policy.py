@@ -13,13 +13,12 @@ from typing import Any, Final
 
 import numpy as np
 import pyarrow as pa
-from pyroaring import BitMap
 
 from cratepy import limits
 from cratepy.records import dataclass
 from cratepy.storage.segment.blocks import ID, Layout, conform_to_schema
 from cratepy.storage.segment.column_cache import live_rows
-from cratepy.storage.segment.segment import Segment
+from cratepy.storage.segment.segment import LiveSegment
 from cratepy.storage.segment.shredding import with_subcolumns
 from cratepy.storage.segment.stored_blocks import EncodedBlock
 
@@ -27,27 +26,6 @@ from cratepy.storage.segment.stored_blocks import EncodedBlock
 _DEAD_FRACTION_MAX: Final = 1 / 3
 #: ``only_expunge_deletes`` skips segments with a smaller fraction of deleted rows.
 _EXPUNGED_FRACTION_MIN: Final = 0.1
-
-
-@dataclass(frozen=True, slots=True)
-class LiveSegment:
-    """A segment together with its deleted rows as of one refresh. ``deletes`` is never mutated, only replaced."""
-
-    segment: Segment
-    deletes: BitMap | None
-    #: Incremented whenever ``deletes`` is replaced. Used in cache keys and file names.
-    generation: int
-
-    @property
-    def deleted(self) -> int:
-        return 0 if self.deletes is None else len(self.deletes)
-
-    @property
-    def live_count(self) -> int:
-        return self.segment.rows - self.deleted
-
-    def is_dead(self, row: int) -> bool:
-        return self.deletes is not None and row in self.deletes
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)

@@ -21,10 +21,9 @@ from pyroaring import BitMap
 from cratepy import limits
 from cratepy.errors import ShardFailed
 from cratepy.records import dataclass
-from cratepy.storage.core import DEFERRABLE_ERRORS, ShardCore
+from cratepy.storage.core.shard_core import DEFERRABLE_ERRORS, ShardCore
 from cratepy.storage.maintenance import segment_files
 from cratepy.storage.maintenance.merge_policy import (
-    LiveSegment,
     MergePlan,
     SegmentSize,
     choose_compaction,
@@ -37,7 +36,7 @@ from cratepy.storage.maintenance.merge_policy import (
 from cratepy.storage.read.lookup import ShardState
 from cratepy.storage.read.vectors import add_vector_indexes, indexed_sources, missing_indexes
 from cratepy.storage.segment.blocks import BEST_COMPRESSION, Layout
-from cratepy.storage.segment.segment import Segment
+from cratepy.storage.segment.segment import LiveSegment, Segment
 from cratepy.storage.segment.stored_blocks import SegmentDamaged
 from cratepy.storage.text.fields import text_fields
 
@@ -271,7 +270,7 @@ class ShardMerger:
                 )
             core.text.add_index(segment, core.layout, core.state.segments, check=check)
             if indexes_vectors:
-                add_vector_indexes(core, segment, between_vectors)
+                add_vector_indexes(core.files, core.directory, segment, core.layout, between_vectors)
             return segment
         except BaseException as error:
             self._clean_up(task.number, error)

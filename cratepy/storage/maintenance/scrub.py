@@ -17,7 +17,7 @@ import google_crc32c
 
 from cratepy import limits
 from cratepy.errors import DiskFull, ShardFailed
-from cratepy.storage.core import ShardCore
+from cratepy.storage.core.shard_core import ShardCore
 from cratepy.storage.io.filesystem import is_disk_full
 from cratepy.storage.manifest import FileEntry, SegmentEntry, read_manifest
 from cratepy.storage.segment.segment import segment_name

@@ -19,7 +19,6 @@ from cratepy.storage.buffer.write_buffer import WriteBuffer
 from cratepy.storage.io.filesystem import FileSystem
 from cratepy.storage.io.hashing import stored_hashes
 from cratepy.storage.maintenance.merge_policy import (
-    LiveSegment,
     MergePlan,
     map_rows_to_merged,
     merged_batches,
@@ -29,13 +28,13 @@ from cratepy.storage.maintenance.merge_policy import (
 )
 from cratepy.storage.manifest import FileEntry, Manifest, SegmentEntry, write_manifest
 from cratepy.storage.recovery import deletes_generation
-from cratepy.storage.replica.term_history import Terms
-from cratepy.storage.replica.tombstones import Tombstones, write_tombstones
 from cratepy.storage.segment.blocks import Layout
 from cratepy.storage.segment.column_cache import ColumnCache
-from cratepy.storage.segment.segment import Segment, open_segment, segment_name
+from cratepy.storage.segment.segment import LiveSegment, Segment, open_segment, segment_name
 from cratepy.storage.segment.segment_writing import sync_segment, write_deletes, write_segment
 from cratepy.storage.segment.shredding import shred_batches, with_subcolumn_fields
+from cratepy.storage.term_history import Terms
+from cratepy.storage.tombstones import Tombstones, write_tombstones
 
 
 def write_buffer(

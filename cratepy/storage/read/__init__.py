@@ -1,5 +1,5 @@
 """Reads rows from a shard copy.
 
-`lookup.py` finds rows by id and `scanning.py` scans blocks; start with these. The other modules provide the column
-cache, adaptive column indexes and vector search.
+`lookup.py` finds rows by id and `scanning.py` scans blocks; start with these. The other modules provide adaptive column
+indexes and vector search.
 """

@@ -18,7 +18,7 @@ import numpy as np
 from cratepy import limits
 from cratepy.storage.operations import ColumnRange
 from cratepy.storage.read.scanning import LiveBlock
-from cratepy.storage.segment.cells import CellReader
+from cratepy.storage.rows.cells import CellReader
 from cratepy.storage.segment.stored_blocks import SegmentDamaged
 from cratepy.types import lazy_compute as pc
 

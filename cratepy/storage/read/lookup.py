@@ -15,15 +15,14 @@ from typing import Any, Final
 import numpy as np
 
 from cratepy.records import dataclass
-from cratepy.storage.buffer.ids import IdArray
-from cratepy.storage.buffer.tuple_rows import TupleBlock
 from cratepy.storage.buffer.write_buffer import UNKNOWN, WriteBuffer
-from cratepy.storage.io.hashing import DROPPED_BITS, hash_id, stored_hashes
-from cratepy.storage.maintenance.merge_policy import LiveSegment
+from cratepy.storage.io.hashing import DROPPED_BITS, hash_id, hash_ids, stored_hashes
+from cratepy.storage.rows.cells import CellReader
+from cratepy.storage.rows.ids import IdArray
+from cratepy.storage.rows.tuple_rows import TupleBlock
 from cratepy.storage.segment.blocks import ID, PRIMARY_TERM, SEQ_NO, SYSTEM_TYPES, VERSION, Block, Layout, to_raw_json
-from cratepy.storage.segment.cells import CellReader
 from cratepy.storage.segment.numeric_take import BlockPositions
-from cratepy.storage.segment.segment import TAKE_ROWS_MIN, Segment
+from cratepy.storage.segment.segment import TAKE_ROWS_MIN, LiveSegment, Segment
 from cratepy.storage.segment.shredding import subcolumn_reader
 from cratepy.storage.segment.stored_blocks import StoredBlock
 from cratepy.types.arrow import MS_PER_DAY, stored_type
@@ -344,3 +343,61 @@ def _system_value(
     if isinstance(holder, WriteBuffer) and source in SYSTEM_TYPES:
         return holder.system_value(row, source)
     return _reader(block, source, layout)(at)
+
+
+def are_all_new(state: ShardState, ids: Sequence[str], hashes: np.ndarray | None = None) -> bool:
+    """Return True if the ids are distinct and none has a row. May return False when in doubt.
+
+    Takes 0.3 µs per id, plus 20 ns per small segment. Pass ``hashes`` if the ids' hashes are already known.
+
+    For a few hundred ids, sets and one search per segment are faster than both single lookups (0.7 µs, plus 0.5 per
+    segment) and :func:`find_rows`, which also computes locations.
+    """
+    buffers = [state.active] if state.frozen is None else [state.active, state.frozen]
+    if len(set(ids)) < len(ids) or not all(buffer.rows_by_id.keys().isdisjoint(ids) for buffer in buffers):
+        return False
+    segments = _overlapping_segments(state, ids)
+    if not segments and not any(buffer.has_index for buffer in buffers):
+        return True
+    if hashes is None:
+        hashes = hash_ids(ids)
+    if any(buffer.has_index and buffer.has_any_hash(hashes) for buffer in buffers):
+        return False
+    stored = stored_hashes(hashes)
+    return not any(_has_any(segment, stored, ids) for segment in segments)
+
+
+def are_all_new_ids(state: ShardState, ids: Sequence[str]) -> bool:
+    """Return True if the ids are distinct and none has a row.
+
+    Like :func:`are_all_new`, but also efficient for an ``IdArray``.
+    """
+    if isinstance(ids, IdArray):
+        return not ids.has_repeats and find_rows(state, ids).is_empty
+    return are_all_new(state, ids)
+
+
+def _overlapping_segments(state: ShardState, ids: Sequence[str]) -> list[Segment]:
+    """Return the segments whose id range overlaps that of ``ids``.
+
+    New rows usually have higher keys than all earlier ones.
+    """
+    segments = [live.segment for live in state.segments]
+    if not any(segment.id_bounds for segment in segments):
+        return segments
+    first, last = min(ids), max(ids)
+    return [
+        one for one in segments if one.id_bounds is None or (one.id_bounds[0] <= last and first <= one.id_bounds[1])
+    ]
+
+
+def _has_any(segment: Segment, wanted: np.ndarray, ids: Sequence[str]) -> bool:
+    """Return True if any row of the segment, live or deleted, has one of the ids.
+
+    ``wanted`` are their stored hashes.
+    """
+    hashes = np.frombuffer(segment.hashes, np.uint32)
+    is_hit = hashes.take(hashes.searchsorted(wanted), mode="clip") == wanted
+    if not np.count_nonzero(is_hit):
+        return False
+    return any(segment.find(int(wanted[hit]), ids[hit]) >= 0 for hit in np.flatnonzero(is_hit).tolist())

@@ -18,13 +18,15 @@ import msgspec
 import numpy as np
 import pyarrow as pa
 
-from cratepy.storage.core import ShardCore
-from cratepy.storage.maintenance.merge_policy import LiveSegment
+from cratepy.errors import ShardFailed
+from cratepy.functions.exact_values import has_large_integer, holds_large_integers
 from cratepy.storage.operations import ColumnRange
+from cratepy.storage.read.lookup import ShardState
 from cratepy.storage.segment.blocks import ID, Layout
 from cratepy.storage.segment.column_cache import ColumnCache, live_rows, take_rows
 from cratepy.storage.segment.dictionary_codes import Codes
-from cratepy.storage.segment.shredding import extract_subcolumn
+from cratepy.storage.segment.segment import LiveSegment
+from cratepy.storage.segment.shredding import extract_subcolumn, shred
 from cratepy.storage.segment.stored_blocks import SegmentDamaged, StoredBlock
 from cratepy.types import lazy_compute as pc
 from cratepy.types.arrow import arrow_type, from_arrow, is_text, to_arrow
@@ -147,7 +149,13 @@ class LiveBlock:
             raise self.fail_as_corrupt(error) from error
 
 
-def live_blocks(core: ShardCore, segments: Sequence[LiveSegment], ranges: Sequence[ColumnRange]) -> list[LiveBlock]:
+def live_blocks(
+    segments: Sequence[LiveSegment],
+    ranges: Sequence[ColumnRange],
+    layout: Layout,
+    cache: ColumnCache,
+    on_corrupt: Callable[[SegmentDamaged], ShardFailed],
+) -> list[LiveBlock]:
     """Return the non-empty blocks of the segments, oldest first, skipping those whose statistics rule
     out ``ranges``.
     """
@@ -155,12 +163,10 @@ def live_blocks(core: ShardCore, segments: Sequence[LiveSegment], ranges: Sequen
     first = 0
     for live in segments:
         for index, block in enumerate(live.segment.blocks):
-            selection = _selection(live, index, core.cache)
+            selection = _selection(live, index, cache)
             count = block.row_count if selection is None else len(selection)
             if count and live.segment.may_match(index, ranges):
-                blocks.append(
-                    LiveBlock(live, index, selection, count, first, core.layout, core.cache, core.fail_as_corrupt)
-                )
+                blocks.append(LiveBlock(live, index, selection, count, first, layout, cache, on_corrupt))
             first += count
     return blocks
 
@@ -256,3 +262,29 @@ def _encode_documents(documents: list[dict[str, Any]]) -> pa.Array:
     offsets = np.concatenate([np.zeros(1, np.int64), ends])
     texts = pa.Array.from_buffers(pa.large_string(), len(documents), [None, pa.py_buffer(offsets), pa.py_buffer(data)])
     return pc.utf8_rtrim(texts, characters="\n").cast(pa.string_view())
+
+
+def stores_large_integer(state: ShardState, blocks: Sequence[LiveBlock], source: str, layout: Layout) -> bool:
+    """Return True if the state's write buffers or ``blocks`` hold an integer beyond 2**53 in this column.
+
+    Most blocks are ruled out by their statistics.
+    """
+    leaf = layout.subcolumns.get(source)
+    for buffer in (state.active, state.frozen):
+        for batch in () if buffer is None else buffer.batches():
+            place = batch.schema.get_field_index(source if leaf is None else leaf.base)
+            if place < 0:
+                continue
+            values: pa.Array = batch.column(place)
+            if holds_large_integers(values if leaf is None else shred(values, [leaf])[0]):
+                return True
+    return any(holds_large_integers(block.column(source)) for block in blocks if _may_be_large(block, source))
+
+
+def _may_be_large(block: LiveBlock, source: str) -> bool:
+    """Return True unless the block's statistics rule out an integer beyond 2**53 in the column."""
+    piece = block.stored.chunk_metadata(source)
+    if piece is None or piece.null_count == block.stored.row_count:
+        return False
+    # Array columns have no min/max.
+    return piece.minimum is None or has_large_integer([piece.minimum, piece.maximum])

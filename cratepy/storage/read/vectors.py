@@ -10,6 +10,7 @@ from __future__ import annotations
 
 import itertools
 from collections.abc import Callable, Sequence
+from pathlib import Path
 from typing import Any, Final, NamedTuple
 
 import msgspec
@@ -17,7 +18,7 @@ import numpy as np
 import pyarrow as pa
 
 from cratepy import limits
-from cratepy.storage.core import ShardCore
+from cratepy.storage.io.filesystem import FileSystem
 from cratepy.storage.io.hashing import checksum_of
 from cratepy.storage.read.scanning import LiveBlock
 from cratepy.storage.segment.blocks import Layout
@@ -57,14 +58,16 @@ def missing_indexes(segment: Segment, layout: Layout) -> list[str]:
     return [source for source in wanted if segment.blocks[0].has(source) and source not in segment.vector_files]
 
 
-def add_vector_indexes(core: ShardCore, segment: Segment, check: Callable[[], None]) -> None:
+def add_vector_indexes(
+    files: FileSystem, directory: Path, segment: Segment, layout: Layout, check: Callable[[], None]
+) -> None:
     """Build and write the missing vector indexes of an unpublished segment.
 
     ``check`` is called regularly and may raise to abort.
     """
-    path = core.directory / segment_name(segment.number)
-    for source in missing_indexes(segment, core.layout):
-        length = core.layout.type_of(source).length or 1
+    path = directory / segment_name(segment.number)
+    for source in missing_indexes(segment, layout):
+        length = layout.type_of(source).length or 1
         index = _empty_index(length)
         for block, first in zip(segment.blocks, segment.starts, strict=False):
             positions, matrix = _to_matrix(block.column(source), length)
@@ -72,9 +75,9 @@ def add_vector_indexes(core: ShardCore, segment: Segment, check: Callable[[], No
                 check()
                 part = slice(start, start + _ADDED_AT_ONCE)
                 index.add(positions[part] + first, matrix[part], threads=1)
-        file = write_file(core.files, path, VECTORS_PREFIX + source, (index.save(),))
+        file = write_file(files, path, VECTORS_PREFIX + source, (index.save(),))
         segment.entry = msgspec.structs.replace(segment.entry, files=(*segment.entry.files, file))
-    segment.map_vector_files(core.files, path)
+    segment.map_vector_files(files, path)
 
 
 def find_nearest(

@@ -1,4 +1,5 @@
-"""The storage side of replication: reading a primary's translog, applying it on a replica, receiving files during peer
-recovery, and the change feed for resizes and subscriptions. Start with `replication.py`, then read `follower.py` and
-`global_checkpoint.py`.
+"""The storage side of replication, peer recovery, resizes and subscriptions.
+
+Start with `replication.py`, then read `follower.py`, which applies a primary's operations on a replica. `incoming.py`
+receives files, and `change_feed.py` reads the changes that resizes and subscriptions copy.
 """

@@ -22,16 +22,16 @@ from cratepy.model.catalog.schema import TableDefinition
 from cratepy.model.cluster.mirrors import ChangeCursor, HashRange, LogPoint
 from cratepy.model.cluster.routing import routing_hashes
 from cratepy.records import dataclass
-from cratepy.storage.core import ShardCore
-from cratepy.storage.io.row_routing import routing_texts
+from cratepy.storage.core.shard_core import ShardCore
 from cratepy.storage.maintenance.maintainer import ShardMaintainer
-from cratepy.storage.maintenance.merge_policy import LiveSegment
 from cratepy.storage.operations import ColumnRange
-from cratepy.storage.replica.log_batches import HistoryTrimmed
-from cratepy.storage.replica.term_history import TermHistory, term_of
+from cratepy.storage.row_routing import routing_texts
 from cratepy.storage.segment.blocks import ID, SEQ_NO, VERSION, Layout, conform_to_schema
 from cratepy.storage.segment.column_cache import live_rows
+from cratepy.storage.segment.segment import LiveSegment
 from cratepy.storage.segment.stored_blocks import SegmentDamaged, StoredBlock
+from cratepy.storage.term_history import TermHistory, term_of
+from cratepy.storage.translog.log_batches import HistoryTrimmed
 from cratepy.types.arrow import stored_type
 
 #: The schema metadata key under which a page lists, as JSON, the sub-columns that may have been widened to double

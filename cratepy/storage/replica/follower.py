@@ -15,11 +15,11 @@ from collections.abc import Callable
 
 from cratepy.errors import StaleRouting
 from cratepy.records import dataclass
-from cratepy.storage.buffer.writer import ShardWriter
-from cratepy.storage.core import ShardCore
-from cratepy.storage.replica.log_batches import LogBatch, LogBatchDecoder, LoggedOperation
-from cratepy.storage.replica.log_reader import LogCursor
-from cratepy.storage.replica.term_history import TermHistory, term_of
+from cratepy.storage.core.shard_core import ShardCore
+from cratepy.storage.term_history import TermHistory, term_of
+from cratepy.storage.translog.log_batches import LogBatch, LogBatchDecoder, LoggedOperation
+from cratepy.storage.translog.log_reader import LogCursor
+from cratepy.storage.write.writer import ShardWriter
 
 _READ_BYTES = 1 << 20
 

@@ -8,15 +8,14 @@ from __future__ import annotations
 from collections.abc import Iterator
 
 from cratepy.errors import StaleRouting
-from cratepy.storage.core import ShardCore
+from cratepy.storage.core.global_checkpoint import GlobalCheckpoint
+from cratepy.storage.core.shard_core import ShardCore
 from cratepy.storage.maintenance.maintainer import ShardMaintainer
 from cratepy.storage.manifest import Manifest
 from cratepy.storage.replica.follower import PrimaryHistory, ShardFollower
-from cratepy.storage.replica.global_checkpoint import GlobalCheckpoint
-from cratepy.storage.replica.log_batches import LogBatch
-from cratepy.storage.replica.log_feed import LogFeed
-from cratepy.storage.replica.log_reader import LogReader
-from cratepy.storage.replica.term_history import TermHistory
+from cratepy.storage.term_history import TermHistory
+from cratepy.storage.translog.log_batches import LogBatch, LogFeed
+from cratepy.storage.translog.log_reader import LogReader
 
 
 class ShardReplication:

@@ -16,7 +16,7 @@ import pyarrow as pa
 from cratepy.errors import StaleRouting
 from cratepy.model.catalog.schema import TableDefinition
 from cratepy.model.catalog.subcolumns import Subcolumn, is_subcolumn_source, subcolumns_of
-from cratepy.storage.segment.cells import CellReader, cast_stored_column, cell_reader
+from cratepy.storage.rows.cells import CellReader, cast_stored_column, cell_reader
 from cratepy.types.arrow import stored_type
 from cratepy.types.data_types import BIGINT, DOUBLE, TEXT, DataType, innermost
 

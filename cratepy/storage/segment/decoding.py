@@ -15,7 +15,7 @@ import msgspec
 import numpy as np
 import pyarrow as pa
 
-from cratepy.storage.segment.cells import CellReader, bit_reader, cell_reader
+from cratepy.storage.rows.cells import CellReader, bit_reader, cell_reader
 from cratepy.storage.segment.encoding import (
     ALPHABET,
     GROUP_ROWS,

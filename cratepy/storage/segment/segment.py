@@ -32,16 +32,16 @@ import pyarrow as pa
 from pyroaring import BitMap
 
 from cratepy.errors import ShardFailed
-from cratepy.storage.buffer.ids import IdArray
+from cratepy.records import dataclass
 from cratepy.storage.io.filesystem import FileSystem
 from cratepy.storage.io.hashing import checksum_of
 from cratepy.storage.manifest import FileEntry, SegmentEntry
 from cratepy.storage.operations import ColumnRange
+from cratepy.storage.rows.ids import IdArray
 from cratepy.storage.segment.blocks import ID
 from cratepy.storage.segment.column_cache import ColumnCache
-from cratepy.storage.segment.encoding import Encoding, is_fixed_width
+from cratepy.storage.segment.encoding import ColumnChunk, Encoding, is_fixed_width
 from cratepy.storage.segment.numeric_take import BlockPositions, NumberColumn
-from cratepy.storage.segment.segment_meta import SegmentMeta, decode_meta
 from cratepy.storage.segment.statistics import BlockStatistics, may_match
 from cratepy.storage.segment.stored_blocks import SegmentDamaged, StoredBlock, StoredColumns
 from cratepy.types.data_types import TEXT
@@ -65,6 +65,25 @@ _IS_TABLE_COLUMN: Final = re.compile("c[0-9]+").fullmatch
 
 #: From this many rows on, numbers are read with one numpy take instead of cell by cell.
 TAKE_ROWS_MIN: Final = 16
+
+
+class BlockMeta(msgspec.Struct, frozen=True, array_like=True):
+    rows: int
+    #: One column chunk for each column, in schema order.
+    pieces: list[ColumnChunk]
+
+
+class SegmentMeta(msgspec.Struct, frozen=True, array_like=True):
+    #: An Arrow IPC schema message with the column names and storage types.
+    schema: bytes
+    blocks: list[BlockMeta]
+    codec: str
+    #: True if the writer guaranteed that all strings are valid UTF-8. Earlier versions did not.
+    has_sound_texts: bool = False
+
+
+#: Created at import, because msgspec crashes if two threads first inspect a type concurrently.
+decode_meta: Final = msgspec.msgpack.Decoder(SegmentMeta).decode
 
 
 def segment_name(number: int) -> str:
@@ -383,6 +402,27 @@ class Segment:
         by_row: np.ndarray = np.empty(self.rows, dtype=np.uint32)
         by_row[np.frombuffer(self._row_of_hash, dtype=np.uint32)] = np.frombuffer(self.hashes, dtype=np.uint32)
         return by_row
+
+
+@dataclass(frozen=True, slots=True)
+class LiveSegment:
+    """A segment together with its deleted rows as of one refresh. ``deletes`` is never mutated, only replaced."""
+
+    segment: Segment
+    deletes: BitMap | None
+    #: Incremented whenever ``deletes`` is replaced. Used in cache keys and file names.
+    generation: int
+
+    @property
+    def deleted(self) -> int:
+        return 0 if self.deletes is None else len(self.deletes)
+
+    @property
+    def live_count(self) -> int:
+        return self.segment.rows - self.deleted
+
+    def is_dead(self, row: int) -> bool:
+        return self.deletes is not None and row in self.deletes
 
 
 def _hash_filter(hashes: np.ndarray) -> tuple[int, bytes]:

@@ -32,9 +32,10 @@ from cratepy.storage.segment.segment import (
     IDS_MAGIC,
     META,
     META_MAGIC,
+    BlockMeta,
+    SegmentMeta,
     segment_name,
 )
-from cratepy.storage.segment.segment_meta import BlockMeta, SegmentMeta
 from cratepy.storage.segment.sketches import build_sketch
 from cratepy.storage.segment.statistics import value_bounds
 from cratepy.storage.segment.stored_blocks import ZSTD, EncodedBlock

@@ -26,8 +26,8 @@ from cratepy.types.arrow import arrow_type, stored_type, to_arrow
 from cratepy.types.data_types import DataType, TypeKind
 
 if TYPE_CHECKING:
+    from cratepy.storage.rows.cells import CellReader
     from cratepy.storage.segment.blocks import Layout
-    from cratepy.storage.segment.cells import CellReader
 
 #: The type kinds that Arrow's JSON reader parses exactly like the subscript operator, and the Arrow type to parse each
 #: as.

@@ -15,7 +15,7 @@ from typing import Final
 import numpy as np
 import pyarrow as pa
 
-from cratepy.storage.io.bulk_hashing import splitmix64
+from cratepy.storage.io.hashing import splitmix64
 from cratepy.storage.segment.decoding import read_dictionary
 from cratepy.storage.segment.dictionary_codes import has_codes, read_codes
 from cratepy.storage.segment.encoding import ColumnChunk, Encoding, is_fixed_width

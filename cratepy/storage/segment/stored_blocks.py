@@ -18,7 +18,7 @@ from cratepy import limits
 from cratepy.errors import ShardFailed
 from cratepy.records import dataclass
 from cratepy.storage.io.hashing import checksum_of
-from cratepy.storage.segment.cells import CellReader, cast_stored_column, cell_reader
+from cratepy.storage.rows.cells import CellReader, cast_stored_column, cell_reader
 from cratepy.storage.segment.column_cache import VIEW_BYTES, ColumnCache, take_string_views
 from cratepy.storage.segment.decoding import chunk_reader, decode, decode_views
 from cratepy.storage.segment.dictionary_codes import Codes, has_codes, read_codes

@@ -11,8 +11,8 @@ from typing import Any, Final
 import numpy as np
 import pyarrow as pa
 
-from cratepy.storage.maintenance.merge_policy import LiveSegment
 from cratepy.storage.segment.blocks import ID, Layout, to_raw_json
+from cratepy.storage.segment.segment import LiveSegment
 from cratepy.types.arrow import arrow_type, to_arrow
 
 #: Up to this many rows of a block are read cell by cell. Selecting from a block's column costs 20 to 200 µs.

@@ -14,7 +14,7 @@ import tantivy
 from pyroaring import BitMap
 
 from cratepy.records import dataclass
-from cratepy.storage.maintenance.merge_policy import LiveSegment
+from cratepy.storage.segment.segment import LiveSegment
 from cratepy.storage.text.formats import TIE_FIELD
 from cratepy.storage.text.view import SearchableGroup
 

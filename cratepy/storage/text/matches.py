@@ -11,7 +11,7 @@ from typing import TYPE_CHECKING, Final
 
 import numpy as np
 
-from cratepy.storage.maintenance.merge_policy import LiveSegment
+from cratepy.storage.segment.segment import LiveSegment
 from cratepy.storage.text.failures import translating_errors
 from cratepy.storage.text.hits import hit_count, matching_rows, rows_within
 from cratepy.storage.text.queries import EVERYTHING, NOTHING, BuiltQuery

@@ -21,10 +21,9 @@ import pyarrow as pa
 from cratepy import limits
 from cratepy.model.catalog.full_text import TextQuery
 from cratepy.storage.io.filesystem import FileSystem
-from cratepy.storage.maintenance.merge_policy import LiveSegment
 from cratepy.storage.operations import SearchRequest
 from cratepy.storage.segment.blocks import DEFAULT_CODEC, Layout
-from cratepy.storage.segment.segment import Segment, segment_name
+from cratepy.storage.segment.segment import LiveSegment, Segment, segment_name
 from cratepy.storage.segment.stored_blocks import SegmentDamaged
 from cratepy.storage.text.building import build_text_index
 from cratepy.storage.text.failures import TextIndexFailed, translate_error, translating_errors

@@ -12,9 +12,9 @@ from __future__ import annotations
 from collections.abc import Callable, Sequence
 from typing import Any, Final
 
-from cratepy.storage.maintenance.merge_policy import LiveSegment
 from cratepy.storage.operations import SearchRequest
 from cratepy.storage.segment.blocks import Layout
+from cratepy.storage.segment.segment import LiveSegment
 from cratepy.storage.segment.stored_blocks import SegmentDamaged
 from cratepy.storage.text.failures import translating_errors
 from cratepy.storage.text.queries import Always, BuiltQuery, QueryBuilder

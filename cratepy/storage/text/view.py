@@ -28,8 +28,7 @@ import tantivy
 
 from cratepy.records import dataclass
 from cratepy.storage.io.filesystem import FileSystem
-from cratepy.storage.maintenance.merge_policy import LiveSegment
-from cratepy.storage.segment.segment import segment_name
+from cratepy.storage.segment.segment import LiveSegment, segment_name
 from cratepy.storage.segment.stored_blocks import SegmentDamaged
 from cratepy.storage.text.analyzers import get_analyzer
 from cratepy.storage.text.failures import TextIndexFailed, translating_errors

@@ -17,14 +17,23 @@ import queue
 import threading
 from collections import deque
 from collections.abc import Callable
+from typing import Protocol
 
 from cratepy import limits
 from cratepy.errors import ShardFailed, TooManyRequests
-from cratepy.storage.shard import Shard
 
 DurabilityCallback = Callable[[BaseException | None], None]
 
 _log = logging.getLogger(__name__)
+
+
+class Syncable(Protocol):
+    """What the committer needs of a shard copy."""
+
+    @property
+    def synced_position(self) -> int: ...
+
+    def sync(self) -> None: ...
 
 
 class Committer:
@@ -38,9 +47,9 @@ class Committer:
         self.listeners: list[Callable[[], None]] = []
         self._lock = threading.Lock()
         #: The shards that are queued or being synced, each with the waiters for its next sync.
-        self._waiting: dict[Shard, list[tuple[int, DurabilityCallback]]] = {}
+        self._waiting: dict[Syncable, list[tuple[int, DurabilityCallback]]] = {}
         self._waiters = 0
-        self._queue: deque[Shard] = deque()
+        self._queue: deque[Syncable] = deque()
         self._is_drained = threading.Condition(self._lock)
         self._threads: list[threading.Thread] = []
         #: True if the main committer thread is asleep or about to be. A caller that sees this wakes it with a token.
@@ -53,7 +62,7 @@ class Committer:
         self._syncs_ended = 0
         self._closing = threading.Event()
 
-    def wait(self, shard: Shard, position: int, done: DurabilityCallback) -> None:
+    def wait(self, shard: Syncable, position: int, done: DurabilityCallback) -> None:
         """Register ``done`` to be called on a committer thread once the translog is durable up to ``position``, or has
         failed.
 
@@ -152,7 +161,7 @@ class Committer:
                     self._is_drained.notify_all()
         return True
 
-    def _commit(self, shard: Shard, waiters: list[tuple[int, DurabilityCallback]]) -> None:
+    def _commit(self, shard: Syncable, waiters: list[tuple[int, DurabilityCallback]]) -> None:
         """Sync the shard if necessary, then call each waiter with None or the error, and then the listeners."""
         error: BaseException = ShardFailed(f"The translog of {shard} was synced, but not as far as it was written")
         if shard.synced_position < max(position for position, _ in waiters):

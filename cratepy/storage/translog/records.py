@@ -7,7 +7,7 @@ order reproduces the shard.
   payload: header length (u32) | header (msgpack array) | body
 
 A large batch stores its ids as the last column of the body instead of in the header (kind ``rows``). The body of a
-single row may be a msgpack array of its SQL values (kind ``row``, see :mod:`cratepy.storage.buffer.tuple_rows`).
+single row may be a msgpack array of its SQL values (kind ``row``, see :mod:`cratepy.storage.rows.tuple_rows`).
 """
 
 from __future__ import annotations
@@ -19,8 +19,8 @@ from typing import Final, Literal
 import msgspec
 import pyarrow as pa
 
-from cratepy.storage.buffer.ids import IdArray
 from cratepy.storage.operations import Refusal
+from cratepy.storage.rows.ids import IdArray
 
 _ID: Final = "_id"
 _LENGTH: Final = struct.Struct("<I")

@@ -20,13 +20,11 @@ import pyarrow as pa
 
 from cratepy import limits
 from cratepy.errors import BadRequest
-from cratepy.storage.buffer.ids import IdArray
-from cratepy.storage.buffer.tuple_rows import TupleRow
 from cratepy.storage.io.filesystem import FileSystem, is_disk_full
 from cratepy.storage.operations import Refusal
-from cratepy.storage.recovery import Replay
-from cratepy.storage.replica.log_batches import LoggedOperation
-from cratepy.storage.replica.log_feed import LogFeed
+from cratepy.storage.rows.ids import IdArray
+from cratepy.storage.rows.tuple_rows import TupleRow
+from cratepy.storage.translog.log_batches import LogFeed, LoggedOperation
 from cratepy.storage.translog.records import (
     MARK,
     NO_SCHEMA,
@@ -37,6 +35,7 @@ from cratepy.storage.translog.records import (
     encode_schema,
     schema_with_ids,
 )
+from cratepy.storage.translog.replay import Replay
 from cratepy.storage.translog.translog_file import create_translog
 
 

@@ -318,3 +318,11 @@ class TranslogReader:
                     f"{self._path} is damaged: the record at byte {self.end} is bad although it had been written safely"
                 )
             at = tail.find(_RECORD_MAGIC_BYTES, at + 1)
+
+
+def translog_generation(name: str) -> int:
+    """Return the generation in the name of a translog file. Raises ShardFailed if there is none."""
+    number = name.removeprefix(PREFIX)
+    if not number.isdecimal():
+        raise ShardFailed(f"{name} is not a valid translog file name")
+    return int(number)

@@ -14,10 +14,10 @@ from cratepy.clock import FakeClock
 from cratepy.errors import CopiesBehind, StaleRouting
 from cratepy.model.cluster.state import ClusterState, ShardCopy, ShardRouting, TableState
 from cratepy.shards.lifecycle.searchable_copies import SearchableCopies
+from cratepy.storage.core.global_checkpoint import GlobalCheckpoint
 from cratepy.storage.replica.follower import PrimaryHistory
-from cratepy.storage.replica.global_checkpoint import GlobalCheckpoint
-from cratepy.storage.replica.term_history import TermHistory
 from cratepy.storage.store import ShardStore
+from cratepy.storage.term_history import TermHistory
 from tests.execution.fakes import FakeCluster
 from tests.storage.shards import insert, table
 

@@ -9,7 +9,7 @@ from pathlib import Path
 import pytest
 
 from cratepy.shards.replication.group import ReplicationGroup
-from cratepy.storage.replica.global_checkpoint import NO_REPLICAS
+from cratepy.storage.core.global_checkpoint import NO_REPLICAS
 from tests.storage.shards import insert, open_shard
 
 

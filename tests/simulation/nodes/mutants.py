@@ -12,11 +12,11 @@ from cratepy.cluster.transport.pending_reply import PendingReply
 from cratepy.shards.primary.remote_writes import RemoteWrites
 from cratepy.shards.replication.replica_messages import ReplicaId
 from cratepy.shards.replication.replicas import ReplicaHost
-from cratepy.storage.replica.deduplication import RequestDeduplicator
+from cratepy.storage.core.deduplication import RequestDeduplicator
+from cratepy.storage.core.global_checkpoint import GlobalCheckpoint
 from cratepy.storage.replica.follower import ShardFollower
-from cratepy.storage.replica.global_checkpoint import GlobalCheckpoint
-from cratepy.storage.replica.term_history import TermHistory
 from cratepy.storage.shard import Shard
+from cratepy.storage.term_history import TermHistory
 from tests.crash.disk import Faults
 from tests.simulation.replication_mutants import RULE_MUTANTS
 

@@ -8,9 +8,9 @@ import numpy as np
 import pyarrow as pa
 import pytest
 
-from cratepy.storage.buffer.ids import IdArray
 from cratepy.storage.buffer.write_buffer import UNKNOWN, WriteBuffer
 from cratepy.storage.io.hashing import hash_id
+from cratepy.storage.rows.ids import IdArray
 
 
 @pytest.mark.parametrize("seed", range(8))

@@ -11,7 +11,7 @@ from cratepy.errors import StaleRouting
 from cratepy.model.cluster.mirrors import HashRange, MirrorSource, Resize
 from cratepy.model.cluster.routing import routing_hash
 from cratepy.storage.operations import WriteBatch
-from cratepy.storage.replica.log_batches import HistoryTrimmed
+from cratepy.storage.translog.log_batches import HistoryTrimmed
 from tests.storage.shards import delete, insert, open_shard, rows, scanned, table
 
 ALL = HashRange(4, 0, 4)

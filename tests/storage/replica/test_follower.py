@@ -10,12 +10,12 @@ import pytest
 
 from cratepy.clock import FakeClock
 from cratepy.errors import CopiesBehind, StaleRouting
+from cratepy.storage.core.global_checkpoint import GlobalCheckpoint
 from cratepy.storage.replica.follower import Diverged, OutOfOrder, PrimaryHistory
-from cratepy.storage.replica.global_checkpoint import GlobalCheckpoint
-from cratepy.storage.replica.log_batches import HistoryTrimmed
-from cratepy.storage.replica.log_reader import LogCursor, LogReader
-from cratepy.storage.replica.term_history import TermHistory, term_of
 from cratepy.storage.shard import Shard
+from cratepy.storage.term_history import TermHistory, term_of
+from cratepy.storage.translog.log_batches import HistoryTrimmed
+from cratepy.storage.translog.log_reader import LogCursor, LogReader
 from tests.storage.shards import delete, insert, open_shard
 
 SOURCES = ("_id", "c1", "c2", "_seq_no", "_primary_term", "_version")

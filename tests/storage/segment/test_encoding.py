@@ -13,7 +13,7 @@ import pytest
 
 from cratepy.clock import FakeClock
 from cratepy.model.cluster.routing import IdGenerator
-from cratepy.storage.segment.cells import cell_reader
+from cratepy.storage.rows.cells import cell_reader
 from cratepy.storage.segment.decoding import chunk_reader, decode, decode_views
 from cratepy.storage.segment.encoding import ColumnChunk, Encoding, encode
 from cratepy.storage.segment.statistics import value_bounds

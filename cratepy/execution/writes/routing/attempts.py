@@ -39,8 +39,8 @@ from cratepy.shards.primary.local_primary import may_decide_writes
 from cratepy.shards.primary.primary_routing import newer_than
 from cratepy.shards.primary.write_requests import WRITE, ShardWrite, ShardWritten, encode_rows, make_done_reply
 from cratepy.shards.primary.writer import PrimaryWriter
-from cratepy.storage.buffer.tuple_rows import TupleRow
 from cratepy.storage.io.schema_cache import SchemaCache
+from cratepy.storage.rows.tuple_rows import TupleRow
 
 WAIT_FOR_ACTIVE: Final = "write.wait_for_active_shards"
 

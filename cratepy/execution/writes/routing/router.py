@@ -46,8 +46,8 @@ from cratepy.records import dataclass
 from cratepy.shards.primary.local_primary import may_decide_writes
 from cratepy.shards.primary.write_requests import WRITE, ShardWritten, make_done_reply
 from cratepy.shards.primary.writer import PrimaryWriter
-from cratepy.storage.buffer.tuple_rows import TupleRow
 from cratepy.storage.operations import WriteBatch, WriteResult
+from cratepy.storage.rows.tuple_rows import TupleRow
 from cratepy.storage.shard import Shard
 
 

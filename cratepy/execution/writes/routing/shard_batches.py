@@ -17,10 +17,10 @@ from cratepy.model.cluster.partitions import resolve_shard_key
 from cratepy.model.cluster.routing import possible_shards, shards_of
 from cratepy.model.cluster.state import ClusterState
 from cratepy.records import dataclass
-from cratepy.storage.buffer.ids import IdArray, ids_at
-from cratepy.storage.buffer.tuple_rows import TupleRow
-from cratepy.storage.io.row_routing import routing_texts
 from cratepy.storage.operations import WriteBatch
+from cratepy.storage.row_routing import routing_texts
+from cratepy.storage.rows.ids import IdArray, ids_at
+from cratepy.storage.rows.tuple_rows import TupleRow
 
 Kind = Literal["insert", "index", "delete"]
 #: If a shard gets less than this fraction (1/n) of the rows, each batch is copied instead of sliced.

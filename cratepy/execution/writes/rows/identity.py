@@ -19,8 +19,8 @@ from cratepy.model.catalog.subcolumns import Subcolumn
 from cratepy.model.cluster.partitions import NO_SHARD, PartitionValues, make_shard_key, partitions_of, shard_key_of_row
 from cratepy.model.cluster.routing import composite_id, key_array, key_text, key_texts, routing_hashes, shards_of
 from cratepy.model.cluster.state import ClusterState
-from cratepy.storage.buffer.ids import IdArray
-from cratepy.storage.buffer.tuple_rows import TupleRow
+from cratepy.storage.rows.ids import IdArray
+from cratepy.storage.rows.tuple_rows import TupleRow
 from cratepy.storage.segment.shredding import shred
 from cratepy.types import lazy_compute as pc
 from cratepy.types.arrow import from_arrow

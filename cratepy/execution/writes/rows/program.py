@@ -55,7 +55,7 @@ from cratepy.model.plan.expressions import Expression, Literal, Parameter
 from cratepy.model.plan.plans import InsertPlan, StatementContext, UpdatePlan
 from cratepy.model.plan.relations import Item
 from cratepy.records import dataclass
-from cratepy.storage.buffer.tuple_rows import TupleRow
+from cratepy.storage.rows.tuple_rows import TupleRow
 from cratepy.types.data_types import UNDEFINED, DataType, Field, TypeKind, innermost
 from cratepy.types.memory_checks import TooLargeForEventLoop, call_on_event_loop
 

@@ -19,9 +19,9 @@ from cratepy.model.plan.expressions import Column
 from cratepy.model.plan.plans import ConflictAction, DeletePlan, QueryPlan, RefreshPlan, UpdatePlan
 from cratepy.model.plan.relations import Item, OutputColumn, RowCount
 from cratepy.shards.primary.write_requests import WRITE
+from cratepy.storage.core.global_checkpoint import GlobalCheckpoint
 from cratepy.storage.operations import WriteBatch
-from cratepy.storage.replica.global_checkpoint import GlobalCheckpoint
-from cratepy.storage.replica.log_batches import LogBatchDecoder
+from cratepy.storage.translog.log_batches import LogBatchDecoder
 from cratepy.types.data_types import BIGINT, INTEGER, TEXT
 from tests.execution.writes.changing import by_key, update
 from tests.execution.writes.fakes import (

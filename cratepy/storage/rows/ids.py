@@ -12,7 +12,7 @@ from typing import overload
 import numpy as np
 import pyarrow as pa
 
-from cratepy.storage.io.bulk_hashing import hash_array
+from cratepy.storage.io.hashing import hash_array
 from cratepy.storage.io.integer_strings import parse_canonical_integers
 
 

@@ -8,8 +8,8 @@ from typing import Any
 import pyarrow as pa
 import pytest
 
-from cratepy.storage.buffer.tuple_rows import TupleRow, decode_tuple_row, tuples_to_batch
 from cratepy.storage.operations import WriteBatch
+from cratepy.storage.rows.tuple_rows import TupleRow, decode_tuple_row, tuples_to_batch
 from cratepy.types.arrow import from_arrow, stored_type, to_arrow
 from cratepy.types.data_types import BIGINT, BOOLEAN, DATE, DOUBLE, INTEGER, REAL, TEXT, TIMESTAMPTZ, DataType, array_of
 from tests.storage.shards import open_shard, table

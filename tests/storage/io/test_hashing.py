@@ -8,8 +8,7 @@ import pyarrow as pa
 import pytest
 import xxhash
 
-from cratepy.storage.io.bulk_hashing import hash_array
-from cratepy.storage.io.hashing import hash_id, hash_ids
+from cratepy.storage.io.hashing import hash_array, hash_id, hash_ids
 
 
 @pytest.mark.parametrize("length", [*range(140), 200, 240, 241, 1_000])

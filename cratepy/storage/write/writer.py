@@ -16,19 +16,18 @@ import pyarrow as pa
 
 from cratepy import limits
 from cratepy.errors import BadRequest, CrateError, NotUtf8, ShardFailed, StaleRouting
-from cratepy.storage.buffer.decisions import Decision, decide, decide_all_new, decide_distinct
-from cratepy.storage.buffer.ids import IdArray
-from cratepy.storage.buffer.new_ids import are_all_new
-from cratepy.storage.buffer.tuple_rows import TupleRow
 from cratepy.storage.buffer.write_buffer import WriteBuffer
-from cratepy.storage.core import ShardCore
+from cratepy.storage.core.shard_core import ShardCore
 from cratepy.storage.io.filesystem import is_disk_full
-from cratepy.storage.maintenance.merge_policy import LiveSegment
 from cratepy.storage.operations import WriteBatch, WriteResult
-from cratepy.storage.read.lookup import RowHolder, find_row, find_rows, row_version_info
-from cratepy.storage.replica.log_batches import LoggedOperation
+from cratepy.storage.read.lookup import RowHolder, are_all_new, find_row, find_rows, row_version_info
+from cratepy.storage.rows.ids import IdArray
+from cratepy.storage.rows.tuple_rows import TupleRow
+from cratepy.storage.segment.segment import LiveSegment
 from cratepy.storage.segment.stored_blocks import SegmentDamaged
+from cratepy.storage.translog.log_batches import LoggedOperation
 from cratepy.storage.translog.records import RecordHeader
+from cratepy.storage.write.decisions import Decision, decide, decide_all_new, decide_distinct
 from cratepy.types.utf8 import find_invalid_utf8, is_utf8
 
 #: A larger batch is split in two, so that each translog record stays below its size limit.

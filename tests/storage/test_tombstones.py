@@ -12,8 +12,8 @@ import pytest
 from cratepy import limits
 from cratepy.errors import ShardFailed
 from cratepy.model.cluster.mirrors import HashRange
-from cratepy.storage.replica.log_batches import HistoryTrimmed
-from cratepy.storage.replica.tombstones import PREFIX
+from cratepy.storage.tombstones import PREFIX
+from cratepy.storage.translog.log_batches import HistoryTrimmed
 from tests.storage.shards import delete, insert, open_shard, table
 from tests.storage.simulated_disk import SimulatedDisk
 

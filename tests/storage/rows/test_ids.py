@@ -6,8 +6,8 @@ import numpy as np
 import pyarrow as pa
 import pytest
 
-from cratepy.storage.buffer.ids import IdArray
 from cratepy.storage.io.hashing import hash_id
+from cratepy.storage.rows.ids import IdArray
 
 
 def test_an_id_array_behaves_like_the_sequence_it_was_made_from() -> None:

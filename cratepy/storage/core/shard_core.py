@@ -24,18 +24,18 @@ from cratepy.clock import Clock
 from cratepy.errors import CopiesBehind, DiskFull, ShardFailed, StaleRouting
 from cratepy.model.catalog.schema import TableDefinition
 from cratepy.records import dataclass
+from cratepy.storage.core.deduplication import RequestDeduplicator
+from cratepy.storage.core.global_checkpoint import GlobalCheckpoint
 from cratepy.storage.io.filesystem import FileSystem, is_disk_full
 from cratepy.storage.manifest import Manifest
 from cratepy.storage.read.lookup import ShardState
-from cratepy.storage.replica.deduplication import RequestDeduplicator
-from cratepy.storage.replica.global_checkpoint import GlobalCheckpoint
-from cratepy.storage.replica.term_history import Terms, with_term
-from cratepy.storage.replica.tombstones import Tombstones
 from cratepy.storage.segment.blocks import Layout
 from cratepy.storage.segment.column_cache import ColumnCache
 from cratepy.storage.segment.stored_blocks import SegmentDamaged
+from cratepy.storage.term_history import Terms, with_term
 from cratepy.storage.text.failures import TextIndexFailed
 from cratepy.storage.text.shard_text import ShardText
+from cratepy.storage.tombstones import Tombstones
 from cratepy.storage.translog.shard_log import ShardLog
 
 #: The errors that defer maintenance. No data is lost, and the work is retried later.

@@ -15,7 +15,7 @@ import msgspec
 import pyarrow as pa
 
 from cratepy.records import dataclass
-from cratepy.storage.segment.cells import CellReader
+from cratepy.storage.rows.cells import CellReader
 from cratepy.types.arrow import MS_PER_DAY
 from cratepy.types.data_types import DataType
 

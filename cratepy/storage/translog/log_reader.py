@@ -8,8 +8,7 @@ from __future__ import annotations
 from pathlib import Path
 
 from cratepy.storage.io.filesystem import FileSystem
-from cratepy.storage.replica.log_batches import HistoryTrimmed, LogBatch
-from cratepy.storage.replica.log_feed import LogFeed
+from cratepy.storage.translog.log_batches import HistoryTrimmed, LogBatch, LogFeed
 from cratepy.storage.translog.records import RecordHeader, decode_record, decode_rows, decode_schema
 from cratepy.storage.translog.shard_log import ShardLog
 from cratepy.storage.translog.translog_file import HEADER_BYTES, PREFIX, TranslogReader, translog_name

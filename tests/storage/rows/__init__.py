@@ -1,0 +1,1 @@
+"""Tests the in-memory forms of rows and ids."""

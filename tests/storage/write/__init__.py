@@ -1,0 +1,1 @@
+"""Tests the checks that a write goes through."""
