@@ -12,7 +12,9 @@ from concurrent.futures import Future, ThreadPoolExecutor
 from cratepy.errors import ShardFailed
 from cratepy.storage import recovery
 from cratepy.storage.buffer.write_buffer import WriteBuffer
-from cratepy.storage.core.shard_core import DEFERRABLE_ERRORS, ShardCore
+from cratepy.storage.core.health import DEFERRABLE_ERRORS
+from cratepy.storage.core.history import OperationHistory
+from cratepy.storage.core.shard_core import ShardCore
 from cratepy.storage.maintenance.maintainer import ShardMaintainer
 from cratepy.storage.manifest import Manifest
 from cratepy.storage.read.lookup import ShardState
@@ -41,19 +43,21 @@ def open_copy(
     """
     files, directory = core.files, core.directory
     started = core.clock.monotonic()
-    core.was_created = create and recovery.create_if_missing(
+    core.counters.was_created = create and recovery.create_if_missing(
         files, directory, _first_manifest(core, primary_term), file_id=core.new_file_id()
     )
     core.manifest = manifest = recovery.read_current_manifest(files, directory)
     named = (manifest.table_uuid, manifest.shard, manifest.allocation_id)
-    if named != (core.table_uuid, core.shard, core.allocation_id):
+    if named != (core.layout.definition.uuid, core.shard, core.allocation_id):
         raise ShardFailed(f"{directory} belongs to another shard copy: {named}")
-    if not core.was_created:
+    if not core.counters.was_created:
         # A killed process may have left unsynced names. Sync them, so that the removals below are final.
         files.sync_directory(directory)
         recovery.remove_orphans(files, directory, manifest)
-    core.primary_term = max(primary_term, manifest.primary_term)
-    core.max_seq_no = core.flushed_seq_no = core.visible_seq_no = manifest.max_seq_no
+    core.history = OperationHistory(
+        max_seq_no=manifest.max_seq_no, primary_term=max(primary_term, manifest.primary_term), terms=manifest.terms
+    )
+    core.visibility.seq_no = manifest.max_seq_no
     core.next_segment = manifest.next_segment
     if manifest.max_seq_no >= 0:
         core.deduplicator.forget()
@@ -62,14 +66,14 @@ def open_copy(
     )
     core.update_tombstone_retention()
     core.state = ShardState(WriteBuffer(), None, recovery.open_segments(files, directory, manifest, core.cache))
-    core.terms = manifest.terms
     # A copy opened as primary does not yet know what the other copies have, and its replay ends with a flush.
-    core.is_fully_replicated = core.was_created or following is not None
+    core.role.is_fully_replicated = core.counters.was_created or following is not None
     follower = _replay(core, writer, maintainer, following)
-    core.opened_seq_nos = (min(manifest.local_checkpoint, manifest.max_seq_no), core.max_seq_no)
+    core.role.checkpoint_at_open = min(manifest.local_checkpoint, manifest.max_seq_no)
+    core.role.seq_no_at_open = core.history.max_seq_no
     if following is None:
-        core.record_term(core.max_seq_no + 1, core.primary_term)
-    core.opening_s = core.clock.monotonic() - started
+        core.history.begin_term(core.history.primary_term)
+    core.counters.opening_s = core.clock.monotonic() - started
     return follower
 
 
@@ -84,13 +88,13 @@ def _replay(
     The final flush follows Elasticsearch. If a translog fsync failed before the last process ended, the page cache may
     show data that never reached the disk, and no newly acknowledged write may depend on that data.
     """
-    replay = Replay(core.files, core.directory, core.manifest, is_new=core.was_created)
+    replay = Replay(core.files, core.directory, core.manifest, is_new=core.counters.was_created)
     is_past_checkpoint = False
     with _BackgroundRefresher(core, maintainer) as refresher:
         ends = () if following is None else {following.global_checkpoint, *following.lineage.term_ends()}
         for header, ids, rows, size in replay.operations(ends):
             last_seq_no = header.first_seq_no + len(ids) - 1
-            if last_seq_no <= core.max_seq_no and replay.is_past_first:
+            if last_seq_no <= core.history.max_seq_no and replay.is_past_first:
                 continue  # A replica logged it again when it started a new generation.
             if following is not None and not following.is_replicated(last_seq_no, header.primary_term):
                 is_past_checkpoint = True
@@ -98,27 +102,27 @@ def _replay(
                 continue
             with core.write_lock:
                 writer.apply_logged(header, ids, rows, size)
-            if core.state.active.buffered_bytes > core.buffer_bytes_max:
+            if core.state.active.buffered_bytes > maintainer.buffer_bytes_max:
                 refresher.refresh()
-    core.log = ShardLog(core.files, core.directory, replay, max_seq_no=core.max_seq_no)
-    core.is_open = True
+    core.log = ShardLog(core.files, core.directory, replay, max_seq_no=core.history.max_seq_no)
+    core.health.is_open = True
     # Drop the memory maps of the translogs, so that a flush can free them.
     del replay
     follower = None
     if following is not None:
-        core.is_primary = False
-        follower = ShardFollower(core, writer, maintainer.flush)
+        core.role.is_primary = False
+        follower = ShardFollower(core, writer, maintainer)
         follower.load(following)
     # Searches may have seen any of the replayed operations before the copy was closed.
-    core.required_visible_seq_no = core.max_seq_no
+    core.visibility.required_seq_no = core.history.max_seq_no
     maintainer.refresh_if_possible()
     # If the refresh succeeded there is nothing to index. Otherwise gets must find the rows in the buffer.
     writer.index_pending_rows()
-    if core.log.operations and not core.is_maintenance_deferred:
+    if core.log.operations and not core.health.is_maintenance_deferred:
         try:
             maintainer.flush()
         except DEFERRABLE_ERRORS:
-            assert core.is_maintenance_deferred, "the translog stays, and a flush is tried again later"
+            assert core.health.is_maintenance_deferred, "the translog stays, and a flush is tried again later"
     return follower
 
 
@@ -165,7 +169,7 @@ class _BackgroundRefresher:
 
 def _first_manifest(core: ShardCore, primary_term: int) -> Manifest:
     return Manifest(
-        table_uuid=core.table_uuid,
+        table_uuid=core.layout.definition.uuid,
         shard=core.shard,
         allocation_id=core.allocation_id,
         revision=1,

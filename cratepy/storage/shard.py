@@ -28,7 +28,8 @@ from cratepy.errors import ShardFailed
 from cratepy.model.catalog.full_text import TextQuery
 from cratepy.model.catalog.schema import TableDefinition
 from cratepy.storage.core.global_checkpoint import GlobalCheckpoint
-from cratepy.storage.core.shard_core import DEFERRABLE_ERRORS, ShardCore
+from cratepy.storage.core.health import DEFERRABLE_ERRORS
+from cratepy.storage.core.shard_core import ShardCore
 from cratepy.storage.io.filesystem import FileSystem
 from cratepy.storage.maintenance.maintainer import ShardMaintainer
 from cratepy.storage.maintenance.merger import Pause, ShardMerger, no_pause
@@ -108,18 +109,17 @@ class Shard:
     def close(self) -> None:
         """Make all writes durable and release the files. The translog is replayed when the shard is next opened."""
         core = self._core
-        core.is_closing = True
+        core.health.is_closing = True
         with core.maintenance_lock:
-            while core.merging:
-                core.merges_ended.wait()
+            core.merges.wait_for_all()
             with core.write_lock:
-                if core.is_closed:
+                if core.health.is_closed:
                     return
-                core.is_closed = True
+                core.health.is_closed = True
                 try:
-                    core.log.close(is_healthy=core.failure is None)
+                    core.log.close(is_healthy=core.health.failure is None)
                 except OSError as error:
-                    core.fail(error)
+                    core.health.fail(error)
         core.text.close()
         core.evict_columns({live.segment.key for live in core.state.segments})
 
@@ -129,23 +129,23 @@ class Shard:
     @property
     def failure(self) -> str | None:
         """Return the reason why the copy has permanently failed, or None."""
-        return self._core.failure
+        return self._core.health.failure
 
     def fail(self, reason: str) -> None:
         """Mark the copy as failed, so that nothing more is read, written or acknowledged.
 
         Only the first reason is kept.
         """
-        self._core.fail(reason)
+        self._core.health.fail(reason)
 
     @property
     def was_created(self) -> bool:
         """Return True if the copy was newly created rather than opened from existing files."""
-        return self._core.was_created
+        return self._core.counters.was_created
 
     @property
     def is_closed(self) -> bool:
-        return self._core.is_closed
+        return self._core.health.is_closed
 
     @property
     def definition(self) -> TableDefinition:
@@ -165,10 +165,7 @@ class Shard:
         New columns read as NULL in existing rows.
         """
         assert definition.uuid == self.table_uuid
-        with self._core.write_lock:
-            if definition.version >= self._core.layout.definition.version:
-                self._core.layout = Layout(definition)
-                self._core.update_tombstone_retention()
+        self._core.update_definition(definition)
 
     # --- writing -----------------------------------------------------------------------------------------------------
 
@@ -199,7 +196,7 @@ class Shard:
     @property
     def is_primary(self) -> bool:
         """Return True if this copy is the primary."""
-        return self._core.is_primary
+        return self._core.role.is_primary
 
     @property
     def is_replica(self) -> bool:
@@ -209,7 +206,7 @@ class Shard:
     @property
     def last_seq_no(self) -> int:
         """Return the seq_no of the last operation applied to this copy."""
-        return self._core.max_seq_no
+        return self._core.history.max_seq_no
 
     @property
     def durable_seq_no(self) -> int:
@@ -223,7 +220,7 @@ class Shard:
     @property
     def global_checkpoint(self) -> GlobalCheckpoint | None:
         """Return the global checkpoint tracker, or None if there are no in-sync replicas."""
-        return self._core.global_checkpoint
+        return self._core.role.global_checkpoint
 
     @property
     def in_doubt_seq_no(self) -> int | None:
@@ -231,14 +228,12 @@ class Shard:
 
         Replay has already put those operations into segments, so searches must wait until they are replicated.
         """
-        core = self._core
-        found = core.opened_seq_nos[1]
-        return found if core.global_checkpoint is not None and core.global_checkpoint.seq_no < found else None
+        return self._core.role.in_doubt_seq_no
 
     @property
     def visible_seq_no(self) -> int:
         """Return the seq_no of the last operation that is visible to searches on this copy."""
-        return self._core.visible_seq_no
+        return self._core.visibility.seq_no
 
     # --- reading -----------------------------------------------------------------------------------------------------
 
@@ -252,7 +247,7 @@ class Shard:
         try:
             return get_rows(core.state, ids, sources, core.layout)
         except SegmentDamaged as error:
-            raise core.fail_as_corrupt(error) from error
+            raise core.health.fail_with(error) from error
 
     def are_all_new(self, ids: Sequence[str]) -> bool:
         """Return True if the ids are distinct and none has a row.
@@ -260,12 +255,12 @@ class Shard:
         Returns False when in doubt, for example on a closed shard.
         """
         core = self._core
-        if core.failure is not None or core.is_closed:
+        if not core.health.is_usable:
             return False
         try:
             return are_all_new_ids(core.state, ids)
         except SegmentDamaged as error:
-            raise core.fail_as_corrupt(error) from error
+            raise core.health.fail_with(error) from error
 
     def position_to_await(self, ids: Sequence[str]) -> int | None:
         """Return the translog position to wait for before replying with what :meth:`get` just read for these ids, or
@@ -276,10 +271,10 @@ class Shard:
         local durability is not awaited.
         """
         core = self._core
-        log = core.log
-        if core.global_checkpoint is not None:
-            known = min(core.global_checkpoint.seq_no, self.durable_seq_no)
-            if known < core.opened_seq_nos[1]:
+        log, tracker = core.log, core.role.global_checkpoint
+        if tracker is not None:
+            known = min(tracker.seq_no, self.durable_seq_no)
+            if known < core.role.seq_no_at_open:
                 return log.tail[0]  # Operations in flight when the copy closed are now in segments.
             return None if known >= log.tail[1] or last_buffered_seq_no(core.state, ids) <= known else log.tail[0]
         synced = log.synced
@@ -335,7 +330,7 @@ class Shard:
 
     def _live_blocks(self, segments: Sequence[LiveSegment], ranges: Sequence[ColumnRange]) -> list[LiveBlock]:
         core = self._core
-        return live_blocks(segments, ranges, core.layout, core.cache, core.fail_as_corrupt)
+        return live_blocks(segments, ranges, core.layout, core.cache, core.health.fail_with)
 
     def search_top_k(self, request: SearchRequest) -> list[tuple[Any, ...]]:
         """Run a full-text search with a limit, and return the top rows as tuples of SQL values (``_doc`` and ``_raw``
@@ -350,12 +345,12 @@ class Shard:
         Otherwise return None; the caller then uses :meth:`search_top_k`.
         """
         core = self._core
-        if core.failure is not None or core.is_closed or self.in_doubt_seq_no is not None:
+        if not core.health.is_usable or self.in_doubt_seq_no is not None:
             return None
         if core.buffered_bytes and self.is_search_idle:
             return None
         self.record_search()
-        return core.text.short_search(core.state.segments, request, core.layout, core.fail_as_corrupt)
+        return core.text.short_search(core.state.segments, request, core.layout, core.health.fail_with)
 
     def estimate_hits(self, query: TextQuery) -> int:
         """Estimate the number of matching rows from document frequencies, in a few µs.
@@ -383,11 +378,10 @@ class Shard:
             try:
                 return ask(core.text, segments, question, core.layout)
             except SegmentDamaged as error:
-                raise core.fail_as_corrupt(error) from error
+                raise core.health.fail_with(error) from error
             except FileNotFoundError as error:
                 if attempt + 1 == _STATE_ATTEMPTS or core.state.segments is segments:
-                    core.fail(error)
-                    raise ShardFailed(str(core.failure)) from error
+                    raise core.health.fail_with(error) from error
         raise AssertionError("the last attempt returns or raises")
 
     def row_count(self) -> int:
@@ -430,7 +424,8 @@ class Shard:
         be acknowledged.
         """
         core = self._core
-        if core.global_checkpoint is not None and core.global_checkpoint.seq_no < core.log.tail[1]:
+        tracker = core.role.global_checkpoint
+        if tracker is not None and tracker.seq_no < core.log.tail[1]:
             return False
         return core.log.synced[0] >= position or not core.layout.is_synchronous
 
@@ -445,18 +440,17 @@ class Shard:
         Raises ShardFailed.
         """
         core = self._core
-        if core.is_closed:
+        if core.health.is_closed:
             with core.write_lock:  # Wait for ``close``, which syncs everything or sets ``failure``.
-                is_over = core.failure is None
+                is_over = core.health.failure is None
             if is_over:
                 return
-        if core.failure is not None:
-            raise ShardFailed(core.failure)
+        if core.health.failure is not None:
+            raise ShardFailed(core.health.failure)
         try:
             core.log.sync()
         except OSError as error:
-            core.fail(error)
-            raise ShardFailed(str(core.failure)) from error
+            raise core.health.fail_with(error) from error
 
     # --- refresh, merge, flush ---------------------------------------------------------------------------------------
 
@@ -466,11 +460,11 @@ class Shard:
 
         The store sets it from the number of shards.
         """
-        return self._core.buffer_bytes_max
+        return self._maintainer.buffer_bytes_max
 
     @buffer_bytes_max.setter
     def buffer_bytes_max(self, value: int) -> None:
-        self._core.buffer_bytes_max = value
+        self._maintainer.buffer_bytes_max = value
 
     def share_small_segment_lock(self, lock: threading.Lock) -> None:
         """Set the lock that is shared between shards so that only one of them builds a small segment at a time."""
@@ -482,7 +476,10 @@ class Shard:
         or flush is due.
         """
         core = self._core
-        return core.buffered_bytes > core.buffer_bytes_max or core.log.size_bytes > self._maintainer.flush_bytes
+        return (
+            core.buffered_bytes > self._maintainer.buffer_bytes_max
+            or core.log.size_bytes > self._maintainer.flush_bytes
+        )
 
     @property
     def flush_bytes(self) -> int:
@@ -511,12 +508,12 @@ class Shard:
     @property
     def is_maintenance_deferred(self) -> bool:
         """Return True if background maintenance is postponed after a recent error, such as a full disk."""
-        return self._core.is_maintenance_deferred
+        return self._core.health.is_maintenance_deferred
 
     @property
     def wants_space(self) -> bool:
         """Return True if a write was refused for a full disk since the last flush. A flush may free translog space."""
-        return self._core.wants_space
+        return self._core.health.wants_space
 
     @property
     def segment_count(self) -> int:
@@ -527,13 +524,12 @@ class Shard:
         """Return True if the next search must refresh first, because a search on another copy may have seen newer
         operations.
         """
-        return self._core.needs_refresh
+        return self._core.visibility.needs_refresh
 
     @property
     def was_searched_recently(self) -> bool:
         """Return True if the shard was searched or opened within ``limits.SEARCH_IDLE_S``."""
-        core = self._core
-        return core.clock.monotonic() - core.searched_at <= limits.SEARCH_IDLE_S
+        return self._core.visibility.was_searched_recently
 
     @property
     def is_search_idle(self) -> bool:
@@ -543,13 +539,13 @@ class Shard:
         An explicit ``refresh_interval`` keeps periodic refreshes running.
         """
         core = self._core
-        return core.needs_refresh or (
+        return core.visibility.needs_refresh or (
             not self.was_searched_recently and "refresh_interval" not in core.layout.definition.settings
         )
 
     def record_search(self) -> None:
         """Record a search on this or another copy of the shard, so that it keeps refreshing."""
-        self._core.searched_at = self._core.clock.monotonic()
+        self._core.visibility.record_search()
 
     def prepare_for_search(self) -> None:
         """Record a search, refreshing first if the shard is search-idle. In that case, call it on a worker thread.
@@ -557,7 +553,7 @@ class Shard:
         Raises the errors of :meth:`catch_up`.
         """
         core = self._core
-        if core.needs_refresh:
+        if core.visibility.needs_refresh:
             self.catch_up()
         elif self.is_search_idle and core.buffered_bytes:
             self._maintainer.refresh_if_possible()
@@ -572,19 +568,20 @@ class Shard:
         """
         core = self._core
         # Read this first: a replica increases it only after it has buffered the operations.
-        must_show = min(core.required_visible_seq_no, core.max_seq_no)
+        must_show = min(core.visibility.required_seq_no, core.history.max_seq_no)
         if not core.buffered_bytes:
-            core.visible_seq_no = max(core.visible_seq_no, must_show)  # Those operations changed nothing.
+            core.visibility.seq_no = max(core.visibility.seq_no, must_show)  # Those operations changed nothing.
             return
         try:
             self._maintainer.refresh()
         except DEFERRABLE_ERRORS as error:
-            if core.visible_seq_no >= must_show:
+            if core.visibility.seq_no >= must_show:
                 return  # Only newer rows are still buffered.
             if self.is_replica:
-                core.fail(f"it cannot show the rows that its primary shows: {core.last_error}")
-                raise ShardFailed(str(core.failure)) from error
-            raise type(error)(f"A search would miss rows that cannot be refreshed: {core.last_error}") from error
+                raise core.health.fail_with(
+                    f"it cannot show the rows that its primary shows: {core.health.last_error}"
+                ) from error
+            raise type(error)(f"A search would miss rows that cannot be refreshed: {core.health.last_error}") from error
 
     @property
     def wants_merge(self) -> bool:

@@ -14,7 +14,7 @@ def shard_stats(core: ShardCore) -> ShardStats:
     """Return the current statistics of a shard copy. Also works on a failed or closed one."""
     state, log = core.state, core.log
     committed = {entry.number for entry in core.manifest.segments}
-    merging = frozenset[int]().union(*tuple(core.merging.values()))
+    merging = core.merges.sources()
     segments = tuple(
         SegmentStats(
             name=f"_{live.segment.number}",
@@ -36,9 +36,9 @@ def shard_stats(core: ShardCore) -> ShardStats:
         size_bytes=sum(segment.size_bytes for segment in segments) + log.size_bytes,
         buffered_rows=state.active.row_count + (0 if state.frozen is None else state.frozen.row_count),
         buffered_bytes=core.buffered_bytes,
-        max_seq_no=core.max_seq_no,
+        max_seq_no=core.history.max_seq_no,
         # A primary writes in order, so there are no gaps below its last operation.
-        local_checkpoint=core.max_seq_no,
+        local_checkpoint=core.history.max_seq_no,
         translog_bytes=log.size_bytes,
         translog_operations=log.operations,
         translog_generation=log.generation,
@@ -48,16 +48,16 @@ def shard_stats(core: ShardCore) -> ShardStats:
         merge_count=core.counters.merges,
         segments=segments,
         path=str(core.directory),
-        primary_term=core.primary_term,
+        primary_term=core.history.primary_term,
         refresh_s=core.counters.refresh_s,
         flush_s=core.counters.flush_s,
         merge_s=core.counters.merge_s,
         merged_bytes=core.counters.merged_bytes,
-        merges_running=len(core.merging),
-        opening_s=core.opening_s,
-        was_created=core.was_created,
-        failure=core.failure,
-        last_error=core.last_error,
+        merges_running=len(core.merges),
+        opening_s=core.counters.opening_s,
+        was_created=core.counters.was_created,
+        failure=core.health.failure,
+        last_error=core.health.last_error,
     )
 
 
@@ -79,4 +79,4 @@ def shard_metrics(core: ShardCore) -> tuple[int, ...]:
     for live in segments:
         rows += live.live_count
         size += live.segment.size_bytes
-    return rows, len(segments), size, core.log.size_bytes, core.buffered_bytes, len(core.merging), core.counters.merges
+    return rows, len(segments), size, core.log.size_bytes, core.buffered_bytes, len(core.merges), core.counters.merges

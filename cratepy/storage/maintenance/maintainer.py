@@ -11,6 +11,7 @@ between attempts.
 
 from __future__ import annotations
 
+import threading
 from collections.abc import Callable
 from typing import Final
 
@@ -19,7 +20,8 @@ import numpy as np
 from cratepy import limits
 from cratepy.storage import recovery
 from cratepy.storage.buffer.write_buffer import WriteBuffer
-from cratepy.storage.core.shard_core import DEFERRABLE_ERRORS, ShardCore
+from cratepy.storage.core.health import DEFERRABLE_ERRORS
+from cratepy.storage.core.shard_core import ShardCore
 from cratepy.storage.io.filesystem import is_disk_full
 from cratepy.storage.maintenance import segment_files
 from cratepy.storage.manifest import Manifest
@@ -36,6 +38,15 @@ class ShardMaintainer:
 
     def __init__(self, core: ShardCore) -> None:
         self._core = core
+        #: How many bytes the copy may buffer before a write triggers a refresh.
+        self.buffer_bytes_max = limits.SHARD_BUFFER_BYTES_MAX
+        #: Called with writers blocked after a new translog generation starts, to log again the operations that the
+        #: flush does not cover.
+        self.on_roll: Callable[[], None] = lambda: None
+        #: The number of readers that pin the manifest's files; no file is removed while there are any. It has its own
+        #: lock because such a reader must not wait for a refresh, which may itself be waiting for the reader.
+        self._file_pins = 0
+        self._pins_lock = threading.Lock()
 
     @property
     def flush_bytes(self) -> int:
@@ -51,16 +62,16 @@ class ShardMaintainer:
         """
         core = self._core
         urgency = 1 if rows >= _MAINTENANCE_BATCH_ROWS else 2
-        is_big = core.state.active.buffered_bytes > core.buffer_bytes_max * urgency
+        is_big = core.state.active.buffered_bytes > self.buffer_bytes_max * urgency
         is_long = core.log.size_bytes > self.flush_bytes * urgency
-        if (is_big or is_long) and not core.is_maintenance_deferred:
+        if (is_big or is_long) and not core.health.is_maintenance_deferred:
             try:
                 if is_big:
                     self.refresh()
                 if is_long:
                     self.flush()
             except DEFERRABLE_ERRORS:
-                assert core.is_maintenance_deferred, "it was noted, and is tried again later"
+                assert core.health.is_maintenance_deferred, "it was noted, and is tried again later"
 
     def refresh(self, *, on_frozen: Callable[[], None] = lambda: None) -> bool:
         """Make all rows written before the call visible to scans. Return False if there was nothing new. Raises
@@ -72,7 +83,7 @@ class ShardMaintainer:
         started = core.clock.monotonic()
         with core.maintenance_lock:
             core.raise_if_unusable()
-            with core.fail_on_error():
+            with core.health.fail_on_error():
                 is_changed = self.refresh_locked(on_frozen=on_frozen)
         if is_changed:
             core.counters.refresh_s += core.clock.monotonic() - started
@@ -84,7 +95,7 @@ class ShardMaintainer:
         A full disk must not stop a shard from opening or a search from running. Gets still find the rows, and scans do
         after the next refresh.
         """
-        if not self._core.is_maintenance_deferred:
+        if not self._core.health.is_maintenance_deferred:
             try:
                 self.refresh(on_frozen=on_frozen)
             except DEFERRABLE_ERRORS:
@@ -105,9 +116,9 @@ class ShardMaintainer:
             before_freeze()
             state = core.state
             if state.active.is_empty:
-                core.visible_seq_no = core.max_seq_no
+                core.visibility.seq_no = core.history.max_seq_no
                 return is_changed
-            state.active.last_seq_no = core.max_seq_no
+            state.active.last_seq_no = core.history.max_seq_no
             core.state = ShardState(WriteBuffer(), state.active, state.segments)
         on_frozen()
         self._write_frozen()
@@ -120,11 +131,11 @@ class ShardMaintainer:
         core = self._core
         frozen = core.state.frozen
         assert frozen is not None
-        if core.global_checkpoint is not None:
-            core.global_checkpoint.wait(frozen.last_seq_no)
+        if core.role.global_checkpoint is not None:
+            core.role.global_checkpoint.wait(frozen.last_seq_no)
         live = frozen.live_rows()
         segment = self._write_segment(frozen, live) if len(live) else None
-        if core.is_open and core.layout.is_synchronous:
+        if core.health.is_open and core.layout.is_synchronous:
             # Searches are about to see these changes, so they must be durable. Usually they already are.
             core.log.sync_up_to(frozen.last_seq_no)
         with core.write_lock:
@@ -135,10 +146,10 @@ class ShardMaintainer:
                 segment_files.carry_deletes(active, segment.number, live)
             assert not active.frozen_deletes
             core.state = ShardState(active, None, published)
-            core.visible_seq_no = frozen.last_seq_no
+            core.visibility.seq_no = frozen.last_seq_no
         core.counters.refreshes += 1
-        if core.global_checkpoint is not None:
-            core.global_checkpoint.notify_refresh()
+        if core.role.global_checkpoint is not None:
+            core.role.global_checkpoint.notify_refresh()
 
     def _write_segment(self, frozen: WriteBuffer, live: np.ndarray) -> Segment:
         core = self._core
@@ -171,11 +182,7 @@ class ShardMaintainer:
         Opening this copy as a primary relies on it.
         """
         core = self._core
-        if core.global_checkpoint is not None:
-            known = core.global_checkpoint.seq_no
-        else:
-            known = flushed_seq_no if core.is_fully_replicated else -1
-        return min(flushed_seq_no, max(known, core.manifest.local_checkpoint))
+        return max(core.role.replicated_up_to(flushed_seq_no), min(flushed_seq_no, core.manifest.local_checkpoint))
 
     def flush(self) -> None:
         """Refresh, make the segments durable and trim the translog.
@@ -186,8 +193,8 @@ class ShardMaintainer:
         started = core.clock.monotonic()
         with core.maintenance_lock:
             core.raise_if_unusable()
-            core.wants_space = False
-            with core.fail_on_error():
+            core.health.wants_space = False
+            with core.health.fail_on_error():
                 if self.is_unflushed:
                     self._flush()
                     core.counters.flushes += 1
@@ -203,8 +210,8 @@ class ShardMaintainer:
         def next_generation() -> None:
             nonlocal operations, flushed_seq_no, tombstones
             operations = core.log.roll(core.new_file_id())
-            core.on_roll()
-            flushed_seq_no = core.max_seq_no
+            self.on_roll()
+            flushed_seq_no = core.history.max_seq_no
             kept = core.tombstones
             tombstones = Tombstones(kept.entries(), known_from=kept.known_from)
 
@@ -217,17 +224,16 @@ class ShardMaintainer:
                 core.state.segments,
                 max_seq_no=flushed_seq_no,
                 replicated_seq_no=self._replicated_seq_no(flushed_seq_no),
-                primary_term=core.primary_term,
+                primary_term=core.history.primary_term,
                 translog_generation=core.log.generation,
                 next_segment=core.next_segment,
                 tombstones=tombstones,
-                terms=core.terms,
+                terms=core.history.terms,
             )
         except OSError as error:
             if is_disk_full(error):
                 self._remove_orphans()
             raise
-        core.flushed_seq_no = flushed_seq_no
         with core.write_lock:
             core.log.trim(operations)
         self._remove_orphans()
@@ -238,8 +244,8 @@ class ShardMaintainer:
         """
         core = self._core
         core.raise_if_unusable()
-        with core.files_lock:
-            core.file_pins += 1
+        with self._pins_lock:
+            self._file_pins += 1
             return core.manifest
 
     def unpin_files(self) -> None:
@@ -248,11 +254,11 @@ class ShardMaintainer:
         Call on a worker thread.
         """
         core = self._core
-        with core.files_lock:
-            core.file_pins -= 1
+        with self._pins_lock:
+            self._file_pins -= 1
         if core.maintenance_lock.acquire(blocking=False):
             try:
-                if core.failure is None and not core.is_closed:
+                if core.health.is_usable:
                     self._remove_orphans()
             finally:
                 core.maintenance_lock.release()
@@ -262,7 +268,7 @@ class ShardMaintainer:
         pinned.
         """
         core = self._core
-        with core.files_lock:
-            if not core.file_pins:
-                spared = {live.segment.number for live in core.state.segments} | core.merging.keys()
+        with self._pins_lock:
+            if not self._file_pins:
+                spared = {live.segment.number for live in core.state.segments} | core.merges.outputs()
                 recovery.remove_orphans(core.files, core.directory, core.manifest, spared=spared)

@@ -21,7 +21,8 @@ from pyroaring import BitMap
 from cratepy import limits
 from cratepy.errors import ShardFailed
 from cratepy.records import dataclass
-from cratepy.storage.core.shard_core import DEFERRABLE_ERRORS, ShardCore
+from cratepy.storage.core.health import DEFERRABLE_ERRORS
+from cratepy.storage.core.shard_core import ShardCore
 from cratepy.storage.maintenance import segment_files
 from cratepy.storage.maintenance.merge_policy import (
     MergePlan,
@@ -71,7 +72,7 @@ class ShardMerger:
     def is_wanted(self) -> bool:
         """Return True if :meth:`merge` may find work. Cheap while the segments and the definition are unchanged."""
         core = self._core
-        if core.failure is not None or core.is_closing or core.is_maintenance_deferred:
+        if core.health.is_stopping or core.health.is_maintenance_deferred:
             return False
         return core.state.segments is not self._checked_segments or core.layout is not self._checked_layout
 
@@ -95,7 +96,7 @@ class ShardMerger:
         core = self._core
         with core.maintenance_lock:
             core.raise_if_unusable()
-            if len(core.merging) >= self.merges_max:
+            if len(core.merges) >= self.merges_max:
                 return False
             segments = core.state.segments
             sizes = self._sizes(segments)
@@ -108,7 +109,7 @@ class ShardMerger:
                 choice = unindexed
             if choice is None:
                 if (
-                    not core.merging
+                    not core.merges
                     and not unindexed
                     and self._choose(sizes, bytes_min=0, bytes_max=limits.MERGE_BYTES_MAX) is None
                 ):
@@ -144,12 +145,12 @@ class ShardMerger:
         Called after a refresh, in case background merging falls behind.
         """
         core = self._core
-        while len(core.state.segments) > limits.SEGMENTS_MAX and not core.is_maintenance_deferred:
+        while len(core.state.segments) > limits.SEGMENTS_MAX and not core.health.is_maintenance_deferred:
             try:
                 if not self.merge(bytes_min=0, bytes_max=limits.MERGE_SMALL_BYTES_MAX, pause=no_pause):
                     return
             except DEFERRABLE_ERRORS:
-                assert core.is_maintenance_deferred, "it was noted, and is tried again later"
+                assert core.health.is_maintenance_deferred, "it was noted, and is tried again later"
 
     def optimize(self, *, segments_max: int | None, only_expunge_deletes: bool) -> None:
         """Merge down to ``segments_max`` segments, or expunge deletes, or with neither option run every merge that the
@@ -161,15 +162,14 @@ class ShardMerger:
             return
         core = self._core
         with core.maintenance_lock:
-            while core.merging and not core.is_closing:
-                core.merges_ended.wait()
+            core.merges.wait_for_all(unless=lambda: core.health.is_closing)
             core.raise_if_unusable()
             segments = core.state.segments
             sizes = self._sizes(segments)
             ranges = choose_expunge(sizes) if segments_max is None else choose_optimize(sizes, segments_max)
             missing = self._missing_bytes(ranges, sizes)
             if missing:
-                raise core.on_insufficient_space(
+                raise core.health.on_insufficient_space(
                     f"merging the segments of {core} needs {missing} more bytes of free disk space"
                 )
             tasks = [self._reserve(segments[first:end]) for first, end in ranges]
@@ -178,11 +178,11 @@ class ShardMerger:
                 self._run(task, no_pause)
             except BaseException:
                 for rest in tasks[index + 1 :]:
-                    self._release(rest)
+                    core.merges.end(rest.number)
                 raise
 
     def _sizes(self, segments: Sequence[LiveSegment]) -> list[SegmentSize]:
-        busy = frozenset[int]().union(*self._core.merging.values())
+        busy = self._core.merges.sources()
         return [
             SegmentSize(
                 rows=live.segment.rows,
@@ -219,13 +219,8 @@ class ShardMerger:
         core = self._core
         task = _MergeTask(core.next_segment, frozenset(live.segment.number for live in sources))
         core.next_segment += 1
-        core.merging[task.number] = task.sources
+        core.merges.begin(task.number, task.sources)
         return task
-
-    def _release(self, task: _MergeTask) -> None:
-        with self._core.maintenance_lock:
-            del self._core.merging[task.number]
-            self._core.merges_ended.notify_all()
 
     def _run(self, task: _MergeTask, pause: Pause, *, indexes_vectors: bool = True) -> None:
         core = self._core
@@ -235,23 +230,20 @@ class ShardMerger:
             segment = self._write(task, plan, pause, indexes_vectors) if plan.rows else None
             self._publish(plan, segment)
         finally:
-            self._release(task)
+            core.merges.end(task.number)
         core.counters.merges += 1
         core.counters.merge_s += core.clock.monotonic() - started
         core.counters.merged_bytes += 0 if segment is None else segment.size_bytes
 
     def _write(self, task: _MergeTask, plan: MergePlan, pause: Pause, indexes_vectors: bool) -> Segment:
         core = self._core
+        check = core.health.raise_if_stopping
 
         def paced(batches: Iterator[pa.RecordBatch]) -> Iterator[pa.RecordBatch]:
             for batch in batches:
                 yield batch
                 pause(batch.nbytes)
                 check()
-
-        def check() -> None:
-            if core.is_closing or core.failure is not None:
-                raise ShardFailed(core.failure or f"{core} is being closed")
 
         def between_vectors() -> None:
             pause(0)  # Raises when the node is stopping.
@@ -282,12 +274,12 @@ class ShardMerger:
         Disk errors and corruption fail the copy; other errors only defer merging.
         """
         core = self._core
-        with core.fail_on_error():
+        with core.health.fail_on_error():
             segment_files.remove_segment(core.files, core.directory, number)
             if isinstance(error, OSError | SegmentDamaged):
                 raise error
         if not isinstance(error, ShardFailed):
-            core.defer_maintenance(f"cannot merge segments: {type(error).__name__}: {error}")
+            core.health.defer_maintenance(f"cannot merge segments: {type(error).__name__}: {error}")
 
     def _publish(self, plan: MergePlan, segment: Segment | None) -> None:
         """Replace the source segments with the merged one, carrying over the rows deleted since the
@@ -313,7 +305,7 @@ class ShardMerger:
                     state.active, state.frozen, (*segments[:first], *merged, *segments[first + len(now) :])
                 )
             committed = {entry.number for entry in core.manifest.segments}
-            with core.fail_on_error():
+            with core.health.fail_on_error():
                 for source in plan.sources:
                     if source.segment.number not in committed:
                         segment_files.remove_segment(core.files, core.directory, source.segment.number)

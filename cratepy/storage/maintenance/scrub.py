@@ -37,7 +37,7 @@ def scrub(core: ShardCore, *, pause: Pause) -> int:
         core.raise_if_unusable()
         with (
             contextlib.suppress(DiskFull),
-            core.fail_on_error(),
+            core.health.fail_on_error(),
         ):  # out of file descriptors: the next scrub will check it
             if core.manifest.revision > 1:  # The first manifest is a translog record.
                 read_manifest(core.files, core.directory)
@@ -62,8 +62,7 @@ def _checksum_file(core: ShardCore, name: str, pause: Pause) -> tuple[int, int]:
     """Read a file in the copy's directory and return its size and checksum."""
     size = checksum = 0
     for chunk in core.files.chunks(core.directory / name, limits.SCRUB_CHUNK_BYTES):
-        if core.is_closing or core.failure is not None:
-            raise ShardFailed(core.failure or f"{core} is being closed")
+        core.health.raise_if_stopping()
         checksum = google_crc32c.extend(checksum, chunk)
         size += len(chunk)
         pause(len(chunk))
@@ -115,7 +114,7 @@ def _scrub_translog(core: ShardCore, generation: int, synced: int | None, pause:
             return 0
         problem = str(error)
     except ShardFailed as error:
-        if core.is_closing or core.failure is not None:
+        if core.health.is_stopping:
             raise
         problem = error.message
     if problem:
@@ -126,5 +125,4 @@ def _scrub_translog(core: ShardCore, generation: int, synced: int | None, pause:
 
 
 def _fail_as_corrupt(core: ShardCore, name: str, problem: str) -> None:
-    core.fail(f"{core.directory / name} is damaged: {problem}")
-    raise ShardFailed(str(core.failure))
+    raise core.health.fail_with(f"{core.directory / name} is damaged: {problem}")

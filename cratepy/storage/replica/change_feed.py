@@ -30,7 +30,6 @@ from cratepy.storage.segment.blocks import ID, SEQ_NO, VERSION, Layout, conform_
 from cratepy.storage.segment.column_cache import live_rows
 from cratepy.storage.segment.segment import LiveSegment
 from cratepy.storage.segment.stored_blocks import SegmentDamaged, StoredBlock
-from cratepy.storage.term_history import TermHistory, term_of
 from cratepy.storage.translog.log_batches import HistoryTrimmed
 from cratepy.types.arrow import stored_type
 
@@ -62,12 +61,12 @@ class ChangeFeed:
     @property
     def end(self) -> LogPoint:
         """Return the seq_no and primary term of the copy's last operation. Thread-safe."""
-        seq_no = self._core.max_seq_no
-        return LogPoint(seq_no, term_of(self._core.terms, seq_no))
+        seq_no = self._core.history.max_seq_no
+        return LogPoint(seq_no, self._core.history.term_of(seq_no))
 
     def has(self, point: LogPoint) -> bool:
         """Return True if this copy's history contains the operation. Thread-safe."""
-        return TermHistory(self._core.terms, self._core.max_seq_no).has(point.seq_no, point.primary_term)
+        return self._core.history.snapshot().has(point.seq_no, point.primary_term)
 
     def read(self, cursor: ChangeCursor | None, wanted: HashRange) -> ChangePage:
         """Return the next page: the changed rows whose routing hash is in ``wanted``, and all deletes.
@@ -78,13 +77,13 @@ class ChangeFeed:
         core = self._core
         with core.write_lock:
             core.raise_if_unusable()
-            definition, last = core.layout.definition, core.max_seq_no
+            definition, last = core.layout.definition, core.history.max_seq_no
             tombstones = self._tombstones_after(cursor)
-        if core.visible_seq_no < last:
+        if core.visibility.seq_no < last:
             self._maintainer.refresh()  # Waits until all of these operations are replicated.
         with core.write_lock:
             segments, layout = core.state.segments, core.layout
-            seen = LogPoint(core.visible_seq_no, term_of(core.terms, core.visible_seq_no))
+            seen = LogPoint(core.visibility.seq_no, core.history.term_of(core.visibility.seq_no))
         deleted = _page_of_deleted_ids(tombstones)
         deletes_end = last if len(deleted) == len(tombstones) else tombstones[len(deleted) - 1][1]
         own = HashRange.of_shard(core.shard, shards=definition.shards, routing_shards=definition.routing_shards)
@@ -92,7 +91,7 @@ class ChangeFeed:
             after = -1 if cursor is None else cursor.rows
             rows, rows_end = _rows_after(segments, after, layout, None if wanted.covers(own) else wanted)
         except SegmentDamaged as error:
-            raise core.fail_as_corrupt(error) from error
+            raise core.health.fail_with(error) from error
         return ChangePage(
             deleted=deleted,
             rows=rows,
@@ -127,7 +126,7 @@ class ChangeFeed:
                 assert ids is not None
                 return ids.take(pa.array(positions[seq_nos <= until])).to_pylist()
         except SegmentDamaged as error:
-            raise self._core.fail_as_corrupt(error) from error
+            raise self._core.health.fail_with(error) from error
         return []
 
 

@@ -11,12 +11,12 @@ that the primary lacks. If one of them was already applied, the copy needs file-
 from __future__ import annotations
 
 from collections import deque
-from collections.abc import Callable
 
 from cratepy.errors import StaleRouting
 from cratepy.records import dataclass
 from cratepy.storage.core.shard_core import ShardCore
-from cratepy.storage.term_history import TermHistory, term_of
+from cratepy.storage.maintenance.maintainer import ShardMaintainer
+from cratepy.storage.term_history import TermHistory
 from cratepy.storage.translog.log_batches import LogBatch, LogBatchDecoder, LoggedOperation
 from cratepy.storage.translog.log_reader import LogCursor
 from cratepy.storage.write.writer import ShardWriter
@@ -51,21 +51,21 @@ class PrimaryHistory:
 class ShardFollower:
     """Logs and applies the primary's operations on a replica. Thread-safe."""
 
-    def __init__(self, core: ShardCore, writer: ShardWriter, flush: Callable[[], None]) -> None:
+    def __init__(self, core: ShardCore, writer: ShardWriter, maintainer: ShardMaintainer) -> None:
         self._core = core
         self._writer = writer
-        self._flush = flush
+        self._maintainer = maintainer
         self._decoder = LogBatchDecoder()
         #: The highest global checkpoint that a primary has reported. File-based recovery can bring operations above it.
         self._known_global_checkpoint = -1
         #: The operations that are logged but not yet applied, in order.
         self._unapplied: deque[LoggedOperation] = deque()
-        core.on_roll = self._relog_unapplied
+        maintainer.on_roll = self._relog_unapplied
 
     @property
     def last_seq_no(self) -> int:
         """Return the seq_no of the last operation logged on this copy."""
-        return self._unapplied[-1].last_seq_no if self._unapplied else self._core.max_seq_no
+        return self._unapplied[-1].last_seq_no if self._unapplied else self._core.history.max_seq_no
 
     def load(self, following: PrimaryHistory) -> None:
         """Queue the logged operations that replay did not apply, and discard those that are not in the primary's
@@ -74,9 +74,9 @@ class ShardFollower:
         Raises Diverged if an applied operation is not in that history.
         """
         core = self._core
-        if not following.lineage.has(core.max_seq_no, term_of(core.terms, core.max_seq_no)):
-            raise Diverged(f"{core} has operation {core.max_seq_no} of another primary")
-        cursor = LogCursor(core.files, core.directory, core.log, after=core.max_seq_no)
+        if not core.history.is_prefix_of(following.lineage):
+            raise Diverged(f"{core} has operation {core.history.max_seq_no} of another primary")
+        cursor = LogCursor(core.files, core.directory, core.log, after=core.history.max_seq_no)
         is_cut = False
         while not is_cut and (frame := cursor.read(_READ_BYTES)) is not None:
             for operation in self._decoder.parse(frame):
@@ -86,7 +86,7 @@ class ShardFollower:
                 self._unapplied.append(operation)
         self._record_checkpoint(following.global_checkpoint)
         if is_cut:
-            self._flush()
+            self._maintainer.flush()
 
     def follow(self, following: PrimaryHistory, *, primary_term: int) -> int:
         """Start following a primary, new or unchanged, and return the last seq_no that both copies have.
@@ -103,13 +103,13 @@ class ShardFollower:
                 if lineage.has(last.last_seq_no, last.header.primary_term):
                     break
                 self._unapplied.pop()
-            if not lineage.has(core.max_seq_no, term_of(core.terms, core.max_seq_no)):
-                raise Diverged(f"{core} has operation {core.max_seq_no} of another primary")
+            if not core.history.is_prefix_of(lineage):
+                raise Diverged(f"{core} has operation {core.history.max_seq_no} of another primary")
             self._apply_up_to(following.global_checkpoint)
             self._record_checkpoint(following.global_checkpoint)
             last_seq_no = self.last_seq_no
         if len(self._unapplied) < count and last_seq_no < core.log.tail[1]:
-            self._flush()
+            self._maintainer.flush()
         return last_seq_no
 
     def replicate(
@@ -135,20 +135,20 @@ class ShardFollower:
                 self._unapplied.append(operation)
             self._apply_up_to(global_checkpoint)
             self._record_checkpoint(global_checkpoint)
-            core.required_visible_seq_no = max(core.required_visible_seq_no, visible_seq_no)
+            core.visibility.required_seq_no = max(core.visibility.required_seq_no, visible_seq_no)
             return core.log.position
 
     def _begin_term(self, primary_term: int) -> None:
         """Adopt the sender's primary term. Raise StaleRouting if it is outdated or this copy is the primary."""
         core = self._core
-        if primary_term < core.primary_term or core.is_primary:
-            raise StaleRouting(f"primary term {primary_term} is over: {core} is at {core.primary_term}")
-        core.primary_term = primary_term
+        if primary_term < core.history.primary_term or core.role.is_primary:
+            raise StaleRouting(f"primary term {primary_term} is over: {core} is at {core.history.primary_term}")
+        core.history.primary_term = primary_term
 
     def _record_checkpoint(self, global_checkpoint: int) -> None:
         """Record a global checkpoint reported by the primary, and whether it covers all applied operations."""
         self._known_global_checkpoint = max(self._known_global_checkpoint, global_checkpoint)
-        self._core.is_fully_replicated = self._known_global_checkpoint >= self._core.max_seq_no
+        self._core.role.is_fully_replicated = self._known_global_checkpoint >= self._core.history.max_seq_no
 
     def _relog_unapplied(self) -> None:
         """Write the unapplied operations to the new translog generation.
@@ -175,13 +175,12 @@ class ShardFollower:
         core = self._core
         with core.write_lock:
             core.raise_if_unusable()
-            if primary_term <= core.primary_term:
-                raise StaleRouting(f"primary term {primary_term} is over: {core} is at {core.primary_term}")
-            global_checkpoint = min(core.max_seq_no, self._known_global_checkpoint)
+            if primary_term <= core.history.primary_term:
+                raise StaleRouting(f"primary term {primary_term} is over: {core} is at {core.history.primary_term}")
+            global_checkpoint = min(core.history.max_seq_no, self._known_global_checkpoint)
             self._apply_up_to(self.last_seq_no)
             self._writer.index_pending_rows()
-            core.primary_term = primary_term
-            core.record_term(core.max_seq_no + 1, primary_term)
-            core.required_visible_seq_no = core.max_seq_no
-            core.is_primary = True
+            core.history.begin_term(primary_term)
+            core.visibility.required_seq_no = core.history.max_seq_no
+            core.role.is_primary = True
             return global_checkpoint

@@ -35,7 +35,7 @@ class ShardReplication:
     @property
     def checkpoint_at_open(self) -> int:
         """Return the last seq_no that was known to be on all in-sync copies when this copy was opened as primary."""
-        return self._core.opened_seq_nos[0]
+        return self._core.role.checkpoint_at_open
 
     def promote(self, primary_term: int) -> int:
         """Promote this replica to primary, and return the last known global checkpoint.
@@ -52,7 +52,7 @@ class ShardReplication:
 
         The copy must then be closed and reopened as a replica.
         """
-        self._core.is_primary = False
+        self._core.role.is_primary = False
 
     def block_writes(self, seconds: float) -> None:
         """Refuse writes with StaleRouting for ``seconds``, so that none is in flight when another copy becomes the
@@ -60,7 +60,7 @@ class ShardReplication:
         """
         core = self._core
         with core.write_lock:
-            core.writes_blocked_until = core.clock.monotonic() + seconds
+            core.role.writes_blocked_until = core.clock.monotonic() + seconds
 
     def set_global_checkpoint(self, tracker: GlobalCheckpoint | None) -> None:
         """Install the global checkpoint tracker and the log feed for replicas, or remove both if the
@@ -68,19 +68,18 @@ class ShardReplication:
         """
         core = self._core
         with core.write_lock:
-            core.is_fully_replicated = False
-            core.global_checkpoint = tracker
+            core.role.track(tracker)
             core.log.feed = None if tracker is None else core.log.feed or LogFeed(after=core.log.tail[1])
 
     def mark_only_in_sync_copy(self) -> None:
         """Record that this primary is the only in-sync copy, so all its operations count as replicated."""
-        self._core.is_fully_replicated = True
+        self._core.role.is_fully_replicated = True
 
     def term_history(self) -> TermHistory:
         """Return this copy's primary term history, which a replica compares its own against."""
         core = self._core
         with core.write_lock:
-            return TermHistory(core.terms, core.max_seq_no)
+            return core.history.snapshot()
 
     def log_reader(self, *, after: int) -> LogReader:
         """Return a reader of the operations after seq_no ``after``, for a replica.
@@ -123,8 +122,8 @@ class ShardReplication:
     @property
     def was_fully_replicated(self) -> bool:
         """Return True if every operation found when the copy was opened was known to be on all in-sync copies."""
-        certain, found = self._core.opened_seq_nos
-        return certain == found
+        role = self._core.role
+        return role.checkpoint_at_open == role.seq_no_at_open
 
     @property
     def is_fully_replicated(self) -> bool:
@@ -132,12 +131,12 @@ class ShardReplication:
 
         Recovered files can be ahead of it.
         """
-        return self._core.is_fully_replicated
+        return self._core.role.is_fully_replicated
 
     @property
     def logged_seq_no(self) -> int:
         """Return the seq_no of the last operation logged on this copy, whether or not it is applied."""
-        return self._core.max_seq_no if self._follower is None else self._follower.last_seq_no
+        return self._core.history.max_seq_no if self._follower is None else self._follower.last_seq_no
 
     def pin_files(self) -> Manifest:
         """Pin the files of the last flush and all later operations until :meth:`unpin_files`, and return the manifest.

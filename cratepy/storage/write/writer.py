@@ -85,9 +85,9 @@ class ShardWriter:
         with core.write_lock:
             core.raise_if_unusable()
             if (
-                batch.primary_term != core.primary_term
-                or not core.is_primary
-                or core.writes_blocked_until
+                batch.primary_term != core.history.primary_term
+                or not core.role.is_primary
+                or core.role.writes_blocked_until
                 or core.layout.is_sealed
             ):
                 self._begin_term(batch.primary_term)
@@ -97,11 +97,11 @@ class ShardWriter:
                 done = core.deduplicator.find(batch.operation, position=core.log.position)
                 if done is not None:
                     return done
-            first_seq_no = core.max_seq_no + 1
+            first_seq_no = core.history.max_seq_no + 1
             try:
                 decision = self._decide(batch, first_seq_no, hashes)
             except SegmentDamaged as error:
-                raise core.fail_as_corrupt(error) from error
+                raise core.health.fail_with(error) from error
             if batch.versions is not None:
                 is_all_new = decision.is_all_new and max(batch.versions) == 1
                 decision = replace(decision, versions=batch.versions, is_all_new=is_all_new)
@@ -141,9 +141,9 @@ class ShardWriter:
         with core.write_lock:
             core.raise_if_unusable()
             if (
-                primary_term != core.primary_term
-                or not core.is_primary
-                or core.writes_blocked_until
+                primary_term != core.history.primary_term
+                or not core.role.is_primary
+                or core.role.writes_blocked_until
                 or core.layout.is_sealed
             ):
                 self._begin_term(primary_term)
@@ -161,8 +161,8 @@ class ShardWriter:
                 elif expected is not None:
                     return None
             except SegmentDamaged as error:
-                raise core.fail_as_corrupt(error) from error
-            seq_no = core.max_seq_no + 1
+                raise core.health.fail_with(error) from error
+            seq_no = core.history.max_seq_no + 1
             try:
                 size = core.log.append_row(
                     id,
@@ -182,7 +182,7 @@ class ShardWriter:
             state.active.add_row(id, row, (seq_no, primary_term, version), size)
             if location is not None:
                 _mark_dead(state.active, location[0], location[1:])
-            core.max_seq_no = seq_no
+            core.history.max_seq_no = seq_no
             return core.log.position, seq_no, version
 
     def _begin_term(self, primary_term: int) -> None:
@@ -191,17 +191,16 @@ class ShardWriter:
         Raise StaleRouting if it is outdated, or the copy is not the primary, sealed or being handed over.
         """
         core = self._core
-        if primary_term < core.primary_term or not core.is_primary:
-            raise StaleRouting(f"primary term {primary_term} is over: {core} is at {core.primary_term}")
+        if primary_term < core.history.primary_term or not core.role.is_primary:
+            raise StaleRouting(f"primary term {primary_term} is over: {core} is at {core.history.primary_term}")
         if core.layout.is_sealed:
             raise StaleRouting(f"{core} is being replaced by shards of another number")
-        if core.writes_blocked_until:
-            if core.clock.monotonic() < core.writes_blocked_until:
+        if core.role.writes_blocked_until:
+            if core.clock.monotonic() < core.role.writes_blocked_until:
                 raise StaleRouting(f"{core} is being handed over to another node")
-            core.writes_blocked_until = 0.0
-        if primary_term != core.primary_term:
-            core.primary_term = primary_term
-            core.record_term(core.max_seq_no + 1, primary_term)
+            core.role.writes_blocked_until = 0.0
+        if primary_term != core.history.primary_term:
+            core.history.begin_term(primary_term)
 
     def _on_append_error(self, error: OSError) -> CrateError:
         """Return the error to raise for a failed translog append.
@@ -210,9 +209,8 @@ class ShardWriter:
         """
         core = self._core
         if is_disk_full(error):
-            return core.on_write_disk_full(error)
-        core.fail(error)
-        return ShardFailed(str(core.failure))
+            return core.health.on_write_disk_full(error)
+        return core.health.fail_with(error)
 
     def _decide(self, batch: WriteBatch, first_seq_no: int, hashes: np.ndarray | None = None) -> Decision:
         """Look up the batch's ids and decide which rows to accept, with which versions."""
@@ -323,7 +321,7 @@ class ShardWriter:
         active.dead.update(first_row + ordinal for ordinal in decision.replaced_in_batch)
         for holder, numbers in decision.replaced:
             _mark_dead(active, holder, numbers)
-        self._core.max_seq_no = first_seq_no + len(ids) - 1
+        self._core.history.max_seq_no = first_seq_no + len(ids) - 1
 
     def _write_in_two(self, batch: WriteBatch) -> WriteResult:
         """Write an oversized batch as two halves and combine the results."""
@@ -369,10 +367,9 @@ class ShardWriter:
         Each row replaces any row with its id.
         """
         core = self._core
-        if header.first_seq_no <= core.max_seq_no:
+        if header.first_seq_no <= core.history.max_seq_no:
             raise ShardFailed(f"{core.directory}: the translog repeats sequence number {header.first_seq_no}")
-        core.primary_term = max(core.primary_term, header.primary_term)
-        core.record_term(header.first_seq_no, header.primary_term)
+        core.history.record_logged(header.first_seq_no, header.primary_term)
         if len(ids) >= _ARRAY_IDS_MIN:
             ids = IdArray.of(ids)
         if header.versions == 1 and rows is not None:

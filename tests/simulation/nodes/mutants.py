@@ -22,7 +22,7 @@ from tests.simulation.replication_mutants import RULE_MUTANTS
 
 
 def _obeys_any_primary(self: ShardFollower, primary_term: int) -> None:
-    self._core.primary_term = max(self._core.primary_term, primary_term)
+    self._core.history.primary_term = max(self._core.history.primary_term, primary_term)
 
 
 def _any_open_copy(self: ReplicaHost, replica: ReplicaId) -> Shard | None:

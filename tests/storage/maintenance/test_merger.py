@@ -127,7 +127,7 @@ def test_closing_a_shard_aborts_its_merge_and_removes_the_partial_files(tmp_path
     assert is_reached.wait(10)
     closing = threading.Thread(target=shard.close)
     closing.start()
-    while not shard._core.is_closing:
+    while not shard._core.health.is_closing:
         pass
     goes_on.set()
     merging.join()

@@ -1,0 +1,33 @@
+"""Tracks which operations the searches of a shard copy see, which they must see, and when the last search ran."""
+
+from __future__ import annotations
+
+from cratepy import limits
+from cratepy.clock import Clock
+
+
+class SearchVisibility:
+    """What searches see on one shard copy. A search must not see less than an earlier one saw on any copy."""
+
+    __slots__ = ("_clock", "_searched_at", "required_seq_no", "seq_no")
+
+    def __init__(self, clock: Clock) -> None:
+        self._clock = clock
+        #: The last seq_no that is visible to searches here.
+        self.seq_no = -1
+        #: The last seq_no that searches on other copies, or before a restart, may have seen.
+        self.required_seq_no = -1
+        self._searched_at = clock.monotonic()
+
+    @property
+    def needs_refresh(self) -> bool:
+        """Return True if the next search must refresh first, because an earlier one may have seen newer operations."""
+        return self.required_seq_no > self.seq_no
+
+    @property
+    def was_searched_recently(self) -> bool:
+        """Return True if the copy was searched or opened within ``limits.SEARCH_IDLE_S``."""
+        return self._clock.monotonic() - self._searched_at <= limits.SEARCH_IDLE_S
+
+    def record_search(self) -> None:
+        self._searched_at = self._clock.monotonic()
