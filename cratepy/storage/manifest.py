@@ -55,6 +55,11 @@ class SegmentEntry(msgspec.Struct, frozen=True, kw_only=True):
     deleted: int = 0
     format: int = 1
 
+    @property
+    def all_files(self) -> tuple[FileEntry, ...]:
+        """Return the segment's immutable files and its deletes file."""
+        return self.files if self.deletes is None else (*self.files, self.deletes)
+
 
 class Manifest(msgspec.Struct, frozen=True, kw_only=True):
     """The state of a shard copy at its last flush.
@@ -69,6 +74,7 @@ class Manifest(msgspec.Struct, frozen=True, kw_only=True):
     revision: int
     primary_term: int
     max_seq_no: int
+    #: The global checkpoint that was known at the flush. The name is stored on disk.
     local_checkpoint: int
     translog_generation: int
     next_segment: int

@@ -162,7 +162,7 @@ def remove_orphans(files: FileSystem, directory: Path, manifest: Manifest, *, sp
         elif name == manifests.TEMPORARY_NAME:
             files.unlink(path)
     for name, entry in live.items():
-        kept = {file.name for file in entry.files} | ({entry.deletes.name} if entry.deletes is not None else set())
+        kept = {file.name for file in entry.all_files}
         for inner in files.names(directory / name):
             if inner not in kept:
                 files.unlink(directory / name / inner)

@@ -39,7 +39,7 @@ from cratepy.shards.replication.replica_messages import (
     StartRecovery,
 )
 from cratepy.storage.manifest import Manifest
-from cratepy.storage.replica.incoming import files_of
+from cratepy.storage.segment.segment import files_of
 from cratepy.storage.translog.log_batches import HistoryTrimmed, LogBatch
 from cratepy.storage.translog.log_reader import LogReader
 

@@ -163,15 +163,8 @@ class MergePlan:
 
 
 def plan_merge(sources: Sequence[LiveSegment]) -> MergePlan:
-    live: list[np.ndarray | None] = []
-    for source in sources:
-        if source.deletes is None:
-            live.append(None)
-            continue
-        alive: np.ndarray = np.ones(source.segment.rows, dtype=bool)
-        alive[np.array(source.deletes, dtype=np.int64)] = False
-        live.append(np.flatnonzero(alive))
-    return MergePlan(tuple(sources), tuple(live))
+    live = tuple(None if source.deletes is None else source.live_positions() for source in sources)
+    return MergePlan(tuple(sources), live)
 
 
 def merged_hashes(plan: MergePlan) -> np.ndarray:

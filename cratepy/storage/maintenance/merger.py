@@ -43,7 +43,7 @@ from cratepy.storage.text.fields import text_fields
 
 #: The free space that a merge must leave is capped at this multiple of what it writes.
 _SPARE_TIMES: Final = 4
-#: A throttling callback, called with the size of each block written and with no lock held.
+#: A throttling callback, called with the size of each block written or read and with no lock held.
 Pause = Callable[[int], None]
 
 

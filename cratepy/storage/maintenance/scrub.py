@@ -11,7 +11,6 @@ it afterwards. Limitation: reads go through the page cache, so cached data alway
 from __future__ import annotations
 
 import contextlib
-from collections.abc import Callable
 
 import google_crc32c
 
@@ -19,12 +18,10 @@ from cratepy import limits
 from cratepy.errors import DiskFull, ShardFailed
 from cratepy.storage.core.shard_core import ShardCore
 from cratepy.storage.io.filesystem import is_disk_full
-from cratepy.storage.manifest import FileEntry, SegmentEntry, read_manifest
-from cratepy.storage.segment.segment import segment_name
+from cratepy.storage.maintenance.merger import Pause
+from cratepy.storage.manifest import FileEntry, read_manifest
+from cratepy.storage.segment.segment import files_of
 from cratepy.storage.translog.translog_file import TranslogReader, translog_name
-
-#: A throttling callback, called with the size of each chunk read and with no lock held.
-Pause = Callable[[int], None]
 
 
 def scrub(core: ShardCore, *, pause: Pause) -> int:
@@ -32,7 +29,6 @@ def scrub(core: ShardCore, *, pause: Pause) -> int:
 
     Raises ShardFailed on corruption or if the copy is closing.
     """
-    total = 0
     with core.maintenance_lock:
         core.raise_if_unusable()
         with (
@@ -41,21 +37,12 @@ def scrub(core: ShardCore, *, pause: Pause) -> int:
         ):  # out of file descriptors: the next scrub will check it
             if core.manifest.revision > 1:  # The first manifest is a translog record.
                 read_manifest(core.files, core.directory)
-        segments = core.manifest.segments
-        tombstones = core.manifest.tombstones
-    if tombstones is not None:
-        total += _scrub_file(core, tombstones.name, tombstones, pause)
-    for segment in segments:
-        for file in _files_of(segment):
-            total += _scrub_file(core, f"{segment_name(segment.number)}/{file.name}", file, pause)
+        manifest = core.manifest
+    total = sum(_scrub_file(core, name, file, pause) for name, file in files_of(manifest))
     generation, synced = core.log.durable_end()
     for older in range(core.manifest.translog_generation, generation):
         total += _scrub_translog(core, older, None, pause)
     return total + _scrub_translog(core, generation, synced, pause)
-
-
-def _files_of(segment: SegmentEntry) -> tuple[FileEntry, ...]:
-    return segment.files if segment.deletes is None else (*segment.files, segment.deletes)
 
 
 def _checksum_file(core: ShardCore, name: str, pause: Pause) -> tuple[int, int]:
@@ -79,13 +66,7 @@ def _scrub_file(core: ShardCore, name: str, file: FileEntry, pause: Pause) -> in
             return 0
         problem = str(error)
     with core.maintenance_lock:
-        manifest = core.manifest
-        needed = {
-            f"{segment_name(each.number)}/{kept.name}": kept for each in manifest.segments for kept in _files_of(each)
-        }
-        if manifest.tombstones is not None:
-            needed[manifest.tombstones.name] = manifest.tombstones
-        if needed.get(name) == file:
+        if (name, file) in files_of(core.manifest):
             _fail_as_corrupt(core, name, problem)
     return file.size
 

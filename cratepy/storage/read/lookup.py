@@ -20,7 +20,17 @@ from cratepy.storage.io.hashing import DROPPED_BITS, hash_id, hash_ids, stored_h
 from cratepy.storage.rows.cells import CellReader
 from cratepy.storage.rows.ids import IdArray
 from cratepy.storage.rows.tuple_rows import TupleBlock
-from cratepy.storage.segment.blocks import ID, PRIMARY_TERM, SEQ_NO, SYSTEM_TYPES, VERSION, Block, Layout, to_raw_json
+from cratepy.storage.segment.blocks import (
+    ID,
+    PRIMARY_TERM,
+    SEQ_NO,
+    SYSTEM_TYPES,
+    VERSION,
+    Block,
+    Layout,
+    read_document,
+    to_raw_json,
+)
 from cratepy.storage.segment.numeric_take import BlockPositions
 from cratepy.storage.segment.segment import TAKE_ROWS_MIN, LiveSegment, Segment
 from cratepy.storage.segment.shredding import subcolumn_reader
@@ -334,9 +344,9 @@ def _system_value(
 ) -> Any:
     """Return a row's value for a source that starts with an underscore, such as ``_id``, ``_doc`` or ``_score``."""
     if source == "_doc":
-        return block.document(at, layout)
+        return read_document(block, at, layout)
     if source == "_raw":
-        return to_raw_json(block.document(at, layout))
+        return to_raw_json(read_document(block, at, layout))
     if source == "_score":
         return None
     source = ID if source == "_uid" else source

@@ -22,7 +22,7 @@ from cratepy.errors import ShardFailed
 from cratepy.functions.exact_values import has_large_integer, holds_large_integers
 from cratepy.storage.operations import ColumnRange
 from cratepy.storage.read.lookup import ShardState
-from cratepy.storage.segment.blocks import ID, Layout
+from cratepy.storage.segment.blocks import ID, Layout, make_batch
 from cratepy.storage.segment.column_cache import ColumnCache, live_rows, take_rows
 from cratepy.storage.segment.dictionary_codes import Codes
 from cratepy.storage.segment.segment import LiveSegment
@@ -111,7 +111,7 @@ class LiveBlock:
 
     def batch(self, sources: Sequence[str], positions: np.ndarray | None = None) -> pa.RecordBatch:
         columns = [self.column(source, positions) for source in sources]
-        return _batch(columns, sources, self.row_count if positions is None else len(positions))
+        return make_batch(columns, sources, self.row_count if positions is None else len(positions))
 
     def stored_positions(self, positions: np.ndarray) -> np.ndarray:
         """Convert positions among the live rows to positions among the stored rows."""
@@ -169,13 +169,6 @@ def live_blocks(
                 blocks.append(LiveBlock(live, index, selection, count, first, layout, cache, on_corrupt))
             first += count
     return blocks
-
-
-def _batch(columns: list[pa.Array], sources: Sequence[str], count: int) -> pa.RecordBatch:
-    if columns:
-        return pa.RecordBatch.from_arrays(columns, names=list(sources))
-    # A batch without columns keeps its row count only if it is made by dropping columns.
-    return pa.RecordBatch.from_arrays([pa.nulls(count)], names=["rows"]).select([])
 
 
 def _selection(live: LiveSegment, index: int, cache: ColumnCache) -> np.ndarray | None:

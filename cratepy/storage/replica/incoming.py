@@ -20,25 +20,12 @@ from cratepy.errors import ShardFailed, StaleRouting
 from cratepy.storage import manifest as manifests
 from cratepy.storage.io.filesystem import AppendFile, FileSystem
 from cratepy.storage.manifest import FileEntry, Manifest
-from cratepy.storage.segment.segment import PREFIX, segment_name
+from cratepy.storage.segment.segment import PREFIX, files_of, segment_name
 from cratepy.storage.translog import translog_file as translogs
 
 #: The suffix of the staging directory, which holds the files until all of them have arrived.
 INCOMING_SUFFIX: Final = ".incoming"
 _CHUNK_BYTES: Final = 1 << 20
-
-
-def files_of(manifest: Manifest) -> Iterator[tuple[str, FileEntry]]:
-    """Yield the relative path and entry of every file that the manifest lists.
-
-    This excludes the manifest itself and the translogs.
-    """
-    for segment in manifest.segments:
-        deletes = () if segment.deletes is None else (segment.deletes,)
-        for entry in (*segment.files, *deletes):
-            yield f"{segment_name(segment.number)}/{entry.name}", entry
-    if manifest.tombstones is not None:
-        yield manifest.tombstones.name, manifest.tombstones
 
 
 class _IncomingFile:

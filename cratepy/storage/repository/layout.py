@@ -219,8 +219,7 @@ def data_names(manifest: Manifest) -> Mapping[str, str]:
     names: dict[str, str] = {}
     for segment in manifest.segments:
         known = "-".join(f"{entry.checksum:08x}" for entry in segment.files[:_NAMING_FILES])
-        deletes = () if segment.deletes is None else (segment.deletes,)
-        for entry in (*segment.files, *deletes):
+        for entry in segment.all_files:
             names[f"{segment_name(segment.number)}/{entry.name}"] = f"{folder}/{known}/{_data_name(entry)}"
     if manifest.tombstones is not None:
         names[manifest.tombstones.name] = f"{folder}/tombstones/{_data_name(manifest.tombstones)}"

@@ -14,9 +14,10 @@ import msgspec
 from cratepy.errors import RepositoryFailed, ShardFailed
 from cratepy.records import dataclass
 from cratepy.storage.manifest import FileEntry, Manifest
-from cratepy.storage.replica.incoming import IncomingCopy, files_of
+from cratepy.storage.replica.incoming import IncomingCopy
 from cratepy.storage.repository.layout import data_names, shard_folder
 from cratepy.storage.repository.object_store import ObjectMissing, ObjectStore
+from cratepy.storage.segment.segment import files_of
 
 Pace = Callable[[int], None]
 

@@ -91,3 +91,7 @@ def bit_reader(bitmap: pa.Buffer, offset: int) -> CellReader:
         return bits[position >> 3] >> (position & 7) & 1 == 1
 
     return read
+
+
+def read_null(row: int) -> None:
+    """Return NULL for any row. This is the cell reader of a column that a block does not have."""

@@ -15,7 +15,7 @@ import msgspec
 import pyarrow as pa
 
 from cratepy.records import dataclass
-from cratepy.storage.rows.cells import CellReader
+from cratepy.storage.rows.cells import CellReader, read_null
 from cratepy.types.arrow import MS_PER_DAY
 from cratepy.types.data_types import DataType
 
@@ -107,15 +107,6 @@ class TupleBlock:
         reader = self.readers.get(source)
         if reader is None:
             rows, index = self.rows, self._column_indexes.get(source)
-            reader = _read_null if index is None else lambda row: rows[row][index]
+            reader = read_null if index is None else lambda row: rows[row][index]
             self.readers[source] = reader
         return reader
-
-    def document(self, row: int, layout: Any) -> dict[str, Any]:
-        """Return a row as a dict of its non-NULL columns, which is the value of ``_doc``."""
-        values = ((name, self.reader(source, layout.types[source])(row)) for name, source in layout.columns)
-        return {name: value for name, value in values if value is not None}
-
-
-def _read_null(row: int) -> None:
-    return None

@@ -7,8 +7,8 @@ segments both use blocks to answer ``get``.
 
 from __future__ import annotations
 
-from collections.abc import Iterable, Mapping
-from typing import Any, Final
+from collections.abc import Iterable, Mapping, Sequence
+from typing import Any, Final, Protocol
 
 import msgspec
 import pyarrow as pa
@@ -16,7 +16,7 @@ import pyarrow as pa
 from cratepy.errors import StaleRouting
 from cratepy.model.catalog.schema import TableDefinition
 from cratepy.model.catalog.subcolumns import Subcolumn, is_subcolumn_source, subcolumns_of
-from cratepy.storage.rows.cells import CellReader, cast_stored_column, cell_reader
+from cratepy.storage.rows.cells import CellReader, cast_stored_column, cell_reader, read_null
 from cratepy.types.arrow import stored_type
 from cratepy.types.data_types import BIGINT, DOUBLE, TEXT, DataType, innermost
 
@@ -37,10 +37,6 @@ SYSTEM_FIELDS: Final = (
     pa.field(PRIMARY_TERM, pa.int64()),
     pa.field(VERSION, pa.int64()),
 )
-
-
-def _read_null(row: int) -> None:
-    return None
 
 
 def _find_guessed_doubles(definition: TableDefinition) -> frozenset[str]:
@@ -182,14 +178,21 @@ class Block:
         reader = self.readers.get(source)
         if reader is None:
             array = self.column(source)
-            reader = _read_null if array is None else cell_reader(array, data_type)
+            reader = read_null if array is None else cell_reader(array, data_type)
             self.readers[source] = reader
         return reader
 
-    def document(self, row: int, layout: Layout) -> dict[str, Any]:
-        """Return a row as a dict of its non-NULL columns, which is the value of ``_doc``."""
-        values = ((name, self.reader(source, layout.types[source])(row)) for name, source in layout.columns)
-        return {name: value for name, value in values if value is not None}
+
+class ReadableBlock(Protocol):
+    """A block of rows, in memory or in a segment, whose cells can be read one at a time."""
+
+    def reader(self, source: str, data_type: DataType, /) -> CellReader: ...
+
+
+def read_document(block: ReadableBlock, row: int, layout: Layout) -> dict[str, Any]:
+    """Return a row as a dict of its non-NULL columns, which is the value of ``_doc``."""
+    values = ((name, block.reader(source, layout.types[source])(row)) for name, source in layout.columns)
+    return {name: value for name, value in values if value is not None}
 
 
 def to_raw_json(document: dict[str, Any]) -> str:
@@ -207,3 +210,11 @@ def conform_to_schema(batch: pa.RecordBatch, schema: pa.Schema) -> pa.RecordBatc
         column = batch.column(index) if index >= 0 else pa.nulls(batch.num_rows, field.type)
         arrays.append(column if column.type == field.type else cast_stored_column(column, field.type))
     return pa.RecordBatch.from_arrays(arrays, schema=schema)
+
+
+def make_batch(columns: list[pa.Array], sources: Sequence[str], count: int) -> pa.RecordBatch:
+    """Return a batch of ``count`` rows whose columns, if there are any, are named by ``sources``."""
+    if columns:
+        return pa.RecordBatch.from_arrays(columns, names=list(sources))
+    # A batch without columns keeps its row count only if it is made by dropping columns.
+    return pa.RecordBatch.from_arrays([pa.nulls(count)], names=["rows"]).select([])

@@ -15,7 +15,7 @@ import msgspec
 import numpy as np
 import pyarrow as pa
 
-from cratepy.storage.rows.cells import CellReader, bit_reader, cell_reader
+from cratepy.storage.rows.cells import CellReader, bit_reader, cell_reader, read_null
 from cratepy.storage.segment.encoding import (
     ALPHABET,
     GROUP_ROWS,
@@ -179,7 +179,7 @@ def chunk_reader(
     """
     encoding = chunk.encoding
     if encoding is Encoding.NULL:
-        return _read_null
+        return read_null
     if storage_type != stored_type(data_type):
         return None
     if encoding is Encoding.ARROW or (encoding is Encoding.PLAIN and storage_type != pa.string()):
@@ -199,10 +199,6 @@ def chunk_reader(
         return read
     is_valid = bit_reader(validity, 0)
     return lambda row: read(row) if is_valid(row) else None
-
-
-def _read_null(row: int) -> None:
-    return None
 
 
 def _read_unsigned_view(parts: SectionReader, count: int, width: int) -> memoryview:

@@ -23,7 +23,6 @@ _ReadMethod = tuple[int, int]
 #: Special values for the offset of a validity bitmap.
 _NO_NULLS: Final = -1
 _ALL_NULL: Final = -2
-_UNSIGNED: Final[dict[int, str]] = {1: "u1", 2: "u2", 4: "u4", 8: "u8"}
 
 
 @dataclass(frozen=True, slots=True)
@@ -154,7 +153,7 @@ class NumberColumn:
             return bits.astype(np.int64)
         if kind == _VALUES:
             return self._read_words(self._dtype, self._x_at[blocks], at)
-        near: Any = self._read_words(_UNSIGNED[width], self._x_at[blocks], at) if width else 0
+        near: Any = self._read_words(f"u{width}", self._x_at[blocks], at) if width else 0
         if kind == _FRAME:
             framed: np.ndarray = self._base[blocks] + near
             return framed

@@ -35,7 +35,7 @@ from cratepy.errors import ShardFailed
 from cratepy.records import dataclass
 from cratepy.storage.io.filesystem import FileSystem
 from cratepy.storage.io.hashing import checksum_of
-from cratepy.storage.manifest import FileEntry, SegmentEntry
+from cratepy.storage.manifest import FileEntry, Manifest, SegmentEntry
 from cratepy.storage.operations import ColumnRange
 from cratepy.storage.rows.ids import IdArray
 from cratepy.storage.segment.blocks import ID
@@ -88,6 +88,18 @@ decode_meta: Final = msgspec.msgpack.Decoder(SegmentMeta).decode
 
 def segment_name(number: int) -> str:
     return f"{PREFIX}{number}"
+
+
+def files_of(manifest: Manifest) -> Iterator[tuple[str, FileEntry]]:
+    """Yield the relative path and entry of every file that the manifest lists.
+
+    This excludes the manifest itself and the translogs.
+    """
+    for segment in manifest.segments:
+        for entry in segment.all_files:
+            yield f"{segment_name(segment.number)}/{entry.name}", entry
+    if manifest.tombstones is not None:
+        yield manifest.tombstones.name, manifest.tombstones
 
 
 class Segment:
@@ -424,6 +436,13 @@ class LiveSegment:
     def is_dead(self, row: int) -> bool:
         return self.deletes is not None and row in self.deletes
 
+    def live_positions(self) -> np.ndarray:
+        """Return the positions of the rows that are not deleted (int64)."""
+        alive: np.ndarray = np.ones(self.segment.rows, dtype=bool)
+        if self.deletes is not None:
+            alive[np.array(self.deletes, dtype=np.int64)] = False
+        return np.flatnonzero(alive)
+
 
 def _hash_filter(hashes: np.ndarray) -> tuple[int, bytes]:
     """Build a bitmap filter with bit ``hash >> shift`` set for every hash, and return (shift, bitmap).
@@ -475,7 +494,7 @@ def read_deletes(files: FileSystem, directory: Path, entry: SegmentEntry) -> Bit
 def verify_segment(files: FileSystem, directory: Path, entry: SegmentEntry) -> None:
     """Verify the checksum of every file of a segment. Raises ShardFailed naming the first file that does not match."""
     target = directory / segment_name(entry.number)
-    for file in (*entry.files, *(() if entry.deletes is None else (entry.deletes,))):
+    for file in entry.all_files:
         _map_checked(files, target, file)
 
 

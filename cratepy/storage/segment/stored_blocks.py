@@ -9,7 +9,7 @@ not cached.
 from __future__ import annotations
 
 from collections.abc import Mapping, Sequence
-from typing import Any, Final
+from typing import Final
 
 import numpy as np
 import pyarrow as pa
@@ -18,7 +18,7 @@ from cratepy import limits
 from cratepy.errors import ShardFailed
 from cratepy.records import dataclass
 from cratepy.storage.io.hashing import checksum_of
-from cratepy.storage.rows.cells import CellReader, cast_stored_column, cell_reader
+from cratepy.storage.rows.cells import CellReader, cast_stored_column, cell_reader, read_null
 from cratepy.storage.segment.column_cache import VIEW_BYTES, ColumnCache, take_string_views
 from cratepy.storage.segment.decoding import chunk_reader, decode, decode_views
 from cratepy.storage.segment.dictionary_codes import Codes, has_codes, read_codes
@@ -87,10 +87,6 @@ class EncodedBlock:
     @property
     def nbytes(self) -> int:
         return sum(chunk.size for chunk, _ in self.chunks)
-
-
-def _read_null(row: int) -> None:
-    return None
 
 
 class StoredBlock:
@@ -290,8 +286,8 @@ class StoredBlock:
             return found
         column_index = self._columns.column_indexes.get(source)
         if column_index is None:
-            self.readers[source] = _read_null
-            return _read_null
+            self.readers[source] = read_null
+            return read_null
         chunk, storage_type = self._verified_chunk(column_index), self.schema.field(column_index).type
         if chunk.encoding is Encoding.SAME:
             reader = self.readers[source] = self._key_reader(chunk)
@@ -326,8 +322,3 @@ class StoredBlock:
         if data_type is TEXT:
             return lambda row: read(source, data_type)(row)
         return lambda row: str(read(source, data_type)(row))
-
-    def document(self, row: int, layout: Any) -> dict[str, Any]:
-        """Return a row as a dict of its non-NULL columns, which is the value of ``_doc``."""
-        values = ((name, self.reader(source, layout.types[source])(row)) for name, source in layout.columns)
-        return {name: value for name, value in values if value is not None}

@@ -12,11 +12,10 @@ from __future__ import annotations
 
 import json
 import mmap
-from collections.abc import Callable, Iterable, Sequence
+from collections.abc import Callable, Sequence
 from pathlib import Path
 from typing import Any, Final
 
-import google_crc32c
 import tantivy
 
 from cratepy import limits
@@ -24,6 +23,7 @@ from cratepy.model.catalog.schema import TableDefinition
 from cratepy.storage.io.filesystem import FileSystem
 from cratepy.storage.manifest import FileEntry
 from cratepy.storage.segment.segment import Segment, segment_name
+from cratepy.storage.segment.segment_writing import write_file
 from cratepy.storage.text.analyzers import Value, get_analyzer
 from cratepy.storage.text.failures import TextIndexFailed, translating_errors
 from cratepy.storage.text.fields import TextField, field_values, text_fields
@@ -71,7 +71,7 @@ def build_text_index(
         with translating_errors(f"the text index of {directory / segment_name(segment.number)} cannot be built"):
             meta = _build(scratch, segment, ordered, check)
         target = directory / segment_name(segment.number)
-        entry = _write(files, target / META, [encode_meta(meta)])
+        entry = write_file(files, target, META, [encode_meta(meta)])
         (stem,) = {path.stem for path in scratch.glob(f"*.{EXTENSIONS[0]}")}
         copied = [_copy(files, scratch / f"{stem}.{kind}", target / f"{PREFIX}{kind}") for kind in EXTENSIONS]
     return (entry, *copied)
@@ -139,19 +139,6 @@ def _add_rows(writer: Any, sources: Sequence[str], columns: Sequence[Sequence[Va
         add(document)
 
 
-def _write(files: FileSystem, path: Path, parts: Iterable[bytes]) -> FileEntry:
-    file = files.create(path)
-    size = checksum = 0
-    try:
-        for part in parts:
-            file.write(part)
-            checksum = google_crc32c.extend(checksum, part)
-            size += len(part)
-    finally:
-        file.close()
-    return FileEntry(path.name, size, checksum)
-
-
 def _copy(files: FileSystem, source: Path, target: Path) -> FileEntry:
     """Verify the footer checksum of a file that tantivy built, copy it into the segment, and return its
     manifest entry.
@@ -163,4 +150,4 @@ def _copy(files: FileSystem, source: Path, target: Path) -> FileEntry:
         with memoryview(data) as view:
             if not has_valid_footer(view):
                 raise TextIndexFailed(f"{source.name} was written wrongly")
-        return _write(files, target, (data[at : at + step] for at in range(0, len(data), step)))
+        return write_file(files, target.parent, target.name, (data[at : at + step] for at in range(0, len(data), step)))

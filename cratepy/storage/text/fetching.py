@@ -11,7 +11,7 @@ from typing import Any, Final
 import numpy as np
 import pyarrow as pa
 
-from cratepy.storage.segment.blocks import ID, Layout, to_raw_json
+from cratepy.storage.segment.blocks import ID, Layout, read_document, to_raw_json
 from cratepy.storage.segment.segment import LiveSegment
 from cratepy.types.arrow import arrow_type, to_arrow
 
@@ -87,6 +87,6 @@ class Cells:
         if source == "_docid":
             return [self._gatherer.docid(ordinal, row) for ordinal, row in self._rows]
         if source in ("_doc", "_raw"):
-            return [to_raw_json(block.document(position, self._layout)) for block, position in self._positions]
+            return [to_raw_json(read_document(block, position, self._layout)) for block, position in self._positions]
         data_type = self._layout.type_of(source)
         return [block.reader(source, data_type)(position) for block, position in self._positions]

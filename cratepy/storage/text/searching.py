@@ -15,7 +15,7 @@ import tantivy
 from cratepy.model.catalog.full_text import MatchQuery
 from cratepy.records import dataclass
 from cratepy.storage.operations import SearchRequest
-from cratepy.storage.segment.blocks import Layout
+from cratepy.storage.segment.blocks import Layout, make_batch
 from cratepy.storage.text.fetching import ColumnFetcher
 from cratepy.storage.text.fields import text_fields
 from cratepy.storage.text.hits import BestHit, Hits, matching_rows, scored_rows, top_k_rows
@@ -128,7 +128,7 @@ class _Search:
                 columns.append(pa.array(values, pa.bool_()))
             else:
                 columns.append(self._fetcher.as_column(source, values))
-        return _batch(columns, sources, len(hits))
+        return make_batch(columns, sources, len(hits))
 
     def top_k_tuples(self, limit: int) -> list[tuple[Any, ...]]:
         hits = self._top_k_hits(limit)
@@ -234,7 +234,7 @@ class _Search:
                         columns.append(_flags(flags[source], ordinal, rows))
                     else:
                         columns.append(self._fetcher.column(source, ordinal, index, rows))
-                batches.append(_batch(columns, request.sources, len(rows)))
+                batches.append(make_batch(columns, request.sources, len(rows)))
         return batches
 
     def _result_rows(self, part: _Group, *, with_scores: bool) -> dict[int, Hits]:
@@ -320,12 +320,7 @@ class _Search:
     def _live_rows(self, ordinals: Sequence[int]) -> dict[int, np.ndarray]:
         result = {}
         for ordinal in ordinals:
-            live = self._segments[ordinal]
-            rows = np.arange(live.segment.rows)
-            if live.deletes is not None:
-                is_alive: np.ndarray = np.ones(len(rows), dtype=bool)
-                is_alive[np.array(live.deletes, dtype=np.int64)] = False
-                rows = np.flatnonzero(is_alive)
+            rows = self._segments[ordinal].live_positions()
             if len(rows):
                 result[ordinal] = rows
         return result
@@ -357,10 +352,3 @@ def _flags(found: Mapping[int, np.ndarray | None], ordinal: int, rows: np.ndarra
     if matching is None:
         return pa.array(np.ones(len(rows), dtype=bool))
     return pa.array(np.isin(rows, matching, assume_unique=True))
-
-
-def _batch(columns: list[pa.Array], sources: Sequence[str], count: int) -> pa.RecordBatch:
-    if columns:
-        return pa.RecordBatch.from_arrays(columns, names=list(sources))
-    # A batch without columns keeps its row count only if it is made by dropping columns.
-    return pa.RecordBatch.from_arrays([pa.nulls(count)], names=["rows"]).select([])

@@ -13,7 +13,7 @@ from cratepy.shards.lifecycle.workers import Workers
 from cratepy.shards.replication.group import ReplicationGroup
 from cratepy.shards.replication.link import ReplicaLink
 from cratepy.shards.replication.replica_messages import START_FILE_TRANSFER, START_RECOVERY, Reply
-from cratepy.storage.replica.incoming import files_of
+from cratepy.storage.segment.segment import files_of
 from tests.storage.shards import insert, open_shard
 
 
