@@ -64,6 +64,11 @@ PARAMETERS_MAX: Final = 65_535
 PLAN_CACHE_ENTRIES_MAX: Final = 1_024
 #: Longer statements, such as bulk VALUES lists, are not kept in the plan cache.
 PLAN_CACHE_TEXT_CHARS_MAX: Final = 16_384
+#: A longer query, or one whose plan has more nodes, does not share its plan with queries that have other literals.
+PLAN_TEMPLATE_CHARS_MAX: Final = 4_096
+PLAN_TEMPLATE_NODES_MAX: Final = 4_096
+#: After this many attempts to make a plan template have failed, queries of that shape are just compiled.
+PLAN_TEMPLATE_FAILURES_MAX: Final = 4
 #: Columns of a table; CrateDB's ``mapping.total_fields.limit``.
 TABLE_COLUMNS_MAX: Final = 1_000
 #: Shards of a table; CrateDB's limit.
@@ -852,6 +857,11 @@ SKETCHES_MAX: Final = 512
 SPLIT_DISJUNCTION_PARTS_MAX: Final = 64
 #: A scan of more rows is deferred until it is known which rows are needed.
 EAGER_SCAN_ROWS_MAX: Final = 65_536
+#: A scan tests simple conditions itself, on one thread, if that means comparing at most this many numbers, or sixteen
+#: times as many dictionary codes.
+ROW_SELECTION_ROWS_MAX: Final = 4_194_304
+#: Strings are looked up in a block's dictionary if it has at most this many values.
+ROW_SELECTION_DICTIONARY_VALUES_MAX: Final = 4_096
 #: Rows of a pre-execution step. The step is abandoned if it returns more.
 EARLY_ROWS_MAX: Final = 1_000_000
 #: The largest LIMIT for late materialization, which chooses the rows before it reads their other columns.

@@ -15,7 +15,7 @@ from typing import Any
 import orjson
 import psutil
 
-from harness.processes import Cluster, Node, checked_out
+from harness.processes import START_TIMEOUT_S, Cluster, Node, SqlError, checked_out, polls
 
 
 @contextlib.contextmanager
@@ -30,6 +30,11 @@ def running(directory: Path, *, commit: str | None) -> Iterator[Node]:
         shutil.rmtree(directory / "source", ignore_errors=True)
         node.prefix = checked_out(commit, directory / "source")
     with cluster:
+        for _ in polls(START_TIMEOUT_S, interval_s=0.1):
+            with contextlib.suppress(SqlError):
+                for (table,) in node.sql("SELECT DISTINCT table_name FROM sys.health")["rows"]:
+                    node.sql(f"SELECT count(*) FROM {table}")  # This fails until all shards are open.
+                break
         yield node
 
 

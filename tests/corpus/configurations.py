@@ -29,7 +29,7 @@ READ_STEPS: Final[tuple[Closed, ...]] = (
     (
         AccessPath.EVENT_LOOP,
         AccessPath.KEY_READS,
-        AccessPath.KEY_TEXTS,
+        AccessPath.PLAN_TEMPLATES,
         AccessPath.ROW_COUNTS,
         AccessPath.CONSTANT_ROWS,
         AccessPath.OBJECT_PARTS,

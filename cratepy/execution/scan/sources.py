@@ -104,22 +104,26 @@ def prune_partitions(phases: Sequence[Phase], state: ClusterState, context: Stat
     """Return the phases without the partitions that the statement's runtime values, such as parameters, rule out."""
     if not any(source.part_of for phase in phases for source in phase.shards):
         return tuple(phases)
-    needed = []
-    for phase in phases:
-        scans = [leaf for leaf in leaves(phase.relation) if isinstance(leaf, Scan) and leaf.partition_columns]
-        if any(map(depends_on_statement, scans)):
-            left = {
-                uuid
-                for scan in scans
-                if scan.table_uuid in state.tables
-                for uuid in remaining_partitions(state, state.tables[scan.table_uuid].definition, scan, context)
-            }
-            shards = tuple(
-                source for source in phase.shards if not source.part_of or state.current_uuid(source.table_uuid) in left
-            )
-            phase = msgspec.structs.replace(phase, shards=shards)
-        needed.append(phase)
-    return tuple(needed)
+    return tuple(
+        prune_phase(phase, state, context) if any(map(depends_on_statement, _partitioned_scans(phase))) else phase
+        for phase in phases
+    )
+
+
+def prune_phase(phase: Phase, state: ClusterState, context: StatementContext | None) -> Phase:
+    """Return the phase without the partitions that its filters rule out. Without a context, only literals count."""
+    left = {
+        uuid
+        for scan in _partitioned_scans(phase)
+        if scan.table_uuid in state.tables
+        for uuid in remaining_partitions(state, state.tables[scan.table_uuid].definition, scan, context)
+    }
+    shards = [source for source in phase.shards if not source.part_of or state.current_uuid(source.table_uuid) in left]
+    return msgspec.structs.replace(phase, shards=tuple(shards))
+
+
+def _partitioned_scans(phase: Phase) -> list[Scan]:
+    return [leaf for leaf in leaves(phase.relation) if isinstance(leaf, Scan) and leaf.partition_columns]
 
 
 def read_leaf(leaf: Scan | SystemScan, phase: Phase, context: StatementContext, sources: LocalSources) -> FragmentInput:

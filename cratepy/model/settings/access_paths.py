@@ -26,8 +26,8 @@ class AccessPath(StrEnum):
     EVENT_LOOP = "event_loop"
     #: A SELECT by primary key asks the primaries for those rows. If closed: a scan, which sees the last refresh.
     KEY_READS = "key_reads"
-    #: A read by key reuses the plan of a statement whose text differs only in the key literal.
-    KEY_TEXTS = "key_texts"
+    #: A query reuses the plan of one whose text differs only in the literals that it compares with.
+    PLAN_TEMPLATES = "plan_templates"
     #: ``SELECT count(*) FROM t`` adds up the row counts that the shards keep.
     ROW_COUNTS = "row_counts"
     #: A SELECT without FROM is evaluated directly on the node that receives it.
@@ -80,6 +80,8 @@ class AccessPath(StrEnum):
 
 
 _ALL: Final = ", ".join(AccessPath)
+#: The names of earlier versions, which are still accepted.
+_FORMER_NAMES: Final = {"key_texts": AccessPath.PLAN_TEMPLATES}
 
 
 def is_open(path: AccessPath, settings: Mapping[str, SettingValue]) -> bool:
@@ -102,6 +104,7 @@ def normalize_closed_paths(text: str) -> str:
     Raises SQLParseError for an unknown name.
     """
     names = {name.strip().lower() for name in text.split(",")} - {""}
+    names = {_FORMER_NAMES.get(name, name) for name in names}
     if names == {"all"}:
         return _ALL
     for name in sorted(names.difference(AccessPath)):

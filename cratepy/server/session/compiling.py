@@ -1,9 +1,9 @@
 """Compiles SQL text to statements, through the node's plan cache.
 
 A cache hit costs one dictionary lookup. The key holds everything that a plan depends on except the cluster state and
-the table sizes, whose versions are checked separately. A statement is compiled on the event loop only if that is quick.
-Otherwise it is compiled on a worker thread, where it can be cancelled. All sessions of a node share one compiler, and
-use it only on the event loop.
+the table sizes, whose versions are checked separately. Queries that differ only in their literals share a plan too
+(:mod:`plan_templates`). A statement is compiled on the event loop only if that is quick. Otherwise it is compiled on a
+worker thread, where it can be cancelled. All sessions of a node share one compiler, and use it only on the event loop.
 """
 
 from __future__ import annotations
@@ -11,6 +11,7 @@ from __future__ import annotations
 import re
 from collections import OrderedDict
 from collections.abc import Awaitable, Callable, Mapping, Sequence, Set
+from functools import partial
 from typing import Any, Final, Protocol, TypeVar
 
 import trio
@@ -21,9 +22,9 @@ from cratepy.errors import CrateError, NotJoined, ParsingError, StatementTooLong
 from cratepy.model.cluster.state import ClusterState
 from cratepy.model.plan.compile_budget import CompileBudget, NeedsWorkerThread
 from cratepy.model.plan.expressions import Expression
-from cratepy.model.plan.plans import CompiledStatement
+from cratepy.model.plan.plans import CompiledStatement, QueryPlan
 from cratepy.model.settings.access_paths import AccessPath, is_open
-from cratepy.server.session.key_lookup_cache import KeyLookupCache
+from cratepy.server.session.plan_templates import PlanTemplates, make_template, split_text
 from cratepy.sql.session_view import SessionView
 from cratepy.types.data_types import DataType
 
@@ -111,7 +112,7 @@ class Compiler:
         self._entries_max = entries_max
         self._cache: OrderedDict[tuple[Any, ...], CompiledStatement] = OrderedDict()
         self._threads = trio.CapacityLimiter(limits.COMPILE_THREADS_MAX)
-        self._key_lookups = KeyLookupCache(entries_max)
+        self._templates = PlanTemplates(entries_max)
         #: The cluster state version, master id and row counts version for which the cache is valid.
         self._cache_version: tuple[int, str | None, int] = (-1, None, -1)
 
@@ -142,7 +143,7 @@ class Compiler:
         version = (state.version, state.master_id, 0 if self._row_counts is None else self._row_counts.version)
         if version != self._cache_version:
             self._cache.clear()
-            self._key_lookups.clear()
+            self._templates.clear()
             self._cache_version = version
         may_cache = len(text) <= limits.PLAN_CACHE_TEXT_CHARS_MAX
         key = (text, parameter_types, view_key)
@@ -151,21 +152,27 @@ class Compiler:
             if found is not None:
                 self._cache.move_to_end(key)
                 return found
-            found = None if parameter_types else self._key_lookups.find(text, view_key)
-            if found is not None:
-                return found
+        split = None if parameter_types else split_text(text)
+        if split is not None and (found := self._templates.find(split, view_key)) is not None:
+            return found
+        compile_text = partial(self._compile_uncached, view=view, state=state)
         try:
-            compiled = await self._compile_uncached(text, parameter_types, view, state, off_loop)
+            compiled = _only_statement(await self.run(text, partial(compile_text, text, parameter_types), off_loop))
         except CrateError as error:
             if origin is not None and origin[1]:
                 _shift_error_position(error, *origin)
             raise
         if may_cache and compiled.is_cacheable and version == self._cache_version:
             self._cache[key] = compiled
-            if not parameter_types and is_open(AccessPath.KEY_TEXTS, view.settings):
-                self._key_lookups.add(text, compiled, view_key, state)
             while len(self._cache) > self._entries_max:
                 self._cache.popitem(last=False)
+            is_plain_query = type(compiled.plan) is QueryPlan and not compiled.parameter_types
+            if split is not None and is_plain_query and is_open(AccessPath.PLAN_TEMPLATES, view.settings):
+                if varied := self._templates.note_compiled(split, view_key):
+                    make = partial(make_template, split, varied, compiled, state, compile_text)
+                    template = await self.run(text, make, off_loop)
+                    if version == self._cache_version:
+                        self._templates.add(split, view_key, template)
         return compiled
 
     async def check_syntax(self, text: str, off_loop: OffLoop) -> None:
@@ -198,34 +205,28 @@ class Compiler:
         finally:
             budget.cancel()
 
-    async def _compile_uncached(
-        self,
-        text: str,
-        parameter_types: tuple[DataType | None, ...],
-        view: SessionView,
-        state: ClusterState,
-        off_loop: OffLoop | None,
-    ) -> CompiledStatement:
-        """Compile one statement without the cache. Raises ParsingError if the text does not hold exactly one."""
+    def _compile_uncached(
+        self, text: str, parameter_types: Sequence[DataType | None], *, view: SessionView, state: ClusterState
+    ) -> list[CompiledStatement]:
+        return self._compile_text(
+            text,
+            parameter_types=parameter_types,
+            session=view,
+            state=state,
+            handler_id=self._cluster.node_id,
+            fold=self._fold,
+            new_id=self._clock.new_id,
+            now_ms=self._clock.wall_ms(),
+            estimates={} if self._row_counts is None else self._row_counts.rows,
+            busy_nodes=frozenset() if self._row_counts is None else self._row_counts.busy_nodes,
+        )
 
-        def run() -> list[CompiledStatement]:
-            return self._compile_text(
-                text,
-                parameter_types=parameter_types,
-                session=view,
-                state=state,
-                handler_id=self._cluster.node_id,
-                fold=self._fold,
-                new_id=self._clock.new_id,
-                now_ms=self._clock.wall_ms(),
-                estimates={} if self._row_counts is None else self._row_counts.rows,
-                busy_nodes=frozenset() if self._row_counts is None else self._row_counts.busy_nodes,
-            )
 
-        compiled = await self.run(text, run, off_loop)
-        if len(compiled) != 1:
-            raise ParsingError(f"line 1:1: expected one statement, found {len(compiled)}")
-        return compiled[0]
+def _only_statement(compiled: list[CompiledStatement]) -> CompiledStatement:
+    """Return the one statement of a text. Raises ParsingError if it has none or several."""
+    if len(compiled) != 1:
+        raise ParsingError(f"line 1:1: expected one statement, found {len(compiled)}")
+    return compiled[0]
 
 
 def _shift_error_position(error: CrateError, whole: str, offset: int) -> None:

@@ -1,0 +1,337 @@
+"""Reuses the plan of a query for queries that differ from it only in the literals that they compare with.
+
+Dashboards and clients of the simple query protocol write keys and time ranges into the SQL text, and compiling such a
+query can cost more than running it. When a second text of the same shape arrives, it is compiled once more with
+parameters in place of the literals that have varied. Later texts get that plan with their own values filled in::
+
+    SELECT v FROM t WHERE host = 'a' AND ts > 5 LIMIT 9
+    SELECT v FROM t WHERE host = 'b' AND ts > 7 LIMIT 9   ─►  SELECT v FROM t WHERE host = $1 AND ts > $2 LIMIT 9
+
+The regular expressions here only make a proposal. A template is accepted if filling it in gives exactly the statement
+that the compiler made of the literal text, with the same types, output names and shards. Another value is filled in
+only if it is the same kind of literal and converts without loss; otherwise its text is compiled. Decision 0039 has the
+reasons.
+"""
+
+from __future__ import annotations
+
+import functools
+import operator
+import re
+from collections import OrderedDict
+from collections.abc import Callable, Sequence
+from dataclasses import dataclass
+from typing import Any, Final
+
+import msgspec
+from msgspec.structs import astuple, replace
+
+from cratepy import limits
+from cratepy.errors import CrateError
+from cratepy.execution.scan.sources import prune_phase
+from cratepy.model.cluster.state import ClusterState
+from cratepy.model.plan.compile_budget import spend
+from cratepy.model.plan.expressions import Literal, Parameter
+from cratepy.model.plan.plans import CompiledStatement, QueryPlan
+from cratepy.model.plan.relations import Aggregation, Apply, Join
+from cratepy.sql.analyze.expression.literals import number_literal
+from cratepy.types.casts import convert
+from cratepy.types.data_types import BIGINT, DOUBLE, INTEGER_KINDS, TEXT, DataType, TypeKind
+from cratepy.types.values import INTEGER_RANGES
+
+#: A string without backslashes, or a number without an exponent that is no part of a name or of a parameter.
+_LITERAL: Final = re.compile(
+    r"""(?=['0-9-])('(?:[^'\\\0\ud800-\udfff]++|'')*+' | (?<![\w.$])-?(?:[0-9]{1,15}\.[0-9]++|[0-9]{1,18})(?![\w.]))""",
+    re.VERBOSE,
+)
+_TIME_TYPE: Final = r"(?:date|timestamptz|timestamp(?:\s++with(?:out)?\s++time\s++zone)?)"
+#: The end of the text before a literal that is compared with something.
+_BEFORE_OPERAND: Final = re.compile(
+    rf"(?:[<>=]|\b(?:between|and|i?like|(?P<list>in)))[\s(]*+(?:cast\s*+\(\s*+|(?P<type>{_TIME_TYPE})\s*+)?\Z",
+    re.IGNORECASE,
+)
+#: The text between two items of an IN list.
+_BETWEEN_ITEMS: Final = re.compile(r"(?:::[\w ]++)?\s*+,\s*+")
+#: How far before a literal ``_BEFORE_OPERAND`` may begin.
+_LOOK_BEHIND_CHARS: Final = 100
+#: The characters that are stripped from both ends of a statement.
+_STATEMENT_PADDING: Final = " \t\n\r\f\v;"
+_TIMESTAMPS: Final = frozenset({TypeKind.TIMESTAMP, TypeKind.TIMESTAMPTZ})
+_FLOATS: Final = frozenset({TypeKind.REAL, TypeKind.DOUBLE})
+_INTEGER_MAX: Final = INTEGER_RANGES[TypeKind.INTEGER][1]
+
+#: Compiles a text with these parameter types.
+Compile = Callable[[str, Sequence[DataType | None]], list[CompiledStatement]]
+#: Converts the text of a literal to a SQL value. Returns None if only the compiler can tell what it means.
+_Converter = Callable[[str], Any]
+#: Builds a part of a plan from the literals that stand for its parameters.
+_Builder = Callable[[Sequence[Literal]], Any]
+
+
+@dataclass(slots=True)
+class SplitText:
+    """A statement's text, cut at its literals. There is one more piece than there are literals."""
+
+    text: str
+    pieces: tuple[str, ...]
+    literals: list[str]
+    #: Texts with equal shapes differ only in literals that are compared with something and are of the same kinds.
+    shape: tuple[Any, ...]
+
+
+@dataclass(frozen=True, slots=True)
+class PlanTemplate:
+    """A query that was compiled with parameters in place of some literals."""
+
+    compiled: CompiledStatement
+    state: ClusterState
+    #: For each parameter: the index of its literal, how that is converted, and the resulting type.
+    slots: tuple[tuple[int, _Converter, DataType], ...]
+    #: The index and the text of each literal that is a constant of the plan.
+    fixed: tuple[tuple[int, str], ...]
+    build_plan: _Builder
+    reads_partitions: bool
+
+    def fill_in(self, split: SplitText) -> CompiledStatement | None:
+        """Return the statement for a text of the template's shape, or None if that text has to be compiled."""
+        literals = split.literals
+        for index, text in self.fixed:
+            if literals[index] != text:
+                return None
+        values = []
+        try:
+            for index, to_value, data_type in self.slots:
+                if (value := to_value(literals[index])) is None:
+                    return None
+                values.append(Literal(value, data_type))
+            plan = self.build_plan(values)
+            if self.reads_partitions:
+                plan = _prune_partitions(plan, self.state)
+        except CrateError:
+            return None  # The compiler words the error.
+        return replace(self.compiled, text=split.text.strip(_STATEMENT_PADDING), plan=plan)
+
+
+@dataclass(slots=True)
+class _Shape:
+    """What is known about the texts of one shape."""
+
+    first_literals: list[str]
+    #: The indexes of the literals that have had different values.
+    varied: frozenset[int] = frozenset()
+    template: PlanTemplate | None = None
+    failures: int = 0
+
+
+class PlanTemplates:
+    """An LRU cache of plan templates by shape and session view. Its owner clears it whenever plans become invalid."""
+
+    def __init__(self, entries_max: int = limits.PLAN_CACHE_ENTRIES_MAX) -> None:
+        self._shapes: OrderedDict[tuple[Any, ...], _Shape] = OrderedDict()
+        self._entries_max = entries_max
+
+    def clear(self) -> None:
+        self._shapes.clear()
+
+    def find(self, split: SplitText, view_key: tuple[Any, ...]) -> CompiledStatement | None:
+        """Return the statement for the text from a template, or None if it has to be compiled."""
+        shape = self._shapes.get(key := (split.shape, view_key))
+        if shape is None or shape.template is None:
+            return None
+        self._shapes.move_to_end(key)
+        return shape.template.fill_in(split)
+
+    def note_compiled(self, split: SplitText, view_key: tuple[Any, ...]) -> frozenset[int]:
+        """Record that a text was compiled, and return the indexes of the literals that a new template should replace.
+
+        The set is empty if no template should be made.
+        """
+        shape = self._shapes.setdefault((split.shape, view_key), _Shape(split.literals))
+        if len(self._shapes) > self._entries_max:
+            self._shapes.popitem(last=False)
+        shape.varied |= {index for index, first in enumerate(shape.first_literals) if first != split.literals[index]}
+        is_covered = shape.template is not None and len(shape.template.slots) == len(shape.varied)
+        return frozenset() if is_covered or shape.failures >= limits.PLAN_TEMPLATE_FAILURES_MAX else shape.varied
+
+    def add(self, split: SplitText, view_key: tuple[Any, ...], template: PlanTemplate | None) -> None:
+        """Keep a template for the text's shape. None counts as a failed attempt to make one."""
+        if (shape := self._shapes.get((split.shape, view_key))) is not None:
+            shape.template = template or shape.template
+            shape.failures += template is None
+
+
+def split_text(text: str) -> SplitText | None:
+    """Cut a text at its literals. Return None if it is too long or none of them is compared with something."""
+    if len(text) > limits.PLAN_TEMPLATE_CHARS_MAX:
+        return None
+    parts = _LITERAL.split(text)
+    pieces, literals = tuple(parts[::2]), parts[1::2]
+    if not (operands := _find_operands(pieces)):
+        return None
+    masked: list[Any] = literals.copy()
+    for index in operands:
+        masked[index] = _kind_of(literals[index])
+    return SplitText(text, pieces, literals, (pieces, *masked))
+
+
+@functools.lru_cache(limits.PLAN_CACHE_ENTRIES_MAX)
+def _find_operands(pieces: tuple[str, ...]) -> tuple[int, ...]:
+    """Return the indexes of the literals that seem to be operands of comparisons, given the text around them."""
+    found, is_in_list = [], False
+    for index, piece in enumerate(pieces[:-1]):
+        if not (is_in_list and _BETWEEN_ITEMS.fullmatch(piece)):
+            before = _match_before_operand(piece)
+            is_in_list = before is not None and before["list"] is not None
+            if before is None:
+                continue
+        found.append(index)
+    return tuple(found)
+
+
+def _match_before_operand(piece: str) -> re.Match[str] | None:
+    return _BEFORE_OPERAND.search(piece, max(0, len(piece) - _LOOK_BEHIND_CHARS))
+
+
+def _kind_of(literal: str) -> tuple[str, bool]:
+    """Return what the analyzer's choices may depend on: the literal's type, and whether it is negated."""
+    if literal[0] == "'":
+        return "text", False
+    if "." in literal:
+        return "double", literal[0] == "-"
+    return "integer" if len(literal) < 10 or abs(int(literal)) <= _INTEGER_MAX else "bigint", literal[0] == "-"
+
+
+def make_template(
+    split: SplitText, varied: frozenset[int], compiled: CompiledStatement, state: ClusterState, compile_text: Compile
+) -> PlanTemplate | None:
+    """Compile the text with parameters for the ``varied`` literals, and return the template if it is faithful.
+
+    ``compiled`` is what the compiler made of the text itself.
+    """
+    indexes = sorted(varied)
+    kinds = [_kind_of(split.literals[index])[0] for index in indexes]
+    try:
+        # A float keeps its own type in a comparison. Other literals take the type of the other side.
+        generic, *others = compile_text(
+            _parameterize(split, indexes), [DOUBLE if k == "double" else None for k in kinds]
+        )
+        if others or not generic.is_cacheable or len(generic.parameter_types) != len(indexes):
+            return None
+        slots = zip(indexes, kinds, generic.parameter_types, strict=True)
+        copier = _PlanCopier(generic.parameter_types)
+        build_plan = copier.make_builder(generic.plan)
+        if build_plan is None or len(copier.used) != len(indexes) or not isinstance(generic.plan, QueryPlan):
+            return None
+        template = PlanTemplate(
+            replace(generic, parameter_types=()),
+            state,
+            tuple((index, _choose_converter(kind, data_type), data_type) for index, kind, data_type in slots),
+            tuple((index, split.literals[index]) for index in _find_operands(split.pieces) if index not in varied),
+            build_plan,
+            _reads_partitions(generic.plan),
+        )
+        return template if _is_equivalent(template.fill_in(split), compiled) else None
+    except (CrateError, RecursionError, _Unsuitable):
+        return None
+
+
+def _parameterize(split: SplitText, indexes: Sequence[int]) -> str:
+    """Return the text with ``$1``, ``$2`` … in place of the literals at these indexes."""
+    pieces, literals = list(split.pieces), split.literals.copy()
+    for number, index in enumerate(indexes, 1):
+        literals[index] = f"${number}"
+        if (before := _match_before_operand(pieces[index])) is not None and before["type"]:
+            pieces[index], literals[index] = pieces[index][: before.start("type")], f"${number}::{before['type']}"
+    return "".join(piece + literal for piece, literal in zip(pieces, [*literals, ""], strict=True))
+
+
+class _Unsuitable(Exception):
+    """The query cannot have a template."""
+
+
+def _choose_converter(kind: str, target: DataType) -> _Converter:
+    """Return the converter from a kind of literal to a parameter's type.
+
+    Raise _Unsuitable for a pair of types for which the analyzer's choices depend on the value.
+    """
+    if kind == "text" and target == TEXT:
+        return _unquote
+    if kind == "text" and target.kind in _TIMESTAMPS | INTEGER_KINDS | {TypeKind.DATE, TypeKind.IP}:
+        return lambda literal: convert(_unquote(literal), TEXT, target, is_implicit=True)
+    if kind == "double" and target == DOUBLE:
+        return lambda literal: float(literal) if number_literal(literal.lstrip("-")).written is None else None
+    if kind in ("integer", "bigint") and target.kind in INTEGER_KINDS:
+        # The magnitude is checked, because the analyzer may see the sign as an operator.
+        largest = INTEGER_RANGES[target.kind][1]
+        return lambda literal: value if abs(value := int(literal)) <= largest else None
+    if kind in ("integer", "bigint") and target.kind in _TIMESTAMPS | _FLOATS:
+        return lambda literal: convert(int(literal), BIGINT, target, is_implicit=True)
+    raise _Unsuitable
+
+
+def _unquote(literal: str) -> str:
+    return literal[1:-1].replace("''", "'")
+
+
+class _PlanCopier:
+    """Prepares the copying of a plan with literals for its parameters. Parts without parameters are shared."""
+
+    def __init__(self, types: Sequence[DataType]) -> None:
+        self._types = types
+        #: The indexes of the parameters that were found.
+        self.used: set[int] = set()
+        self._nodes_left = limits.PLAN_TEMPLATE_NODES_MAX
+
+    def make_builder(self, node: Any) -> _Builder | None:
+        """Return the builder for a part of a plan, or None if it has no parameter.
+
+        Raise _Unsuitable if the plan is too large, or has a join, whose best order depends on the values.
+        """
+        if not isinstance(node, tuple | msgspec.Struct) or isinstance(node, DataType | Literal):
+            return None
+        spend(1)
+        self._nodes_left -= 1
+        if self._nodes_left < 0 or isinstance(node, Join | Apply):
+            raise _Unsuitable
+        if isinstance(node, Parameter):
+            if node.type != self._types[node.index]:
+                raise _Unsuitable
+            self.used.add(node.index)
+            return operator.itemgetter(node.index)
+        if isinstance(node, tuple):
+            items = [(self.make_builder(item), item) for item in node]
+            if not any(build for build, _ in items):
+                return None
+            return lambda values: tuple([build(values) if build else item for build, item in items])
+        fields = [(name, build) for name in node.__struct_fields__ if (build := self.make_builder(getattr(node, name)))]
+        if len(fields) == 1:
+            ((name, build_field),) = fields
+            return lambda values: replace(node, **{name: build_field(values)})
+        return (lambda values: replace(node, **{name: build(values) for name, build in fields})) if fields else None
+
+
+def _reads_partitions(plan: QueryPlan) -> bool:
+    is_direct = any(source.part_of for phase in plan.phases for source in phase.shards)
+    return is_direct or any(_reads_partitions(subplan.plan) for subplan in plan.subplans)
+
+
+def _prune_partitions(plan: QueryPlan, state: ClusterState) -> QueryPlan:
+    """Return the plan without the partitions that its literals rule out."""
+    return replace(
+        plan,
+        phases=tuple([prune_phase(phase, state, None) for phase in plan.phases]),
+        subplans=tuple([replace(one, plan=_prune_partitions(one.plan, state)) for one in plan.subplans]),
+    )
+
+
+def _is_equivalent(one: Any, other: Any) -> bool:
+    """Return True if two statements, or parts of their plans, differ at most in the estimated numbers of groups."""
+    if one == other:
+        return True
+    if type(one) is not type(other):
+        return False
+    if isinstance(one, tuple):
+        return len(one) == len(other) and all(map(_is_equivalent, one, other))
+    if isinstance(one, Aggregation):
+        one = replace(one, likely_rows=other.likely_rows)
+    return isinstance(one, msgspec.Struct) and _is_equivalent(astuple(one), astuple(other))
