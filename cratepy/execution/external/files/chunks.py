@@ -13,7 +13,7 @@ import contextlib
 import io
 import re
 import zlib
-from collections.abc import Collection, Generator, Iterable, Iterator, Mapping, Sequence
+from collections.abc import Collection, Generator, Iterable, Iterator, Sequence
 from dataclasses import field, replace
 from itertools import chain, groupby
 from types import SimpleNamespace
@@ -42,6 +42,7 @@ from cratepy.execution.external.files.formats.csv_rewriting import CsvRewriter
 from cratepy.execution.external.files.formats.json_splitting import JsonSplitter
 from cratepy.execution.external.files.formats.parquet_rows import may_match
 from cratepy.execution.external.files.formats.parquet_sizes import choose_batch_rows, dictionary_columns
+from cratepy.execution.external.files.formats.parsed_block import Chunk
 from cratepy.execution.external.files.options import CopyOptions
 from cratepy.execution.external.files.sources import SourceFile
 from cratepy.records import dataclass
@@ -66,29 +67,6 @@ _UNSUPPORTED_FORMATS: Final = (
     (b"BZh", "compressed with bzip2; only gzip and Zstandard are unpacked"),
     (b"\xfd7zXZ", "compressed with xz; only gzip and Zstandard are unpacked"),
 )
-
-
-@dataclass(frozen=True, slots=True)
-class Chunk:
-    """Whole records of a file: the lines starting at ``first_line`` (counted from 1), or a batch of a Parquet file."""
-
-    data: bytes | pa.RecordBatch
-    first_line: int
-    #: The offset in the file, in bytes on disk, up to which the file has been read.
-    bytes_done: int
-    encoding: Encoding = Encoding()
-    #: Set for CSV files only.
-    header: Header | None = None
-    #: True if the quoting is regular, so that any CSV parser reads the chunk correctly. See ``csv_records.py``.
-    is_regular: bool = True
-    #: For JSON that was rewritten with one row on each line: the line of the file in which each row begins.
-    row_lines: Sequence[int] | None = None
-    #: For such JSON, the error message of each malformed row, keyed by row index.
-    faults: Mapping[int, str] = field(default_factory=dict)
-
-    def line_of(self, index: int) -> int:
-        """Return the line number in the file for the zero-based line ``index`` of a JSON chunk."""
-        return self.first_line + index if self.row_lines is None else self.row_lines[index]
 
 
 def read_chunks(

@@ -22,13 +22,13 @@ import trio
 from cratepy import limits
 from cratepy.cluster.service import ClusterService
 from cratepy.errors import BadRequest, CrateError, JobKilled
-from cratepy.execution.external.files.chunks import Chunk, read_chunks
+from cratepy.execution.external.files.chunks import read_chunks
 from cratepy.execution.external.files.formats.csv_header import match_table_columns
 from cratepy.execution.external.files.formats.csv_rows import CsvParseState, parse_csv
 from cratepy.execution.external.files.formats.json_rows import JsonParseState, make_json_parse_state, parse_json
 from cratepy.execution.external.files.formats.parquet_rows import column_type, parse_parquet
 from cratepy.execution.external.files.formats.parquet_values import ParquetValueStats
-from cratepy.execution.external.files.formats.parsed_block import ParsedBlock, UnknownNames, check_new_columns
+from cratepy.execution.external.files.formats.parsed_block import Chunk, ParsedBlock, UnknownNames, check_new_columns
 from cratepy.execution.external.files.options import CopyOptions, parse_copy_options
 from cratepy.execution.external.files.path_columns import add_path_columns, read_path_values
 from cratepy.execution.external.files.progress import CopyProgress, FileSummary

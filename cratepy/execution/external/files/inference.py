@@ -12,13 +12,15 @@ import trio
 
 from cratepy import limits
 from cratepy.errors import BadCopyFileFormat, ColumnUnknown, CrateError, SQLParseError
-from cratepy.execution.external.files.chunks import Chunk, open_parquet, open_source_file, read_beginning, read_chunks
+from cratepy.execution.external.files.chunks import open_parquet, open_source_file, read_beginning, read_chunks
 from cratepy.execution.external.files.encodings import decode_leniently
 from cratepy.execution.external.files.formats.csv_header import number_repeated_names
 from cratepy.execution.external.files.formats.csv_rows import CsvParseState, parse_csv
 from cratepy.execution.external.files.formats.json_rows import decode_json_lines
+from cratepy.execution.external.files.formats.long_numbers import Digits, has_long_fractions
 from cratepy.execution.external.files.formats.parquet_rows import column_type
 from cratepy.execution.external.files.formats.parquet_values import ParquetValueStats
+from cratepy.execution.external.files.formats.parsed_block import Chunk
 from cratepy.execution.external.files.options import CopyOptions, parse_copy_options
 from cratepy.execution.external.files.path_columns import infer_folder_types
 from cratepy.execution.external.files.scans import (
@@ -37,7 +39,6 @@ from cratepy.execution.external.files.values.json_types import (
     needs_digits,
     widen_for,
 )
-from cratepy.execution.external.files.values.long_numbers import Digits, has_long_fractions
 from cratepy.execution.external.files.values.text_types import InferredType, StringColumnInference
 from cratepy.model.catalog.guessed_types import types_by_keys
 from cratepy.model.catalog.schema import SYSTEM_COLUMNS, Keys, SettingValue

@@ -15,7 +15,6 @@ from typing import Final
 from cratepy import limits
 from cratepy.errors import SQLParseError
 from cratepy.execution.external.files.encodings import codec_name
-from cratepy.execution.external.files.formats.csv_nulls import NULL_MARKER
 from cratepy.model.catalog.schema import SettingValue
 from cratepy.model.plan.external import BUCKET_OPTIONS
 from cratepy.records import dataclass
@@ -30,6 +29,10 @@ _OPTIONS: Final = frozenset(
 )  # fmt: skip
 _FORMATS: Final = ("json", "csv", "parquet")
 _NO_DELIMITERS: Final = frozenset('"\r\n')
+
+
+#: Unicode reserves these noncharacters for internal use, and no delimiter is among their bytes.
+NULL_MARKER: Final = "\ufdd7\ufde3\ufdd1\ufdee"
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)

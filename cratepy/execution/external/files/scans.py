@@ -19,14 +19,14 @@ from cratepy.errors import ColumnUnknown, CrateError
 from cratepy.execution.batches import batch_of
 from cratepy.execution.engine.inputs import FileChunks, ParquetFiles
 from cratepy.execution.engine.parquet import decoded_type
-from cratepy.execution.external.files.chunks import Chunk, open_parquet, open_source_file, read_chunks
+from cratepy.execution.external.files.chunks import open_parquet, open_source_file, read_chunks
 from cratepy.execution.external.files.encodings import decode_leniently
 from cratepy.execution.external.files.formats.csv_header import HEADER_BYTES
 from cratepy.execution.external.files.formats.csv_records import parse_records
 from cratepy.execution.external.files.formats.csv_rows import CsvParseState, parse_csv
 from cratepy.execution.external.files.formats.json_rows import make_json_parse_state, parse_json
 from cratepy.execution.external.files.formats.parquet_rows import parse_parquet
-from cratepy.execution.external.files.formats.parsed_block import ParsedBlock
+from cratepy.execution.external.files.formats.parsed_block import Chunk, ParsedBlock
 from cratepy.execution.external.files.options import CopyOptions, parse_copy_options
 from cratepy.execution.external.files.path_columns import display_path, may_have_matches, read_folder_values
 from cratepy.execution.external.files.sources import SourceFile, find_files

@@ -8,10 +8,8 @@ from __future__ import annotations
 
 import re
 from functools import lru_cache
-from typing import Final
 
-#: Unicode reserves these noncharacters for internal use, and no delimiter is among their bytes.
-NULL_MARKER: Final = "\ufdd7\ufde3\ufdd1\ufdee"
+from cratepy.execution.external.files.options import NULL_MARKER
 
 
 def mark_nulls(data: bytes, delimiter: str, *, is_single_column: bool) -> bytes:

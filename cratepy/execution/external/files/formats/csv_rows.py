@@ -14,7 +14,6 @@ import pyarrow as pa
 import pyarrow.csv as pacsv
 
 from cratepy.errors import BadCopyFileFormat, CrateError
-from cratepy.execution.external.files.chunks import Chunk
 from cratepy.execution.external.files.encodings import (
     decode_leniently,
     has_only_valid_characters,
@@ -25,6 +24,7 @@ from cratepy.execution.external.files.formats.csv_nulls import mark_nulls
 from cratepy.execution.external.files.formats.csv_records import has_no_value, offset_after_lines, parse_records
 from cratepy.execution.external.files.formats.parsed_block import (
     PARSED_KINDS,
+    Chunk,
     ParsedBlock,
     UnknownNames,
     to_stored_array,

@@ -18,7 +18,6 @@ import pyarrow as pa
 import pyarrow.json as pajson
 
 from cratepy.errors import BadCopyFileFormat, CrateError
-from cratepy.execution.external.files.chunks import Chunk
 from cratepy.execution.external.files.encodings import (
     count_line_ends,
     count_pairs,
@@ -27,14 +26,15 @@ from cratepy.execution.external.files.encodings import (
     is_utf8,
 )
 from cratepy.execution.external.files.formats.json_splitting import JsonRows, JsonSplitter
+from cratepy.execution.external.files.formats.long_numbers import EXACT_JSON, has_long_fractions
 from cratepy.execution.external.files.formats.parsed_block import (
     PARSED_KINDS,
+    Chunk,
     ParsedBlock,
     UnknownNames,
     check_new_columns,
     to_stored_array,
 )
-from cratepy.execution.external.files.values.long_numbers import EXACT_JSON, has_long_fractions
 from cratepy.execution.writes.rows.layout import TableLayout
 from cratepy.functions.exact_values import EXACT_INTEGER_MAX
 from cratepy.model.catalog.guessed_types import is_guessed_at, types_by_keys

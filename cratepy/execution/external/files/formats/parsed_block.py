@@ -15,6 +15,10 @@ import pyarrow as pa
 
 from cratepy import limits
 from cratepy.errors import ColumnUnknown, CrateError, InvalidColumnName
+from cratepy.execution.external.files.encodings import (
+    Encoding,
+)
+from cratepy.execution.external.files.formats.csv_header import Header
 from cratepy.model.catalog.names import check_column_name
 from cratepy.model.catalog.schema import SYSTEM_COLUMNS
 from cratepy.records import dataclass
@@ -37,6 +41,29 @@ PARSED_KINDS: Final = frozenset(
 #: The treatment of column names that the table does not have: added if the table is dynamic, ignored if the statement
 #: lists the columns to import, and otherwise refused.
 UnknownNames = Literal["added", "ignored", "refused"]
+
+
+@dataclass(frozen=True, slots=True)
+class Chunk:
+    """Whole records of a file: the lines starting at ``first_line`` (counted from 1), or a batch of a Parquet file."""
+
+    data: bytes | pa.RecordBatch
+    first_line: int
+    #: The offset in the file, in bytes on disk, up to which the file has been read.
+    bytes_done: int
+    encoding: Encoding = Encoding()
+    #: Set for CSV files only.
+    header: Header | None = None
+    #: True if the quoting is regular, so that any CSV parser reads the chunk correctly. See ``csv_records.py``.
+    is_regular: bool = True
+    #: For JSON that was rewritten with one row on each line: the line of the file in which each row begins.
+    row_lines: Sequence[int] | None = None
+    #: For such JSON, the error message of each malformed row, keyed by row index.
+    faults: Mapping[int, str] = field(default_factory=dict)
+
+    def line_of(self, index: int) -> int:
+        """Return the line number in the file for the zero-based line ``index`` of a JSON chunk."""
+        return self.first_line + index if self.row_lines is None else self.row_lines[index]
 
 
 @dataclass(slots=True)

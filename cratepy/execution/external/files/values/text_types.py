@@ -13,9 +13,9 @@ from typing import Final, NamedTuple
 
 import pyarrow as pa
 
+from cratepy.execution.external.files.formats.long_numbers import SAFE_DIGITS_MAX, Digits, count_digits, loses_digits
 from cratepy.execution.external.files.values.cells import to_half_width
 from cratepy.execution.external.files.values.dates import SHORT_YEAR, WEEK, make_date_normalizer
-from cratepy.execution.external.files.values.long_numbers import SAFE_DIGITS_MAX, Digits, count_digits, loses_digits
 from cratepy.execution.external.files.values.numbers import make_number_normalizer
 from cratepy.model.catalog.schema import SettingValue
 from cratepy.types import lazy_compute as pc
