@@ -13,7 +13,7 @@ from __future__ import annotations
 
 import math
 from collections.abc import Callable
-from typing import Any, Final
+from typing import TYPE_CHECKING, Any, Final
 
 import msgspec
 import numpy as np
@@ -22,10 +22,24 @@ import pyarrow as pa
 from cratepy.functions.kernel_utils import as_large_string, to_mask, to_numbers
 from cratepy.functions.scalar.engine_casts import arrow_cast
 from cratepy.functions.signatures import Declaration, signatures
-from cratepy.model.plan.expressions import Call, Cast, Expression, Literal
+from cratepy.model.plan.expressions import (
+    Call,
+    Cast,
+    Expression,
+    Literal,
+)
 from cratepy.types import lazy_compute as pc
-from cratepy.types.data_types import DataType, TypeKind
+from cratepy.types.data_types import (
+    BIGINT,
+    CONSTRUCTED_KINDS,
+    TEXT,
+    DataType,
+    TypeKind,
+)
 from cratepy.types.user_type_values import format_composite, parse_composite
+
+if TYPE_CHECKING:
+    pass
 
 FLOAT_KINDS: Final = frozenset({TypeKind.REAL, TypeKind.DOUBLE})
 _KINDS_WITH_FLOATS: Final = FLOAT_KINDS | {
@@ -152,3 +166,11 @@ DECLARATIONS: Final[tuple[Declaration, ...]] = (
         sql=_canonical_nan_sql,
     ),
 )
+
+
+#: For each kind that the engine cannot order: the function that computes a sort key, and that key's type.
+SORTED_BY: Final = {
+    TypeKind.INTERVAL: ("_interval_length", BIGINT),
+    TypeKind.IP: ("_address_order", TEXT),
+    **dict.fromkeys(CONSTRUCTED_KINDS, ("_sort_text", TEXT)),
+}

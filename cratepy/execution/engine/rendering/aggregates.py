@@ -29,7 +29,6 @@ from cratepy.execution.engine.batch_sizes import check_batch
 from cratepy.execution.engine.failures import out_of_memory_error
 from cratepy.execution.engine.kernels import Stopped, encode_values
 from cratepy.execution.engine.rendering.expressions import (
-    SORTED_BY,
     RenderContext,
     check_copy,
     render,
@@ -51,7 +50,13 @@ from cratepy.functions.evaluate import NO_COLUMNS, evaluate_expression
 from cratepy.functions.kernel_utils import to_numbers
 from cratepy.functions.registry import aggregate_of, window_of
 from cratepy.functions.scalar.arithmetic import decimal_quotient
-from cratepy.functions.scalar.comparison_keys import FLOAT_KINDS, canonicalize_nan, comparison_key, may_hold_floats
+from cratepy.functions.scalar.comparison_keys import (
+    FLOAT_KINDS,
+    SORTED_BY,
+    canonicalize_nan,
+    comparison_key,
+    may_hold_floats,
+)
 from cratepy.functions.scalar.engine_casts import arrow_cast, arrow_name
 from cratepy.functions.size_prediction import aggregate_growth_bytes
 from cratepy.functions.volatility import is_constant

@@ -58,7 +58,7 @@ from cratepy.functions import can_raise
 from cratepy.functions.evaluate import NO_COLUMNS, evaluate_expression, row_function
 from cratepy.functions.registry import declaration_of, table_function_of
 from cratepy.functions.scalar.cast_kernels import cast_name, find_cast_kernel
-from cratepy.functions.scalar.comparison_keys import canonicalize_nan, comparison_key
+from cratepy.functions.scalar.comparison_keys import SORTED_BY, canonicalize_nan, comparison_key
 from cratepy.functions.scalar.engine_casts import arrow_cast, arrow_name, native_cast
 from cratepy.functions.scalar.text.patterns import compile_like, expand_quantified_like
 from cratepy.functions.scalar.text.strings import is_native_split_part
@@ -92,8 +92,6 @@ from cratepy.records import dataclass
 from cratepy.types.arrow import arrow_type, is_text
 from cratepy.types.casts import convert, try_convert
 from cratepy.types.data_types import (
-    BIGINT,
-    CONSTRUCTED_KINDS,
     NUMERIC,
     TEXT,
     DataType,
@@ -830,14 +828,6 @@ def render_sort_keys(keys: Sequence[SortKey], ctx: RenderContext) -> str:
     for key in keys:
         directions.setdefault(_render_sort_value(key.expression, ctx), render_direction(key))
     return ", ".join(map("".join, directions.items()))
-
-
-#: For each kind that the engine cannot order: the function that computes a sort key, and that key's type.
-SORTED_BY: Final = {
-    TypeKind.INTERVAL: ("_interval_length", BIGINT),
-    TypeKind.IP: ("_address_order", TEXT),
-    **dict.fromkeys(CONSTRUCTED_KINDS, ("_sort_text", TEXT)),
-}
 
 
 def _render_sort_value(expression: Expression, ctx: RenderContext) -> str:

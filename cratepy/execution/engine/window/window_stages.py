@@ -20,11 +20,10 @@ from typing import Final
 
 import msgspec
 
-from cratepy.execution.engine.rendering.expressions import SORTED_BY
 from cratepy.execution.engine.rewrite.sort_keys import with_key_columns
 from cratepy.functions.aggregate.frame_aggregates import BITWISE_AGGREGATES, FLOAT_AGGREGATES
 from cratepy.functions.evaluate import NO_COLUMNS, evaluate_expression
-from cratepy.functions.scalar.comparison_keys import FLOAT_KINDS
+from cratepy.functions.scalar.comparison_keys import FLOAT_KINDS, SORTED_BY
 from cratepy.functions.volatility import is_constant
 from cratepy.model.plan.expressions import (
     Branch,
