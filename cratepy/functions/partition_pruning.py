@@ -19,9 +19,9 @@ from cratepy.errors import CrateError
 from cratepy.functions.evaluate import NO_COLUMNS
 from cratepy.functions.evaluate import evaluate_expression as evaluated
 from cratepy.functions.registry import declaration_of
+from cratepy.functions.scalar.arrays import flatten_array
 from cratepy.functions.scalar.datetimes import offset_change_ms
 from cratepy.functions.scalar.operators import array_depth
-from cratepy.functions.table_functions import flatten_array
 from cratepy.functions.volatility import is_foldable, is_volatile
 from cratepy.model.catalog.schema import ColumnDefinition, TableDefinition
 from cratepy.model.catalog.table_blocks import check_blocks

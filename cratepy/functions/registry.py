@@ -35,7 +35,7 @@ from cratepy.functions.scalar import (
 )
 from cratepy.functions.scalar.geo import functions
 from cratepy.functions.scalar.text import date_format, patterns, strings, urls
-from cratepy.functions.signatures import CONSTRUCTED, Binding, Declaration, Signature, bind
+from cratepy.functions.signatures import CONSTRUCTED, Binding, Declaration, Signature, TableFunctionDeclaration, bind
 from cratepy.functions.user_functions import USER_FUNCTION, user_declaration
 from cratepy.types.cast_rules import can_cast
 from cratepy.types.data_types import DataType, TypeKind, array_of
@@ -124,7 +124,7 @@ def window_of(name: str) -> Declaration | None:
     return _WINDOWS.get(name)
 
 
-def table_function_of(name: str) -> table_functions.TableFunctionDeclaration:
+def table_function_of(name: str) -> TableFunctionDeclaration:
     return _TABLES[name]
 
 
@@ -260,7 +260,7 @@ def resolve_table_function(
 
 
 def _resolve_set(
-    declaration: table_functions.TableFunctionDeclaration, argument_types: Sequence[DataType], shown: str | None
+    declaration: TableFunctionDeclaration, argument_types: Sequence[DataType], shown: str | None
 ) -> Resolution:
     """Resolve a table function in the select list. Its result is its only column's type, or else a record."""
     binding = _table_binding(declaration, argument_types, shown)
@@ -270,7 +270,7 @@ def _resolve_set(
 
 
 def _table_binding(
-    declaration: table_functions.TableFunctionDeclaration, argument_types: Sequence[DataType], shown: str | None
+    declaration: TableFunctionDeclaration, argument_types: Sequence[DataType], shown: str | None
 ) -> Binding:
     if declaration.takes_arrays:
         _require_arrays(declaration, argument_types, shown)
@@ -279,7 +279,7 @@ def _table_binding(
 
 
 def _require_arrays(
-    declaration: table_functions.TableFunctionDeclaration, argument_types: Sequence[DataType], shown: str | None
+    declaration: TableFunctionDeclaration, argument_types: Sequence[DataType], shown: str | None
 ) -> None:
     for argument in argument_types:
         if argument.kind not in (TypeKind.ARRAY, TypeKind.UNDEFINED):

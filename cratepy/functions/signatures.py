@@ -18,7 +18,7 @@ from __future__ import annotations
 
 import enum
 import functools
-from collections.abc import Callable, Sequence
+from collections.abc import Callable, Iterator, Sequence
 from typing import Any, Final, cast
 
 from cratepy.model.plan.expressions import Call
@@ -343,3 +343,25 @@ def _accepts(parameter: DataType, argument: DataType, coercion: str, *, is_varia
     if coercion == "precedence" and not is_variable and parameter.kind != argument.kind:
         return _precedence(argument) < _precedence(parameter)
     return True
+
+
+Columns = tuple[tuple[str, DataType], ...]
+Row = tuple[Any, ...]
+
+
+@dataclass(frozen=True, slots=True, kw_only=True)
+class TableFunctionDeclaration:
+    """A table function with its signatures and implementation.
+
+    ``columns`` derives the output columns from the bound argument types and the signature's result. ``rows`` yields the
+    rows for argument values and types. With ``takes_arrays`` it accepts any number of arrays of any type, as unnest
+    does.
+    """
+
+    name: str
+    signatures: tuple[Signature, ...]
+    columns: Callable[[tuple[DataType, ...], DataType], Columns]
+    rows: Callable[[Sequence[Any], tuple[DataType, ...]], Iterator[Row]]
+    aliases: tuple[str, ...] = ()
+    takes_arrays: bool = False
+    doc: str = ""

@@ -13,39 +13,17 @@ from typing import Any, Final
 
 from cratepy.errors import SQLParseError, UnsupportedFeature
 from cratepy.functions.catalog.keywords import KEYWORDS
-from cratepy.functions.scalar.arrays import element_of
+from cratepy.functions.scalar.arrays import element_of, flatten_array
 from cratepy.functions.scalar.operators import array_depth
 from cratepy.functions.scalar.text.patterns import regexp_matches
-from cratepy.functions.signatures import Signature, signatures
+from cratepy.functions.signatures import Columns, Row, TableFunctionDeclaration, signatures
 from cratepy.model.plan.expressions import Call, Cast, Literal
-from cratepy.records import dataclass
 from cratepy.types import intervals
 from cratepy.types.data_types import BIGINT, INT2VECTOR, INTEGER, TEXT, DataType, TypeKind, innermost
 from cratepy.types.temporal import (
     TICKS_PER_DAY,
 )
 from cratepy.types.values import INTEGER_RANGES
-
-Columns = tuple[tuple[str, DataType], ...]
-Row = tuple[Any, ...]
-
-
-@dataclass(frozen=True, slots=True, kw_only=True)
-class TableFunctionDeclaration:
-    """A table function with its signatures and implementation.
-
-    ``columns`` derives the output columns from the bound argument types and the signature's result. ``rows`` yields the
-    rows for argument values and types. With ``takes_arrays`` it accepts any number of arrays of any type, as unnest
-    does.
-    """
-
-    name: str
-    signatures: tuple[Signature, ...]
-    columns: Callable[[tuple[DataType, ...], DataType], Columns]
-    rows: Callable[[Sequence[Any], tuple[DataType, ...]], Iterator[Row]]
-    aliases: tuple[str, ...] = ()
-    takes_arrays: bool = False
-    doc: str = ""
 
 
 def ordinality_of(call: Call) -> Call:
@@ -70,15 +48,6 @@ def _unnest_columns(arguments: tuple[DataType, ...], _result: DataType) -> Colum
     if len(arguments) == 1:
         return (("unnest", innermost(arguments[0])),)
     return tuple((f"col{index}", innermost(argument)) for index, argument in enumerate(arguments, 1))
-
-
-def flatten_array(array: list[Any] | None, depth: int) -> Iterator[Any]:
-    """Yield the innermost elements of an array with ``depth`` dimensions. NULL arrays yield nothing."""
-    for item in array or ():
-        if depth > 1:
-            yield from flatten_array(item, depth - 1)
-        else:
-            yield item
 
 
 def _unnest(values: Sequence[Any], types: tuple[DataType, ...]) -> Iterator[Row]:

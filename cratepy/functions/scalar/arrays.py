@@ -6,7 +6,7 @@ key of an object, is declared in ``objects``.
 
 from __future__ import annotations
 
-from collections.abc import Callable
+from collections.abc import Callable, Iterator
 from typing import Any, Final
 
 from cratepy import limits
@@ -232,6 +232,15 @@ def _declare_array_function(name: str, types: str | tuple[str, ...], row_of: Any
 
 def _or_empty(array: list[Any] | None) -> list[Any]:
     return array or []
+
+
+def flatten_array(array: list[Any] | None, depth: int) -> Iterator[Any]:
+    """Yield the innermost elements of an array with ``depth`` dimensions. NULL arrays yield nothing."""
+    for item in array or ():
+        if depth > 1:
+            yield from flatten_array(item, depth - 1)
+        else:
+            yield item
 
 
 DECLARATIONS: Final[tuple[Declaration, ...]] = (

@@ -8,8 +8,7 @@ from typing import Any, Final
 
 from cratepy.functions.scalar import json_documents as documents
 from cratepy.functions.scalar.json_documents import document_to_sql_value, expect, to_document
-from cratepy.functions.signatures import Declaration, signatures
-from cratepy.functions.table_functions import Columns, Row, TableFunctionDeclaration
+from cratepy.functions.signatures import Columns, Declaration, Row, TableFunctionDeclaration, signatures
 from cratepy.types.canonical_strings import jsonb_text
 from cratepy.types.data_types import JSON, JSONB, TEXT, DataType
 from cratepy.types.memory_checks import check_result

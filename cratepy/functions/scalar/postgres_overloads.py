@@ -11,10 +11,10 @@ from collections.abc import Callable
 from typing import Any, Final
 
 from cratepy.errors import BadRequest, NotUtf8
+from cratepy.functions.scalar.arrays import flatten_array
 from cratepy.functions.scalar.operators import array_depth
 from cratepy.functions.scalar.text.strings import ENCODERS
 from cratepy.functions.signatures import Declaration, signatures
-from cratepy.functions.table_functions import flatten_array
 from cratepy.types.canonical_strings import bytea_bytes, bytea_text, time_micros, time_text
 from cratepy.types.data_types import BYTEA, TIME, DataType, TypeKind, innermost
 from cratepy.types.temporal import (
