@@ -13,9 +13,8 @@ import msgspec
 
 from cratepy import limits
 from cratepy.functions.signatures import Declaration, Volatility
-from cratepy.model.catalog.catalog_objects import UserFunction
+from cratepy.model.catalog.catalog_objects import UserFunction, argument_types
 from cratepy.types.arrow import from_arrow, to_arrow
-from cratepy.types.data_types import DataType, array_of
 
 USER_FUNCTION: Final = "user function "
 
@@ -29,11 +28,6 @@ def planned_name(function: UserFunction) -> str:
 def planned_function(name: str) -> UserFunction:
     """Decode the definition of a user-defined function from its name in a plan."""
     return msgspec.json.decode(name.removeprefix(USER_FUNCTION), type=UserFunction)
-
-
-def argument_types(function: UserFunction) -> tuple[DataType, ...]:
-    """Return the types that the function is called with. An aggregate receives an array for each parameter."""
-    return tuple(map(array_of, function.parameters)) if function.is_aggregate else function.parameters
 
 
 def user_declaration(name: str) -> Declaration:

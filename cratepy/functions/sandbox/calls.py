@@ -15,8 +15,7 @@ import pyarrow as pa
 from cratepy import limits
 from cratepy.errors import ConversionError, ScriptFailed, UnsupportedFeature, ValueConversionError
 from cratepy.functions.sandbox.processes import Check, ProcessPool
-from cratepy.functions.user_functions import argument_types
-from cratepy.model.catalog.catalog_objects import UserFunction
+from cratepy.model.catalog.catalog_objects import UserFunction, argument_types
 from cratepy.types.arrow import arrow_type, from_arrow, stored_type, to_arrow
 from cratepy.types.casts import cast_json_value
 from cratepy.types.data_types import NUMERIC_KINDS, TIMESTAMP_KINDS, DataType, TypeKind, innermost

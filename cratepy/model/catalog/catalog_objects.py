@@ -11,7 +11,7 @@ from collections.abc import Iterator
 import msgspec
 
 from cratepy.model.catalog.names import RelationName, quoted_name
-from cratepy.types.data_types import DataType, Field, innermost
+from cratepy.types.data_types import DataType, Field, array_of, innermost
 
 
 class _NamedObject(msgspec.Struct, frozen=True, kw_only=True, omit_defaults=True, tag_field="$"):
@@ -121,3 +121,8 @@ def user_types_in(data_type: DataType) -> Iterator[DataType]:
         yield inner
         for field in inner.attributes:
             yield from user_types_in(field.type)
+
+
+def argument_types(function: UserFunction) -> tuple[DataType, ...]:
+    """Return the types that the function is called with. An aggregate receives an array for each parameter."""
+    return tuple(map(array_of, function.parameters)) if function.is_aggregate else function.parameters

@@ -13,8 +13,8 @@ from msgspec.structs import replace
 from cratepy import limits
 from cratepy.errors import FunctionUnknown, SQLParseError, UnsupportedFeature, UserFunctionUnknown
 from cratepy.functions.signatures import Signature, bind
-from cratepy.functions.user_functions import argument_types, planned_name
-from cratepy.model.catalog.catalog_objects import UserFunction
+from cratepy.functions.user_functions import planned_name
+from cratepy.model.catalog.catalog_objects import UserFunction, argument_types
 from cratepy.model.catalog.names import check_relation_name
 from cratepy.model.cluster.commands import Command, DropObjects, PutObjects
 from cratepy.model.plan.expressions import Call, Expression
