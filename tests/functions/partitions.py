@@ -5,7 +5,7 @@ from __future__ import annotations
 from cratepy.model.cluster.state import ClusterState
 from cratepy.model.plan.plans import StatementContext
 from cratepy.model.plan.relations import Relation, Scan, children
-from cratepy.sql.analyze.statements import AnalyzedQuery
+from cratepy.sql.analyzed_statements import AnalyzedQuery
 from cratepy.sql.plan.cost.estimates import UNKNOWN
 from cratepy.sql.plan.optimizer import optimize
 from tests.sql.analyze.helpers import analysis

@@ -15,7 +15,7 @@ from cratepy.model.cluster.routing import key_text
 from cratepy.model.cluster.state import ClusterState
 from cratepy.model.plan.plans import StatementContext
 from cratepy.model.plan.relations import Scan, children
-from cratepy.sql.analyze.statements import AnalyzedQuery
+from cratepy.sql.analyzed_statements import AnalyzedQuery
 from tests.functions.partitions import CONTEXT, DAY, partitioned_scan
 from tests.sql.analyze.helpers import analysis, with_tables
 

@@ -27,7 +27,7 @@ from cratepy.sql.analyze.dml.multi_step import analyze_multi_step
 from cratepy.sql.analyze.expression.session_calls import extract_session_calls
 from cratepy.sql.analyze.query import shows
 from cratepy.sql.analyze.query.queries import analyze_query
-from cratepy.sql.analyze.statements import (
+from cratepy.sql.analyzed_statements import (
     Analysis,
     AnalyzedDeclare,
     AnalyzedDirect,

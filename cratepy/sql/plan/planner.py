@@ -38,9 +38,9 @@ from cratepy.model.plan.plans import (
 from cratepy.model.plan.relations import OutputColumn, Project, Relation, Scan, output_columns
 from cratepy.model.settings.access_paths import AccessPath, is_open
 from cratepy.records import dataclass
-from cratepy.sql.analyze.expression.session_calls import SESSION_CALLS
-from cratepy.sql.analyze.statements import (
+from cratepy.sql.analyzed_statements import (
     SEQ_NO_USAGE,
+    SESSION_CALLS,
     AnalyzedCopyFrom,
     AnalyzedCopyTo,
     AnalyzedCreateTableAs,

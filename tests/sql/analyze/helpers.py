@@ -49,7 +49,7 @@ from cratepy.model.plan.relations import (
 )
 from cratepy.sql.analyze.analyzer import analyze
 from cratepy.sql.analyze.catalog import CatalogView
-from cratepy.sql.analyze.statements import Analysis, AnalyzedDirect, AnalyzedQuery
+from cratepy.sql.analyzed_statements import Analysis, AnalyzedDirect, AnalyzedQuery
 from cratepy.sql.parse.parser import parse
 from cratepy.sql.session_view import SessionView
 from cratepy.types.data_types import DataType

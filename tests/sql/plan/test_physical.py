@@ -30,7 +30,7 @@ from cratepy.model.plan.relations import (
     output_columns,
 )
 from cratepy.model.plan.walk import operators
-from cratepy.sql.analyze.statements import AnalyzedQuery
+from cratepy.sql.analyzed_statements import AnalyzedQuery
 from cratepy.sql.plan.cost.estimates import Estimates
 from cratepy.sql.plan.explain import logical_text, phases_text
 from cratepy.sql.plan.planner import PlannedQuery, PlannerContext, plan_analyzed_query

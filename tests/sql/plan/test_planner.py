@@ -18,7 +18,7 @@ from cratepy.model.plan.plans import (
     key_read,
 )
 from cratepy.model.plan.relations import Item, OutputColumn, Relation, output_columns
-from cratepy.sql.analyze.statements import (
+from cratepy.sql.analyzed_statements import (
     AnalyzedDeclare,
     AnalyzedDelete,
     AnalyzedDirect,

@@ -54,7 +54,7 @@ from cratepy.sql.analyze.context import Context
 from cratepy.sql.analyze.ddl.partition_clause import partition_uuid
 from cratepy.sql.analyze.expression.expressions import ExpressionAnalyzer
 from cratepy.sql.analyze.query.scope import Scope
-from cratepy.sql.analyze.statements import AnalyzedDirect, AnalyzedStatement
+from cratepy.sql.analyzed_statements import AnalyzedDirect, AnalyzedStatement
 from cratepy.sql.parse import statement_tree, tree
 from cratepy.types.data_types import TypeKind
 

@@ -56,7 +56,7 @@ from cratepy.sql.analyze.ddl.user_functions import analyze_function_ddl
 from cratepy.sql.analyze.ddl.user_types import add_label, create_type, drop_types
 from cratepy.sql.analyze.ddl.view_cycles import refuse_view_cycle
 from cratepy.sql.analyze.query.queries import analyze_query
-from cratepy.sql.analyze.statements import AnalyzedDirect, AnalyzedStatement
+from cratepy.sql.analyzed_statements import AnalyzedDirect, AnalyzedStatement
 from cratepy.sql.parse import statement_tree
 
 _Node = (

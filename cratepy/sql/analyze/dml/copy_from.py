@@ -22,7 +22,7 @@ from cratepy.sql.analyze.expression.coercion import cast_to
 from cratepy.sql.analyze.expression.expressions import ExpressionAnalyzer
 from cratepy.sql.analyze.expression.naming import format_syntax_node
 from cratepy.sql.analyze.query.scope import Scope
-from cratepy.sql.analyze.statements import (
+from cratepy.sql.analyzed_statements import (
     AnalyzedCopyFrom,
 )
 from cratepy.sql.parse import statement_tree, tree

@@ -20,7 +20,7 @@ from cratepy.sql.analyze.expression.coercion import cast_to
 from cratepy.sql.analyze.expression.expressions import ExpressionAnalyzer
 from cratepy.sql.analyze.query.queries import analyze_query
 from cratepy.sql.analyze.query.scope import Scope
-from cratepy.sql.analyze.statements import AnalyzedCopyTo, AnalyzedQuery
+from cratepy.sql.analyzed_statements import AnalyzedCopyTo, AnalyzedQuery
 from cratepy.sql.parse import statement_tree, tree
 from cratepy.types.data_types import TEXT
 

@@ -37,7 +37,7 @@ from cratepy.sql.analyze.expression.expressions import ExpressionAnalyzer
 from cratepy.sql.analyze.expression.naming import format_syntax_node
 from cratepy.sql.analyze.query.queries import analyze_query, cast_output
 from cratepy.sql.analyze.query.scope import Scope
-from cratepy.sql.analyze.statements import (
+from cratepy.sql.analyzed_statements import (
     AnalyzedInsert,
     AnalyzedQuery,
 )

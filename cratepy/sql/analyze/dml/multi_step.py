@@ -15,7 +15,7 @@ from cratepy.sql.analyze.expression.naming import output_name
 from cratepy.sql.analyze.query.materialization import WithReaders
 from cratepy.sql.analyze.query.queries import analyze_query, bind_with
 from cratepy.sql.analyze.query.scope import WithBinding
-from cratepy.sql.analyze.statements import (
+from cratepy.sql.analyzed_statements import (
     AnalyzedDelete,
     AnalyzedMultiStep,
     AnalyzedQuery,

@@ -20,7 +20,7 @@ from cratepy.sql.analyze.expression.expressions import ExpressionAnalyzer
 from cratepy.sql.analyze.query.from_clause import RelationBuilder, cross_join_tables, with_applies
 from cratepy.sql.analyze.query.scope import Scope, TableSource
 from cratepy.sql.analyze.query.selects import equals_one, row_number
-from cratepy.sql.analyze.statements import (
+from cratepy.sql.analyzed_statements import (
     SEQ_NO_USAGE,
     VERSION_USAGE,
     AnalyzedDelete,

@@ -29,9 +29,9 @@ from cratepy.sql.analyze.expression.coercion import cast_to, default_to_any_json
 from cratepy.sql.analyze.expression.expressions import ExpressionAnalyzer, negate_if
 from cratepy.sql.analyze.expression.json_calls import JSON_CALLS, rewrite_json_call
 from cratepy.sql.analyze.expression.naming import format_syntax_node, output_name
-from cratepy.sql.analyze.expression.session_calls import SESSION_CALLS
 from cratepy.sql.analyze.expression.shared_operands import share_operands
 from cratepy.sql.analyze.query.table_sizes import SIZE_FUNCTIONS, rewrite_size_call
+from cratepy.sql.analyzed_statements import SESSION_CALLS
 from cratepy.sql.parse import tree
 from cratepy.sql.parse.tree import is_same_syntax
 from cratepy.types.data_types import (

@@ -5,23 +5,13 @@ They are executed through a :class:`~cratepy.model.plan.plans.SessionCallsPlan`.
 
 from __future__ import annotations
 
-from typing import Final
-
 from msgspec.structs import replace
 
 from cratepy.errors import FunctionUnknown
 from cratepy.sql.analyze.context import Context
 from cratepy.sql.analyze.expression.naming import format_syntax_node
+from cratepy.sql.analyzed_statements import SESSION_CALLS
 from cratepy.sql.parse import tree
-from cratepy.types.data_types import BIGINT, BOOLEAN, DataType
-
-#: For each function: its parameter types, the number of required arguments, and its result type.
-SESSION_CALLS: Final[dict[str, tuple[tuple[str, ...], int, DataType]]] = {
-    "nextval": (("regclass",), 1, BIGINT),
-    "setval": (("regclass", "bigint", "boolean"), 2, BIGINT),
-    "pg_cancel_backend": (("integer",), 1, BOOLEAN),
-    "pg_terminate_backend": (("integer", "bigint"), 1, BOOLEAN),
-}
 
 
 def extract_session_calls(context: Context, query: tree.Query) -> tuple[tree.Query, tuple[tuple[int, str], ...]]:

@@ -20,7 +20,7 @@ from cratepy.model.plan.plans import ShowPlan
 from cratepy.model.plan.relations import OutputColumn, Values
 from cratepy.sql.analyze.context import Context
 from cratepy.sql.analyze.query.queries import analyze_query
-from cratepy.sql.analyze.statements import AnalyzedDirect, AnalyzedQuery, AnalyzedStatement
+from cratepy.sql.analyzed_statements import AnalyzedDirect, AnalyzedQuery, AnalyzedStatement
 from cratepy.sql.parse import statement_tree, tree
 from cratepy.sql.parse.tree import Node
 from cratepy.types.data_types import TEXT, DataType, Field, TypeKind

@@ -11,7 +11,7 @@ from cratepy.model.cluster.commands import Command
 from cratepy.model.cluster.state import ClusterState
 from cratepy.model.plan.expressions import Literal
 from cratepy.model.plan.plans import CommandPlan, RolePlan
-from cratepy.sql.analyze.statements import AnalyzedDirect
+from cratepy.sql.analyzed_statements import AnalyzedDirect
 from cratepy.types.data_types import TEXT
 from tests.sql.analyze.helpers import TABLES, analysis, error_of
 

@@ -19,7 +19,7 @@ from cratepy.model.plan.plans import (
     ShowPlan,
     TransactionPlan,
 )
-from cratepy.sql.analyze.statements import AnalyzedDeclare, AnalyzedDirect, AnalyzedExplain, AnalyzedQuery
+from cratepy.sql.analyzed_statements import AnalyzedDeclare, AnalyzedDirect, AnalyzedExplain, AnalyzedQuery
 from cratepy.types.data_types import BOOLEAN, INTEGER, TEXT
 from tests.sql.analyze.helpers import TABLES, analysis, plan_of
 

@@ -9,7 +9,7 @@ from cratepy.model.catalog.schema import SettingValue
 from cratepy.model.cluster.commands import AlterTableSettings
 from cratepy.model.cluster.state import ClusterState, TableState
 from cratepy.model.plan.plans import CommandPlan
-from cratepy.sql.analyze.statements import AnalyzedDirect
+from cratepy.sql.analyzed_statements import AnalyzedDirect
 from tests.sql.analyze.helpers import TABLES, analysis, error_of
 
 

@@ -6,7 +6,7 @@ import pytest
 
 from cratepy.model.catalog.schema import TableDefinition
 from cratepy.model.cluster.commands import AddColumns, ChangeTable
-from cratepy.sql.analyze.statements import AnalyzedDirect
+from cratepy.sql.analyzed_statements import AnalyzedDirect
 from tests.sql.analyze.helpers import analysis, error_of, with_tables
 
 STATE = with_tables(

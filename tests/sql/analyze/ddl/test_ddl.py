@@ -20,7 +20,7 @@ from cratepy.model.cluster.commands import (
 )
 from cratepy.model.plan.plans import CommandPlan, InsertPlan, RefreshPlan
 from cratepy.sql.analyze.query.shows import create_table_text
-from cratepy.sql.analyze.statements import AnalyzedCreateTableAs, AnalyzedDirect, AnalyzedQuery
+from cratepy.sql.analyzed_statements import AnalyzedCreateTableAs, AnalyzedDirect, AnalyzedQuery
 from tests.sql.analyze.helpers import EMPTY, TABLES, analysis, error_of, with_tables
 
 

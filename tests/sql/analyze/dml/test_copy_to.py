@@ -4,7 +4,7 @@ from __future__ import annotations
 
 import pytest
 
-from cratepy.sql.analyze.statements import AnalyzedCopyTo
+from cratepy.sql.analyzed_statements import AnalyzedCopyTo
 from tests.sql.analyze.helpers import TABLES, analysis, error_of, with_tables
 
 STATE = with_tables(

@@ -7,7 +7,7 @@ import pytest
 from cratepy.model.catalog.schema import SYSTEM_COLUMN_IDS
 from cratepy.model.plan.expressions import Column, Literal
 from cratepy.model.plan.relations import Item
-from cratepy.sql.analyze.statements import AnalyzedCopyFrom, AnalyzedDelete, AnalyzedInsert, AnalyzedUpdate
+from cratepy.sql.analyzed_statements import AnalyzedCopyFrom, AnalyzedDelete, AnalyzedInsert, AnalyzedUpdate
 from tests.sql.analyze.helpers import TABLES, analysis, error_of, shown, tree_lines, with_tables
 
 STATE = with_tables(

@@ -5,7 +5,7 @@ from __future__ import annotations
 import pytest
 
 from cratepy.sql.analyze.expression.coercion import resolve_type_name
-from cratepy.sql.analyze.statements import AnalyzedQuery
+from cratepy.sql.analyzed_statements import AnalyzedQuery
 from cratepy.sql.parse.tree import TypeName
 from tests.sql.analyze.helpers import analysis, error_of, with_tables
 

@@ -9,7 +9,7 @@ from cratepy.model.catalog.full_text import IndexedSource
 from cratepy.model.plan.expressions import Call, Literal, Parameter, SubqueryValue
 from cratepy.model.plan.relations import Filter, Relation, Scan, TextMatch
 from cratepy.model.plan.walk import operators
-from cratepy.sql.analyze.statements import AnalyzedDelete, AnalyzedQuery, AnalyzedUpdate
+from cratepy.sql.analyzed_statements import AnalyzedDelete, AnalyzedQuery, AnalyzedUpdate
 from cratepy.sql.plan.formatting import expression_text
 from cratepy.sql.plan.optimizer import optimize
 from cratepy.types.data_types import DOUBLE, TEXT

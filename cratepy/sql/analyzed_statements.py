@@ -19,7 +19,7 @@ from cratepy.model.catalog.names import RelationName
 from cratepy.model.cluster.commands import CreateTable
 from cratepy.model.plan.plans import CopyFromPlan, CopyToPlan, InsertPlan, Plan
 from cratepy.model.plan.relations import Item, OutputColumn, Relation
-from cratepy.types.data_types import DataType
+from cratepy.types.data_types import BIGINT, BOOLEAN, DataType
 
 #: CrateDB's messages (``VersioningValidationException``) for misuse of version columns in an UPDATE or DELETE.
 SEQ_NO_USAGE: Final = (
@@ -31,6 +31,15 @@ VERSION_USAGE: Final = (
     '"_version" column can only be used in the WHERE clause with equals comparisons and there must be also equals '
     "comparisons on primary key columns"
 )
+
+
+#: For each function: its parameter types, the number of required arguments, and its result type.
+SESSION_CALLS: Final[dict[str, tuple[tuple[str, ...], int, DataType]]] = {
+    "nextval": (("regclass",), 1, BIGINT),
+    "setval": (("regclass", "bigint", "boolean"), 2, BIGINT),
+    "pg_cancel_backend": (("integer",), 1, BOOLEAN),
+    "pg_terminate_backend": (("integer", "bigint"), 1, BOOLEAN),
+}
 
 
 class AnalyzedQuery(msgspec.Struct, frozen=True, kw_only=True):
