@@ -60,8 +60,8 @@ from cratepy.model.plan.relations import (
     output_columns,
 )
 from cratepy.model.plan.walk import column_ids, expressions_of, operators, subexpressions
-from cratepy.sql.plan.distribute.joins import find_equi_join_keys
 from cratepy.sql.plan.formatting import expression_text, expressions_text, items_text, keys_text
+from cratepy.sql.plan.join_keys import find_equi_join_keys
 from cratepy.sql.plan.optimizer import Optimized
 
 #: A function that returns the text to append to an operator's line, such as its estimated rows. It may be empty.

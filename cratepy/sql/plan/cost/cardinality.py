@@ -27,7 +27,7 @@ from cratepy.model.plan.relations import (
 from cratepy.model.plan.statistics import ColumnStatistics
 from cratepy.model.plan.walk import column_ids
 from cratepy.sql.plan.cost.estimates import Estimates
-from cratepy.sql.plan.distribute.joins import find_equi_join_keys
+from cratepy.sql.plan.join_keys import find_equi_join_keys
 
 #: The default selectivity of an equality on a column that is not a key.
 EQUALITY_SELECTIVITY: Final = 0.1

@@ -9,7 +9,7 @@ from cratepy.model.plan.relations import Aggregation, Filter, Join, Limit, Proje
 from cratepy.model.plan.walk import map_relations, output_ids
 from cratepy.sql.plan.cost.cardinality import estimate_cardinality
 from cratepy.sql.plan.cost.estimates import Estimates
-from cratepy.sql.plan.distribute.joins import find_equi_join_keys
+from cratepy.sql.plan.join_keys import find_equi_join_keys
 
 #: A cache by ``id(join)``: the join, the columns of its left side, and the columns that its condition equates.
 _JoinColumns = dict[int, tuple[Join, frozenset[int], set[int]]]

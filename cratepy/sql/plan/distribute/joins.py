@@ -15,26 +15,22 @@ from typing import Final
 
 import msgspec
 
-from cratepy.model.plan.expressions import Call, Column, Expression, conjuncts
+from cratepy.model.plan.expressions import Column, Expression
 from cratepy.model.plan.relations import Item, Join
-from cratepy.model.plan.walk import column_ids, output_ids
 from cratepy.sql.plan.distribute.fragments import (
     Fragment,
     FragmentBuilder,
     Partitioning,
     add_computed_columns,
-    is_partitionable,
     merge_shard_sources,
 )
-from cratepy.types.data_types import TypeKind
+from cratepy.sql.plan.join_keys import KeyPair, find_equi_join_keys
 
 REPLICABLE_RIGHT: Final = frozenset({"inner", "cross", "left", "semi", "anti"})
 REPLICABLE_LEFT: Final = frozenset({"inner", "cross", "right"})
 #: The join kinds whose left (right) columns are never NULL-extended.
 _LEFT_NEVER_NULL_EXTENDED: Final = frozenset({"inner", "cross", "left", "semi", "anti"})
 _RIGHT_NEVER_NULL_EXTENDED: Final = frozenset({"inner", "cross", "right"})
-
-KeyPair = tuple[Expression, Expression]
 
 
 def distribute_join(join: Join, left: Fragment, right: Fragment, builder: FragmentBuilder) -> Fragment:
@@ -122,31 +118,6 @@ def _choose_broadcast_side(join: Join, builder: FragmentBuilder) -> str | None:
 
 
 # --- equal keys ------------------------------------------------------------------------------------------------------
-
-
-def find_equi_join_keys(join: Join) -> list[KeyPair]:
-    """Return the (left, right) expression pairs of a join condition's equalities that can serve as hash keys."""
-    left_ids, right_ids = output_ids(join.left), output_ids(join.right)
-    found: list[KeyPair] = []
-    for predicate in conjuncts(join.condition):
-        if not (isinstance(predicate, Call) and predicate.function == "op_=" and len(predicate.arguments) == 2):
-            continue
-        one, other = predicate.arguments
-        if _uses_only(one, right_ids) and _uses_only(other, left_ids):
-            one, other = other, one
-        if not (_uses_only(one, left_ids) and _uses_only(other, right_ids)):
-            continue
-        # Equal decimals of different scale have different bits.
-        same = one.type == other.type or (one.type.kind == other.type.kind and one.type.kind != TypeKind.NUMERIC)
-        if same and is_partitionable(one.type):
-            found.append((one, other))
-    return found
-
-
-def _uses_only(expression: Expression, ids: frozenset[int]) -> bool:
-    """Return True if the expression refers to at least one column, and only to columns in ``ids``."""
-    named = column_ids(expression)
-    return bool(named) and named <= ids
 
 
 def _join_by_partitioning(

@@ -1,0 +1,38 @@
+"""Finds the equalities of a join condition that can serve as hash keys."""
+
+from __future__ import annotations
+
+from cratepy.model.plan.expressions import Call, Expression, conjuncts
+from cratepy.model.plan.relations import Join
+from cratepy.model.plan.walk import column_ids, output_ids
+from cratepy.sql.plan.distribute.fragments import (
+    is_partitionable,
+)
+from cratepy.types.data_types import TypeKind
+
+KeyPair = tuple[Expression, Expression]
+
+
+def find_equi_join_keys(join: Join) -> list[KeyPair]:
+    """Return the (left, right) expression pairs of a join condition's equalities that can serve as hash keys."""
+    left_ids, right_ids = output_ids(join.left), output_ids(join.right)
+    found: list[KeyPair] = []
+    for predicate in conjuncts(join.condition):
+        if not (isinstance(predicate, Call) and predicate.function == "op_=" and len(predicate.arguments) == 2):
+            continue
+        one, other = predicate.arguments
+        if _uses_only(one, right_ids) and _uses_only(other, left_ids):
+            one, other = other, one
+        if not (_uses_only(one, left_ids) and _uses_only(other, right_ids)):
+            continue
+        # Equal decimals of different scale have different bits.
+        same = one.type == other.type or (one.type.kind == other.type.kind and one.type.kind != TypeKind.NUMERIC)
+        if same and is_partitionable(one.type):
+            found.append((one, other))
+    return found
+
+
+def _uses_only(expression: Expression, ids: frozenset[int]) -> bool:
+    """Return True if the expression refers to at least one column, and only to columns in ``ids``."""
+    named = column_ids(expression)
+    return bool(named) and named <= ids
