@@ -27,7 +27,7 @@ from cratepy.model.settings.session_settings import CATALOG_TYPES
 from cratepy.sql.analyze.analyzer import analyze
 from cratepy.sql.analyze.catalog import CatalogView
 from cratepy.sql.analyze.context import Context
-from cratepy.sql.analyze.ddl.stored_expressions import partition_columns
+from cratepy.sql.analyze.expression.stored_expressions import partition_columns
 from cratepy.sql.analyzed_statements import AnalyzedDirect
 from cratepy.sql.parse.parser import parse
 from cratepy.sql.plan.cost.estimates import Estimates

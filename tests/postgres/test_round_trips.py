@@ -11,7 +11,7 @@ import pytest
 
 from cratepy.errors import UnsupportedFeature
 from cratepy.model.catalog.sql_text import quote_literal
-from cratepy.sql.analyze.ddl.storable import check_storable
+from cratepy.sql.analyze.expression.storable import check_storable
 from cratepy.types.data_types import CONSTRUCTED_KINDS, JSON_TEXT_KINDS, TYPE_FACTS, DataType
 from tests.processes.web import request
 

@@ -43,6 +43,7 @@ from cratepy.sql.analyze.admin.settings import (
 from cratepy.sql.analyze.catalog import SystemTable
 from cratepy.sql.analyze.context import Context
 from cratepy.sql.analyze.ddl import alter_columns, table_definitions
+from cratepy.sql.analyze.ddl.column_definitions import resolve_column_type
 from cratepy.sql.analyze.ddl.generated_columns import analyze_generated_columns
 from cratepy.sql.analyze.ddl.indexes import custom_analyzers, nested_indexes, subcolumn_indexes
 from cratepy.sql.analyze.ddl.partition_clause import partition_uuid
@@ -285,7 +286,7 @@ def _new_column_checks(
 
 def _add_subcolumn(context: Context, column: ColumnDefinition, written: statement_tree.ColumnDef) -> ColumnDefinition:
     """Return the object column with one more sub-column, at a path such as ``o['a']['b']``."""
-    new_type = table_definitions.resolve_column_type(context, written)
+    new_type = resolve_column_type(context, written)
     return msgspec.structs.replace(
         column, type=_add_field(column.type, written.path, Field(written.path[-1], new_type))
     )

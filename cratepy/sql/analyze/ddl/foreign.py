@@ -1,4 +1,4 @@
-"""Analyzes DDL for foreign servers, user mappings and foreign tables, and builds the scans of foreign tables."""
+"""Analyzes DDL for foreign servers, user mappings and foreign tables."""
 
 from __future__ import annotations
 
@@ -11,9 +11,8 @@ from cratepy.errors import RelationUnknown, ResourceUnknown, RoleUnknown, SQLPar
 from cratepy.model.catalog.catalog_objects import CatalogObject, ForeignServer, ForeignTable, UserMapping
 from cratepy.model.catalog.names import SUPERUSER, RelationName, check_relation_name
 from cratepy.model.cluster.commands import DropObjects, PutObjects
-from cratepy.model.plan.external import ForeignQuery, connection_options
+from cratepy.model.plan.external import connection_options
 from cratepy.model.plan.plans import CommandPlan, ImportSchemaPlan, Plan
-from cratepy.model.plan.relations import ExternalScan, ScanColumn
 from cratepy.sql.analyze.context import Context
 from cratepy.sql.analyze.expression.coercion import resolve_type_name
 from cratepy.sql.parse.statement_tree import ForeignNode
@@ -52,18 +51,6 @@ def analyze_foreign_ddl(context: Context, node: ForeignNode) -> Plan:
             objects=(made,), if_exists="replace" if node.action == "alter" else "skip" if node.is_optional else "fail"
         )
     )
-
-
-def foreign_scan(context: Context, table: ForeignTable) -> ExternalScan:
-    """Return the scan of a foreign table. Inside a view, it uses the user mapping of the view's owner."""
-    origin = ForeignQuery(
-        server=table.server,
-        user=context.catalog.access.user,
-        schema=table.options.get("schema_name", table.name.schema),
-        table=table.options.get("table_name", table.name.name),
-    )
-    columns = tuple(ScanColumn(context.next_id(), column.name, column.type, column.name) for column in table.columns)
-    return ExternalScan(table=table.name, columns=columns, origin=origin)
 
 
 def _build_server(context: Context, node: ForeignNode) -> ForeignServer:

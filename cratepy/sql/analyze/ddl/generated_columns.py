@@ -11,11 +11,11 @@ from cratepy.model.catalog.schema import TableDefinition
 from cratepy.model.plan.expressions import Column
 from cratepy.model.plan.walk import subexpressions
 from cratepy.sql.analyze.context import Context
-from cratepy.sql.analyze.ddl.storable import check_storable
-from cratepy.sql.analyze.ddl.stored_expressions import table_scope, to_stored_sql
 from cratepy.sql.analyze.expression.coercion import cast_to
 from cratepy.sql.analyze.expression.expressions import ExpressionAnalyzer
 from cratepy.sql.analyze.expression.naming import format_syntax_node
+from cratepy.sql.analyze.expression.storable import check_storable
+from cratepy.sql.analyze.expression.stored_expressions import table_scope, to_stored_sql
 from cratepy.sql.parse import statement_tree
 from cratepy.types.data_types import TypeKind
 

@@ -62,7 +62,7 @@ def nested_indexes(context: Context, written: tree.TypeName | None, path: str) -
 
 def subcolumn_indexes(context: Context, part: statement_tree.ColumnDef, path: str) -> list[IndexDefinition]:
     """Return the full-text indexes on one sub-column and on those nested in it."""
-    from cratepy.sql.analyze.ddl.table_definitions import resolve_column_type  # avoids an import cycle
+    from cratepy.sql.analyze.ddl.column_definitions import resolve_column_type
 
     if part.index in ("fulltext", "off") and part.type is not None:
         kind = resolve_column_type(context, part)

@@ -24,6 +24,7 @@ from cratepy.model.cluster.commands import CreateSequence, DropSequences, SetCou
 from cratepy.model.plan.plans import CommandPlan, NoOperationPlan, Plan, ScriptPlan
 from cratepy.sql.analyze.context import Context
 from cratepy.sql.analyze.expression.coercion import resolve_type_name
+from cratepy.sql.analyze.expression.stored_expressions import has_sequence_default
 from cratepy.sql.parse import statement_tree, tree
 from cratepy.types.data_types import BIGINT, DataType
 from cratepy.types.values import INTEGER_RANGES
@@ -117,11 +118,6 @@ def nextval_sequence(context: Context, node: tree.Node) -> SequenceDefinition | 
         case tree.Function((*_, "nextval"), (tree.StringLiteral(name) | tree.CastNode(tree.StringLiteral(name)),)):
             return _resolve_sequence(context, split_qualified_name(name), "DML")
     return None
-
-
-def has_sequence_default(column: ColumnDefinition) -> bool:
-    """Return True if the column is an identity column or has ``nextval`` as its default."""
-    return column.identity is not None or (column.default_sql or "").startswith("nextval(")
 
 
 def _default_sequence(context: Context, table: TableDefinition, column: ColumnDefinition) -> SequenceDefinition:

@@ -61,10 +61,7 @@ def analyze_subcolumn_defaults(
     context: Context, columns: tuple[statement_tree.ColumnDef, ...]
 ) -> tuple[SubcolumnDefault, ...]:
     """Return the DEFAULTs of sub-columns. Raise SQLParseError or UnsupportedFeature for an invalid one."""
-    from cratepy.sql.analyze.ddl.table_definitions import (  # avoids an import cycle
-        analyze_default_sql,
-        resolve_column_type,
-    )
+    from cratepy.sql.analyze.ddl.column_definitions import analyze_default_sql, resolve_column_type
 
     return tuple(
         SubcolumnDefault(path, analyze_default_sql(context, path, part.default, resolve_column_type(context, part)))

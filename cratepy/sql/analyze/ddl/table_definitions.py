@@ -9,7 +9,6 @@ from typing import Final
 import msgspec
 
 from cratepy.errors import (
-    ColumnUnknown,
     InvalidColumnName,
     RelationAlreadyExists,
     SQLParseError,
@@ -37,22 +36,22 @@ from cratepy.model.plan.relations import ExternalScan, Project, Relation, Scan, 
 from cratepy.model.plan.walk import subexpressions
 from cratepy.sql.analyze.admin.settings import evaluate_constant, table_settings
 from cratepy.sql.analyze.context import Context
+from cratepy.sql.analyze.ddl.column_definitions import analyze_default_sql, resolve_column_type
 from cratepy.sql.analyze.ddl.generated_columns import analyze_generated_columns
 from cratepy.sql.analyze.ddl.indexes import column_index, custom_analyzers, named_indexes, nested_indexes
 from cratepy.sql.analyze.ddl.like_tables import like_definition
 from cratepy.sql.analyze.ddl.partition_clause import check_partition_column
-from cratepy.sql.analyze.ddl.sequences import identity_of, nextval_sequence
-from cratepy.sql.analyze.ddl.storable import check_storable
-from cratepy.sql.analyze.ddl.stored_expressions import table_scope, to_stored_sql
+from cratepy.sql.analyze.ddl.sequences import identity_of
 from cratepy.sql.analyze.ddl.subcolumn_constraints import (
     analyze_subcolumn_defaults,
     not_null_subcolumns,
     subcolumn_checks,
 )
-from cratepy.sql.analyze.expression.coercion import cast_to, resolve_type_name
+from cratepy.sql.analyze.expression.coercion import cast_to
 from cratepy.sql.analyze.expression.expressions import ExpressionAnalyzer
+from cratepy.sql.analyze.expression.storable import check_storable
+from cratepy.sql.analyze.expression.stored_expressions import table_scope, to_stored_sql
 from cratepy.sql.analyze.query.queries import analyze_query, cast_columns
-from cratepy.sql.analyze.query.scope import Scope
 from cratepy.sql.analyze.suggestions import unknown_column
 from cratepy.sql.analyzed_statements import AnalyzedCreateTableAs, AnalyzedInsert, AnalyzedQuery
 from cratepy.sql.parse import statement_tree, tree
@@ -124,21 +123,6 @@ def _with_indexes(
 # --- columns ---------------------------------------------------------------------------------------------------------
 
 
-def resolve_column_type(context: Context, written: statement_tree.ColumnDef) -> DataType:
-    """Resolve the declared type of a column.
-
-    Raise SQLParseError or UnsupportedFeature if it is missing or not storable.
-    """
-    if written.type is None:
-        raise SQLParseError(
-            f"Column [{written.name}]: data type needs to be provided or column should be defined as a generated "
-            "expression"
-        )
-    result = resolve_type_name(context, written.type)
-    check_storable(result)
-    return result
-
-
 def column_definition(
     context: Context, written: statement_tree.ColumnDef, oid: int, table: RelationName
 ) -> ColumnDefinition:
@@ -184,33 +168,6 @@ def check_new_column_name(name: str) -> None:
     check_column_name(name)
     if name in SYSTEM_COLUMNS:
         raise InvalidColumnName(f'"{name}" conflicts with system column')
-
-
-def analyze_default_sql(context: Context, name: str, default: tuple[tree.Node, str], kind: DataType) -> str:
-    """Validate a column's DEFAULT, and return the SQL to store.
-
-    Raise SQLParseError or UnsupportedFeature if invalid.
-    """
-    node, text = default
-    if kind.kind == TypeKind.OBJECT:
-        raise SQLParseError(f"Default values are not allowed for object columns: {name}")
-    if (
-        (kind.is_numeric or kind.kind == TypeKind.TEXT)
-        and "[" not in name
-        and (sequence := nextval_sequence(context, node))
-    ):
-        return sequence.default_sql
-    a = ExpressionAnalyzer(context, Scope(), clause="DEFAULT")
-    try:
-        expression = a.analyze(node)
-    except ColumnUnknown as error:
-        column = error.message.removeprefix("Column ").removesuffix(" unknown")
-        raise UnsupportedFeature(
-            f"Cannot reference columns in DEFAULT expression of `{name}`. "
-            f"Maybe you wanted to use a string literal with single quotes instead: '{column}'"
-        ) from error
-    cast_to(context, expression, kind)
-    return to_stored_sql(context, text)
 
 
 def _collect_checks(

@@ -17,8 +17,8 @@ from cratepy.model.catalog.catalog_objects import user_type
 from cratepy.model.catalog.names import check_relation_name
 from cratepy.model.cluster.commands import DropObjects, PutObjects
 from cratepy.sql.analyze.context import Context
-from cratepy.sql.analyze.ddl.storable import check_composite
 from cratepy.sql.analyze.expression.coercion import resolve_type_name
+from cratepy.sql.analyze.expression.storable import check_composite
 from cratepy.sql.parse.statement_tree import AddLabelNode, CreateTypeNode, DropNode
 from cratepy.types.data_types import TYPE_NAMES, DataType, Field, NamedType, TypeKind, type_oid
 

@@ -19,7 +19,6 @@ from cratepy.model.plan.expressions import Column, Expression, Literal, Paramete
 from cratepy.model.plan.plans import ConflictAction, InsertPlan
 from cratepy.model.plan.relations import Item, OutputColumn, Project, Relation
 from cratepy.sql.analyze.context import Context
-from cratepy.sql.analyze.ddl import stored_expressions
 from cratepy.sql.analyze.ddl.sequences import SequencesByColumn, extract_sequence_columns
 from cratepy.sql.analyze.dml.literal_columns import convert_literal_columns
 from cratepy.sql.analyze.dml.targets import (
@@ -33,6 +32,7 @@ from cratepy.sql.analyze.dml.targets import (
     returning_items,
     target_names,
 )
+from cratepy.sql.analyze.expression import stored_expressions
 from cratepy.sql.analyze.expression.expressions import ExpressionAnalyzer
 from cratepy.sql.analyze.expression.naming import format_syntax_node
 from cratepy.sql.analyze.query.queries import analyze_query, cast_output

@@ -27,11 +27,11 @@ from cratepy.model.catalog.schema import SYSTEM_COLUMNS, ColumnDefinition, Keys,
 from cratepy.model.plan.expressions import Expression, Literal, Parameter
 from cratepy.model.plan.relations import Item, OutputColumn
 from cratepy.sql.analyze.context import Context
-from cratepy.sql.analyze.ddl import stored_expressions
-from cratepy.sql.analyze.ddl.storable import check_storable
+from cratepy.sql.analyze.expression import stored_expressions
 from cratepy.sql.analyze.expression.coercion import cast_to, default_to_any_json, to_exact_numeric
 from cratepy.sql.analyze.expression.expressions import ExpressionAnalyzer
 from cratepy.sql.analyze.expression.naming import format_syntax_node, output_name
+from cratepy.sql.analyze.expression.storable import check_storable
 from cratepy.sql.analyze.query.scope import Scope, TableSource
 from cratepy.sql.analyze.suggestions import unknown_column
 from cratepy.sql.parse import tree

@@ -14,8 +14,8 @@ from cratepy.model.plan.expressions import Call, Cast, Column, Expression, conju
 from cratepy.model.plan.relations import Filter, Item, OutputColumn, Project, WindowCalculation, output_columns
 from cratepy.model.plan.walk import column_ids, subexpressions
 from cratepy.sql.analyze.context import Context
-from cratepy.sql.analyze.ddl import stored_expressions
 from cratepy.sql.analyze.dml.targets import analyze_assignment, highest_oid, returned_columns, returning_items
+from cratepy.sql.analyze.expression import stored_expressions
 from cratepy.sql.analyze.expression.expressions import ExpressionAnalyzer
 from cratepy.sql.analyze.query.from_clause import RelationBuilder, cross_join_tables, with_applies
 from cratepy.sql.analyze.query.scope import Scope, TableSource

@@ -24,12 +24,12 @@ from cratepy.model.plan.expressions import (
     WindowFrame,
 )
 from cratepy.model.plan.relations import Item
-from cratepy.sql.analyze.ddl.user_functions import analyze_user_call
 from cratepy.sql.analyze.expression.coercion import cast_to, default_to_any_json, resolve_overload
 from cratepy.sql.analyze.expression.expressions import ExpressionAnalyzer, negate_if
 from cratepy.sql.analyze.expression.json_calls import JSON_CALLS, rewrite_json_call
 from cratepy.sql.analyze.expression.naming import format_syntax_node, output_name
 from cratepy.sql.analyze.expression.shared_operands import share_operands
+from cratepy.sql.analyze.expression.user_calls import analyze_user_call
 from cratepy.sql.analyze.query.table_sizes import SIZE_FUNCTIONS, rewrite_size_call
 from cratepy.sql.analyzed_statements import SESSION_CALLS
 from cratepy.sql.parse import tree

@@ -14,9 +14,9 @@ from cratepy import limits
 from cratepy.errors import FunctionUnknown, SQLParseError, StatementTooComplex
 from cratepy.model.plan.compile_budget import spend
 from cratepy.model.plan.expressions import Branch, Call, Case, Expression, InList, Literal
-from cratepy.sql.analyze.ddl.storable import check_composite
 from cratepy.sql.analyze.expression.coercion import cast_to, cast_to_common_type, default_to_any_json, find_common_type
 from cratepy.sql.analyze.expression.shared_operands import share_operands
+from cratepy.sql.analyze.expression.storable import check_composite
 from cratepy.sql.analyze.expression.time_comparisons import align_list_with_time
 from cratepy.sql.parse import tree
 from cratepy.types.cast_rules import can_cast

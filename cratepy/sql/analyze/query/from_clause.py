@@ -9,15 +9,23 @@ from __future__ import annotations
 import dataclasses
 from collections.abc import Callable
 
-from cratepy.errors import ColumnUnknown, RoleUnknown, SQLParseError, UnsupportedFeature, ViewCycle
+from cratepy.errors import (
+    ColumnUnknown,
+    RoleUnknown,
+    SQLParseError,
+    UnsupportedFeature,
+    ViewCycle,
+)
 from cratepy.functions import registry
 from cratepy.model.catalog.catalog_objects import ForeignTable
 from cratepy.model.catalog.names import BLOB_SCHEMA, SUPERUSER, quoted_name
 from cratepy.model.catalog.schema import TableDefinition, ViewDefinition
 from cratepy.model.catalog.table_blocks import check_blocks
 from cratepy.model.plan.expressions import Column, Expression
+from cratepy.model.plan.external import ForeignQuery
 from cratepy.model.plan.relations import (
     Apply,
+    ExternalScan,
     Filter,
     Item,
     Join,
@@ -26,6 +34,7 @@ from cratepy.model.plan.relations import (
     ProjectSet,
     RecursiveReference,
     Relation,
+    ScanColumn,
     TableFunction,
     Values,
     output_columns,
@@ -34,8 +43,7 @@ from cratepy.model.plan.walk import column_ids, outer_columns
 from cratepy.records import dataclass
 from cratepy.sql.analyze.catalog import CatalogView
 from cratepy.sql.analyze.context import VIEW_DEPTH_MAX, Context
-from cratepy.sql.analyze.ddl import stored_expressions
-from cratepy.sql.analyze.ddl.foreign import foreign_scan
+from cratepy.sql.analyze.expression import stored_expressions
 from cratepy.sql.analyze.expression.coercion import cast_to
 from cratepy.sql.analyze.expression.compound import build_balanced_tree
 from cratepy.sql.analyze.expression.expressions import ExpressionAnalyzer, PendingApply, compare
@@ -465,3 +473,15 @@ def with_applies(relation: Relation, applies: list[PendingApply]) -> Relation:
             operator=apply.operator,
         )
     return relation
+
+
+def foreign_scan(context: Context, table: ForeignTable) -> ExternalScan:
+    """Return the scan of a foreign table. Inside a view, it uses the user mapping of the view's owner."""
+    origin = ForeignQuery(
+        server=table.server,
+        user=context.catalog.access.user,
+        schema=table.options.get("schema_name", table.name.schema),
+        table=table.options.get("table_name", table.name.name),
+    )
+    columns = tuple(ScanColumn(context.next_id(), column.name, column.type, column.name) for column in table.columns)
+    return ExternalScan(table=table.name, columns=columns, origin=origin)

@@ -12,8 +12,8 @@ from cratepy.model.plan.expressions import Call, Column, Expression, Literal
 from cratepy.model.plan.relations import Item, Values
 from cratepy.model.plan.walk import column_ids
 from cratepy.sql.analyze.context import Context
-from cratepy.sql.analyze.ddl.stored_expressions import column_references
 from cratepy.sql.analyze.expression.expressions import ExpressionAnalyzer
+from cratepy.sql.analyze.expression.stored_expressions import column_references
 from cratepy.sql.analyze.query.scope import DerivedSource, Scope
 from cratepy.sql.parse import tree
 from cratepy.types.data_types import BIGINT, TEXT

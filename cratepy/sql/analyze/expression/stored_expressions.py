@@ -23,7 +23,6 @@ from cratepy.model.cluster import partitions
 from cratepy.model.plan.expressions import Expression, Literal
 from cratepy.model.plan.relations import Item, PartitionColumn
 from cratepy.sql.analyze.context import Context
-from cratepy.sql.analyze.ddl.sequences import has_sequence_default
 from cratepy.sql.analyze.expression.coercion import cast_to
 from cratepy.sql.analyze.expression.expressions import ExpressionAnalyzer
 from cratepy.sql.analyze.expression.naming import format_syntax_node
@@ -251,3 +250,8 @@ def analyze_checks(context: Context, definition: TableDefinition) -> tuple[Item,
             )
         )
     return tuple(items)
+
+
+def has_sequence_default(column: ColumnDefinition) -> bool:
+    """Return True if the column is an identity column or has ``nextval`` as its default."""
+    return column.identity is not None or (column.default_sql or "").startswith("nextval(")
