@@ -26,10 +26,10 @@ from cratepy.model.cluster.commands import AlterRole, ChangePrivileges, Command,
 from cratepy.model.plan.expressions import Expression
 from cratepy.model.plan.plans import CommandPlan, RolePlan
 from cratepy.model.settings.session_settings import DEFINITIONS
-from cratepy.sql.analyze.admin.settings import evaluate_constant
 from cratepy.sql.analyze.context import Context
 from cratepy.sql.analyze.expression.coercion import cast_to
 from cratepy.sql.analyze.expression.expressions import ExpressionAnalyzer
+from cratepy.sql.analyze.expression.option_values import evaluate_constant
 from cratepy.sql.analyze.query.scope import Scope
 from cratepy.sql.analyzed_statements import AnalyzedDirect, AnalyzedStatement
 from cratepy.sql.parse import statement_tree, tree

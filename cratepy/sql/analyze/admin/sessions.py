@@ -29,15 +29,11 @@ from cratepy.model.plan.plans import (
     TransactionPlan,
 )
 from cratepy.sql.analyze.admin.roles import check_role
-from cratepy.sql.analyze.admin.settings import (
-    check_cluster_setting,
-    evaluate_constant,
-    expand_setting_prefix,
-    parse_cluster_value,
-)
+from cratepy.sql.analyze.admin.settings import check_cluster_setting, expand_setting_prefix, parse_cluster_value
 from cratepy.sql.analyze.context import Context
 from cratepy.sql.analyze.expression.coercion import cast_to, resolve_type_name
 from cratepy.sql.analyze.expression.expressions import ExpressionAnalyzer
+from cratepy.sql.analyze.expression.option_values import evaluate_constant
 from cratepy.sql.analyze.query.scope import Scope
 from cratepy.sql.analyzed_statements import AnalyzedDirect, AnalyzedStatement
 from cratepy.sql.parse import statement_tree, tree

@@ -11,11 +11,9 @@ from typing import Any, Final
 
 from cratepy.errors import SQLParseError, UnsupportedFeature, suggest_name
 from cratepy.model.catalog.schema import SettingValue, TableDefinition
-from cratepy.model.plan.expressions import Literal, Parameter
 from cratepy.model.settings.cluster_settings import CLUSTER_SETTINGS, ClusterSetting
 from cratepy.sql.analyze.context import Context
-from cratepy.sql.analyze.expression.expressions import ExpressionAnalyzer
-from cratepy.sql.analyze.query.scope import Scope
+from cratepy.sql.analyze.expression.option_values import boolean_value, evaluate_constant, text_value
 from cratepy.sql.parse import tree
 from cratepy.types.data_types import TypeKind
 
@@ -92,19 +90,6 @@ _SIZE_BYTES: Final = {None: 1, "b": 1, "kb": 1 << 10, "mb": 1 << 20, "gb": 1 << 
 _REPLICAS: Final = re.compile(r"(\d+)(?:-(\d+|all)?)?\Z")
 
 
-def evaluate_constant(context: Context, node: tree.Node) -> Any:
-    """Evaluate a literal or constant expression to a Python value. Raise SQLParseError if it is not constant."""
-    a = ExpressionAnalyzer(context, Scope(), clause="a setting")
-    expression = a.analyze(node)
-    if isinstance(expression, Parameter):
-        raise SQLParseError("Parameters are not supported in settings")
-    if not isinstance(expression, Literal):
-        (expression,) = context.fold([expression])
-    if not isinstance(expression, Literal):
-        raise SQLParseError("The value of a setting must be a constant")
-    return expression.value
-
-
 def table_settings(context: Context, written: tuple[tuple[str, tree.Node], ...]) -> dict[str, SettingValue]:
     """Validate the settings of CREATE TABLE … WITH or ALTER TABLE … SET, and return them in canonical form."""
     return {name: table_setting(name, evaluate_constant(context, node)) for name, node in written}
@@ -156,23 +141,6 @@ def _parse_keyword(name: str, value: Any, words: str | tuple[str, ...]) -> str:
             raise SQLParseError("Invalid value for argument 'column_policy'")
         raise SQLParseError(f"Invalid column policy: {text} use one of [dynamic, strict, ignored]")
     raise SQLParseError(f"unknown value for [index.{name}] must be one of [{', '.join(words)}] but was: {text}")
-
-
-def text_value(value: Any) -> str:
-    if isinstance(value, bool):
-        return str(value).lower()
-    return str(value)
-
-
-def boolean_value(value: Any) -> bool:
-    if isinstance(value, bool):
-        return value
-    text = text_value(value).lower()
-    if text in ("true", "t"):
-        return True
-    if text in ("false", "f"):
-        return False
-    raise SQLParseError(f"Failed to parse value [{value}] as only [true] or [false] are allowed.")
 
 
 def integer_value(name: str, value: Any) -> int:

@@ -32,10 +32,8 @@ from cratepy.model.cluster.commands import (
 )
 from cratepy.model.plan.plans import ConstraintPlan, NoOperationPlan, ResizePlan
 from cratepy.sql.analyze.admin.settings import (
-    boolean_value,
     check_changeable,
     check_table_setting_name,
-    evaluate_constant,
     parse_active_shards,
     table_settings,
     time_ms,
@@ -49,6 +47,7 @@ from cratepy.sql.analyze.ddl.indexes import custom_analyzers, nested_indexes, su
 from cratepy.sql.analyze.ddl.partition_clause import partition_uuid
 from cratepy.sql.analyze.ddl.subcolumn_constraints import refuse_subcolumn_constraints
 from cratepy.sql.analyze.ddl.view_cycles import refuse_view_cycle
+from cratepy.sql.analyze.expression.option_values import boolean_value, evaluate_constant
 from cratepy.sql.parse import statement_tree
 from cratepy.types.data_types import DataType, Field, TypeKind, array_of, object_of
 

@@ -42,7 +42,7 @@ from cratepy.model.plan.plans import (
     RefreshPlan,
     ResizePlan,
 )
-from cratepy.sql.analyze.admin.settings import evaluate_constant, optimize_option
+from cratepy.sql.analyze.admin.settings import optimize_option
 from cratepy.sql.analyze.catalog import CatalogView, SystemTable, split_name
 from cratepy.sql.analyze.context import Context
 from cratepy.sql.analyze.ddl import table_definitions, text_analyzers
@@ -55,6 +55,7 @@ from cratepy.sql.analyze.ddl.sequences import analyze_sequence_ddl, drop_sequenc
 from cratepy.sql.analyze.ddl.user_functions import analyze_function_ddl
 from cratepy.sql.analyze.ddl.user_types import add_label, create_type, drop_types
 from cratepy.sql.analyze.ddl.view_cycles import refuse_view_cycle
+from cratepy.sql.analyze.expression.option_values import evaluate_constant
 from cratepy.sql.analyze.query.queries import analyze_query
 from cratepy.sql.analyzed_statements import AnalyzedDirect, AnalyzedStatement
 from cratepy.sql.parse import statement_tree

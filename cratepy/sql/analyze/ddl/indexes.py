@@ -16,9 +16,9 @@ from cratepy.errors import SQLParseError, UnsupportedFeature
 from cratepy.functions.analysis.analyzers import DEFAULT_ANALYZER
 from cratepy.model.catalog.full_text import AnalyzerDefinition, IndexDefinition, subcolumn_path
 from cratepy.model.catalog.schema import ColumnDefinition
-from cratepy.sql.analyze.admin.settings import evaluate_constant
 from cratepy.sql.analyze.context import Context
 from cratepy.sql.analyze.expression.naming import format_syntax_node
+from cratepy.sql.analyze.expression.option_values import evaluate_constant
 from cratepy.sql.analyze.suggestions import unknown_column
 from cratepy.sql.parse import statement_tree, tree
 from cratepy.types.data_types import DataType, TypeKind, innermost

@@ -34,7 +34,7 @@ from cratepy.model.plan.expressions import Column
 from cratepy.model.plan.plans import CommandPlan, InsertPlan
 from cratepy.model.plan.relations import ExternalScan, Project, Relation, Scan, children, output_columns
 from cratepy.model.plan.walk import subexpressions
-from cratepy.sql.analyze.admin.settings import evaluate_constant, table_settings
+from cratepy.sql.analyze.admin.settings import table_settings
 from cratepy.sql.analyze.context import Context
 from cratepy.sql.analyze.ddl.column_definitions import analyze_default_sql, resolve_column_type
 from cratepy.sql.analyze.ddl.generated_columns import analyze_generated_columns
@@ -49,6 +49,7 @@ from cratepy.sql.analyze.ddl.subcolumn_constraints import (
 )
 from cratepy.sql.analyze.expression.coercion import cast_to
 from cratepy.sql.analyze.expression.expressions import ExpressionAnalyzer
+from cratepy.sql.analyze.expression.option_values import evaluate_constant
 from cratepy.sql.analyze.expression.storable import check_storable
 from cratepy.sql.analyze.expression.stored_expressions import table_scope, to_stored_sql
 from cratepy.sql.analyze.query.queries import analyze_query, cast_columns

@@ -24,8 +24,8 @@ from cratepy.functions.analysis.analyzers import (
 from cratepy.functions.analysis.tokenizers import TOKENIZER_ALIASES
 from cratepy.model.catalog.full_text import AnalyzerDefinition
 from cratepy.model.cluster.commands import CreateAnalyzer, DropAnalyzer
-from cratepy.sql.analyze.admin.settings import evaluate_constant
 from cratepy.sql.analyze.context import Context
+from cratepy.sql.analyze.expression.option_values import evaluate_constant
 from cratepy.sql.parse import statement_tree, tree
 
 Settings = tuple[tuple[str, str], ...]

@@ -9,9 +9,9 @@ from cratepy.errors import SQLParseError
 from cratepy.model.catalog.names import RelationName
 from cratepy.model.plan.external import FileCall, FilesWanted, FileTable
 from cratepy.model.plan.relations import ExternalScan, OutputColumn, ScanColumn, output_columns
-from cratepy.sql.analyze.admin.settings import boolean_value, evaluate_constant
 from cratepy.sql.analyze.context import Context
 from cratepy.sql.analyze.expression.coercion import resolve_type_name
+from cratepy.sql.analyze.expression.option_values import boolean_value, evaluate_constant
 from cratepy.sql.analyze.expression.storable import check_storable
 from cratepy.sql.parse import tree
 from cratepy.sql.parse.grammar.type_names import parse_type

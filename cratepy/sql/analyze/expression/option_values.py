@@ -1,0 +1,42 @@
+"""Evaluates the constant values of options and settings."""
+
+from __future__ import annotations
+
+from typing import Any
+
+from cratepy.errors import SQLParseError
+from cratepy.model.plan.expressions import Literal, Parameter
+from cratepy.sql.analyze.context import Context
+from cratepy.sql.analyze.expression.expressions import ExpressionAnalyzer
+from cratepy.sql.analyze.query.scope import Scope
+from cratepy.sql.parse import tree
+
+
+def evaluate_constant(context: Context, node: tree.Node) -> Any:
+    """Evaluate a literal or constant expression to a Python value. Raise SQLParseError if it is not constant."""
+    a = ExpressionAnalyzer(context, Scope(), clause="a setting")
+    expression = a.analyze(node)
+    if isinstance(expression, Parameter):
+        raise SQLParseError("Parameters are not supported in settings")
+    if not isinstance(expression, Literal):
+        (expression,) = context.fold([expression])
+    if not isinstance(expression, Literal):
+        raise SQLParseError("The value of a setting must be a constant")
+    return expression.value
+
+
+def text_value(value: Any) -> str:
+    if isinstance(value, bool):
+        return str(value).lower()
+    return str(value)
+
+
+def boolean_value(value: Any) -> bool:
+    if isinstance(value, bool):
+        return value
+    text = text_value(value).lower()
+    if text in ("true", "t"):
+        return True
+    if text in ("false", "f"):
+        return False
+    raise SQLParseError(f"Failed to parse value [{value}] as only [true] or [false] are allowed.")
