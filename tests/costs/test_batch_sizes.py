@@ -46,7 +46,7 @@ from cratepy.types.data_types import BIGINT, BOOLEAN, DOUBLE, INTEGER, INTERVAL,
 from cratepy.types.memory_checks import batch_bytes_max
 from cratepy.types.value_sizes import has_variable_size
 from tests.costs.allocations import small_node
-from tests.costs.test_function_sizes import calls_of
+from tests.costs.calls import calls_of
 from tests.execution.engine.tables import CONTEXT, aggregate, call, cast, item, lit
 
 ROWS = 200

@@ -15,17 +15,14 @@ from typing import Any
 import pytest
 import trio
 
-from cratepy.errors import CrateError
 from cratepy.execution.engine.engine import Engine
-from cratepy.execution.engine.inputs import FragmentInput, rows_input
+from cratepy.execution.engine.inputs import rows_input
 from cratepy.functions.evaluate import evaluate_expression
 from cratepy.functions.registry import SCALARS, resolve
 from cratepy.functions.scalar.engine_casts import native_cast
 from cratepy.functions.signatures import CONSTRUCTED, Declaration
 from cratepy.model.plan.expressions import Call, Cast, Column, Expression, Literal
-from cratepy.model.plan.plans import StatementContext
-from cratepy.model.plan.relations import ExchangeInput, Item, OutputColumn, Project
-from cratepy.types.arrow import from_arrow
+from cratepy.model.plan.relations import OutputColumn
 from cratepy.types.cast_rules import can_cast
 from cratepy.types.data_types import (
     BIGINT,
@@ -46,9 +43,9 @@ from cratepy.types.data_types import (
     DataType,
     numeric,
 )
+from tests.execution.engine.evaluation import CONTEXT, computed, expected
 from tests.functions.edge_values import MONEY, VALUES, values_of
 
-CONTEXT = StatementContext(job_id="job", handler_id="node", user="crate", text="", now_ms=1_700_000_000_000)
 KINDS = (BOOLEAN, BYTE, SMALLINT, INTEGER, BIGINT, REAL, DOUBLE, NUMERIC, TEXT, IP, UUID, TIMESTAMP, TIMESTAMPTZ, DATE)
 
 
@@ -69,22 +66,6 @@ def same(left: Any, right: Any, data_type: DataType) -> bool:
     if data_type.kind == "numeric":
         return float(left) == float(right) and abs(float(left) - float(right)) == 0
     return bool(left == right)
-
-
-def expected(expression: Expression, row: dict[int, Any]) -> Any:
-    try:
-        return evaluate_expression(expression, row, CONTEXT)
-    except CrateError as error:
-        return type(error)
-
-
-async def computed(engine: Engine, expression: Expression, given: FragmentInput) -> Any:
-    project = Project(ExchangeInput(0, given.columns), (Item(1000, "x", expression),))
-    try:
-        batches = await engine.run_small(project, [given], CONTEXT)
-    except CrateError as error:
-        return type(error)
-    return [value for batch in batches for value in from_arrow(batch.column(0), expression.type)]
 
 
 def compare(engine: Engine, expression: Expression, types: tuple[DataType, ...]) -> None:

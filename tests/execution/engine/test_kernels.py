@@ -10,7 +10,7 @@ from cratepy.functions.scalar.text.date_format import _MYSQL, _POSTGRES
 from cratepy.model.plan.expressions import Call, Column, Literal
 from cratepy.model.plan.relations import OutputColumn
 from cratepy.types.data_types import INTERVAL, TEXT, TIMESTAMP, TIMESTAMPTZ
-from tests.execution.engine.test_functions import computed, expected
+from tests.execution.engine.evaluation import computed, expected
 
 CHANCE = random.Random(1)
 #: Times around daylight saving changes in Berlin and on Lord Howe Island, and random ones.

@@ -31,7 +31,7 @@ from cratepy.types.data_types import (
     array_of,
     numeric,
 )
-from tests.execution.engine.test_functions import computed, expected
+from tests.execution.engine.evaluation import computed, expected
 
 ROWS = 300
 PATTERNS = int(os.environ.get("PATTERNS", "60"))
