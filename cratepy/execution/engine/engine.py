@@ -68,7 +68,7 @@ from cratepy.types.memory_checks import require_worker_thread
 if TYPE_CHECKING:
     from datafusion import SessionContext
 
-    from cratepy.execution.engine.loop import LoopThread
+    from cratepy.loop_thread import LoopThread
 
 #: Up to this many rows, evaluate() computes in Python. DataFusion needs a millisecond to start.
 PYTHON_ROWS_MAX: Final = 256
@@ -185,7 +185,7 @@ class Engine:
         """
         with self._lock:
             if self._loop is None:
-                from cratepy.execution.engine.loop import LoopThread
+                from cratepy.loop_thread import LoopThread
 
                 self._loop = LoopThread()
             return self._loop
