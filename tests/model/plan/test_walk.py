@@ -21,8 +21,8 @@ from cratepy.model.plan.walk import (
 )
 from cratepy.sql.plan.predicates import merge_predicates
 from cratepy.types.data_types import INTEGER
-from tests.sql.plan.building import Builder, both, call, either, eq, gt, lit, where
-from tests.sql.plan.test_physical import planned, state
+from tests.sql.plan.building import Builder, both, call, either, eq, gt, lit, state, where
+from tests.sql.plan.planning import planned
 
 
 def test_conjuncts_and_conjunction_are_inverse() -> None:

@@ -13,11 +13,10 @@ from cratepy.model.plan.plans import direct_leaf
 from cratepy.model.plan.relations import Relation, Scan, SystemScan
 from cratepy.model.plan.walk import operators
 from cratepy.sql.plan.direct_reads import as_key_read, as_row_count
-from tests.sql.plan import test_physical
 from tests.sql.plan.building import Builder, state
+from tests.sql.plan.planning import CASES, planned
 from tests.sql.plan.random_relations import random_relation
 from tests.sql.plan.simulation import Cluster, multiset
-from tests.sql.plan.test_physical import planned
 
 SHARDS = 6
 SIZES = {
@@ -57,9 +56,9 @@ def _check(relation: Relation) -> None:
         assert multiset(cluster.execute(plan)) == wanted, f"{where}, sizes {sizes}"
 
 
-@pytest.mark.parametrize("name", test_physical.CASES)
+@pytest.mark.parametrize("name", CASES)
 def test_case_gives_the_same_rows_however_it_is_distributed(name: str) -> None:
-    relation = test_physical.CASES[name](Builder())
+    relation = CASES[name](Builder())
     if any(isinstance(node, SystemScan) for node in operators(relation)) or name in UNDETERMINED:
         pytest.skip("no system tables here, and a limit over ties may give any of them")
     _check(relation)

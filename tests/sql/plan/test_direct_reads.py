@@ -27,7 +27,7 @@ from tests.sql.plan.building import (
     state,
     where,
 )
-from tests.sql.plan.test_physical import planned
+from tests.sql.plan.planning import planned
 
 
 class Table(Builder):

@@ -32,7 +32,7 @@ from cratepy.sql.plan.cost.estimates import Estimates
 from cratepy.sql.plan.planner import PlannedStatement, PlannerContext, plan_statement
 from cratepy.types.data_types import INTEGER
 from tests.sql.plan.building import Builder, both, eq, gt, lit, parameter, state, where
-from tests.sql.plan.test_physical import unfolded
+from tests.sql.plan.planning import unfolded
 
 TA = RelationName("doc", "ta")
 

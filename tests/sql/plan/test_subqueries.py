@@ -20,7 +20,7 @@ from tests.sql.plan.building import (
     negated,
     where,
 )
-from tests.sql.plan.test_physical import unfolded
+from tests.sql.plan.planning import unfolded
 
 
 def _apply(b: Builder, kind: str, left: Relation, right: Relation, **more: object) -> tuple[Apply, Column]:

@@ -6,7 +6,7 @@ from cratepy import limits
 from cratepy.model.plan.relations import Join, SetOperation, Values, output_columns
 from cratepy.sql.plan.cost.estimates import SYSTEM_TABLE_ROWS, Estimates
 from tests.sql.plan.building import Builder, count_all, eq, gt, limit, lit, where
-from tests.sql.plan.test_physical import _system
+from tests.sql.plan.planning import system_scan
 
 KNOWN = Estimates({"uuid-ta": 1_000, "uuid-tb": 3_000})
 
@@ -36,7 +36,7 @@ def test_each_operator_has_the_expected_row_estimate() -> None:
     assert KNOWN.rows(limit(tc, 7)) == 7
     assert KNOWN.rows(SetOperation(kind="union_all", children=(ta, tb), columns=output_columns(ta))) == 4_000
     assert KNOWN.rows(Values(rows=(), columns=())) == 0
-    assert KNOWN.rows(_system("nodes")(b)) == SYSTEM_TABLE_ROWS
+    assert KNOWN.rows(system_scan("nodes")(b)) == SYSTEM_TABLE_ROWS
 
 
 def test_small_and_large_follow_the_broadcast_and_gather_limits() -> None:

@@ -14,9 +14,9 @@ from cratepy.sql.plan.cost.estimates import Estimates
 from cratepy.sql.plan.distribute.eager_aggregation import apply_eager_aggregation
 from cratepy.types.data_types import BIGINT, DOUBLE
 from tests.sql.plan.building import Builder, aggregate, both, call, count_all, eq, gt, state
+from tests.sql.plan.planning import planned
 from tests.sql.plan.random_relations import random_relation
 from tests.sql.plan.simulation import Cluster, multiset
-from tests.sql.plan.test_physical import planned
 
 STAR = {"uuid-tb": 5_000_000, "uuid-ta": 1_000, "uuid-tc": 100}
 

@@ -16,9 +16,9 @@ from cratepy.sql.plan.cost.estimates import Estimates
 from cratepy.sql.plan.explain import logical_text
 from cratepy.sql.plan.rules.join_order import order_joins
 from tests.sql.plan.building import Builder, both, call, eq, gt, lit, state, where
+from tests.sql.plan.planning import planned
 from tests.sql.plan.random_relations import RelationGenerator
 from tests.sql.plan.simulation import Cluster, multiset
-from tests.sql.plan.test_physical import planned
 
 #: ta is small, tb refers to it and is larger, tc refers to tb and is the largest.
 SIZES = {"uuid-ta": 100, "uuid-tp": 1_000, "uuid-tb": 10_000, "uuid-tc": 1_000_000}
