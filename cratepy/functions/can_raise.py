@@ -26,7 +26,8 @@ from cratepy.model.plan.expressions import (
     Window,
 )
 from cratepy.model.plan.walk import child_expressions
-from cratepy.types.data_types import CONSTRUCTED_KINDS, ORDERED_AS_TEXT, DataType, TypeKind
+from cratepy.types.data_types import CONSTRUCTED_KINDS, DataType, TypeKind
+from cratepy.types.registry import ORDERED_AS_TEXT
 
 _FLOATS: Final = frozenset({TypeKind.REAL, TypeKind.DOUBLE})
 _INTEGER_RANK: Final = {TypeKind.BYTE: 0, TypeKind.SMALLINT: 1, TypeKind.INTEGER: 2, TypeKind.BIGINT: 3}

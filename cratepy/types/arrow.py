@@ -10,19 +10,18 @@ distinguishes the two.
 from __future__ import annotations
 
 import decimal
-import math
 from collections.abc import Callable, Iterable
 from typing import Any, Final, Protocol
 
-import msgspec
 import pyarrow as pa
 
 from cratepy.errors import NumericOverflow
-from cratepy.types.data_types import CONSTRUCTED_KINDS, ORDERED_AS_TEXT, DataType, TypeKind, decimal_digits
+from cratepy.types import canonical_strings
+from cratepy.types.data_types import DataType, TypeKind, decimal_digits
+from cratepy.types.definition import JSON_STRING
+from cratepy.types.registry import DEFINITIONS
 from cratepy.types.sortable_numbers import decode_sortable, encode_sortable
 from cratepy.types.temporal import (
-    ARROW_TIMESTAMP,
-    NANOS_PER_TICK,
     TICKS_PER_DAY,
 )
 
@@ -31,45 +30,12 @@ DECIMAL128_DIGITS_MAX: Final = 38
 DECIMAL256_DIGITS_MAX: Final = 76
 _WIDE_CONTEXT: Final = decimal.Context(prec=200)
 
-_ARROW_TYPE_BY_KIND: Final[dict[TypeKind, pa.DataType]] = {
-    TypeKind.UNDEFINED: pa.null(),
-    TypeKind.BOOLEAN: pa.bool_(),
-    TypeKind.BYTE: pa.int8(),
-    TypeKind.SMALLINT: pa.int16(),
-    TypeKind.INTEGER: pa.int32(),
-    TypeKind.BIGINT: pa.int64(),
-    TypeKind.REAL: pa.float32(),
-    TypeKind.DOUBLE: pa.float64(),
-    TypeKind.TIMESTAMPTZ: ARROW_TIMESTAMP,
-    TypeKind.TIMESTAMP: ARROW_TIMESTAMP,
-    TypeKind.DATE: pa.date32(),
-    TypeKind.INTERVAL: pa.month_day_nano_interval(),
-    TypeKind.REGCLASS: pa.int32(),
-    TypeKind.REGPROC: pa.int32(),
-    TypeKind.REGTYPE: pa.int32(),
-    TypeKind.GEO_POINT: pa.list_(pa.float64()),
-    TypeKind.FLOAT_VECTOR: pa.list_(pa.float32()),
-    TypeKind.OIDVECTOR: pa.list_(pa.int32()),
-}
+
+_FORMS: Final = {kind: one.arrow for kind, one in DEFINITIONS.items() if one.arrow is not None}
 #: The kinds that are represented as strings in Arrow.
-TEXT_KINDS: Final = frozenset(
-    {
-        TypeKind.TEXT,
-        TypeKind.CHARACTER,
-        TypeKind.IP,
-        *ORDERED_AS_TEXT,
-        *CONSTRUCTED_KINDS,
-        TypeKind.BIT,
-        TypeKind.JSON,
-        TypeKind.JSONB,
-        TypeKind.OBJECT,
-        TypeKind.GEO_SHAPE,
-        TypeKind.RECORD,
-        TypeKind.TIMETZ,
-    }
-)
+TEXT_KINDS: Final = frozenset(kind for kind, form in _FORMS.items() if form.type == pa.string())
 #: The string kinds whose string is the JSON encoding of the SQL value.
-JSON_KINDS: Final = frozenset({TypeKind.OBJECT, TypeKind.GEO_SHAPE, TypeKind.RECORD, TypeKind.TIMETZ})
+JSON_KINDS: Final = frozenset(kind for kind, form in _FORMS.items() if form is JSON_STRING)
 
 
 def arrow_type(data_type: DataType) -> pa.DataType:
@@ -93,7 +59,7 @@ def _arrow_type(data_type: DataType, text: pa.DataType) -> pa.DataType:
     if kind == TypeKind.ARRAY:
         assert data_type.element is not None
         return pa.list_(_arrow_type(data_type.element, text))
-    return _ARROW_TYPE_BY_KIND[kind]
+    return _FORMS[kind].type
 
 
 def decimal_type(digits: int, scale: int) -> pa.DataType:
@@ -175,55 +141,23 @@ def _round_decimal(value: str, precision: int, scale: int) -> decimal.Decimal:
 
 def _encode_values(values: list[Any], data_type: DataType) -> list[Any]:
     """Convert SQL values to the Python objects from which pyarrow builds an array of this type."""
-    kind = data_type.kind
-    if kind in JSON_KINDS:
-        return [None if value is None else json_text(value) for value in values]
-    if kind == TypeKind.NUMERIC:
+    if (form := _FORMS.get(data_type.kind)) is not None:
+        return values if form.to_objects is None else form.to_objects(values)
+    element = data_type.element
+    if element is None:
         encode: Callable[[str], Any] = encode_sortable if decimal_digits(data_type) is None else decimal.Decimal
         return [None if value is None else encode(value) for value in values]
-    if kind == TypeKind.DATE:
-        return [None if value is None else value // TICKS_PER_DAY for value in values]
-    if kind == TypeKind.INTERVAL:
-        return [None if v is None else pa.MonthDayNano([v[0], v[1], v[2] * NANOS_PER_TICK]) for v in values]
-    if kind == TypeKind.ARRAY:
-        assert data_type.element is not None
-        element = data_type.element
-        if element.kind in JSON_KINDS or element.kind in (
-            TypeKind.NUMERIC,
-            TypeKind.DATE,
-            TypeKind.INTERVAL,
-            TypeKind.ARRAY,
-        ):
-            return [None if value is None else _encode_values(value, element) for value in values]
-    return values
-
-
-def json_text(value: Any) -> str:
-    """Return the JSON text of an object's value, in which NaN and the infinities are strings, as they are on disk."""
-    text = msgspec.json.encode(value).decode()
-    # The encoder writes null for non-finite floats.
-    return msgspec.json.encode(spell_non_finite(value)).decode() if "null" in text else text
-
-
-def spell_non_finite(value: Any) -> Any:
-    """Replace NaN and the infinities, which JSON cannot represent, with strings that cast back to the same floats."""
-    if type(value) is float and not math.isfinite(value):
-        return "NaN" if math.isnan(value) else "Infinity" if value > 0 else "-Infinity"
-    if type(value) is list:
-        return [spell_non_finite(item) for item in value]
-    if type(value) is dict:
-        return {key: spell_non_finite(item) for key, item in value.items()}
-    return value
+    if (form := _FORMS.get(element.kind)) is not None and form.to_objects is None:
+        return values
+    return [None if value is None else _encode_values(value, element) for value in values]
 
 
 def from_arrow(array: pa.Array | pa.ChunkedArray, data_type: DataType) -> list[Any]:
     """Convert an Arrow array in either string representation to SQL values. This is the inverse of :func:`to_arrow`."""
     kind = data_type.kind
-    if data_type.is_timestamp:
-        result: list[Any] = array.cast(pa.int64()).to_pylist()
-        return result
-    if kind == TypeKind.DATE:
-        return [None if days is None else days * TICKS_PER_DAY for days in array.cast(pa.int32()).to_pylist()]
+    if (form := _FORMS.get(kind)) is not None:
+        values: list[Any] = array.to_pylist() if form.to_values is None else form.to_values(array)
+        return values
     if kind == TypeKind.ARRAY and isinstance(array, pa.ChunkedArray):
         return [value for chunk in array.chunks for value in from_arrow(chunk, data_type)]
     if kind == TypeKind.ARRAY:
@@ -238,22 +172,9 @@ def from_arrow(array: pa.Array | pa.ChunkedArray, data_type: DataType) -> list[A
         elements = from_arrow(array.values.slice(first, offsets[-1] - first), data_type.element)
         valid = array.is_valid().to_pylist()
         return [elements[offsets[i] - first : offsets[i + 1] - first] if valid[i] else None for i in range(len(array))]
-    return _decode_values(array.to_pylist(), data_type)
-
-
-def _decode_values(values: list[Any], data_type: DataType) -> list[Any]:
-    """Convert the Python objects that pyarrow returns for an array of this type to SQL values."""
-    kind = data_type.kind
-    if kind in JSON_KINDS:
-        decode = msgspec.json.decode
-        return [None if value is None else decode(value) for value in values]
-    if kind == TypeKind.NUMERIC and decimal_digits(data_type) is None:
-        return [None if value is None else decode_sortable(value) for value in values]
-    if kind == TypeKind.NUMERIC:
-        return [None if value is None else decimal_text(value, data_type) for value in values]
-    if kind == TypeKind.INTERVAL:
-        return [None if v is None else [v.months, v.days, v.nanoseconds // NANOS_PER_TICK] for v in values]
-    return values
+    if decimal_digits(data_type) is None:
+        return [None if value is None else decode_sortable(value) for value in array.to_pylist()]
+    return [None if value is None else decimal_text(value, data_type) for value in array.to_pylist()]
 
 
 def decimal_text(value: decimal.Decimal, data_type: DataType) -> str:
@@ -267,3 +188,5 @@ def decimal_text(value: decimal.Decimal, data_type: DataType) -> str:
 
 
 MS_PER_DAY = TICKS_PER_DAY  # The former name, until its last importers are changed.
+
+json_text, spell_non_finite = canonical_strings.json_text, canonical_strings.spell_non_finite  # Former names too.

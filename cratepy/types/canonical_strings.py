@@ -7,6 +7,7 @@ other string. All parsers raise ValueError. Formats: PostgreSQL's manual, sectio
 
 from __future__ import annotations
 
+import math
 import re
 from decimal import Decimal
 from typing import Any, Final
@@ -15,7 +16,6 @@ import msgspec
 
 from cratepy import limits
 from cratepy.errors import StatementTooComplex
-from cratepy.types.data_types import TypeKind
 from cratepy.types.temporal import (
     MICROS_PER_DAY,
 )
@@ -85,6 +85,24 @@ def document_text(document: Any) -> str:
     return _ENCODER.encode(document).decode()
 
 
+def json_text(value: Any) -> str:
+    """Return the JSON text of an object's value, in which NaN and the infinities are strings, as they are on disk."""
+    text = msgspec.json.encode(value).decode()
+    # The encoder writes null for non-finite floats.
+    return msgspec.json.encode(spell_non_finite(value)).decode() if "null" in text else text
+
+
+def spell_non_finite(value: Any) -> Any:
+    """Replace NaN and the infinities, which JSON cannot represent, with strings that cast back to the same floats."""
+    if type(value) is float and not math.isfinite(value):
+        return "NaN" if math.isnan(value) else "Infinity" if value > 0 else "-Infinity"
+    if type(value) is list:
+        return [spell_non_finite(item) for item in value]
+    if type(value) is dict:
+        return {key: spell_non_finite(item) for key, item in value.items()}
+    return value
+
+
 def jsonb_text(document: Any, *, indent: int = 0) -> str:
     """Serialize a Python value as ``jsonb``: shorter keys first, and a space after each comma and colon."""
     return msgspec.json.format(_ENCODER.encode(_normalize_jsonb(document, 0)), indent=indent).decode()
@@ -113,12 +131,3 @@ def parse_json(text: str) -> str:
     """Return the string unchanged if it is valid JSON. Raises ValueError otherwise."""
     json_document(text)
     return text
-
-
-#: For each kind, the function that converts any string that PostgreSQL accepts to the canonical SQL value.
-PARSERS: Final = {
-    TypeKind.BYTEA: parse_bytea,
-    TypeKind.TIME: parse_time_of_day,
-    TypeKind.JSONB: parse_jsonb,
-    TypeKind.JSON: parse_json,
-}

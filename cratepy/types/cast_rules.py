@@ -1,5 +1,6 @@
-"""Decides which types can be cast to which, explicitly or implicitly. :mod:`cratepy.types.casts` converts the
-values.
+"""Decides which types can be cast to which, and to which type the operands of an operation are cast.
+
+The rules for each kind are in the registry, and :mod:`cratepy.types.casts` converts the values.
 
 The rules follow the observed behaviour of CrateDB's ``DataTypes.ALLOWED_CONVERSIONS``. In addition, explicit casts are
 allowed from ``uuid``, ``interval``, ``json`` and ``time with time zone`` to text, and from text to any array.
@@ -7,79 +8,25 @@ allowed from ``uuid``, ``interval``, ``json`` and ``time with time zone`` to tex
 
 from __future__ import annotations
 
-from typing import Final
-
-from cratepy.types.data_types import CONSTRUCTED_KINDS, ORDERED_AS_TEXT, DataType, TypeKind, is_anonymous
-
-_NUMBERS: Final = frozenset(
-    {
-        TypeKind.BYTE,
-        TypeKind.SMALLINT,
-        TypeKind.INTEGER,
-        TypeKind.BIGINT,
-        TypeKind.REAL,
-        TypeKind.DOUBLE,
-        TypeKind.NUMERIC,
-    }
+from cratepy.types.data_types import (
+    ANY_JSON,
+    CHARACTER_KINDS,
+    DOUBLE,
+    NUMERIC,
+    NUMERIC_KINDS,
+    UNDEFINED,
+    DataType,
+    Field,
+    TypeKind,
+    array_of,
+    bounded_numeric,
+    decimal_digits,
+    is_anonymous,
+    object_of,
+    row_of,
 )
-_TEXTS: Final = frozenset({TypeKind.TEXT, TypeKind.CHARACTER})
-_TIMES: Final = frozenset({TypeKind.TIMESTAMPTZ, TypeKind.TIMESTAMP, TypeKind.DATE})
-_CATALOG: Final = frozenset({TypeKind.REGCLASS, TypeKind.REGPROC, TypeKind.REGTYPE})
-
-_FROM_TEXT: Final = (
-    _NUMBERS
-    | _TEXTS
-    | _TIMES
-    | {
-        TypeKind.BOOLEAN,
-        TypeKind.IP,
-        *ORDERED_AS_TEXT,
-        *CONSTRUCTED_KINDS,
-        TypeKind.JSON,
-        TypeKind.JSONB,
-        TypeKind.OBJECT,
-        TypeKind.GEO_POINT,
-        TypeKind.GEO_SHAPE,
-        TypeKind.BIT,
-        TypeKind.REGCLASS,
-        TypeKind.REGPROC,
-        TypeKind.REGTYPE,
-    }
-    | {TypeKind.TIMETZ}
-)
-
-_IMPLICIT: Final[dict[TypeKind, frozenset[TypeKind]]] = {
-    **{kind: _NUMBERS | _TEXTS | _TIMES | {TypeKind.BOOLEAN, TypeKind.IP} for kind in _NUMBERS},
-    TypeKind.BYTE: _NUMBERS | _TEXTS | _TIMES | _CATALOG | {TypeKind.BOOLEAN, TypeKind.IP},
-    TypeKind.SMALLINT: _NUMBERS | _TEXTS | _TIMES | _CATALOG | {TypeKind.BOOLEAN, TypeKind.IP},
-    **dict.fromkeys(_TEXTS, _FROM_TEXT),
-    **{kind: _TIMES | _TEXTS | {TypeKind.BIGINT, TypeKind.DOUBLE} for kind in _TIMES},
-    TypeKind.BOOLEAN: _TEXTS,
-    TypeKind.IP: _TEXTS,
-    TypeKind.INTEGER: _NUMBERS | _TEXTS | _TIMES | _CATALOG | {TypeKind.BOOLEAN, TypeKind.IP},
-    TypeKind.BIGINT: _NUMBERS | _TEXTS | _TIMES | _CATALOG | {TypeKind.BOOLEAN, TypeKind.IP},
-    TypeKind.REGCLASS: _TEXTS | {TypeKind.INTEGER, TypeKind.BIGINT},
-    TypeKind.REGPROC: _TEXTS | {TypeKind.INTEGER, TypeKind.BIGINT},
-    TypeKind.REGTYPE: _TEXTS | {TypeKind.INTEGER, TypeKind.BIGINT},
-    TypeKind.GEO_SHAPE: frozenset({TypeKind.OBJECT}),
-    TypeKind.OBJECT: frozenset({TypeKind.JSON, TypeKind.JSONB, TypeKind.GEO_SHAPE}),
-    TypeKind.JSON: frozenset({TypeKind.OBJECT, TypeKind.JSONB}),
-    TypeKind.JSONB: frozenset({TypeKind.OBJECT, TypeKind.JSON}),
-    TypeKind.TIME: frozenset({TypeKind.TIMETZ}),
-}
-
-_EXPLICIT: Final[dict[TypeKind, frozenset[TypeKind]]] = {
-    TypeKind.TEXT: frozenset({TypeKind.INTERVAL, TypeKind.FLOAT_VECTOR}),
-    TypeKind.CHARACTER: frozenset({TypeKind.INTERVAL}),
-    TypeKind.OBJECT: _TEXTS,
-    TypeKind.JSON: _TEXTS,
-    TypeKind.JSONB: _TEXTS | _NUMBERS | {TypeKind.BOOLEAN},
-    **dict.fromkeys(ORDERED_AS_TEXT | CONSTRUCTED_KINDS, _TEXTS),
-    **dict.fromkeys(_TIMES - {TypeKind.DATE}, frozenset({TypeKind.TIME})),
-    TypeKind.INTERVAL: _TEXTS,
-    TypeKind.TIMETZ: _TEXTS | {TypeKind.TIME},
-    TypeKind.RECORD: _TEXTS,
-}
+from cratepy.types.definition import CastRule
+from cratepy.types.registry import DEFINITIONS
 
 
 def can_cast(source: DataType, target: DataType, *, explicit: bool) -> bool:
@@ -90,18 +37,29 @@ def can_cast(source: DataType, target: DataType, *, explicit: bool) -> bool:
         return _can_cast_array(source, target, explicit=explicit)
     if target.kind == TypeKind.ARRAY:
         assert target.element is not None
-        return explicit and (source.kind in _TEXTS or source.kind == TypeKind.OIDVECTOR)
+        return explicit and (source.kind in CHARACTER_KINDS or source.kind == TypeKind.OIDVECTOR)
     if is_anonymous(source) and target.kind == TypeKind.COMPOSITE:
         pairs = zip(source.attributes, target.attributes, strict=False)
-        fit = all(can_cast(a.type, b.type, explicit=explicit or a.type.kind in _TEXTS) for a, b in pairs)
+        fit = all(can_cast(a.type, b.type, explicit=explicit or a.type.kind in CHARACTER_KINDS) for a, b in pairs)
         return fit and len(source.attributes) == len(target.attributes)
     if source.named is not None and target.named is not None:
         return source.named.oid == target.named.oid
     if source.kind == target.kind:
         return True
-    if target.kind in _IMPLICIT.get(source.kind, frozenset()):
-        return True
-    return explicit and target.kind in _EXPLICIT.get(source.kind, frozenset())
+    rule = _cast_rule(source.kind, target.kind)
+    return rule == CastRule.IMPLICIT or (explicit and rule == CastRule.EXPLICIT)
+
+
+def _cast_rule(source: TypeKind, target: TypeKind) -> CastRule:
+    """Return when the definitions of two different kinds allow a cast from one to the other."""
+    definition = DEFINITIONS[source]
+    if target in definition.implicit_targets:
+        return CastRule.IMPLICIT
+    if target in definition.explicit_targets:
+        return CastRule.EXPLICIT
+    if target in CHARACTER_KINDS:
+        return definition.cast_to_text
+    return DEFINITIONS[target].cast_from_text if source in CHARACTER_KINDS else CastRule.NEVER
 
 
 def _can_cast_array(source: DataType, target: DataType, *, explicit: bool) -> bool:
@@ -112,8 +70,79 @@ def _can_cast_array(source: DataType, target: DataType, *, explicit: bool) -> bo
         return can_cast(element, target.element, explicit=explicit)
     if target.kind in (TypeKind.GEO_POINT, TypeKind.FLOAT_VECTOR, TypeKind.OIDVECTOR):
         return (
-            element.kind in _NUMBERS
+            element.kind in NUMERIC_KINDS
             or element.kind == TypeKind.UNDEFINED
             or (element.kind == TypeKind.TEXT and target.kind != TypeKind.OIDVECTOR)
         )
     return False
+
+
+def common_type(left: DataType, right: DataType) -> DataType:
+    """Return the type to which both operands of an operation are cast: the one with the higher precedence.
+
+    The analyzer decides whether that cast is allowed. Arrays combine element-wise. Objects keep the left type's fields,
+    promoted if both sides are numbers, and add the right type's fields.
+    """
+    if left == right or right.kind == TypeKind.UNDEFINED or right == ANY_JSON:
+        return left if left.kind != TypeKind.UNDEFINED else right
+    if left.kind == TypeKind.UNDEFINED or left == ANY_JSON:
+        return right
+    if left.kind == TypeKind.ARRAY and right.kind == TypeKind.ARRAY:
+        assert left.element is not None
+        assert right.element is not None
+        return array_of(common_type(left.element, right.element))
+    if left.kind == right.kind:
+        if left.kind == TypeKind.NUMERIC:
+            return _common_numeric(left, right)
+        if left.kind == TypeKind.OBJECT:
+            types = {field.name: field.type for field in left.fields}
+            for field in right.fields:
+                types[field.name] = _common_key_type(types.get(field.name, field.type), field.type)
+            return object_of(tuple(Field(name, kind) for name, kind in types.items()), left.policy)
+        if is_anonymous(left) and is_anonymous(right) and len(left.attributes) == len(right.attributes):
+            return row_of(common_type(a.type, b.type) for a, b in zip(left.attributes, right.attributes, strict=True))
+        if left.named is not None:
+            return right if is_anonymous(left) else left
+        if left.kind == TypeKind.IP:
+            return left
+        if left.length is None or right.length is None or left.kind == TypeKind.BIT:
+            return DataType(left.kind)  # Bit strings are never padded.
+        return left if left.length >= right.length else right
+    higher = left if DEFINITIONS[left.kind].precedence > DEFINITIONS[right.kind].precedence else right
+    if higher.kind == TypeKind.NUMERIC and left.is_numeric and right.is_numeric:
+        return _common_numeric(left, right)
+    return higher
+
+
+def stored_common_type(left: DataType, right: DataType) -> DataType:
+    """Return the type for a new column that receives values of both types.
+
+    This is their common type, except that very large integers mixed with fractions become double precision.
+    """
+    common = common_type(left, right)
+    return DOUBLE if common.kind == TypeKind.NUMERIC and common.precision is None else common
+
+
+def _common_key_type(left: DataType, right: DataType) -> DataType:
+    """Return the common type of a key that two object types both have. Numbers are promoted, so no fraction is lost."""
+    if left.element is not None and right.element is not None:
+        return array_of(_common_key_type(left.element, right.element))
+    if left.kind == right.kind == TypeKind.OBJECT or (left.is_numeric and right.is_numeric):
+        return common_type(left, right)
+    # A string mixed with a number or a boolean: each object keeps its own JSON value.
+    are_scalars = all(one.is_numeric or one.kind in (TypeKind.TEXT, TypeKind.BOOLEAN) for one in (left, right))
+    return UNDEFINED if are_scalars and left.kind != right.kind else left
+
+
+def _common_numeric(left: DataType, right: DataType) -> DataType:
+    """Return a numeric type that holds the values of both types exactly."""
+    first, second = decimal_digits(left), decimal_digits(right)
+    if first is None or second is None:
+        return NUMERIC
+    scale = max(first[1], second[1])
+    digits = max(first[0] - first[1], second[0] - second[1]) + scale
+    # Prefer a column's declared type to one that only has bounds: a column without a cast can be used for lookups.
+    fitting = [
+        one for one, known in ((left, first), (right, second)) if known == (digits, scale) and not one.is_integer
+    ]
+    return min(fitting, key=lambda one: one.precision is None, default=bounded_numeric(digits, scale))

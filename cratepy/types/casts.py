@@ -11,48 +11,42 @@ from __future__ import annotations
 
 import decimal
 import functools
-import ipaddress
-import math
-from collections.abc import Callable
 from typing import Any, Final
 
 import msgspec
 
 from cratepy import limits
-from cratepy.errors import CircuitBreaking, CrateError, RelationUnknown, UnsupportedFeature, ValueConversionError
+from cratepy.errors import CircuitBreaking, CrateError, RelationUnknown, ValueConversionError
 from cratepy.types import parsing, shapes
-from cratepy.types.arrow import json_text
-from cratepy.types.canonical_strings import jsonb_text, parse_bytea, parse_jsonb, parse_time_of_day, time_text
-from cratepy.types.data_types import JSON, JSON_TEXT_KINDS, NUMERIC, TEXT, DataType, TypeKind
+from cratepy.types.canonical_strings import (
+    json_text,
+    jsonb_text,
+    parse_jsonb,
+)
+from cratepy.types.data_types import (
+    CATALOG_ID_KINDS,
+    CHARACTER_KINDS,
+    DATETIME_KINDS,
+    INTEGER,
+    INTEGER_KINDS,
+    JSON,
+    JSON_TEXT_KINDS,
+    NUMERIC,
+    NUMERIC_KINDS,
+    TEXT,
+    DataType,
+    TypeKind,
+)
 from cratepy.types.float_format import float_text
 from cratepy.types.memory_checks import check_result, nested_too_deeply
 from cratepy.types.parsing import Unparsable
 from cratepy.types.pg_names import NO_RELATIONS, RelationNames, format_type, type_oid_of_name
-from cratepy.types.pg_types import is_procedure, procedure_oid, procedure_text
-from cratepy.types.temporal import (
-    MICROS_PER_TICK,
-    TICKS_PER_DAY,
-    TICKS_PER_SECOND,
-)
-from cratepy.types.time_formatting import interval_text, iso_date_text, iso_timestamp_text, timetz_text
+from cratepy.types.pg_types import is_procedure, procedure_oid
+from cratepy.types.registry import DEFINITIONS
+from cratepy.types.scalar_casts import to_integer, to_numeric
+from cratepy.types.time_formatting import interval_text
 from cratepy.types.value_sizes import cast_bytes
-from cratepy.types.values import DATE_DAYS_MAX, DECIMAL_CONTEXT, INTEGER_RANGES, decimal_of, float32, numeric_text
 
-_NUMBERS: Final = frozenset(
-    {
-        TypeKind.BYTE,
-        TypeKind.SMALLINT,
-        TypeKind.INTEGER,
-        TypeKind.BIGINT,
-        TypeKind.REAL,
-        TypeKind.DOUBLE,
-        TypeKind.NUMERIC,
-    }
-)
-_FLOATS: Final = frozenset({TypeKind.REAL, TypeKind.DOUBLE})
-_INTEGERS: Final = frozenset({TypeKind.BYTE, TypeKind.SMALLINT, TypeKind.INTEGER, TypeKind.BIGINT})
-_TIMES: Final = frozenset({TypeKind.TIMESTAMPTZ, TypeKind.TIMESTAMP, TypeKind.DATE})
-_TEXTS: Final = frozenset({TypeKind.TEXT, TypeKind.CHARACTER})
 _OBJECTS: Final = frozenset({TypeKind.OBJECT, TypeKind.GEO_SHAPE})
 #: A cast to one of these kinds can make a large value of a small one.
 _MAY_PAD: Final = frozenset({TypeKind.CHARACTER, TypeKind.BIT, TypeKind.ARRAY})
@@ -114,16 +108,18 @@ def try_convert(value: Any, source: DataType, target: DataType, relations: Relat
 
 def conversion_error(value: Any, source: DataType, target: DataType) -> ValueConversionError:
     """Build the "Cannot cast value" error for a value."""
-    shown = str(value) if source.kind in _TIMES else cast_to_text(value, source)
+    shown = str(value) if source.kind in DATETIME_KINDS else cast_to_text(value, source)
     return ValueConversionError(f"Cannot cast value `{shown}` to type `{target.name}`")
 
 
 def _convert(value: Any, source: DataType, target: DataType, is_implicit: bool, relations: RelationNames) -> Any:
-    """Dispatch the cast of a non-NULL value by the kind of the target type."""
+    """Cast a non-NULL value. A scalar target has its function in the registry; the others are handled here."""
     kind = target.kind
+    if (cast := DEFINITIONS[kind].cast) is not None:
+        return _from_jsonb(value, target) if source.kind == TypeKind.JSONB else cast(value, source, target)
     if kind == TypeKind.ARRAY:
         return _to_array(value, source, target, is_implicit, relations)
-    if kind in _TEXTS:
+    if kind in CHARACTER_KINDS:
         text = cast_to_text(value, source, relations)
         # The padding of a character(n) is not part of its text.
         text = text.rstrip(" ") if source.kind == TypeKind.CHARACTER else text
@@ -134,16 +130,10 @@ def _convert(value: Any, source: DataType, target: DataType, is_implicit: bool, 
         return cast_to_user_type(value, source, target, is_implicit=is_implicit)
     if kind in JSON_TEXT_KINDS:
         return _to_json(value, source, target)
-    if source.kind == TypeKind.JSONB and kind not in _OBJECTS:
-        return _from_jsonb(value, target)
-    if kind in _OBJECTS:
-        return _to_document(value, source, target, is_implicit=is_implicit)
-    if kind == TypeKind.REGCLASS and source.kind in _TEXTS and not value.lstrip("-").isdigit():
-        oid = relations.oid_of(value)
-        if oid is None:
-            raise RelationUnknown(f"Relation '{value}' unknown")
-        return oid
-    return _SCALAR[kind](value, source, target)
+    if kind in CATALOG_ID_KINDS:
+        return _to_catalog_id(value, source, target, relations)
+    assert kind in _OBJECTS
+    return _to_document(value, source, target, is_implicit=is_implicit)
 
 
 def fit_text(text: str, target: DataType, *, is_implicit: bool) -> str:
@@ -173,16 +163,10 @@ def cast_to_text(value: Any, source: DataType, relations: RelationNames = NO_REL
         return "t" if value else "f"
     if isinstance(value, float):
         return float_text(value, is_single=kind == TypeKind.REAL)
-    if kind in _TIMES:
-        return iso_date_text(value) if kind == TypeKind.DATE else iso_timestamp_text(value)
-    if kind == TypeKind.INTERVAL:
-        return interval_text(value)
-    if kind == TypeKind.TIMETZ:
-        return timetz_text(value)
+    if (to_text := DEFINITIONS[kind].to_text) is not None:
+        return to_text(value)
     if kind == TypeKind.REGTYPE:
         return str(format_type(value, None))
-    if kind == TypeKind.REGPROC:
-        return procedure_text(value)
     if kind == TypeKind.REGCLASS:
         return relations.name_of(value) or str(value)
     if isinstance(value, dict | list):
@@ -205,163 +189,18 @@ def format_for_message(value: Any) -> str:
             return str(value)
 
 
-# --- to scalars ------------------------------------------------------------------------------------------------------
+# --- to catalog ids --------------------------------------------------------------------------------------------------
 
 
-def _to_boolean(value: Any, source: DataType, _target: DataType) -> bool:
-    if source.kind in _TEXTS:
-        return parsing.parse_boolean(value)
-    if source.kind in _NUMBERS:
-        return bool(decimal_of(value) > 0) if source.kind == TypeKind.NUMERIC else value > 0
-    raise Unparsable(str(value))
-
-
-def _truncate_to_integer(value: Any, source: DataType) -> int:
-    """Truncate a number to an integer. Raise Unparsable for NaN and infinity."""
-    if source.kind in _FLOATS:
-        if math.isnan(value) or math.isinf(value):
-            raise Unparsable(str(value))
-        return math.trunc(value)
-    if source.kind == TypeKind.NUMERIC:
-        return int(decimal_of(value).to_integral_value(decimal.ROUND_DOWN))
-    return int(value)
-
-
-def _to_integer(value: Any, source: DataType, target: DataType) -> int:
-    if source.kind in _TEXTS:
-        number = parsing.parse_integer(value)
-    elif source.kind in _NUMBERS or source.kind in _TIMES or source.kind.startswith("reg"):
-        number = _truncate_to_integer(value, source)
-    else:
-        raise Unparsable(str(value))
-    low, high = INTEGER_RANGES[target.kind]
-    if not low <= number <= high:
-        raise Unparsable(str(value))
-    return number
-
-
-def _to_float(value: Any, source: DataType, target: DataType) -> float:
-    if source.kind in _TEXTS:
-        number = parsing.parse_float(value)
-    elif source.kind in _NUMBERS or source.kind in _TIMES:
-        number = float(value)
-    else:
-        raise Unparsable(str(value))
-    if target.kind != TypeKind.REAL:
-        return number
-    single = float32(number)
-    if math.isinf(single) and not math.isinf(number):
-        raise Unparsable(str(value))
-    return single
-
-
-def _to_numeric(value: Any, source: DataType, target: DataType) -> str:
-    if source.kind in _TEXTS:
-        number = parsing.parse_decimal(value)
-    elif source.kind in _FLOATS:
-        number = decimal.Decimal(float_text(value, is_single=source.kind == TypeKind.REAL))
-    elif source.kind in _NUMBERS:
-        number = decimal_of(value)
-    else:
-        raise Unparsable(str(value))
-    if not number.is_finite():
-        raise Unparsable(str(value))
-    return fit_numeric(number, target)
-
-
-def fit_numeric(number: decimal.Decimal, target: DataType) -> str:
-    """Return a decimal as a value of the numeric type ``target``, rounded half up to its scale.
-
-    Raises Unparsable if it has more digits than the precision allows.
-    """
-    if target.precision is None:
-        # A value outside the type's bounds is reported later, when it is converted to an Arrow decimal.
-        return numeric_text(number)
-    scale = target.scale or 0
-    number = number.quantize(decimal.Decimal(1).scaleb(-scale), rounding=decimal.ROUND_HALF_UP, context=DECIMAL_CONTEXT)
-    if number and number.adjusted() >= target.precision - scale:
-        raise Unparsable(str(number))
-    return numeric_text(number, target if target.scale is not None else None)
-
-
-def _to_timestamp(value: Any, source: DataType, target: DataType) -> int:
-    if source.kind in _TEXTS:
-        return parsing.parse_timestamp(value, keeps_zone=target.kind == TypeKind.TIMESTAMPTZ)
-    if source.kind in _FLOATS:
-        if math.isnan(value) or math.isinf(value):
-            raise Unparsable(str(value))
-        return parsing.check_int64(math.floor(decimal.Decimal(repr(value)) * TICKS_PER_SECOND))
-    if source.kind in _NUMBERS or source.kind in _TIMES:
-        return parsing.check_int64(_truncate_to_integer(value, source))
-    raise Unparsable(str(value))
-
-
-def _to_date(value: Any, source: DataType, target: DataType) -> int:
-    ticks = _to_timestamp(value, source, target)
-    days = ticks // TICKS_PER_DAY
-    if abs(days) > DATE_DAYS_MAX:
-        raise Unparsable(str(value))
-    return days * TICKS_PER_DAY
-
-
-def _to_time(value: Any, source: DataType, _target: DataType) -> str:
-    if source.kind in _TEXTS:
-        return parse_time_of_day(value)
-    if source.is_timestamp:
-        return time_text(value % TICKS_PER_DAY * MICROS_PER_TICK)
-    if source.kind == TypeKind.TIMETZ:
-        return time_text(value[0])
-    raise Unparsable(str(value))
-
-
-def _to_ip(value: Any, source: DataType, _target: DataType) -> str:
-    if source.kind in _NUMBERS:
-        number = _truncate_to_integer(value, source)
-        if not 0 <= number < 2**32:
-            raise Unparsable(str(value))
-        return str(ipaddress.IPv4Address(number))
-    return parsing.parse_ip(value)
-
-
-def _to_bit(value: Any, source: DataType, target: DataType) -> str:
-    text = str(value)
-    if source.kind != TypeKind.BIT:
-        if not text or set(text) - {"0", "1"}:
-            raise Unparsable(text)
-    length = target.length
-    if length is None:
-        return text
-    return text[:length].ljust(length, "0")
-
-
-def _to_point(value: Any, source: DataType, _target: DataType) -> list[float]:
-    if source.kind in _TEXTS:
-        return parsing.parse_point(value)
-    return parsing.validate_point(value, value)
-
-
-def _to_vector(value: Any, source: DataType, target: DataType) -> list[float]:
-    if not isinstance(value, list):
-        raise Unparsable(str(value))
-    if any(item is None for item in value):
-        raise UnsupportedFeature("null values are not allowed for float_vector")
-    if target.length is not None and len(value) != target.length:
-        raise ValueConversionError(
-            f"The number of vector dimensions does not match the field type. Expected: {target.length} Got: "
-            f"{len(value)}"
-        )
-    return [float32(parsing.parse_float(str(item))) for item in value]
-
-
-def _to_catalog_id(value: Any, source: DataType, target: DataType) -> Any:
-    """Cast a value to regclass, regproc or regtype. A number is taken as the oid, and a name is looked up.
-
-    The oids of user tables are in the cluster state, which is not available here, so the analyzer casts their names.
-    """
-    if source.kind not in _TEXTS:
-        return _to_integer(value, source, DataType(TypeKind.INTEGER))
-    if value.lstrip("-").isdigit():
-        return _to_integer(value, source, DataType(TypeKind.INTEGER))
+def _to_catalog_id(value: Any, source: DataType, target: DataType, relations: RelationNames) -> int:
+    """Cast a value to regclass, regproc or regtype. A number is taken as the oid, and a name is looked up."""
+    if source.kind not in CHARACTER_KINDS or value.lstrip("-").isdigit():
+        return to_integer(value, source, INTEGER)
+    if target.kind == TypeKind.REGCLASS:
+        oid = relations.oid_of(value)
+        if oid is None:
+            raise RelationUnknown(f"Relation '{value}' unknown")
+        return oid
     if target.kind == TypeKind.REGTYPE:
         oid = type_oid_of_name(value)
         if oid is None:
@@ -378,43 +217,6 @@ def _lookup_procedure_oid(text: str) -> int:
     if not is_procedure(oid):
         raise Unparsable(text)
     return oid
-
-
-def _cast_from_parser(parse: Callable[[str], Any]) -> Callable[[Any, DataType, DataType], Any]:
-    """Wrap a string parser as a cast function that rejects anything but strings."""
-
-    def to_value(value: Any, _source: DataType, _target: DataType) -> Any:
-        if not isinstance(value, str):
-            raise Unparsable(str(value))
-        return parse(value)
-
-    return to_value
-
-
-_SCALAR: Final[dict[TypeKind, Callable[[Any, DataType, DataType], Any]]] = {
-    TypeKind.BOOLEAN: _to_boolean,
-    **dict.fromkeys(_INTEGERS, _to_integer),
-    **dict.fromkeys(_FLOATS, _to_float),
-    TypeKind.NUMERIC: _to_numeric,
-    TypeKind.TIMESTAMPTZ: _to_timestamp,
-    TypeKind.TIMESTAMP: _to_timestamp,
-    TypeKind.DATE: _to_date,
-    TypeKind.TIMETZ: _cast_from_parser(parsing.parse_time),
-    TypeKind.INTERVAL: _cast_from_parser(parsing.parse_interval),
-    TypeKind.IP: _to_ip,
-    TypeKind.BYTEA: _cast_from_parser(parse_bytea),
-    TypeKind.TIME: _to_time,
-    TypeKind.UUID: _cast_from_parser(parsing.parse_uuid),
-    TypeKind.BIT: _to_bit,
-    TypeKind.GEO_POINT: _to_point,
-    TypeKind.FLOAT_VECTOR: _to_vector,
-    TypeKind.REGCLASS: _to_catalog_id,
-    TypeKind.REGPROC: _to_catalog_id,
-    TypeKind.REGTYPE: _to_catalog_id,
-    TypeKind.OIDVECTOR: lambda value, _source, _target: value,
-    TypeKind.UNDEFINED: lambda value, _source, _target: value,
-    TypeKind.RECORD: lambda value, _source, _target: value,
-}
 
 
 # --- to arrays, objects, json ----------------------------------------------------------------------------------------
@@ -472,7 +274,7 @@ def _from_jsonb(text: str, target: DataType) -> Any:
         return text == "true"
     if target.kind == TypeKind.BOOLEAN:
         raise Unparsable(text)
-    return _SCALAR[target.kind](_to_numeric(text, TEXT, NUMERIC), NUMERIC, target)
+    return _convert(to_numeric(text, TEXT, NUMERIC), NUMERIC, target, False, NO_RELATIONS)
 
 
 def _to_document(value: Any, source: DataType, target: DataType, *, is_implicit: bool) -> Any:
@@ -516,13 +318,13 @@ def _is_conflict(part: Any, declared: DataType) -> bool:
         return False
     if declared.element is not None:
         return not isinstance(part, list) or any(_is_conflict(item, declared.element) for item in part)
-    if declared.kind in _TEXTS:
+    if declared.kind in CHARACTER_KINDS:
         return not isinstance(part, str)
     if declared.kind == TypeKind.BOOLEAN:
         return not isinstance(part, bool)
-    if declared.kind in _INTEGERS or declared.kind in _TIMES:
+    if declared.kind in INTEGER_KINDS or declared.kind in DATETIME_KINDS:
         return type(part) is not int
-    return declared.kind in _NUMBERS and isinstance(part, bool | list | dict)
+    return declared.kind in NUMERIC_KINDS and isinstance(part, bool | list | dict)
 
 
 def to_json_value(value: Any, data_type: DataType) -> Any:
@@ -559,7 +361,7 @@ def cast_json_value(value: Any, target: DataType, *, is_implicit: bool = False) 
         return None
     if target.kind in JSON_TEXT_KINDS:
         return json_text(value) if target.kind == TypeKind.JSON else jsonb_text(value)
-    if target.kind == TypeKind.UNDEFINED or (target.policy in ("ignored", "any") and not target.fields):
+    if target.kind == TypeKind.UNDEFINED or (target.has_untyped_keys and not target.fields):
         # The type is unknown, so the value is kept as it is.
         return value
     source = _json_type(value)
@@ -570,11 +372,11 @@ def cast_json_value(value: Any, target: DataType, *, is_implicit: bool = False) 
         return [cast_json_value(item, target.element, is_implicit=is_implicit) for item in value]
     if target.kind == TypeKind.INTERVAL and isinstance(value, list):
         return value
-    if isinstance(value, dict) and target.kind not in _OBJECTS and target.kind not in _TEXTS:
+    if isinstance(value, dict) and target.kind not in _OBJECTS and target.kind not in CHARACTER_KINDS:
         raise conversion_error(value, source, target)
-    if isinstance(value, bool) and target.kind not in _TEXTS and target.kind != TypeKind.BOOLEAN:
+    if isinstance(value, bool) and target.kind not in CHARACTER_KINDS and target.kind != TypeKind.BOOLEAN:
         raise conversion_error(value, source, target)
-    if isinstance(value, int) and target.kind in _TIMES:
+    if isinstance(value, int) and target.kind in DATETIME_KINDS:
         return convert(value, DataType(TypeKind.BIGINT), target, is_implicit=is_implicit)
     return convert(value, source, target, is_implicit=is_implicit)
 

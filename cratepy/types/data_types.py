@@ -1,7 +1,7 @@
-"""Defines the SQL data types: their names, the ids and OIDs that clients see, and their precedence.
+"""Defines the kinds of SQL types, and the class that represents a type with its parameters.
 
-One immutable class represents all types; parameters (length, precision, element, fields) are its attributes. Sources:
-CrateDB's data types (HTTP ids, precedence of ``DataTypes``) and PostgreSQL's OIDs.
+One immutable class represents all types; parameters (length, precision, element, fields) are its attributes. How the
+values of each kind are parsed, sent, cast and sorted is in :mod:`cratepy.types.registry`.
 
 **SQL values.** Outside Arrow (literals, parameters, single rows, serialized plans), a value is always this Python
 object:
@@ -24,8 +24,9 @@ object:
 from __future__ import annotations
 
 import enum
+import importlib
 from collections.abc import Iterable
-from typing import Final
+from typing import Any, Final
 
 import msgspec
 
@@ -71,6 +72,10 @@ class TypeKind(enum.StrEnum):
     COMPOSITE = "composite"
 
 
+#: The values of ``DataType.policy`` that mark a variant of a kind. They are stored on disk, so they never change.
+_OID_VARIANT, _INET_VARIANT, _CATALOG_VARIANT, _ANY_VARIANT = "oid", "inet", "catalog", "any"
+
+
 class Field(msgspec.Struct, frozen=True, gc=False):
     """A named field of an object or row type."""
 
@@ -105,8 +110,8 @@ class DataType(msgspec.Struct, frozen=True, gc=False, omit_defaults=True):
     element: DataType | None = None
     #: object and row: the declared fields, in order.
     fields: tuple[Field, ...] = ()
-    #: For an object, ``dynamic``, ``strict``, ``ignored``, or ``any`` (ANY_JSON). For other kinds it is empty or marks
-    #: a variant: ``oid`` (integer), ``inet`` (ip), or ``catalog`` (see INT2VECTOR).
+    #: For an object, ``dynamic``, ``strict`` or ``ignored``. It also marks the variants of a kind that have their own
+    #: definition in the registry: OID, INET, ANY_JSON and the types of PostgreSQL's catalog.
     policy: str = ""
     #: Set for enum, composite and range types.
     named: NamedType | None = None
@@ -127,9 +132,9 @@ class DataType(msgspec.Struct, frozen=True, gc=False, omit_defaults=True):
             return f"{self.kind}({self.length})"
         if self.named is not None:
             return self.named.name
-        if self.policy == "inet":
+        if self.policy == _INET_VARIANT:
             return "inet"
-        if self.policy == "any":
+        if self.is_any_json:
             return "undefined"
         if self.kind == TypeKind.NUMERIC and self.precision is not None:
             return f"numeric({self.precision},{self.scale})" if self.scale is not None else f"numeric({self.precision})"
@@ -141,6 +146,16 @@ class DataType(msgspec.Struct, frozen=True, gc=False, omit_defaults=True):
             if field.name == name:
                 return field.type
         return None
+
+    @property
+    def is_any_json(self) -> bool:
+        """True for ANY_JSON, whose values may be any JSON value."""
+        return self.policy == _ANY_VARIANT
+
+    @property
+    def has_untyped_keys(self) -> bool:
+        """True for an object whose undeclared keys may hold values of any type."""
+        return self.policy in ("ignored", _ANY_VARIANT)
 
     @property
     def is_numeric(self) -> bool:
@@ -155,79 +170,28 @@ class DataType(msgspec.Struct, frozen=True, gc=False, omit_defaults=True):
         return self.kind in TIMESTAMP_KINDS
 
 
-class TypeFacts(msgspec.Struct, frozen=True):
-    """The identifiers of a kind that clients see: the HTTP type id, and PostgreSQL's OID, array OID, name and byte
-    length.
-    """
-
-    http_id: int
-    oid: int
-    array_oid: int
-    pg_name: str
-    pg_length: int
-    #: In an operation, the type with the lower precedence is cast to the higher (CrateDB's DataTypes).
-    precedence: int
-
-
-TYPE_FACTS: Final[dict[TypeKind, TypeFacts]] = {
-    TypeKind.UNDEFINED: TypeFacts(0, 705, 705, "unknown", -2, 0),
-    TypeKind.CHARACTER: TypeFacts(27, 1042, 1014, "bpchar", -1, 1),
-    TypeKind.TEXT: TypeFacts(4, 1043, 1015, "varchar", -1, 2),
-    TypeKind.BOOLEAN: TypeFacts(3, 16, 1000, "bool", 1, 4),
-    TypeKind.BYTE: TypeFacts(2, 21, 1005, "int2", 2, 5),
-    TypeKind.SMALLINT: TypeFacts(8, 21, 1005, "int2", 2, 6),
-    TypeKind.TIMETZ: TypeFacts(20, 1266, 1270, "timetz", 12, 7),
-    TypeKind.INTEGER: TypeFacts(9, 23, 1007, "int4", 4, 8),
-    TypeKind.REGTYPE: TypeFacts(30, 2206, 2211, "regtype", 4, 9),
-    TypeKind.REGPROC: TypeFacts(19, 24, 1008, "regproc", 4, 10),
-    TypeKind.REGCLASS: TypeFacts(23, 2205, 2210, "regclass", 4, 11),
-    TypeKind.INTERVAL: TypeFacts(17, 1186, 1187, "interval", 16, 12),
-    TypeKind.DATE: TypeFacts(24, 1082, 1182, "date", 4, 13),
-    TypeKind.TIMESTAMPTZ: TypeFacts(11, 1184, 1185, "timestamptz", 8, 14),
-    TypeKind.TIMESTAMP: TypeFacts(15, 1114, 1115, "timestamp", 8, 15),
-    TypeKind.UUID: TypeFacts(29, 2950, 2951, "uuid", 16, 16),
-    TypeKind.BIGINT: TypeFacts(10, 20, 1016, "int8", 8, 17),
-    TypeKind.IP: TypeFacts(5, 1043, 1015, "varchar", -1, 18),
-    TypeKind.REAL: TypeFacts(7, 700, 1021, "float4", 4, 19),
-    TypeKind.DOUBLE: TypeFacts(6, 701, 1022, "float8", 8, 20),
-    TypeKind.NUMERIC: TypeFacts(22, 1700, 1231, "numeric", -1, 21),
-    TypeKind.ARRAY: TypeFacts(100, 114, 199, "json", -1, 22),
-    TypeKind.RECORD: TypeFacts(18, 2249, 2287, "record", -1, 23),
-    TypeKind.GEO_POINT: TypeFacts(13, 600, 1017, "point", 16, 24),
-    TypeKind.OBJECT: TypeFacts(12, 114, 199, "json", -1, 25),
-    TypeKind.JSON: TypeFacts(26, 114, 199, "json", -1, 26),
-    TypeKind.GEO_SHAPE: TypeFacts(14, 114, 199, "json", -1, 27),
-    TypeKind.FLOAT_VECTOR: TypeFacts(28, 1021, 1021, "_float4", -1, 28),
-    TypeKind.BIT: TypeFacts(25, 1560, 1561, "bit", -1, 29),
-    TypeKind.OIDVECTOR: TypeFacts(21, 30, 1013, "oidvector", -1, 30),
-    # Types that only PostgreSQL has. Over HTTP they get the id of the closest type that CrateDB clients know.
-    TypeKind.TIME: TypeFacts(4, 1083, 1183, "time", 8, 3),
-    TypeKind.BYTEA: TypeFacts(4, 17, 1001, "bytea", -1, 31),
-    TypeKind.JSONB: TypeFacts(26, 3802, 3807, "jsonb", -1, 32),
-    TypeKind.ENUM: TypeFacts(4, 3500, 2277, "anyenum", 4, 33),
-    TypeKind.RANGE: TypeFacts(4, 3831, 2277, "anyrange", -1, 34),
-    TypeKind.COMPOSITE: TypeFacts(4, 2249, 2287, "record", -1, 35),
-}
-
-_INET_FACTS: Final = msgspec.structs.replace(TYPE_FACTS[TypeKind.IP], oid=869, array_oid=1041, pg_name="inet")
 INTEGER_KINDS: Final = frozenset({TypeKind.BYTE, TypeKind.SMALLINT, TypeKind.INTEGER, TypeKind.BIGINT})
 INTEGER_DIGITS: Final = {TypeKind.BYTE: 3, TypeKind.SMALLINT: 5, TypeKind.INTEGER: 10, TypeKind.BIGINT: 19}
 #: Digits of the widest decimal that Arrow has (256 bits).
 DECIMAL_DIGITS_MAX: Final = 76
-NUMERIC_KINDS: Final = INTEGER_KINDS | {TypeKind.REAL, TypeKind.DOUBLE, TypeKind.NUMERIC}
-#: Kinds whose equal values have the same string, and whose values sort in the order of their strings.
-ORDERED_AS_TEXT: Final = frozenset({TypeKind.UUID, TypeKind.BYTEA, TypeKind.TIME})
+FLOAT_KINDS: Final = frozenset({TypeKind.REAL, TypeKind.DOUBLE})
+NUMERIC_KINDS: Final = INTEGER_KINDS | FLOAT_KINDS | {TypeKind.NUMERIC}
+CHARACTER_KINDS: Final = frozenset({TypeKind.TEXT, TypeKind.CHARACTER})
+#: Kinds whose values are oids of PostgreSQL's catalog, and are written as names.
+CATALOG_ID_KINDS: Final = frozenset({TypeKind.REGCLASS, TypeKind.REGPROC, TypeKind.REGTYPE})
 #: Kinds defined by labels or other types. Equal values have the same string, but do not sort in string order.
 CONSTRUCTED_KINDS: Final = frozenset({TypeKind.ENUM, TypeKind.COMPOSITE, TypeKind.RANGE})
 JSON_TEXT_KINDS: Final = frozenset({TypeKind.JSON, TypeKind.JSONB})
 TIMESTAMP_KINDS: Final = frozenset({TypeKind.TIMESTAMPTZ, TypeKind.TIMESTAMP})
+#: Kinds whose values are ticks since 1970.
+DATETIME_KINDS: Final = TIMESTAMP_KINDS | {TypeKind.DATE}
 #: Kinds whose equal values have identical bytes, so no function or hash can distinguish them (unlike 0.0 and -0.0).
 IDENTICAL_KINDS: Final = INTEGER_KINDS | TIMESTAMP_KINDS | {TypeKind.BOOLEAN, TypeKind.TEXT, TypeKind.IP, TypeKind.DATE}
 
 UNDEFINED: Final = DataType(TypeKind.UNDEFINED)
 #: The type of an undeclared object key whose context gives it no type. It is represented as JSON text like an object,
 #: but may be any JSON value, and clients see its type as undefined.
-ANY_JSON: Final = DataType(TypeKind.OBJECT, policy="any")
+ANY_JSON: Final = DataType(TypeKind.OBJECT, policy=_ANY_VARIANT)
 BOOLEAN: Final = DataType(TypeKind.BOOLEAN)
 BYTE: Final = DataType(TypeKind.BYTE)
 SMALLINT: Final = DataType(TypeKind.SMALLINT)
@@ -235,7 +199,7 @@ INTEGER: Final = DataType(TypeKind.INTEGER)
 BIGINT: Final = DataType(TypeKind.BIGINT)
 #: An integer that differs only in the OID that PostgreSQL clients see. asyncpg reads the catalog with built-in codecs
 #: only, and it has array codecs only for oid and text.
-OID: Final = DataType(TypeKind.INTEGER, policy="oid")
+OID: Final = DataType(TypeKind.INTEGER, policy=_OID_VARIANT)
 REAL: Final = DataType(TypeKind.REAL)
 DOUBLE: Final = DataType(TypeKind.DOUBLE)
 NUMERIC: Final = DataType(TypeKind.NUMERIC)
@@ -243,9 +207,9 @@ TEXT: Final = DataType(TypeKind.TEXT)
 CHARACTER: Final = DataType(TypeKind.CHARACTER, length=1)
 #: Types of PostgreSQL's catalog. They differ from ``character``, ``text`` and ``smallint[]`` in the OID that clients
 #: see. A vector is indexed from 0.
-CATALOG_CHAR: Final = DataType(TypeKind.CHARACTER, length=1, policy="catalog")
-CATALOG_NAME_TYPE: Final = DataType(TypeKind.TEXT, policy="catalog")
-INT2VECTOR: Final = DataType(TypeKind.ARRAY, element=SMALLINT, policy="catalog")
+CATALOG_CHAR: Final = DataType(TypeKind.CHARACTER, length=1, policy=_CATALOG_VARIANT)
+CATALOG_NAME_TYPE: Final = DataType(TypeKind.TEXT, policy=_CATALOG_VARIANT)
+INT2VECTOR: Final = DataType(TypeKind.ARRAY, element=SMALLINT, policy=_CATALOG_VARIANT)
 TIMESTAMP: Final = DataType(TypeKind.TIMESTAMP)
 TIMESTAMPTZ: Final = DataType(TypeKind.TIMESTAMPTZ)
 DATE: Final = DataType(TypeKind.DATE)
@@ -258,7 +222,7 @@ JSONB: Final = DataType(TypeKind.JSONB)
 BYTEA: Final = DataType(TypeKind.BYTEA)
 TIME: Final = DataType(TypeKind.TIME)
 #: An ``ip`` that PostgreSQL clients see as ``inet``.
-INET: Final = DataType(TypeKind.IP, policy="inet")
+INET: Final = DataType(TypeKind.IP, policy=_INET_VARIANT)
 REGCLASS: Final = DataType(TypeKind.REGCLASS)
 REGPROC: Final = DataType(TypeKind.REGPROC)
 REGTYPE: Final = DataType(TypeKind.REGTYPE)
@@ -281,30 +245,6 @@ RANGES: Final = {
         ("int8range", 3926, BIGINT),
     )
 }
-
-#: The type for each name accepted in SQL. The analyzer adds parameters (``varchar(3)``, ``numeric(5,2)``).
-TYPE_NAMES: Final[dict[str, DataType]] = {
-    "boolean": BOOLEAN, "bool": BOOLEAN,
-    "byte": BYTE, "char": CHARACTER, "\"char\"": CHARACTER, "character": CHARACTER, "bpchar": CHARACTER,
-    "smallint": SMALLINT, "short": SMALLINT, "int2": SMALLINT,
-    "integer": INTEGER, "int": INTEGER, "int4": INTEGER, "oid": OID,
-    "bigint": BIGINT, "long": BIGINT, "int8": BIGINT,
-    "real": REAL, "float": REAL, "float4": REAL,
-    "double precision": DOUBLE, "double": DOUBLE, "float8": DOUBLE,
-    "numeric": NUMERIC, "decimal": NUMERIC,
-    "text": TEXT, "string": TEXT, "varchar": TEXT, "character varying": TEXT, "name": TEXT,
-    "timestamp": TIMESTAMP, "timestamp without time zone": TIMESTAMP,
-    "timestamptz": TIMESTAMPTZ, "timestamp with time zone": TIMESTAMPTZ,
-    "date": DATE, "interval": INTERVAL,
-    "timetz": TIMETZ, "time with time zone": TIMETZ,
-    "ip": IP, "uuid": UUID, "json": JSON,
-    "inet": INET, "jsonb": JSONB, "bytea": BYTEA, "time": TIME, "time without time zone": TIME,
-    "object": OBJECT, "geo_point": GEO_POINT, "geo_shape": GEO_SHAPE,
-    "regclass": REGCLASS, "regproc": REGPROC, "regprocedure": REGPROC, "regoper": REGPROC, "regoperator": REGPROC,
-    "regtype": REGTYPE, "oidvector": OIDVECTOR, "undefined": UNDEFINED, "unknown": UNDEFINED,
-    "bit": DataType(TypeKind.BIT, length=1), "float_vector": DataType(TypeKind.FLOAT_VECTOR),
-    **RANGES,
-}  # fmt: skip
 
 
 def array_of(element: DataType) -> DataType:
@@ -381,15 +321,6 @@ def decimal_digits(data_type: DataType) -> tuple[int, int] | None:
 LONG_INTEGER: Final = numeric(38)
 
 
-def stored_common_type(left: DataType, right: DataType) -> DataType:
-    """Return the type for a new column that receives values of both types.
-
-    This is their common type, except that very large integers mixed with fractions become double precision.
-    """
-    common = common_type(left, right)
-    return DOUBLE if common.kind == TypeKind.NUMERIC and common.precision is None else common
-
-
 def varchar(length: int) -> DataType:
     return DataType(TypeKind.TEXT, length=length)
 
@@ -398,113 +329,10 @@ def object_of(fields: tuple[Field, ...], policy: str = "dynamic") -> DataType:
     return DataType(TypeKind.OBJECT, fields=fields, policy=policy)
 
 
-def type_facts(data_type: DataType) -> TypeFacts:
-    """Return the HTTP id, the PostgreSQL OIDs and the precedence of a type."""
-    if data_type.policy == "inet":
-        return _INET_FACTS
-    if (named := data_type.named) is not None and named.oid != RECORD_OID:
-        return msgspec.structs.replace(
-            TYPE_FACTS[data_type.kind], oid=named.oid, array_oid=named.oid + 1, pg_name=named.name
-        )
-    return TYPE_FACTS[TypeKind.UNDEFINED if data_type == ANY_JSON else data_type.kind]
-
-
-def http_type_id(data_type: DataType) -> int | list[object]:
-    """Return the type's id in ``col_types`` of an HTTP reply: a number, or ``[100, inner]`` for an array."""
-    if data_type.kind == TypeKind.ARRAY:
-        assert data_type.element is not None
-        return [100, http_type_id(data_type.element)]
-    return type_facts(data_type).http_id
-
-
-_CATALOG_OIDS: Final = {TypeKind.CHARACTER: (18, 1002), TypeKind.TEXT: (19, 1003), TypeKind.ARRAY: (22, 1006)}
-_OID_OID: Final = 26
-_OID_ARRAY_OID: Final = 1028
-_TEXT_ARRAY_OID: Final = 1009
-
-
-def type_oid(data_type: DataType) -> int:
-    """Return the type's PostgreSQL OID. Nested arrays and arrays of objects are json, as in CrateDB.
-
-    An array of text is ``_text`` (CrateDB uses ``_fit_varchar``): every client has a codec for it, and asyncpg has no
-    other.
-    """
-    if data_type.policy == "catalog":
-        return _CATALOG_OIDS[data_type.kind][0]
-    if data_type.kind == TypeKind.ARRAY:
-        assert data_type.element is not None
-        element = data_type.element
-        if element.kind in (TypeKind.ARRAY, TypeKind.OBJECT, TypeKind.GEO_SHAPE):
-            return 199 if element.kind == TypeKind.OBJECT else 114
-        if element == OID:
-            return _OID_ARRAY_OID
-        if element.policy == "catalog":
-            return _CATALOG_OIDS[element.kind][1]
-        if element == TEXT:
-            return _TEXT_ARRAY_OID
-        return type_facts(element).array_oid
-    if data_type == OID:
-        return _OID_OID
-    return type_facts(data_type).oid
-
-
-def common_type(left: DataType, right: DataType) -> DataType:
-    """Return the type to which both operands of an operation are cast: the one with the higher precedence.
-
-    The analyzer decides whether that cast is allowed. Arrays combine element-wise. Objects keep the left type's fields,
-    promoted if both sides are numbers, and add the right type's fields.
-    """
-    if left == right or right.kind == TypeKind.UNDEFINED or right == ANY_JSON:
-        return left if left.kind != TypeKind.UNDEFINED else right
-    if left.kind == TypeKind.UNDEFINED or left == ANY_JSON:
-        return right
-    if left.kind == TypeKind.ARRAY and right.kind == TypeKind.ARRAY:
-        assert left.element is not None
-        assert right.element is not None
-        return array_of(common_type(left.element, right.element))
-    if left.kind == right.kind:
-        if left.kind == TypeKind.NUMERIC:
-            return _common_numeric(left, right)
-        if left.kind == TypeKind.OBJECT:
-            types = {field.name: field.type for field in left.fields}
-            for field in right.fields:
-                types[field.name] = _common_key_type(types.get(field.name, field.type), field.type)
-            return object_of(tuple(Field(name, kind) for name, kind in types.items()), left.policy)
-        if is_anonymous(left) and is_anonymous(right) and len(left.attributes) == len(right.attributes):
-            return row_of(common_type(a.type, b.type) for a, b in zip(left.attributes, right.attributes, strict=True))
-        if left.named is not None:
-            return right if is_anonymous(left) else left
-        if left.kind == TypeKind.IP:
-            return left
-        if left.length is None or right.length is None or left.kind == TypeKind.BIT:
-            return DataType(left.kind)  # Bit strings are never padded.
-        return left if left.length >= right.length else right
-    higher = left if TYPE_FACTS[left.kind].precedence > TYPE_FACTS[right.kind].precedence else right
-    if higher.kind == TypeKind.NUMERIC and left.is_numeric and right.is_numeric:
-        return _common_numeric(left, right)
-    return higher
-
-
-def _common_key_type(left: DataType, right: DataType) -> DataType:
-    """Return the common type of a key that two object types both have. Numbers are promoted, so no fraction is lost."""
-    if left.element is not None and right.element is not None:
-        return array_of(_common_key_type(left.element, right.element))
-    if left.kind == right.kind == TypeKind.OBJECT or (left.is_numeric and right.is_numeric):
-        return common_type(left, right)
-    # A string mixed with a number or a boolean: each object keeps its own JSON value.
-    are_scalars = all(one.is_numeric or one.kind in (TypeKind.TEXT, TypeKind.BOOLEAN) for one in (left, right))
-    return UNDEFINED if are_scalars and left.kind != right.kind else left
-
-
-def _common_numeric(left: DataType, right: DataType) -> DataType:
-    """Return a numeric type that holds the values of both types exactly."""
-    first, second = decimal_digits(left), decimal_digits(right)
-    if first is None or second is None:
-        return NUMERIC
-    scale = max(first[1], second[1])
-    digits = max(first[0] - first[1], second[0] - second[1]) + scale
-    # Prefer a column's declared type to one that only has bounds: a column without a cast can be used for lookups.
-    fitting = [
-        one for one, known in ((left, first), (right, second)) if known == (digits, scale) and not one.is_integer
-    ]
-    return min(fitting, key=lambda one: one.precision is None, default=bounded_numeric(digits, scale))
+def __getattr__(name: str) -> Any:
+    """Forward the names that have moved, until their last importers are changed."""
+    if name in ("common_type", "stored_common_type"):
+        return getattr(importlib.import_module("cratepy.types.cast_rules"), name)
+    if name in ("TYPE_NAMES", "ORDERED_AS_TEXT", "type_oid", "http_type_id", "TYPE_FACTS"):
+        return getattr(importlib.import_module("cratepy.types.registry"), name.replace("TYPE_FACTS", "DEFINITIONS"))
+    raise AttributeError(name)

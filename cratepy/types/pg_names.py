@@ -9,8 +9,9 @@ import functools
 from collections.abc import Callable
 from typing import Final, NamedTuple
 
-from cratepy.types.data_types import TYPE_FACTS, TYPE_NAMES, DataType, TypeKind, array_of, type_oid
+from cratepy.types.data_types import DataType, TypeKind, array_of
 from cratepy.types.pg_types import pg_type_facts
+from cratepy.types.registry import POSTGRES_TYPES, TYPE_NAMES, type_oid
 
 #: oid → PostgreSQL's name, for the types whose name there is not CrateDB's.
 _POSTGRES_NAMES: Final[dict[int, str]] = {
@@ -52,7 +53,7 @@ _ARRAY_OIDS: Final[dict[int, int]] = {
     1003: 19,
     1009: 25,
     1028: 26,
-    **{facts.array_oid: facts.oid for facts in TYPE_FACTS.values() if facts.array_oid != facts.oid},
+    **{one.array_oid: one.oid for one in POSTGRES_TYPES if one.array_oid != one.oid},
 }
 _TYPMOD_HEADER: Final = 4
 
@@ -109,8 +110,8 @@ def _oids_by_type_name() -> dict[str, int]:
     for name, data_type in TYPE_NAMES.items():
         found.setdefault(name, type_oid(data_type))
         found.setdefault(f"{name}[]", type_oid(array_of(data_type)))
-    for facts in TYPE_FACTS.values():
-        found.setdefault(facts.pg_name, facts.oid)
+    for one in POSTGRES_TYPES:
+        found.setdefault(one.name, one.oid)
     for row in pg_type_facts():
         found.setdefault(row["typname"], row["oid"])
         if row["typarray"]:

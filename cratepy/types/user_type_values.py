@@ -14,8 +14,8 @@ from typing import Any, Final, NamedTuple
 from cratepy.errors import BadRequest
 from cratepy.types.casts import cast_json_value, cast_to_text, convert
 from cratepy.types.data_types import BIGINT, TEXT, TIMESTAMPTZ, DataType, TypeKind
+from cratepy.types.ordering import order_key
 from cratepy.types.temporal import TICKS_PER_DAY
-from cratepy.types.values import order_key
 
 EMPTY: Final = "empty"
 _PART: Final = re.compile(r'((?>[^",\\]++|\\.|"(?>[^"\\]++|\\.)*+")*+)(,|\Z)', re.DOTALL)

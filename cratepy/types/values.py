@@ -1,28 +1,24 @@
-"""Defines the ordering, equality, ranges and decimal arithmetic of SQL values in Python.
+"""Defines the ranges, the decimal arithmetic and the sort keys of SQL values in Python.
 
-The representations are listed in :mod:`cratepy.types.data_types`. Operators, aggregates, casts and tests all use the
-one order defined here: numbers by value, with NaN largest and equal to itself; strings by UTF-8 bytes, which is code
-point order; false before true; intervals by length, with a month of 30 days; arrays element by element, with NULL
-elements last.
+The representations are listed in :mod:`cratepy.types.data_types`.
 """
 
 from __future__ import annotations
 
 import decimal
 import functools
+import importlib
 import math
+import struct
 from collections.abc import Iterable
 from typing import Any, Final
 
 from cratepy.errors import RowOverflow
-from cratepy.types.arrow import spell_non_finite
-from cratepy.types.canonical_strings import json_document
-from cratepy.types.data_types import DOUBLE, DataType, TypeKind
-from cratepy.types.ip_addresses import address_sort_key
+from cratepy.types.canonical_strings import spell_non_finite
+from cratepy.types.data_types import DataType, TypeKind
 from cratepy.types.sortable_numbers import FRACTION_DIGITS_MAX, WHOLE_DIGITS_MAX, out_of_range
 from cratepy.types.temporal import (
     TICKS_PER_DAY,
-    interval_length,
 )
 
 INTEGER_RANGES: Final[dict[TypeKind, tuple[int, int]]] = {
@@ -49,7 +45,7 @@ _SMALLEST: Final = decimal.Decimal(1).scaleb(-FRACTION_DIGITS_MAX)
 
 def overflow_message(kind: TypeKind) -> str:
     """Return Java's overflow message for an integer type: ``integer overflow`` or ``long overflow``."""
-    return "integer overflow" if kind in ("byte", "smallint", "integer") else "long overflow"
+    return "integer overflow" if kind in (TypeKind.BYTE, TypeKind.SMALLINT, TypeKind.INTEGER) else "long overflow"
 
 
 def checked_integer(value: int, kind: TypeKind) -> int:
@@ -104,55 +100,20 @@ def float32(value: float) -> float:
         return (
             math.copysign(math.inf, value) if abs(value) > 3.4028235677973366e38 else math.copysign(FLOAT32_MAX, value)
         )
-    return float(_pack_float32(value))
+    return float(struct.unpack("<f", struct.pack("<f", value))[0])
 
 
-def _pack_float32(value: float) -> float:
-    import struct
-
-    result: float = struct.unpack("<f", struct.pack("<f", value))[0]
-    return result
+def float_sort_key(value: float) -> tuple[int, float]:
+    """Return a comparable key for a float, in which NaN is largest and -0.0 is 0.0."""
+    return (1, 0.0) if math.isnan(value) else (0, value + 0.0)
 
 
-def order_key(value: Any, data_type: DataType) -> Any:
-    """Return a key that Python compares as SQL compares the value. The value itself must not be NULL.
-
-    The keys of equal floats also have the same ``repr``, by which callers hash keys.
-    """
-    kind = data_type.kind
-    if kind in (TypeKind.REAL, TypeKind.DOUBLE):
-        return (1, 0.0) if math.isnan(value) else (0, value + 0.0)
-    if kind in (TypeKind.GEO_POINT, TypeKind.FLOAT_VECTOR):
-        return [order_key(number, DOUBLE) for number in value]
-    if kind == TypeKind.NUMERIC:
-        return decimal.Decimal(value)
-    if kind == TypeKind.INTERVAL:
-        return interval_length(value)
-    if kind == TypeKind.IP:
-        return address_sort_key(value)
-    if kind == TypeKind.ARRAY:
-        assert data_type.element is not None
-        element = data_type.element
-        return [(1, 0) if item is None else (0, order_key(item, element)) for item in value]
-    if data_type.named is not None:
-        from cratepy.types.user_type_values import (
-            user_type_order_key,  # a circular import: it orders its components here
-        )
-
-        return user_type_order_key(value, data_type)
-    if kind == TypeKind.JSONB:
-        return _json_key(json_document(value))
-    if kind in (TypeKind.OBJECT, TypeKind.GEO_SHAPE, TypeKind.RECORD):
-        return _json_key(value)
-    return value
-
-
-def _json_key(value: Any) -> Any:
+def json_sort_key(value: Any) -> Any:
     """Return a comparable key for a decoded JSON value, which ignores the order of object keys."""
     if isinstance(value, dict):
-        return ("object", sorted((name, _json_key(item)) for name, item in value.items()))
+        return ("object", sorted((name, json_sort_key(item)) for name, item in value.items()))
     if isinstance(value, list):
-        return ("array", [_json_key(item) for item in value])
+        return ("array", [json_sort_key(item) for item in value])
     if isinstance(value, bool):
         return ("boolean", value)
     if isinstance(value, float):
@@ -163,3 +124,10 @@ def _json_key(value: Any) -> Any:
 
 
 DAY_MS = TICKS_PER_DAY  # The former name, until its last importers are changed.
+
+
+def __getattr__(name: str) -> Any:
+    """Forward the name that has moved, until its last importers are changed."""
+    if name == "order_key":
+        return importlib.import_module("cratepy.types.ordering").order_key
+    raise AttributeError(name)

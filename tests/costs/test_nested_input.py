@@ -13,7 +13,8 @@ from cratepy.model.plan.relations import OutputColumn
 from cratepy.protocols.http.replies import JsonRows
 from cratepy.protocols.http.statements import parse_body
 from cratepy.types.casts import convert
-from cratepy.types.data_types import GEO_POINT, INTEGER, JSONB, OBJECT, TEXT, TYPE_NAMES, DataType, array_of
+from cratepy.types.data_types import GEO_POINT, INTEGER, JSONB, OBJECT, TEXT, DataType, array_of
+from cratepy.types.registry import TYPE_NAMES
 
 SHAPE = TYPE_NAMES["geo_shape"]
 POINT = '{"type": "Point", "coordinates": [1, 2]}'

@@ -14,7 +14,8 @@ import re
 from pathlib import Path
 from typing import Any
 
-from cratepy.types.data_types import TYPE_NAMES, DataType, array_of, numeric
+from cratepy.types.data_types import DataType, array_of, numeric
+from cratepy.types.registry import TYPE_NAMES
 
 _DATA = Path(__file__).parent / "data"
 

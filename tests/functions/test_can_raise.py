@@ -14,7 +14,8 @@ from cratepy.functions.registry import SCALARS
 from cratepy.model.plan.expressions import Call, Cast, Column, Expression, Literal
 from cratepy.model.plan.plans import StatementContext
 from cratepy.types.cast_rules import can_cast
-from cratepy.types.data_types import BIGINT, DOUBLE, INTEGER, NUMERIC, TEXT, TYPE_NAMES, DataType, array_of
+from cratepy.types.data_types import BIGINT, DOUBLE, INTEGER, NUMERIC, TEXT, DataType, array_of
+from cratepy.types.registry import TYPE_NAMES
 from tests.functions.edge_values import VALUES, values_of
 
 CONTEXT = StatementContext(job_id="", handler_id="", user="crate", text="", now_ms=1_700_000_000_000)

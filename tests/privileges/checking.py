@@ -10,7 +10,7 @@ from cratepy.model.catalog.catalog_objects import ForeignTable, user_type
 from cratepy.model.catalog.oids import PRIMARY_KEY_INDEX_OFFSET, constraint_oid, schema_oid
 from cratepy.model.catalog.system_tables import system_tables
 from cratepy.model.cluster.state import ClusterState
-from cratepy.types.data_types import type_oid
+from cratepy.types.registry import type_oid
 from tests.privileges.node import LocalNode
 from tests.privileges.statements import PROTECTED, STATEMENTS
 from tests.privileges.users import User

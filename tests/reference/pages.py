@@ -6,7 +6,7 @@ from pathlib import Path
 
 from cratepy.functions.registry import _AGGREGATES, _TABLES, _WINDOWS, SCALARS
 from cratepy.server.cli.commands.settings_list import all_settings
-from cratepy.types.data_types import TYPE_NAMES
+from cratepy.types.registry import TYPE_NAMES
 
 DIRECTORY = Path(__file__).parents[2] / "docs/reference"
 MADE = "<!-- Written by `make reference`. -->\n"

@@ -38,19 +38,17 @@ from cratepy.types.data_types import (
     JSON,
     JSON_TEXT_KINDS,
     NUMERIC_KINDS,
-    ORDERED_AS_TEXT,
     REAL,
     TEXT,
     TIMESTAMP_KINDS,
-    TYPE_NAMES,
     DataType,
     Field,
     TypeKind,
     array_of,
     numeric,
     object_of,
-    type_oid,
 )
+from cratepy.types.registry import ORDERED_AS_TEXT, TYPE_NAMES, type_oid
 
 _COLUMNS: Final = """
     SELECT table_name::text, column_name::text, data_type::text, udt_name::text, numeric_precision::int,

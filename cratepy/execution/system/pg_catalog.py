@@ -34,8 +34,9 @@ from cratepy.model.catalog.sql_text import show_view_query
 from cratepy.model.catalog.subcolumns import get_key_column, split_path
 from cratepy.model.catalog.system_tables import required_system_columns, system_tables
 from cratepy.model.catalog.temporary_schemas import is_temporary
-from cratepy.types.data_types import DataType, TypeKind, type_facts, type_oid
+from cratepy.types.data_types import DataType, TypeKind
 from cratepy.types.pg_types import procedure_oid
+from cratepy.types.registry import definition_of, type_oid
 
 _IDENTITIES: Final = {"serial": "", "by default": "d", "always": "a"}
 _INTERNAL_LANGUAGE: Final = 12
@@ -192,7 +193,7 @@ def _attribute_row(
         "attname": name,
         "atttypid": type_oid(data_type),
         "attstattarget": -1,
-        "attlen": -1 if is_array else type_facts(data_type).pg_length,
+        "attlen": definition_of(data_type).postgres.length,
         "attnum": number,
         "attndims": 1 if is_array else 0,
         "attcacheoff": -1,

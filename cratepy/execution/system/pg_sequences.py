@@ -10,7 +10,7 @@ from cratepy.execution.system.view import Provider, Row, SystemView
 from cratepy.model.catalog.names import SUPERUSER
 from cratepy.model.catalog.oids import PG_CATALOG_OIDS
 from cratepy.model.catalog.sequences import own_sequence
-from cratepy.types.data_types import type_oid
+from cratepy.types.registry import type_oid
 
 
 def _pg_sequence(view: SystemView) -> Iterator[Row]:

@@ -13,7 +13,7 @@ from cratepy.execution.system.view import Provider, Row, SystemView
 from cratepy.model.catalog.names import CATALOG_NAME
 from cratepy.model.catalog.oids import DATABASE_OID, role_oid
 from cratepy.model.settings.session_settings import SETTINGS
-from cratepy.types.data_types import type_oid
+from cratepy.types.registry import type_oid
 
 
 def _pg_settings(view: SystemView) -> Iterator[Row]:

@@ -9,8 +9,9 @@ from typing import Any, Final
 
 from cratepy.execution.system.view import Provider, Row, SystemView
 from cratepy.model.catalog.oids import SUPERUSER_OID, schema_oid
-from cratepy.types.data_types import RANGES, DataType, TypeKind, type_oid
+from cratepy.types.data_types import RANGES, DataType, TypeKind
 from cratepy.types.pg_types import pg_type_facts, procedure_oid
+from cratepy.types.registry import type_oid
 
 #: Types that have a collation, and the preferred types of their categories.
 _COLLATED: Final = frozenset({"text", "varchar", "bpchar", "name"})

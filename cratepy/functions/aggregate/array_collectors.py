@@ -23,7 +23,8 @@ from cratepy.functions.scalar.comparison_keys import comparison_keys_of_array
 from cratepy.records import dataclass
 from cratepy.types import lazy_compute as pc
 from cratepy.types.arrow import arrow_type, from_arrow, to_arrow
-from cratepy.types.data_types import CONSTRUCTED_KINDS, DOUBLE, ORDERED_AS_TEXT, DataType, TypeKind
+from cratepy.types.data_types import CONSTRUCTED_KINDS, DOUBLE, DataType, TypeKind
+from cratepy.types.registry import ORDERED_AS_TEXT
 
 #: A function from a list array, with one list per group, to an array with one result per group.
 ArrayCollector = Callable[[Any], Any]

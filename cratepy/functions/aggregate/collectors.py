@@ -18,10 +18,11 @@ from cratepy.functions.scalar.arithmetic import decimal_quotient
 from cratepy.types import intervals
 from cratepy.types.casts import cast_to_text
 from cratepy.types.data_types import DataType, TypeKind
+from cratepy.types.ordering import order_key
 from cratepy.types.temporal import (
     interval_length,
 )
-from cratepy.types.values import DECIMAL_CONTEXT, decimal_of, exact_sum, numeric_text, order_key
+from cratepy.types.values import DECIMAL_CONTEXT, decimal_of, exact_sum, numeric_text
 
 Collector = Callable[..., Any]
 Types = tuple[DataType, ...]

@@ -13,9 +13,10 @@ from cratepy.functions.catalog.pg_functions import catalog_function
 from cratepy.functions.signatures import Declaration, Signature
 from cratepy.model.catalog.catalog_objects import UserFunction
 from cratepy.model.plan.plans import StatementContext
-from cratepy.types.data_types import DataType, TypeKind, type_oid
+from cratepy.types.data_types import DataType, TypeKind
 from cratepy.types.pg_names import format_type
 from cratepy.types.pg_types import procedure_oid
+from cratepy.types.registry import type_oid
 
 #: The oids of PostgreSQL's polymorphic pseudo-types.
 _ANY_ELEMENT: Final = 2283

@@ -13,7 +13,7 @@ from cratepy.functions.scalar.operators import make_comparator
 from cratepy.functions.signatures import Declaration, signatures
 from cratepy.model.plan.expressions import BIND, BOUND_OPERAND
 from cratepy.types.data_types import DataType, TypeKind
-from cratepy.types.values import order_key
+from cratepy.types.ordering import order_key
 
 
 def _coalesce(*values: Any) -> Any:

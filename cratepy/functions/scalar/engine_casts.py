@@ -11,7 +11,8 @@ from typing import Any, Final
 import pyarrow as pa
 
 from cratepy.types.arrow import TEXT_KINDS, arrow_type, decimal_name
-from cratepy.types.data_types import DataType, TypeKind, common_type, decimal_digits
+from cratepy.types.cast_rules import common_type
+from cratepy.types.data_types import DataType, TypeKind, decimal_digits
 from cratepy.types.temporal import (
     ARROW_TIMESTAMP,
     ENGINE_TIMESTAMP,

@@ -20,10 +20,9 @@ from typing import Any, Final
 from cratepy.functions.scalar.array_kernels import COMPARISONS, quantified_kernel
 from cratepy.functions.scalar.ip_addresses import in_network, in_network_kernel, make_address_comparison
 from cratepy.functions.signatures import Declaration, Signature, signatures
-from cratepy.types.data_types import CONSTRUCTED_KINDS, ORDERED_AS_TEXT, DataType, TypeKind
-from cratepy.types.values import (
-    order_key,
-)
+from cratepy.types.data_types import CONSTRUCTED_KINDS, DataType, TypeKind
+from cratepy.types.ordering import order_key
+from cratepy.types.registry import ORDERED_AS_TEXT
 
 PRIMITIVES: Final = (
     "byte",

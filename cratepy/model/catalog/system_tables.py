@@ -13,16 +13,8 @@ from importlib import resources
 from typing import Final
 
 from cratepy.model.catalog.names import RelationName
-from cratepy.types.data_types import (
-    CATALOG_CHAR,
-    CATALOG_NAME_TYPE,
-    INT2VECTOR,
-    TYPE_NAMES,
-    DataType,
-    Field,
-    array_of,
-    object_of,
-)
+from cratepy.types.data_types import CATALOG_CHAR, CATALOG_NAME_TYPE, INT2VECTOR, DataType, Field, array_of, object_of
+from cratepy.types.registry import TYPE_NAMES
 
 #: Tables in which each node reports its own state, so they are read on every node. The rest are read on the handler
 #: node.

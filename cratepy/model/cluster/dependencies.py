@@ -17,7 +17,8 @@ from cratepy.model.catalog.names import RelationName
 from cratepy.model.catalog.schema import TableDefinition
 from cratepy.model.catalog.sequences import SequenceDefinition
 from cratepy.model.cluster.state import ClusterState
-from cratepy.types.data_types import DataType, type_oid
+from cratepy.types.data_types import DataType
+from cratepy.types.registry import type_oid
 
 
 def find_dependents(state: ClusterState, used: CatalogObject) -> Iterator[tuple[RelationName, str]]:

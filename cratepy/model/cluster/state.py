@@ -25,7 +25,8 @@ from cratepy.model.cluster.mirrors import MirrorCheckpoint
 from cratepy.model.cluster.publications import Publication, Subscription
 from cratepy.model.cluster.repositories import Repository
 from cratepy.model.cluster.snapshots import RunningRestore, RunningSnapshot
-from cratepy.types.data_types import DataType, type_oid
+from cratepy.types.data_types import DataType
+from cratepy.types.registry import type_oid
 
 _Object = TypeVar("_Object", bound=CatalogObject)
 

@@ -10,7 +10,7 @@ from msgspec.structs import replace
 from cratepy.model.catalog.catalog_objects import CatalogObject, UserType, user_types_in
 from cratepy.model.catalog.roles import Access
 from cratepy.model.cluster.state import ClusterState
-from cratepy.types.data_types import type_oid
+from cratepy.types.registry import type_oid
 
 
 def filter_visible(state: ClusterState, access: Access) -> ClusterState:

@@ -11,18 +11,15 @@ import re
 from collections.abc import Callable, Iterable, Sequence
 from typing import Any, Final
 
-import msgspec
 import orjson
 import pyarrow as pa
 
 from cratepy.errors import CrateError
 from cratepy.model.plan.relations import OutputColumn
-from cratepy.protocols.postgres.oids import TYPE_NAMES_BY_OID
 from cratepy.types.arrow import from_arrow
-from cratepy.types.data_types import DataType, TypeKind, http_type_id
-from cratepy.types.float_format import double_text, real_text
-from cratepy.types.pg_types import procedure_text
-from cratepy.types.time_formatting import interval_text
+from cratepy.types.data_types import DataType, TypeKind
+from cratepy.types.float_format import double_text
+from cratepy.types.registry import definition_of, http_type_id
 
 Convert = Callable[[Any], Any]
 
@@ -233,36 +230,6 @@ def _json_column(array: pa.Array, data_type: DataType, convert: Convert | None) 
     return [None if value is None else convert(value) for value in values]
 
 
-def _double(value: float) -> Any:
-    """Prepare a double for orjson so that it is written in Java's style, with NaN and infinities as strings."""
-    magnitude = -value if value < 0 else value
-    if 1e-3 <= magnitude < 1e7 or magnitude == 0:
-        return value
-    text = double_text(value)
-    return text if text[-1] in "Ny" else orjson.Fragment(text)
-
-
-def _real(value: float) -> Any:
-    """Prepare a real for orjson so that it is written in Java's style, with NaN and infinities as strings."""
-    text = real_text(value)
-    return text if text[-1] in "Ny" else orjson.Fragment(text)
-
-
-_CONVERTS: Final[dict[TypeKind, Convert]] = {
-    TypeKind.REAL: _real,
-    TypeKind.DOUBLE: _double,
-    TypeKind.NUMERIC: orjson.Fragment,
-    # Their numbers may have more than 64 bits, and they may be nested deeper than the 255 levels that orjson writes.
-    **dict.fromkeys((TypeKind.OBJECT, TypeKind.GEO_SHAPE), lambda value: orjson.Fragment(msgspec.json.encode(value))),
-    TypeKind.INTERVAL: interval_text,
-    TypeKind.BIT: lambda value: f"B'{value}'",
-    TypeKind.GEO_POINT: lambda value: [_double(item) for item in value],
-    TypeKind.FLOAT_VECTOR: lambda value: [_real(item) for item in value],
-    TypeKind.REGPROC: procedure_text,
-    TypeKind.REGTYPE: lambda value: TYPE_NAMES_BY_OID.get(value, str(value)),
-}
-
-
 def _converter(data_type: DataType) -> Convert | None:
     """Return the function that prepares values of the type for orjson, or None if they need no conversion."""
     if data_type.kind == TypeKind.ARRAY:
@@ -277,4 +244,4 @@ def _converter(data_type: DataType) -> Convert | None:
             item if item is None or convert is None else convert(item)
             for item, convert in zip(value, converts, strict=False)
         ]
-    return _CONVERTS.get(data_type.kind)
+    return definition_of(data_type).to_json

@@ -17,12 +17,13 @@ from typing import Any, Final
 import numpy as np
 import pyarrow as pa
 
-from cratepy.protocols.postgres.binary import TIMESTAMP_MAX, TIMESTAMP_MIN, binary_encoder, out_of_range
+from cratepy.protocols.postgres.binary import binary_encoder
 from cratepy.protocols.postgres.rows import RowEncoder
 from cratepy.protocols.postgres.text import text_encoder
 from cratepy.types import lazy_compute as pc
 from cratepy.types.arrow import from_arrow, is_text
-from cratepy.types.data_types import ANY_JSON, INET, ORDERED_AS_TEXT, DataType, TypeKind
+from cratepy.types.data_types import ANY_JSON, INET, DataType, TypeKind
+from cratepy.types.registry import ORDERED_AS_TEXT, definition_of
 from cratepy.types.temporal import (
     MICROS_PER_TICK,
     POSTGRES_EPOCH,
@@ -31,23 +32,8 @@ from cratepy.types.temporal import (
     YEAR_1,
     YEAR_10000,
 )
+from cratepy.types.wire_formats import TIMESTAMP_MAX, TIMESTAMP_MIN, out_of_range
 
-#: The big-endian NumPy type of each kind whose binary format has a fixed width.
-_FIXED: Final = {
-    TypeKind.BYTE: ">i2",
-    TypeKind.SMALLINT: ">i2",
-    TypeKind.INTEGER: ">i4",
-    TypeKind.BIGINT: ">i8",
-    TypeKind.REAL: ">f4",
-    TypeKind.DOUBLE: ">f8",
-    TypeKind.REGCLASS: ">i4",
-    TypeKind.REGPROC: ">i4",
-    TypeKind.REGTYPE: ">i4",
-    TypeKind.BOOLEAN: "u1",
-    TypeKind.DATE: ">i4",
-    TypeKind.TIMESTAMPTZ: ">i8",
-    TypeKind.TIMESTAMP: ">i8",
-}
 #: The kinds whose wire bytes, in both formats, are their string in Arrow.
 _PLAIN_TEXT: Final = frozenset(
     {TypeKind.TEXT, TypeKind.CHARACTER, TypeKind.IP, TypeKind.JSON, TypeKind.OBJECT, TypeKind.GEO_SHAPE, TypeKind.ENUM}
@@ -106,7 +92,7 @@ def _pack_rows(encoder: RowEncoder, batch: pa.RecordBatch, kind: bytes) -> bytes
     """
     fields: list[tuple[str, str]] = [("kind", "S1"), ("length", ">i4"), ("columns", ">u2")]
     for position, column in enumerate(encoder.columns):
-        code = _FIXED.get(column.type.kind)
+        code = definition_of(column.type).binary_dtype
         if code is None or not encoder.formats[position] or batch.column(position).null_count:
             return None
         fields += [(f"length{position}", ">i4"), (f"value{position}", code)]
@@ -115,7 +101,7 @@ def _pack_rows(encoder: RowEncoder, batch: pa.RecordBatch, kind: bytes) -> bytes
     rows["length"] = rows.dtype.itemsize - 1
     rows["columns"] = len(encoder.columns)
     for position, column in enumerate(encoder.columns):
-        rows[f"length{position}"] = np.dtype(_FIXED[column.type.kind]).itemsize
+        rows[f"length{position}"] = rows.dtype[f"value{position}"].itemsize
         rows[f"value{position}"] = _fixed_values(batch.column(position), column.type)
     return rows.tobytes()
 
@@ -152,7 +138,7 @@ def wire_column(array: pa.Array, data_type: DataType, *, is_binary: bool) -> pa.
     if kind in _PLAIN_TEXT and data_type not in (ANY_JSON, INET):
         return array.cast(pa.string()).cast(pa.binary())
     if is_binary:
-        code = _FIXED.get(kind)
+        code = definition_of(data_type).binary_dtype
         if code is not None:
             fixed = _fixed_values(array, data_type).astype(code)
             wire = fixed_array(fixed.tobytes(), len(array), fixed.dtype.itemsize)

@@ -12,7 +12,8 @@ from typing import Final
 
 from cratepy.errors import CrateError
 from cratepy.model.plan.relations import OutputColumn
-from cratepy.types.data_types import DataType, TypeKind, type_facts, type_oid
+from cratepy.types.data_types import DataType, TypeKind
+from cratepy.types.registry import definition_of, type_oid
 
 AUTHENTICATION_OK: Final = b"R\0\0\0\x08\0\0\0\0"
 PARSE_COMPLETE: Final = b"1\0\0\0\x04"
@@ -95,7 +96,7 @@ def column_formats(formats: Sequence[int], count: int) -> tuple[int, ...]:
 
 
 def _type_length(data_type: DataType) -> int:
-    return -1 if data_type.kind == TypeKind.ARRAY else type_facts(data_type).pg_length
+    return definition_of(data_type).postgres.length
 
 
 def _type_modifier(data_type: DataType) -> int:

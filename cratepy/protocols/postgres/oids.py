@@ -1,6 +1,6 @@
 """Maps the parameter OIDs of a Parse message to SQL types.
 
-Besides the OIDs of ``cratepy.types.data_types``, clients commonly send ``text``, ``name``, ``oid``, their arrays,
+Besides the OIDs of ``cratepy.types.registry``, clients commonly send ``text``, ``name``, ``oid``, their arrays,
 ``jsonb`` and ``inet``.
 """
 
@@ -10,19 +10,8 @@ from typing import Final
 
 from cratepy.errors import TypeUnknown
 from cratepy.model.cluster.state import ClusterState
-from cratepy.types.data_types import (
-    DATE,
-    INET,
-    INTEGER,
-    OBJECT,
-    RANGES,
-    TEXT,
-    TYPE_FACTS,
-    DataType,
-    TypeKind,
-    array_of,
-    type_oid,
-)
+from cratepy.types.data_types import INET, INTEGER, OBJECT, RANGES, TEXT, DataType, TypeKind, array_of
+from cratepy.types.registry import DEFINITIONS, type_oid
 
 #: The OIDs for which the type is inferred: unspecified, unknown, void and the pseudo-types.
 UNSPECIFIED_OIDS: Final = frozenset({0, 705, 2276, 2278, 2283})
@@ -31,58 +20,26 @@ CHAR_OID: Final = 18
 JSONB_OID: Final = 3802
 OID_OID: Final = 26
 
-_CANONICAL: Final = (
-    TypeKind.BOOLEAN,
-    TypeKind.SMALLINT,
-    TypeKind.INTEGER,
-    TypeKind.BIGINT,
-    TypeKind.REAL,
-    TypeKind.DOUBLE,
-    TypeKind.NUMERIC,
-    TypeKind.TEXT,
-    TypeKind.TIMESTAMPTZ,
-    TypeKind.TIMESTAMP,
-    TypeKind.DATE,
-    TypeKind.TIMETZ,
-    TypeKind.INTERVAL,
-    TypeKind.UUID,
-    TypeKind.REGCLASS,
-    TypeKind.REGPROC,
-    TypeKind.REGTYPE,
-    TypeKind.OIDVECTOR,
-    TypeKind.GEO_POINT,
-    TypeKind.BYTEA,
-    TypeKind.TIME,
-)
-
 
 def _types_by_oid() -> dict[int, DataType]:
     found: dict[int, DataType] = {}
-    for kind in _CANONICAL:
-        facts = TYPE_FACTS[kind]
-        found[facts.oid] = DataType(kind)
-        if facts.array_oid != facts.oid:
-            found[facts.array_oid] = array_of(DataType(kind))
+    for kind, definition in DEFINITIONS.items():
+        if definition.owns_oid:
+            found[definition.postgres.oid] = DataType(kind)
+            found[definition.postgres.array_oid] = array_of(DataType(kind))
     # Other string types. A parameter declared bpchar or bit has no length, so it must not be truncated.
     for oid, array_oid in ((25, 1009), (19, 1003), (18, 1002), (1042, 1014)):
         found[oid] = TEXT
         found[array_oid] = array_of(TEXT)
-    found.update({1560: DataType(TypeKind.BIT), 1561: array_of(DataType(TypeKind.BIT)), 1562: DataType(TypeKind.BIT)})
+    found.update({1562: DataType(TypeKind.BIT)})
     found.update({26: INTEGER, 1028: array_of(INTEGER)})
     found.update({869: INET, 1041: array_of(INET)})
     found.update({114: OBJECT, 199: array_of(OBJECT), 3802: OBJECT, 3807: array_of(OBJECT)})
     found.update({type_oid(kind): kind for of in RANGES.values() for kind in (of, array_of(of))})
-    assert found[1082] == DATE
     return found
 
 
 PARAMETER_TYPES: Final[dict[int, DataType]] = _types_by_oid()
-#: OID → PostgreSQL's name, for output of regtype.
-TYPE_NAMES_BY_OID: Final[dict[int, str]] = {
-    **{facts.array_oid: f"_{facts.pg_name}" for facts in TYPE_FACTS.values()},
-    **{facts.oid: facts.pg_name for facts in TYPE_FACTS.values()},
-    **{type_oid(of): name for name, of in RANGES.items()},
-}
 
 
 def parameter_type(oid: int, state: ClusterState | None = None) -> DataType | None:

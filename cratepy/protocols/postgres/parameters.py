@@ -1,20 +1,18 @@
 """Decodes parameter bytes, in text or binary format, into SQL values. Bulk writes decode whole columns at once.
 
+A scalar type has its codec in :mod:`cratepy.types.registry`. This module takes arrays, composites and ranges apart.
 An invalid value raises ConversionError. A binary value of the wrong length raises ProtocolViolation, as in PostgreSQL
 (``insufficient data left in message``).
 """
 
 from __future__ import annotations
 
-import decimal
 import math
 import re
 import struct
 from collections.abc import Callable, Sequence
 from functools import partial
-from ipaddress import ip_address
 from typing import Any, Final
-from uuid import UUID
 
 import msgspec
 import numpy as np
@@ -22,10 +20,8 @@ import numpy as np
 from cratepy.errors import ConversionError, CrateError, ProtocolViolation, UnsupportedFeature
 from cratepy.model.plan.parameter_columns import ParameterColumn
 from cratepy.protocols.postgres.binary import (
-    JSONB_VERSION,
     LOWER_INCLUDED,
     LOWER_INFINITE,
-    NUMERIC_NAN,
     RANGE_EMPTY,
     UPPER_INCLUDED,
     UPPER_INFINITE,
@@ -34,32 +30,25 @@ from cratepy.protocols.postgres.oids import BYTEA_OID, JSONB_OID, PARAMETER_TYPE
 from cratepy.protocols.postgres.repeated_binds import RepeatedColumn
 from cratepy.protocols.postgres.text_columns import text_column_reader
 from cratepy.types import parsing
-from cratepy.types.canonical_strings import PARSERS, bytea_text, time_text
-from cratepy.types.data_types import JSON_TEXT_KINDS, TEXT, DataType, TypeKind, type_oid
-from cratepy.types.ip_addresses import normalize_address
+from cratepy.types.data_types import JSON_TEXT_KINDS, TEXT, DataType, TypeKind
 from cratepy.types.memory_checks import reserve_for_parsing
 from cratepy.types.parsing import strip_array_bounds
+from cratepy.types.registry import codec_of, definition_of, type_oid
 from cratepy.types.temporal import (
     MICROS_PER_TICK,
     POSTGRES_EPOCH,
-    TICKS_PER_DAY,
 )
 from cratepy.types.user_type_values import EMPTY, Bounds, cast_to_user_type, format_composite, format_range
+from cratepy.types.wire_formats import (
+    PARAMETER_RANGES,
+    check_range,
+)
 
 Decoder = Callable[[bytes], Any]
 ColumnDecoder = Callable[[Sequence[bytes | None] | RepeatedColumn], ParameterColumn]
 
 #: PostgreSQL's limit on the dimensions of an array.
 ARRAY_DIMENSIONS_MAX: Final = 6
-_INT_RANGES: Final = {
-    TypeKind.BYTE: (-128, 127),
-    TypeKind.SMALLINT: (-(2**15), 2**15 - 1),
-    TypeKind.INTEGER: (-(2**31), 2**31 - 1),
-    TypeKind.BIGINT: (-(2**63), 2**63 - 1),
-    TypeKind.REGCLASS: (-(2**31), 2**32 - 1),
-    TypeKind.REGPROC: (-(2**31), 2**32 - 1),
-    TypeKind.REGTYPE: (-(2**31), 2**32 - 1),
-}
 #: Printable ASCII without quotes, commas, backslashes and braces. Spaces may occur only inside.
 _BARE_ITEM: Final = rb"[!#-+\--\[\]-z|~]++(?> ++[!#-+\--\[\]-z|~]++)*+"
 _BARE_ITEMS: Final = re.compile(rb"\{%s(?>,%s)*+\}" % (_BARE_ITEM, _BARE_ITEM))
@@ -189,7 +178,7 @@ def _text_decoder(data_type: DataType, declared_oid: int) -> Decoder:
         read_items = _items_decoder(element, 0, is_binary=False)
         return lambda data: _plain_array(data, read_items) or decode(data.decode())
     if data_type.is_integer:
-        return partial(_text_integer, *_INT_RANGES[data_type.kind], decode)
+        return partial(_text_integer, *PARAMETER_RANGES[data_type.kind], decode)
     return lambda data: decode(data.decode())
 
 
@@ -227,11 +216,9 @@ def _text_parser(data_type: DataType) -> Callable[[str], Any]:
         leaf, depth = _leaf_and_depth(data_type)
         decode = _text_parser(leaf)
         return lambda text: _text_array(text, decode, depth, leaf.kind)
-    if kind in _INT_RANGES:
-        return lambda text: _check_range(int(text), kind)
     if data_type.named is not None:
         return partial(cast_to_user_type, source=TEXT, target=data_type, is_implicit=True)
-    return _TEXT.get(kind, _same)
+    return str if kind == TypeKind.RECORD else codec_of(data_type).parse
 
 
 def _leaf_and_depth(data_type: DataType) -> tuple[DataType, int]:
@@ -241,72 +228,6 @@ def _leaf_and_depth(data_type: DataType) -> tuple[DataType, int]:
         assert data_type.element is not None
         data_type, depth = data_type.element, depth + 1
     return data_type, depth
-
-
-def _same(text: str) -> str:
-    return text
-
-
-def _check_range(value: int, kind: TypeKind) -> int:
-    """Return an integer, or raise ConversionError if it does not fit the type. Unsigned oids become signed."""
-    low, high = _INT_RANGES[kind]
-    if not low <= value <= high:
-        raise ConversionError(f"Cannot cast value `{value}` to type `{kind}`")
-    return value if value < 2**31 or not kind.startswith("reg") else value - 2**32
-
-
-def _parse_numeric(text: str) -> str:
-    """Parse a numeric into decimal text without an exponent. Raise ValueError if it is invalid or not finite."""
-    try:
-        value = decimal.Decimal(text.strip())
-    except decimal.InvalidOperation as error:
-        raise ValueError(text) from error
-    if not value.is_finite() or abs(value.adjusted()) > 131_072:
-        raise ValueError(text)
-    return format(value, "f")
-
-
-def _parse_bit(text: str) -> str:
-    bits = text.strip().removeprefix("B'").removesuffix("'")
-    if bits.strip("01"):
-        raise ValueError(text)
-    return bits
-
-
-def _parse_json(text: str) -> Any:
-    return msgspec.json.decode(text)
-
-
-def _parse_shape(text: str) -> Any:
-    return msgspec.json.decode(text) if text.lstrip()[:1] == "{" else text
-
-
-def _parse_vector(text: str) -> list[float]:
-    return [float(item.strip(' "')) for item in text.strip().strip("{}[]").split(",") if item.strip(' "')]
-
-
-_TEXT: Final[dict[TypeKind, Callable[[str], Any]]] = {
-    TypeKind.BOOLEAN: lambda text: parsing.parse_boolean(text.strip()),
-    TypeKind.REAL: float,
-    TypeKind.DOUBLE: float,
-    TypeKind.NUMERIC: _parse_numeric,
-    TypeKind.TIMESTAMPTZ: lambda text: parsing.parse_timestamp(text.strip(), keeps_zone=True, is_lenient=True),
-    TypeKind.TIMESTAMP: lambda text: parsing.parse_timestamp(text.strip(), keeps_zone=False, is_lenient=True),
-    TypeKind.DATE: lambda text: (
-        parsing.parse_timestamp(text.strip(), keeps_zone=False, is_lenient=True) // TICKS_PER_DAY * TICKS_PER_DAY
-    ),
-    TypeKind.TIMETZ: partial(parsing.parse_time, is_lenient=True),
-    TypeKind.INTERVAL: parsing.parse_interval_fields,
-    TypeKind.UUID: lambda text: str(UUID(text.strip())),
-    TypeKind.IP: lambda text: normalize_address(text.strip()),
-    **PARSERS,
-    TypeKind.OBJECT: _parse_json,
-    TypeKind.GEO_SHAPE: _parse_shape,
-    TypeKind.GEO_POINT: parsing.parse_coordinates,
-    TypeKind.BIT: _parse_bit,
-    TypeKind.OIDVECTOR: lambda text: [int(item) for item in text.replace(",", " ").strip("{}").split()],
-    TypeKind.FLOAT_VECTOR: _parse_vector,
-}
 
 
 def _text_array(text: str, decode: Callable[[str], Any], depth: int, leaf_kind: TypeKind) -> list[Any]:
@@ -352,27 +273,23 @@ _JSON_LIKE: Final = frozenset({TypeKind.OBJECT, TypeKind.GEO_SHAPE, TypeKind.GEO
 
 def _binary_decoder(data_type: DataType, declared_oid: int) -> Decoder:
     kind = data_type.kind
-    if kind in JSON_TEXT_KINDS:
-        return lambda data: PARSERS[kind](data.removeprefix(JSONB_VERSION).decode())
-    if declared_oid == JSONB_OID:
+    if declared_oid == JSONB_OID and kind not in JSON_TEXT_KINDS:
         return lambda data: msgspec.json.decode(data[1:])
     if kind == TypeKind.ARRAY:
         if type_oid(data_type) == 114 and declared_oid in (0, 114):
             return msgspec.json.decode
         leaf, depth = _leaf_and_depth(data_type)
         return lambda data: _binary_array(data, leaf, depth)
-    if kind == TypeKind.BYTE:
-        return lambda data: _check_range(
-            _unpack_one(">h", data) if len(data) == 2 else _unpack_one(">b", data), TypeKind.BYTE
-        )
+    if kind in (TypeKind.OIDVECTOR, TypeKind.FLOAT_VECTOR):
+        return lambda data: _binary_array(data, None, 1)
     if kind == TypeKind.ENUM:
         return _text_decoder(data_type, 0)
     if kind in (TypeKind.COMPOSITE, TypeKind.RANGE):
         return partial(_binary_composite if kind == TypeKind.COMPOSITE else _binary_range, data_type)
-    found = _BINARY.get(kind)
-    if found is None:
+    codec = definition_of(data_type).codec
+    if codec is None or codec.decode is None:
         raise UnsupportedFeature(f"No binary input for parameters of type {data_type.name}")
-    return found
+    return codec.decode
 
 
 def _binary_composite(data_type: DataType, data: bytes) -> str:
@@ -398,107 +315,6 @@ def _binary_range(data_type: DataType, data: bytes) -> str:
     return cast_to_user_type(text, TEXT, data_type, is_implicit=True)
 
 
-def _unpack_one(code: str, data: bytes) -> Any:
-    """Unpack one value with a struct format. Raise struct.error unless the data has exactly that size."""
-    return struct.unpack(code, data)[0]
-
-
-def _binary_numeric(data: bytes) -> str:
-    count, weight, sign, scale = struct.unpack_from(">hhHH", data)
-    if sign >= NUMERIC_NAN or sign not in (0, 0x4000) or count < 0:
-        raise ValueError("numeric")
-    digits = struct.unpack(f">{count}H", data[8:])
-    text = "".join(f"{digit:04d}" for digit in digits)
-    point = (weight + 1) * 4
-    if point <= 0:
-        text, point = "0" * -point + text, 0
-    text = text.ljust(point + scale, "0")
-    whole = text[:point].lstrip("0") or "0"
-    fraction = text[point : point + scale]
-    return f"{'-' if sign else ''}{whole}{f'.{fraction}' if fraction else ''}"
-
-
-def _binary_boolean(data: bytes) -> bool:
-    return bool(_unpack_one(">B", data))
-
-
-def _binary_timestamp(data: bytes) -> int:
-    micros = _unpack_one(">q", data)
-    if micros in (2**63 - 1, -(2**63)):
-        raise ValueError("infinity")
-    return int(micros // MICROS_PER_TICK) + POSTGRES_EPOCH
-
-
-def _binary_interval(data: bytes) -> list[int]:
-    micros, days, months = struct.unpack(">qii", data)
-    return [months, days, micros // MICROS_PER_TICK]
-
-
-def _binary_address(data: bytes) -> str:
-    """Decode a binary IP parameter, which is text (the advertised type) or, if the client declares it, PostgreSQL's
-    inet.
-
-    An inet consists of family, mask bits, is-cidr flag, length and address.
-    """
-    if data[:1] not in (b"\x02", b"\x03"):
-        return normalize_address(data.decode().strip())
-    _family, bits, _is_cidr, size = struct.unpack_from(">BBBB", data)
-    if size != len(data) - 4 or bits != size * 8:
-        raise ValueError("network")
-    return normalize_address(str(ip_address(data[4:])))
-
-
-def _binary_timetz(data: bytes) -> list[int]:
-    if len(data) == 8:
-        return [_unpack_one(">q", data), 0]
-    micros, west = struct.unpack(">qi", data)
-    return [micros, -west]
-
-
-def _binary_bit(data: bytes) -> str:
-    count = _unpack_one(">i", data[:4])
-    bits = "".join(f"{byte:08b}" for byte in data[4:])
-    if not 0 <= count <= len(bits):
-        raise struct.error("bit")
-    return bits[:count]
-
-
-def _signed(data: bytes) -> int:
-    return int(_unpack_one(">i", data))
-
-
-_BINARY: Final[dict[TypeKind, Decoder]] = {
-    TypeKind.UNDEFINED: bytes.decode,
-    TypeKind.BOOLEAN: _binary_boolean,
-    TypeKind.SMALLINT: lambda data: _unpack_one(">h", data),
-    TypeKind.INTEGER: _signed,
-    TypeKind.BIGINT: lambda data: _unpack_one(">q", data),
-    TypeKind.REAL: lambda data: _unpack_one(">f", data),
-    TypeKind.DOUBLE: lambda data: _unpack_one(">d", data),
-    TypeKind.NUMERIC: _binary_numeric,
-    TypeKind.TEXT: bytes.decode,
-    TypeKind.CHARACTER: bytes.decode,
-    TypeKind.IP: lambda data: _binary_address(data),
-    TypeKind.BYTEA: bytea_text,
-    TypeKind.TIME: lambda data: time_text(_unpack_one(">q", data)),
-    TypeKind.OBJECT: msgspec.json.decode,
-    TypeKind.GEO_SHAPE: lambda data: _parse_shape(data.decode()),
-    TypeKind.UUID: lambda data: str(UUID(bytes=data)),
-    TypeKind.TIMESTAMPTZ: _binary_timestamp,
-    TypeKind.TIMESTAMP: _binary_timestamp,
-    TypeKind.DATE: lambda data: _unpack_one(">i", data) * TICKS_PER_DAY + POSTGRES_EPOCH,
-    TypeKind.INTERVAL: _binary_interval,
-    TypeKind.TIMETZ: _binary_timetz,
-    TypeKind.BIT: _binary_bit,
-    TypeKind.GEO_POINT: lambda data: list(struct.unpack(">dd", data)),
-    TypeKind.REGCLASS: _signed,
-    TypeKind.REGPROC: _signed,
-    TypeKind.REGTYPE: _signed,
-    TypeKind.OIDVECTOR: lambda data: _binary_array(data, None, 1),
-    TypeKind.FLOAT_VECTOR: lambda data: _binary_array(data, None, 1),
-}
-
-
 def _with_integer_check(decode: Decoder, kind: TypeKind) -> Decoder:
     """Wrap an element decoder so that it accepts only integers in the range of the type ``kind``."""
 
@@ -506,7 +322,7 @@ def _with_integer_check(decode: Decoder, kind: TypeKind) -> Decoder:
         value = decode(data)
         if type(value) is not int:
             raise ValueError(value)
-        return _check_range(value, kind)
+        return check_range(value, kind)
 
     return checked
 
@@ -534,14 +350,14 @@ def _binary_array(data: bytes, leaf: DataType | None, depth: int) -> list[Any]:
     ):
         element = leaf
     decode = _binary_decoder(element, element_oid)
-    if leaf is not None and leaf.kind in _INT_RANGES and leaf.kind != element.kind:
+    if leaf is not None and leaf.kind in PARAMETER_RANGES and leaf.kind != element.kind:
         decode = _with_integer_check(decode, leaf.kind)
     position = 12 + 8 * dimensions
     count = math.prod(sizes)
     # Each element takes at least four bytes, so a huge count cannot allocate a huge list.
     if min(sizes) < 0 or count * 4 > len(data) - position:
         raise struct.error("array")
-    is_same_kind = leaf is None or leaf.kind == element.kind or leaf.kind not in _INT_RANGES
+    is_same_kind = leaf is None or leaf.kind == element.kind or leaf.kind not in PARAMETER_RANGES
     values = _fixed_items(data, position, count, element) if is_same_kind else None
     if values is None:
         values = _decode_items(data, position, count, decode)

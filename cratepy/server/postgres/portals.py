@@ -46,8 +46,8 @@ from cratepy.types.data_types import (
     TypeKind,
     array_of,
     innermost,
-    type_oid,
 )
+from cratepy.types.registry import type_oid
 
 _READ_AS_USED: Final = (OBJECT, BYTEA, array_of(BYTEA))
 #: The kinds whose normal decoders would alter a string by dropping leading zeros, trailing digits, or a time or offset.

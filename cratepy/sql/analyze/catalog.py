@@ -39,7 +39,8 @@ from cratepy.model.catalog.temporary_schemas import PG_TEMP, is_temporary
 from cratepy.model.cluster.state import ClusterState
 from cratepy.model.cluster.visibility import filter_visible
 from cratepy.sql.analyze.similar_names import similar_names
-from cratepy.types.data_types import DataType, type_oid
+from cratepy.types.data_types import DataType
+from cratepy.types.registry import type_oid
 
 
 class SystemTable(msgspec.Struct, frozen=True):

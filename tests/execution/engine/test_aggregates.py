@@ -32,7 +32,7 @@ from cratepy.model.plan.expressions import (
     WindowFrame,
 )
 from cratepy.model.plan.relations import Aggregation, Item, Relation, WindowCalculation
-from cratepy.types.arrow import json_text
+from cratepy.types.canonical_strings import json_text
 from cratepy.types.data_types import (
     BIGINT,
     BOOLEAN,
@@ -54,7 +54,8 @@ from cratepy.types.data_types import (
     bounded_numeric,
     numeric,
 )
-from cratepy.types.values import numeric_text, order_key
+from cratepy.types.ordering import order_key
+from cratepy.types.values import numeric_text
 from tests.execution.engine.tables import TABLES, Table, rows
 from tests.functions.edge_values import MONEY, values_of
 

@@ -20,7 +20,7 @@ from cratepy.model.cluster.partitions import (
 )
 from cratepy.model.cluster.routing import document_id, key_text, shard_of
 from cratepy.model.cluster.state import ClusterState
-from cratepy.types.data_types import TYPE_NAMES
+from cratepy.types.registry import TYPE_NAMES
 from tests.sql.analyze.helpers import with_tables
 
 

@@ -9,7 +9,8 @@ import pytest
 
 from cratepy.errors import CrateError
 from cratepy.protocols.postgres import parameters
-from cratepy.types.data_types import DataType, array_of, type_oid
+from cratepy.types.data_types import DataType, array_of
+from cratepy.types.registry import type_oid
 
 WIDTHS = {"smallint": 2, "bigint": 8, "real": 4, "double precision": 8, "boolean": 1, "timestamp with time zone": 8}
 ITEMS = (

@@ -42,9 +42,9 @@ from cratepy.types.data_types import (
     DataType,
     Field,
     array_of,
-    type_oid,
 )
 from cratepy.types.float_format import double_text, real_text
+from cratepy.types.registry import type_oid
 
 BIT4 = DataType("bit", length=4)
 PAIR = DataType("record", fields=(Field("a", TEXT), Field("b", INTEGER)))

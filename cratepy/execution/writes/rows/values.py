@@ -29,6 +29,7 @@ from cratepy.model.plan.plans import StatementContext
 from cratepy.types import lazy_compute as pc
 from cratepy.types.arrow import from_arrow, stored_type, to_arrow
 from cratepy.types.canonical_strings import document_text
+from cratepy.types.cast_rules import stored_common_type
 from cratepy.types.casts import convert, format_for_message
 from cratepy.types.data_types import (
     BIGINT,
@@ -38,15 +39,14 @@ from cratepy.types.data_types import (
     LONG_INTEGER,
     NUMERIC,
     OBJECT,
-    ORDERED_AS_TEXT,
     TEXT,
     UNDEFINED,
     DataType,
     TypeKind,
     array_of,
     innermost,
-    stored_common_type,
 )
+from cratepy.types.registry import ORDERED_AS_TEXT
 from cratepy.types.temporal import (
     ARROW_TIMESTAMP,
     ARROW_TIMESTAMP_UTC,

@@ -18,7 +18,8 @@ from cratepy.sql.analyze.expression.coercion import cast_to
 from cratepy.sql.analyze.expression.expressions import ExpressionAnalyzer
 from cratepy.sql.analyze.query.scope import Scope
 from cratepy.sql.parse import statement_tree, tree
-from cratepy.types.data_types import ORDERED_AS_TEXT, DataType
+from cratepy.types.data_types import DataType
+from cratepy.types.registry import ORDERED_AS_TEXT
 
 #: The types that a partition column may have: those whose values have exactly one string form.
 _PARTITION_KINDS = frozenset(

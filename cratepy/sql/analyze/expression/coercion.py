@@ -18,6 +18,7 @@ from cratepy.model.plan.expressions import Call, Cast, Column, Expression, Liter
 from cratepy.sql.analyze.context import Context
 from cratepy.sql.parse.statement_tree import ColumnDef
 from cratepy.sql.parse.tree import TypeName
+from cratepy.types.cast_rules import common_type
 from cratepy.types.casts import convert, format_for_message
 from cratepy.types.data_types import (
     ANY_JSON,
@@ -30,17 +31,16 @@ from cratepy.types.data_types import (
     OBJECT,
     REAL,
     TEXT,
-    TYPE_NAMES,
     UNDEFINED,
     DataType,
     Field,
     TypeKind,
     array_of,
-    common_type,
     numeric_of,
     object_of,
 )
 from cratepy.types.literal_format import literal_text
+from cratepy.types.registry import TYPE_NAMES
 from cratepy.types.values import INTEGER_RANGES
 
 #: The maximum precision of a decimal in columns and in the engine.

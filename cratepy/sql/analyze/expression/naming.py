@@ -13,8 +13,9 @@ from typing import assert_never
 from cratepy.model.catalog.names import quote_identifier
 from cratepy.sql.parse import tree
 from cratepy.sql.parse.tree import Node
-from cratepy.types.data_types import TYPE_NAMES, TypeKind
+from cratepy.types.data_types import TypeKind
 from cratepy.types.float_format import float_text
+from cratepy.types.registry import TYPE_NAMES
 
 
 def output_name(node: Node) -> str:

@@ -10,7 +10,8 @@ from cratepy.sql.analyze.expression.expressions import ExpressionAnalyzer, Pendi
 from cratepy.sql.analyze.expression.naming import format_syntax_node, output_name
 from cratepy.sql.analyze.expression.time_comparisons import align_with_time, note_milliseconds
 from cratepy.sql.parse import tree
-from cratepy.types.data_types import BOOLEAN, DataType, array_of, common_type
+from cratepy.types.cast_rules import common_type
+from cratepy.types.data_types import BOOLEAN, DataType, array_of
 
 
 def analyze_subquery(

@@ -23,7 +23,8 @@ from cratepy.sql.parse.grammar.unenforced import (
 from cratepy.sql.parse.statement_tree import ColumnDef
 from cratepy.sql.parse.tokens import QUOTED, STRING, Cursor
 from cratepy.sql.parse.tree import Node
-from cratepy.types.data_types import TYPE_NAMES, UNDEFINED
+from cratepy.types.data_types import UNDEFINED
+from cratepy.types.registry import TYPE_NAMES
 
 _COLUMN_WORDS = frozenset(
     {

@@ -11,7 +11,8 @@ from msgspec.structs import replace
 from cratepy.sql.parse.statement_tree import ColumnDef
 from cratepy.sql.parse.tokens import NUMBER, QUOTED, STRING, Cursor
 from cratepy.sql.parse.tree import TypeName
-from cratepy.types.data_types import RANGES, TYPE_NAMES
+from cratepy.types.data_types import RANGES
+from cratepy.types.registry import TYPE_NAMES
 
 #: The first words of the types that can prefix a literal, as in ``date '2020-01-01'``.
 TYPE_WORDS: Final = frozenset(name.split(" ")[0] for name in TYPE_NAMES if name[0] != '"') - {

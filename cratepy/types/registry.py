@@ -1,0 +1,734 @@
+"""Holds the definition of every SQL type, and derives the tables of names and ids from them.
+
+The HTTP ids, the precedences and the cast rules are CrateDB's, and the OIDs are PostgreSQL's. To add a type, add a
+member to ``TypeKind`` and a definition to ``DEFINITIONS``; CONTRIBUTING.md has the steps.
+"""
+
+from __future__ import annotations
+
+import decimal
+import struct
+import uuid
+from collections.abc import Callable
+from functools import partial
+from typing import Any, Final
+
+import msgspec
+import orjson
+import pyarrow as pa
+from msgspec.structs import replace
+
+from cratepy.types import canonical_strings as strings
+from cratepy.types import parsing, scalar_casts, time_formatting
+from cratepy.types import wire_formats as wire
+from cratepy.types.data_types import (
+    ANY_JSON,
+    BIGINT,
+    BOOLEAN,
+    BYTE,
+    BYTEA,
+    CATALOG_CHAR,
+    CATALOG_ID_KINDS,
+    CATALOG_NAME_TYPE,
+    CHARACTER,
+    DATE,
+    DATETIME_KINDS,
+    DOUBLE,
+    GEO_POINT,
+    GEO_SHAPE,
+    INET,
+    INT2VECTOR,
+    INTEGER,
+    INTERVAL,
+    IP,
+    JSON,
+    JSONB,
+    NUMERIC,
+    NUMERIC_KINDS,
+    OBJECT,
+    OID,
+    OIDVECTOR,
+    RANGES,
+    REAL,
+    RECORD_OID,
+    REGCLASS,
+    REGPROC,
+    REGTYPE,
+    SMALLINT,
+    TEXT,
+    TIME,
+    TIMESTAMP,
+    TIMESTAMPTZ,
+    TIMETZ,
+    UNDEFINED,
+    UUID,
+    DataType,
+    TypeKind,
+    array_of,
+    is_anonymous,
+    row_of,
+)
+from cratepy.types.definition import JSON_STRING, STRING, ArrowForm, CastRule, Codec, PostgresType, TypeDefinition
+from cratepy.types.float_format import double_text, real_text
+from cratepy.types.ip_addresses import address_sort_key, normalize_address
+from cratepy.types.pg_types import procedure_text
+from cratepy.types.temporal import ARROW_TIMESTAMP, NANOS_PER_TICK, TICKS_PER_DAY, interval_length
+from cratepy.types.values import float_sort_key, json_sort_key
+
+_NEVER, _EXPLICIT, _IMPLICIT = CastRule.NEVER, CastRule.EXPLICIT, CastRule.IMPLICIT
+_FROM_NUMBER: Final = NUMERIC_KINDS | DATETIME_KINDS | {TypeKind.BOOLEAN, TypeKind.IP}
+_FROM_DATETIME: Final = DATETIME_KINDS | {TypeKind.BIGINT, TypeKind.DOUBLE}
+
+_PG_INT2: Final = PostgresType("int2", 21, 1005, 2)
+_PG_VARCHAR: Final = PostgresType("varchar", 1043, 1015, -1)
+_PG_JSON: Final = PostgresType("json", 114, 199, -1)
+_PG_RECORD: Final = PostgresType("record", RECORD_OID, 2287, -1)
+_STRING_CODEC: Final = Codec(str, str.encode, bytes.decode, str.encode)
+_OID_OID: Final = 26
+_FLOAT4_OID: Final = 700
+_TEXT_ARRAY_OID: Final = 1009
+
+
+def _as_bytes(to_text: Callable[[Any], str]) -> Callable[[Any], bytes]:
+    """Turn a function that formats a value as a string into one that gives UTF-8."""
+    return lambda value: to_text(value).encode()
+
+
+def _number_codec(code: str, parse: Callable[[str], Any], to_bytes: Callable[[Any], bytes]) -> Codec:
+    """Build the codec of a type whose binary format is one number with the struct format ``code``."""
+    layout = struct.Struct(code)
+    unpack = layout.unpack
+    return Codec(parse, to_bytes, lambda data: unpack(data)[0], layout.pack)
+
+
+def _integer_codec(kind: TypeKind, code: str, to_bytes: Callable[[Any], bytes] = b"%d".__mod__) -> Codec:
+    return _number_codec(code, lambda text: wire.check_range(int(text), kind), to_bytes)
+
+
+def _timestamp_codec(to_text: Callable[[int], str], *, keeps_zone: bool) -> Codec:
+    return Codec(
+        lambda text: parsing.parse_timestamp(text.strip(), keeps_zone=keeps_zone, is_lenient=True),
+        _as_bytes(to_text),
+        wire.decode_timestamp,
+        wire.encode_timestamp,
+    )
+
+
+def _json_codec(parse: Callable[[str], str], encode: Callable[[str], bytes]) -> Codec:
+    """Build the codec of json or jsonb. Both accept the binary format of either."""
+    return Codec(parse, str.encode, lambda data: parse(data.removeprefix(wire.JSONB_VERSION).decode()), encode)
+
+
+def _floats_sort_key(numbers: list[float]) -> list[tuple[int, float]]:
+    return list(map(float_sort_key, numbers))
+
+
+def _regtype_text(value: Any) -> str:
+    """Format a regtype for clients, by its short name in pg_type."""
+    return value if isinstance(value, str) else TYPE_NAMES_BY_OID.get(value, str(value))
+
+
+# --- numbers ---------------------------------------------------------------------------------------------------------
+
+_BOOLEAN: Final = TypeDefinition(
+    type=BOOLEAN,
+    names=("boolean", "bool"),
+    precedence=4,
+    http_id=3,
+    postgres=PostgresType("bool", 16, 1000, 1),
+    arrow=ArrowForm(pa.bool_()),
+    codec=_number_codec(">?", lambda text: parsing.parse_boolean(text.strip()), lambda value: b"t" if value else b"f"),
+    binary_dtype="u1",
+    cast=scalar_casts.to_boolean,
+    cast_from_text=_IMPLICIT,
+    cast_to_text=_IMPLICIT,
+)
+_INTEGER: Final = TypeDefinition(
+    type=INTEGER,
+    names=("integer", "int", "int4"),
+    precedence=8,
+    http_id=9,
+    postgres=PostgresType("int4", 23, 1007, 4),
+    arrow=ArrowForm(pa.int32()),
+    codec=_integer_codec(TypeKind.INTEGER, ">i"),
+    binary_dtype=">i4",
+    cast=scalar_casts.to_integer,
+    cast_from_text=_IMPLICIT,
+    cast_to_text=_IMPLICIT,
+    implicit_targets=_FROM_NUMBER | CATALOG_ID_KINDS,
+)
+_SMALLINT: Final = replace(
+    _INTEGER,
+    type=SMALLINT,
+    names=("smallint", "short", "int2"),
+    precedence=6,
+    http_id=8,
+    postgres=_PG_INT2,
+    arrow=ArrowForm(pa.int16()),
+    codec=_integer_codec(TypeKind.SMALLINT, ">h"),
+    binary_dtype=">i2",
+)
+_BYTE: Final = replace(
+    _SMALLINT,
+    type=BYTE,
+    names=("byte",),
+    precedence=5,
+    http_id=2,
+    owns_oid=False,
+    arrow=ArrowForm(pa.int8()),
+    codec=_integer_codec(TypeKind.BYTE, ">h")._replace(decode=wire.decode_byte),
+)
+_BIGINT: Final = replace(
+    _INTEGER,
+    type=BIGINT,
+    names=("bigint", "long", "int8"),
+    precedence=17,
+    http_id=10,
+    postgres=PostgresType("int8", 20, 1016, 8),
+    arrow=ArrowForm(pa.int64()),
+    codec=_integer_codec(TypeKind.BIGINT, ">q"),
+    binary_dtype=">i8",
+)
+_DOUBLE: Final = TypeDefinition(
+    type=DOUBLE,
+    names=("double precision", "double", "float8"),
+    precedence=20,
+    http_id=6,
+    postgres=PostgresType("float8", 701, 1022, 8),
+    arrow=ArrowForm(pa.float64()),
+    codec=_number_codec(">d", float, _as_bytes(double_text)),
+    binary_dtype=">f8",
+    to_json=wire.double_to_json,
+    sort_key=float_sort_key,
+    cast=scalar_casts.to_float,
+    cast_from_text=_IMPLICIT,
+    cast_to_text=_IMPLICIT,
+    implicit_targets=_FROM_NUMBER,
+)
+_REAL: Final = replace(
+    _DOUBLE,
+    type=REAL,
+    names=("real", "float", "float4"),
+    precedence=19,
+    http_id=7,
+    postgres=PostgresType("float4", _FLOAT4_OID, 1021, 4),
+    arrow=ArrowForm(pa.float32()),
+    codec=_number_codec(">f", float, _as_bytes(real_text)),
+    binary_dtype=">f4",
+    to_json=wire.real_to_json,
+)
+_NUMERIC: Final = TypeDefinition(
+    type=NUMERIC,
+    names=("numeric", "decimal"),
+    precedence=21,
+    http_id=22,
+    postgres=PostgresType("numeric", 1700, 1231, -1),
+    arrow=None,
+    codec=Codec(wire.parse_numeric, str.encode, wire.decode_numeric, wire.encode_numeric),
+    to_json=orjson.Fragment,
+    sort_key=decimal.Decimal,
+    cast=scalar_casts.to_numeric,
+    cast_from_text=_IMPLICIT,
+    cast_to_text=_IMPLICIT,
+    implicit_targets=_FROM_NUMBER,
+)
+
+# --- strings, and values that are represented by a canonical string --------------------------------------------------
+
+_TEXT: Final = TypeDefinition(
+    type=TEXT,
+    names=("text", "string", "varchar", "character varying", "name"),
+    precedence=2,
+    http_id=4,
+    postgres=_PG_VARCHAR,
+    arrow=STRING,
+    codec=_STRING_CODEC,
+    cast=None,
+    cast_from_text=_IMPLICIT,
+    cast_to_text=_IMPLICIT,
+    explicit_targets={TypeKind.FLOAT_VECTOR},
+)
+_CHARACTER: Final = replace(
+    _TEXT,
+    type=CHARACTER,
+    names=("character", "char", '"char"', "bpchar"),
+    precedence=1,
+    http_id=27,
+    postgres=PostgresType("bpchar", 1042, 1014, -1),
+    explicit_targets=frozenset(),
+)
+_IP_CODEC: Final = Codec(lambda text: normalize_address(text.strip()), str.encode, wire.decode_address, str.encode)
+_IP: Final = TypeDefinition(
+    type=IP,
+    names=("ip",),
+    precedence=18,
+    http_id=5,
+    postgres=_PG_VARCHAR,
+    owns_oid=False,
+    arrow=STRING,
+    codec=_IP_CODEC,
+    sort_key=address_sort_key,
+    cast=scalar_casts.to_ip,
+    cast_from_text=_IMPLICIT,
+    cast_to_text=_IMPLICIT,
+)
+_UUID: Final = TypeDefinition(
+    type=UUID,
+    names=("uuid",),
+    precedence=16,
+    http_id=29,
+    postgres=PostgresType("uuid", 2950, 2951, 16),
+    arrow=STRING,
+    codec=Codec(
+        parse=lambda text: str(uuid.UUID(text.strip())),
+        format=str.encode,
+        decode=lambda data: str(uuid.UUID(bytes=data)),
+        encode=lambda value: uuid.UUID(value).bytes,
+    ),
+    is_ordered_as_text=True,
+    cast=scalar_casts.cast_from_parser(parsing.parse_uuid),
+    cast_from_text=_IMPLICIT,
+    cast_to_text=_EXPLICIT,
+)
+_BYTEA: Final = TypeDefinition(
+    type=BYTEA,
+    names=("bytea",),
+    precedence=31,
+    http_id=4,
+    postgres=PostgresType("bytea", 17, 1001, -1),
+    arrow=STRING,
+    codec=Codec(strings.parse_bytea, str.encode, strings.bytea_text, strings.bytea_bytes),
+    is_ordered_as_text=True,
+    cast=scalar_casts.cast_from_parser(strings.parse_bytea),
+    cast_from_text=_IMPLICIT,
+    cast_to_text=_EXPLICIT,
+)
+_BIT: Final = TypeDefinition(
+    type=DataType(TypeKind.BIT, length=1),
+    names=("bit",),
+    precedence=29,
+    http_id=25,
+    postgres=PostgresType("bit", 1560, 1561, -1),
+    arrow=STRING,
+    codec=Codec(wire.parse_bit, str.encode, wire.decode_bit, wire.encode_bit),
+    to_json=lambda value: f"B'{value}'",
+    cast=scalar_casts.to_bit,
+    cast_from_text=_IMPLICIT,
+    cast_to_text=_NEVER,
+)
+
+# --- dates and times -------------------------------------------------------------------------------------------------
+
+_TIMESTAMP: Final = TypeDefinition(
+    type=TIMESTAMP,
+    names=("timestamp", "timestamp without time zone"),
+    precedence=15,
+    http_id=15,
+    postgres=PostgresType("timestamp", 1114, 1115, 8),
+    arrow=ArrowForm(ARROW_TIMESTAMP, to_values=lambda array: array.cast(pa.int64()).to_pylist()),
+    codec=_timestamp_codec(time_formatting.timestamp_text, keeps_zone=False),
+    binary_dtype=">i8",
+    cast=scalar_casts.to_timestamp,
+    to_text=time_formatting.iso_timestamp_text,
+    cast_from_text=_IMPLICIT,
+    cast_to_text=_IMPLICIT,
+    implicit_targets=_FROM_DATETIME,
+    explicit_targets={TypeKind.TIME},
+)
+_TIMESTAMPTZ: Final = replace(
+    _TIMESTAMP,
+    type=TIMESTAMPTZ,
+    names=("timestamptz", "timestamp with time zone"),
+    precedence=14,
+    http_id=11,
+    postgres=PostgresType("timestamptz", 1184, 1185, 8),
+    codec=_timestamp_codec(time_formatting.timestamptz_text, keeps_zone=True),
+)
+_DATE: Final = TypeDefinition(
+    type=DATE,
+    names=("date",),
+    precedence=13,
+    http_id=24,
+    postgres=PostgresType("date", 1082, 1182, 4),
+    arrow=ArrowForm(
+        pa.date32(),
+        lambda values: [None if value is None else value // TICKS_PER_DAY for value in values],
+        lambda array: [None if days is None else days * TICKS_PER_DAY for days in array.cast(pa.int32()).to_pylist()],
+    ),
+    codec=Codec(wire.parse_date, _as_bytes(time_formatting.date_text), wire.decode_date, wire.encode_date),
+    binary_dtype=">i4",
+    cast=scalar_casts.to_date,
+    to_text=time_formatting.iso_date_text,
+    cast_from_text=_IMPLICIT,
+    cast_to_text=_IMPLICIT,
+    implicit_targets=_FROM_DATETIME,
+)
+_TIME: Final = TypeDefinition(
+    type=TIME,
+    names=("time", "time without time zone"),
+    precedence=3,
+    http_id=4,
+    postgres=PostgresType("time", 1083, 1183, 8),
+    arrow=STRING,
+    codec=Codec(
+        parse=strings.parse_time_of_day,
+        format=str.encode,
+        decode=lambda data: strings.time_text(wire.unpack_one(">q", data)),
+        encode=lambda value: wire.pack_int8(strings.time_micros(value)),
+    ),
+    is_ordered_as_text=True,
+    cast=scalar_casts.to_time,
+    cast_from_text=_IMPLICIT,
+    cast_to_text=_EXPLICIT,
+    implicit_targets={TypeKind.TIMETZ},
+)
+_TIMETZ: Final = TypeDefinition(
+    type=TIMETZ,
+    names=("timetz", "time with time zone"),
+    precedence=7,
+    http_id=20,
+    postgres=PostgresType("timetz", 1266, 1270, 12),
+    is_storable=False,
+    arrow=JSON_STRING,
+    codec=Codec(
+        parse=partial(parsing.parse_time, is_lenient=True),
+        format=_as_bytes(time_formatting.timetz_text),
+        decode=wire.decode_timetz,
+        encode=wire.encode_timetz,
+    ),
+    cast=scalar_casts.cast_from_parser(parsing.parse_time),
+    to_text=time_formatting.timetz_text,
+    cast_from_text=_IMPLICIT,
+    cast_to_text=_EXPLICIT,
+    explicit_targets={TypeKind.TIME},
+)
+_INTERVAL: Final = TypeDefinition(
+    type=INTERVAL,
+    names=("interval",),
+    precedence=12,
+    http_id=17,
+    postgres=PostgresType("interval", 1186, 1187, 16),
+    is_storable=False,
+    arrow=ArrowForm(
+        pa.month_day_nano_interval(),
+        lambda values: [None if v is None else pa.MonthDayNano([v[0], v[1], v[2] * NANOS_PER_TICK]) for v in values],
+        lambda array: [None if v is None else [v[0], v[1], v[2] // NANOS_PER_TICK] for v in array.to_pylist()],
+    ),
+    codec=Codec(
+        parse=parsing.parse_interval_fields,
+        format=_as_bytes(time_formatting.interval_text),
+        decode=wire.decode_interval,
+        encode=wire.encode_interval,
+    ),
+    to_json=time_formatting.interval_text,
+    sort_key=interval_length,
+    cast=scalar_casts.cast_from_parser(parsing.parse_interval),
+    to_text=time_formatting.interval_text,
+    cast_from_text=_EXPLICIT,
+    cast_to_text=_EXPLICIT,
+)
+
+# --- documents, shapes and vectors -----------------------------------------------------------------------------------
+
+_OBJECT: Final = TypeDefinition(
+    type=OBJECT,
+    names=("object",),
+    precedence=25,
+    http_id=12,
+    postgres=_PG_JSON,
+    arrow=JSON_STRING,
+    codec=Codec(msgspec.json.decode, wire.json_bytes, msgspec.json.decode, wire.json_bytes),
+    to_json=wire.document_to_json,
+    sort_key=json_sort_key,
+    cast=None,
+    cast_from_text=_IMPLICIT,
+    cast_to_text=_EXPLICIT,
+    implicit_targets={TypeKind.JSON, TypeKind.JSONB, TypeKind.GEO_SHAPE},
+)
+_JSON: Final = TypeDefinition(
+    type=JSON,
+    names=("json",),
+    precedence=26,
+    http_id=26,
+    postgres=_PG_JSON,
+    owns_oid=False,
+    arrow=STRING,
+    codec=_json_codec(strings.parse_json, str.encode),
+    cast=None,
+    cast_from_text=_IMPLICIT,
+    cast_to_text=_EXPLICIT,
+    implicit_targets={TypeKind.OBJECT, TypeKind.JSONB},
+)
+_JSONB: Final = replace(
+    _JSON,
+    type=JSONB,
+    names=("jsonb",),
+    precedence=32,
+    postgres=PostgresType("jsonb", 3802, 3807, -1),
+    codec=_json_codec(strings.parse_jsonb, lambda value: wire.JSONB_VERSION + value.encode()),
+    sort_key=lambda value: json_sort_key(strings.json_document(value)),
+    implicit_targets={TypeKind.OBJECT, TypeKind.JSON},
+    explicit_targets=NUMERIC_KINDS | {TypeKind.BOOLEAN},
+)
+_GEO_SHAPE: Final = replace(
+    _OBJECT,
+    type=GEO_SHAPE,
+    names=("geo_shape",),
+    precedence=27,
+    http_id=14,
+    owns_oid=False,
+    codec=Codec(wire.parse_shape, wire.json_bytes, lambda data: wire.parse_shape(data.decode()), wire.json_bytes),
+    cast_to_text=_NEVER,
+    implicit_targets={TypeKind.OBJECT},
+)
+_GEO_POINT: Final = TypeDefinition(
+    type=GEO_POINT,
+    names=("geo_point",),
+    precedence=24,
+    http_id=13,
+    postgres=PostgresType("point", 600, 1017, 16),
+    arrow=ArrowForm(pa.list_(pa.float64())),
+    codec=Codec(
+        parse=parsing.parse_coordinates,
+        format=wire.format_point,
+        decode=lambda data: list(struct.unpack(">dd", data)),
+        encode=lambda value: struct.pack(">dd", *value),
+    ),
+    to_json=lambda value: list(map(wire.double_to_json, value)),
+    sort_key=_floats_sort_key,
+    cast=scalar_casts.to_point,
+    cast_from_text=_IMPLICIT,
+    cast_to_text=_NEVER,
+)
+_FLOAT_VECTOR: Final = TypeDefinition(
+    type=DataType(TypeKind.FLOAT_VECTOR),
+    names=("float_vector",),
+    precedence=28,
+    http_id=28,
+    postgres=PostgresType("_float4", 1021, 1021, -1),
+    owns_oid=False,
+    arrow=ArrowForm(pa.list_(pa.float32())),
+    codec=Codec(
+        parse=wire.parse_vector,
+        format=partial(wire.format_array, encode=_as_bytes(real_text)),
+        decode=None,
+        encode=partial(wire.encode_array, encode=struct.Struct(">f").pack, element_oid=_FLOAT4_OID),
+    ),
+    to_json=lambda value: list(map(wire.real_to_json, value)),
+    sort_key=_floats_sort_key,
+    cast=scalar_casts.to_vector,
+    cast_from_text=_NEVER,
+    cast_to_text=_NEVER,
+)
+
+# --- types of PostgreSQL's catalog -----------------------------------------------------------------------------------
+
+_REGCLASS: Final = TypeDefinition(
+    type=REGCLASS,
+    names=("regclass",),
+    precedence=11,
+    http_id=23,
+    postgres=PostgresType("regclass", 2205, 2210, 4),
+    is_storable=False,
+    arrow=ArrowForm(pa.int32()),
+    codec=_integer_codec(TypeKind.REGCLASS, ">i", _as_bytes(str)),
+    binary_dtype=">i4",
+    cast=None,
+    cast_from_text=_IMPLICIT,
+    cast_to_text=_IMPLICIT,
+    implicit_targets={TypeKind.INTEGER, TypeKind.BIGINT},
+)
+_REGPROC: Final = replace(
+    _REGCLASS,
+    type=REGPROC,
+    names=("regproc", "regprocedure", "regoper", "regoperator"),
+    precedence=10,
+    http_id=19,
+    postgres=PostgresType("regproc", 24, 1008, 4),
+    codec=_integer_codec(TypeKind.REGPROC, ">i", _as_bytes(procedure_text)),
+    to_json=procedure_text,
+    to_text=procedure_text,
+)
+_REGTYPE: Final = replace(
+    _REGCLASS,
+    type=REGTYPE,
+    names=("regtype",),
+    precedence=9,
+    http_id=30,
+    postgres=PostgresType("regtype", 2206, 2211, 4),
+    codec=_integer_codec(TypeKind.REGTYPE, ">i", _as_bytes(_regtype_text)),
+    to_json=_regtype_text,
+)
+_OIDVECTOR: Final = TypeDefinition(
+    type=OIDVECTOR,
+    names=("oidvector",),
+    precedence=30,
+    http_id=21,
+    postgres=PostgresType("oidvector", 30, 1013, -1),
+    is_storable=False,
+    arrow=ArrowForm(pa.list_(pa.int32())),
+    codec=Codec(
+        parse=wire.parse_oidvector,
+        format=wire.format_oidvector,
+        decode=None,
+        encode=partial(wire.encode_array, encode=wire.pack_int4, element_oid=_OID_OID, lower_bound=0),
+    ),
+    cast=scalar_casts.keep_value,
+    cast_from_text=_NEVER,
+    cast_to_text=_NEVER,
+)
+
+# --- the type of NULL, and types that are built from other types -----------------------------------------------------
+
+_UNDEFINED: Final = TypeDefinition(
+    type=UNDEFINED,
+    names=("undefined", "unknown"),
+    precedence=0,
+    http_id=0,
+    postgres=PostgresType("unknown", 705, 705, -2),
+    owns_oid=False,
+    arrow=ArrowForm(pa.null()),
+    codec=Codec(str, wire.json_bytes, bytes.decode, wire.json_bytes),
+    cast=scalar_casts.keep_value,
+    cast_from_text=_IMPLICIT,
+    cast_to_text=_IMPLICIT,
+)
+_ARRAY: Final = TypeDefinition(
+    type=array_of(UNDEFINED),
+    names=(),
+    precedence=22,
+    http_id=100,
+    postgres=_PG_JSON,
+    owns_oid=False,
+    arrow=None,
+    codec=None,
+    cast=None,
+    cast_from_text=_EXPLICIT,
+    cast_to_text=_NEVER,
+)
+_RECORD: Final = TypeDefinition(
+    type=DataType(TypeKind.RECORD),
+    names=(),
+    precedence=23,
+    http_id=18,
+    postgres=_PG_RECORD,
+    owns_oid=False,
+    is_storable=False,
+    arrow=JSON_STRING,
+    codec=None,
+    sort_key=json_sort_key,
+    cast=scalar_casts.keep_value,
+    cast_from_text=_NEVER,
+    cast_to_text=_EXPLICIT,
+)
+_COMPOSITE: Final = TypeDefinition(
+    type=row_of(()),
+    names=(),
+    precedence=35,
+    http_id=4,
+    postgres=_PG_RECORD,
+    owns_oid=False,
+    arrow=STRING,
+    codec=None,
+    cast=None,
+    cast_from_text=_IMPLICIT,
+    cast_to_text=_EXPLICIT,
+)
+_ENUM: Final = replace(
+    _COMPOSITE,
+    type=DataType(TypeKind.ENUM),
+    precedence=33,
+    postgres=PostgresType("anyenum", 3500, 2277, 4),
+    codec=_STRING_CODEC,
+)
+_RANGE: Final = replace(
+    _COMPOSITE, type=DataType(TypeKind.RANGE), precedence=34, postgres=PostgresType("anyrange", 3831, 2277, -1)
+)
+
+# --- the registry ----------------------------------------------------------------------------------------------------
+
+#: The definition of every kind.
+DEFINITIONS: Final[dict[TypeKind, TypeDefinition]] = {
+    one.type.kind: one
+    for one in (
+        _BOOLEAN, _BYTE, _SMALLINT, _INTEGER, _BIGINT, _REAL, _DOUBLE, _NUMERIC,
+        _TIMESTAMP, _TIMESTAMPTZ, _DATE, _TIMETZ, _INTERVAL,
+        _TEXT, _CHARACTER, _IP, _UUID, _TIME, _BYTEA, _BIT,
+        _OBJECT, _JSON, _JSONB, _GEO_SHAPE, _GEO_POINT, _FLOAT_VECTOR,
+        _REGCLASS, _REGPROC, _REGTYPE, _OIDVECTOR,
+        _UNDEFINED, _ARRAY, _RECORD, _ENUM, _RANGE, _COMPOSITE,
+    )
+}  # fmt: skip
+#: The definitions of the types that differ from their kind only in how clients see them, by kind and policy.
+VARIANTS: Final[dict[tuple[TypeKind, str], TypeDefinition]] = {
+    (one.type.kind, one.type.policy): one
+    for one in (
+        replace(_INTEGER, type=OID, names=("oid",), postgres=PostgresType("oid", _OID_OID, 1028, 4)),
+        replace(
+            _IP,
+            type=INET,
+            names=("inet",),
+            postgres=PostgresType("inet", 869, 1041, -1),
+            codec=_IP_CODEC._replace(encode=wire.encode_inet),
+        ),
+        replace(_CHARACTER, type=CATALOG_CHAR, names=(), postgres=PostgresType("char", 18, 1002, -1)),
+        replace(_TEXT, type=CATALOG_NAME_TYPE, names=(), postgres=PostgresType("name", 19, 1003, -1)),
+        replace(_ARRAY, type=INT2VECTOR, postgres=PostgresType("int2vector", 22, 1006, -1)),
+        replace(_OBJECT, type=ANY_JSON, names=(), http_id=_UNDEFINED.http_id, postgres=_UNDEFINED.postgres),
+    )
+}
+
+#: The type for each name accepted in SQL. The analyzer adds parameters (``varchar(3)``, ``numeric(5,2)``).
+TYPE_NAMES: Final[dict[str, DataType]] = {
+    **{name: one.type for one in (*DEFINITIONS.values(), *VARIANTS.values()) for name in one.names},
+    **RANGES,
+}
+POSTGRES_TYPES: Final = tuple(one.postgres for one in DEFINITIONS.values())
+#: PostgreSQL's short name for each OID, as clients get a regtype.
+TYPE_NAMES_BY_OID: Final[dict[int, str]] = {
+    **{one.array_oid: f"_{one.name}" for one in POSTGRES_TYPES},
+    **{one.oid: one.name for one in POSTGRES_TYPES},
+    **{one.named.oid: name for name, one in RANGES.items() if one.named is not None},
+}
+#: Kinds whose equal values have the same string, and whose values sort in the order of their strings.
+ORDERED_AS_TEXT: Final = frozenset(kind for kind, one in DEFINITIONS.items() if one.is_ordered_as_text)
+#: Their names, for the signatures of functions that compare values.
+NAMES_ORDERED_AS_TEXT: Final = tuple(one.names[0] for one in DEFINITIONS.values() if one.is_ordered_as_text)
+
+
+def definition_of(data_type: DataType) -> TypeDefinition:
+    """Return the definition of a type: that of its variant if it is one, and otherwise that of its kind."""
+    if data_type.policy and (variant := VARIANTS.get((data_type.kind, data_type.policy))) is not None:
+        return variant
+    return DEFINITIONS[data_type.kind]
+
+
+def codec_of(data_type: DataType) -> Codec:
+    """Return the codec of a type whose values do not consist of values of other types."""
+    codec = definition_of(data_type).codec
+    assert codec is not None, data_type
+    return codec
+
+
+def http_type_id(data_type: DataType) -> int | list[object]:
+    """Return the type's id in ``col_types`` of an HTTP reply: a number, or ``[100, inner]`` for an array."""
+    own = definition_of(data_type).http_id
+    return own if data_type.element is None else [own, http_type_id(data_type.element)]
+
+
+def type_oid(data_type: DataType) -> int:
+    """Return the type's PostgreSQL OID. Nested arrays and arrays of objects are json, as in CrateDB.
+
+    An array of text is ``_text`` (CrateDB uses ``_varchar``): every client has a codec for it, and asyncpg has no
+    other.
+    """
+    element = data_type.element
+    if element is None or data_type == INT2VECTOR:
+        return definition_of(data_type).postgres.oid if data_type.named is None else data_type.named.oid
+    if element.kind in (TypeKind.ARRAY, TypeKind.GEO_SHAPE):
+        return _PG_JSON.oid
+    if element.kind == TypeKind.OBJECT:
+        return _PG_JSON.array_oid
+    if element.named is not None and not is_anonymous(element):
+        return element.named.oid + 1
+    return _TEXT_ARRAY_OID if element == TEXT else definition_of(element).postgres.array_oid

@@ -1,0 +1,195 @@
+"""Casts a non-NULL value to a scalar type. The registry names one of these functions for each such type.
+
+Each takes the value, its type and the target type, and raises ValueError if the value does not fit.
+:func:`cratepy.types.casts.convert` turns that into the error message.
+"""
+
+from __future__ import annotations
+
+import decimal
+import ipaddress
+import math
+from collections.abc import Callable
+from typing import Any
+
+from cratepy.errors import UnsupportedFeature, ValueConversionError
+from cratepy.types import parsing
+from cratepy.types.canonical_strings import parse_time_of_day, time_text
+from cratepy.types.data_types import (
+    CATALOG_ID_KINDS,
+    CHARACTER_KINDS,
+    DATETIME_KINDS,
+    FLOAT_KINDS,
+    NUMERIC_KINDS,
+    DataType,
+    TypeKind,
+)
+from cratepy.types.float_format import float_text
+from cratepy.types.parsing import Unparsable
+from cratepy.types.temporal import (
+    MICROS_PER_TICK,
+    TICKS_PER_DAY,
+    TICKS_PER_SECOND,
+)
+from cratepy.types.values import DATE_DAYS_MAX, DECIMAL_CONTEXT, INTEGER_RANGES, decimal_of, float32, numeric_text
+
+
+def to_boolean(value: Any, source: DataType, _target: DataType) -> bool:
+    if source.kind in CHARACTER_KINDS:
+        return parsing.parse_boolean(value)
+    if source.kind in NUMERIC_KINDS:
+        return bool(decimal_of(value) > 0) if source.kind == TypeKind.NUMERIC else value > 0
+    raise Unparsable(str(value))
+
+
+def _truncate_to_integer(value: Any, source: DataType) -> int:
+    """Truncate a number to an integer. Raise Unparsable for NaN and infinity."""
+    if source.kind in FLOAT_KINDS:
+        if math.isnan(value) or math.isinf(value):
+            raise Unparsable(str(value))
+        return math.trunc(value)
+    if source.kind == TypeKind.NUMERIC:
+        return int(decimal_of(value).to_integral_value(decimal.ROUND_DOWN))
+    return int(value)
+
+
+def to_integer(value: Any, source: DataType, target: DataType) -> int:
+    if source.kind in CHARACTER_KINDS:
+        number = parsing.parse_integer(value)
+    elif source.kind in NUMERIC_KINDS or source.kind in DATETIME_KINDS or source.kind in CATALOG_ID_KINDS:
+        number = _truncate_to_integer(value, source)
+    else:
+        raise Unparsable(str(value))
+    low, high = INTEGER_RANGES[target.kind]
+    if not low <= number <= high:
+        raise Unparsable(str(value))
+    return number
+
+
+def to_float(value: Any, source: DataType, target: DataType) -> float:
+    if source.kind in CHARACTER_KINDS:
+        number = parsing.parse_float(value)
+    elif source.kind in NUMERIC_KINDS or source.kind in DATETIME_KINDS:
+        number = float(value)
+    else:
+        raise Unparsable(str(value))
+    if target.kind != TypeKind.REAL:
+        return number
+    single = float32(number)
+    if math.isinf(single) and not math.isinf(number):
+        raise Unparsable(str(value))
+    return single
+
+
+def to_numeric(value: Any, source: DataType, target: DataType) -> str:
+    if source.kind in CHARACTER_KINDS:
+        number = parsing.parse_decimal(value)
+    elif source.kind in FLOAT_KINDS:
+        number = decimal.Decimal(float_text(value, is_single=source.kind == TypeKind.REAL))
+    elif source.kind in NUMERIC_KINDS:
+        number = decimal_of(value)
+    else:
+        raise Unparsable(str(value))
+    if not number.is_finite():
+        raise Unparsable(str(value))
+    return fit_numeric(number, target)
+
+
+def fit_numeric(number: decimal.Decimal, target: DataType) -> str:
+    """Return a decimal as a value of the numeric type ``target``, rounded half up to its scale.
+
+    Raises Unparsable if it has more digits than the precision allows.
+    """
+    if target.precision is None:
+        # A value outside the type's bounds is reported later, when it is converted to an Arrow decimal.
+        return numeric_text(number)
+    scale = target.scale or 0
+    number = number.quantize(decimal.Decimal(1).scaleb(-scale), rounding=decimal.ROUND_HALF_UP, context=DECIMAL_CONTEXT)
+    if number and number.adjusted() >= target.precision - scale:
+        raise Unparsable(str(number))
+    return numeric_text(number, target if target.scale is not None else None)
+
+
+def to_timestamp(value: Any, source: DataType, target: DataType) -> int:
+    if source.kind in CHARACTER_KINDS:
+        return parsing.parse_timestamp(value, keeps_zone=target.kind == TypeKind.TIMESTAMPTZ)
+    if source.kind in FLOAT_KINDS:
+        if math.isnan(value) or math.isinf(value):
+            raise Unparsable(str(value))
+        return parsing.check_int64(math.floor(decimal.Decimal(repr(value)) * TICKS_PER_SECOND))
+    if source.kind in NUMERIC_KINDS or source.kind in DATETIME_KINDS:
+        return parsing.check_int64(_truncate_to_integer(value, source))
+    raise Unparsable(str(value))
+
+
+def to_date(value: Any, source: DataType, target: DataType) -> int:
+    ticks = to_timestamp(value, source, target)
+    days = ticks // TICKS_PER_DAY
+    if abs(days) > DATE_DAYS_MAX:
+        raise Unparsable(str(value))
+    return days * TICKS_PER_DAY
+
+
+def to_time(value: Any, source: DataType, _target: DataType) -> str:
+    if source.kind in CHARACTER_KINDS:
+        return parse_time_of_day(value)
+    if source.is_timestamp:
+        return time_text(value % TICKS_PER_DAY * MICROS_PER_TICK)
+    if source.kind == TypeKind.TIMETZ:
+        return time_text(value[0])
+    raise Unparsable(str(value))
+
+
+def to_ip(value: Any, source: DataType, _target: DataType) -> str:
+    if source.kind in NUMERIC_KINDS:
+        number = _truncate_to_integer(value, source)
+        if not 0 <= number < 2**32:
+            raise Unparsable(str(value))
+        return str(ipaddress.IPv4Address(number))
+    return parsing.parse_ip(value)
+
+
+def to_bit(value: Any, source: DataType, target: DataType) -> str:
+    text = str(value)
+    if source.kind != TypeKind.BIT:
+        if not text or set(text) - {"0", "1"}:
+            raise Unparsable(text)
+    length = target.length
+    if length is None:
+        return text
+    return text[:length].ljust(length, "0")
+
+
+def to_point(value: Any, source: DataType, _target: DataType) -> list[float]:
+    if source.kind in CHARACTER_KINDS:
+        return parsing.parse_point(value)
+    return parsing.validate_point(value, value)
+
+
+def to_vector(value: Any, source: DataType, target: DataType) -> list[float]:
+    if not isinstance(value, list):
+        raise Unparsable(str(value))
+    if any(item is None for item in value):
+        raise UnsupportedFeature("null values are not allowed for float_vector")
+    if target.length is not None and len(value) != target.length:
+        raise ValueConversionError(
+            f"The number of vector dimensions does not match the field type. Expected: {target.length} Got: "
+            f"{len(value)}"
+        )
+    return [float32(parsing.parse_float(str(item))) for item in value]
+
+
+def cast_from_parser(parse: Callable[[str], Any]) -> Callable[[Any, DataType, DataType], Any]:
+    """Wrap a string parser as a cast function that rejects anything but strings."""
+
+    def to_value(value: Any, _source: DataType, _target: DataType) -> Any:
+        if not isinstance(value, str):
+            raise Unparsable(str(value))
+        return parse(value)
+
+    return to_value
+
+
+def keep_value(value: Any, _source: DataType, _target: DataType) -> Any:
+    """Return the value unchanged, for a target that has no representation of its own."""
+    return value

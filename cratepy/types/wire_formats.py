@@ -1,0 +1,296 @@
+"""Converts single values to and from the formats of the client protocols. The registry names these functions.
+
+``parse_`` and ``format_`` functions handle PostgreSQL's text format. ``decode_`` and ``encode_`` functions handle its
+binary format, which is that of its ``*send`` functions: network byte order, timestamps as microseconds since
+2000-01-01, and numerics as base-10,000 digits. Invalid input raises ValueError, or struct.error if it has the wrong
+length.
+"""
+
+from __future__ import annotations
+
+import decimal
+import struct
+from collections.abc import Callable
+from ipaddress import ip_address
+from typing import Any, Final
+
+import msgspec
+import orjson
+
+from cratepy.errors import ConversionError
+from cratepy.types.canonical_strings import json_text
+from cratepy.types.data_types import (
+    CATALOG_ID_KINDS,
+    TypeKind,
+)
+from cratepy.types.float_format import double_text, real_text
+from cratepy.types.ip_addresses import normalize_address
+from cratepy.types.parsing import parse_timestamp
+from cratepy.types.temporal import (
+    MICROS_PER_TICK,
+    POSTGRES_EPOCH,
+    TICKS_PER_DAY,
+)
+
+pack_int4: Final = struct.Struct(">i").pack
+pack_int8: Final = struct.Struct(">q").pack
+_INTERVAL: Final = struct.Struct(">qii").pack
+_TIMETZ: Final = struct.Struct(">qi").pack
+NULL_LENGTH: Final = b"\xff\xff\xff\xff"
+JSONB_VERSION: Final = b"\x01"
+NUMERIC_NAN: Final = 0xC000
+#: The range of timestamps that fit in 64 bits of microseconds since PostgreSQL's epoch.
+TIMESTAMP_MIN: Final = -(2**63 // MICROS_PER_TICK) + POSTGRES_EPOCH
+TIMESTAMP_MAX: Final = 2**63 // MICROS_PER_TICK + POSTGRES_EPOCH
+#: The values that a parameter of each integer kind may have. Oids may be sent signed or unsigned.
+PARAMETER_RANGES: Final = {
+    TypeKind.BYTE: (-128, 127),
+    TypeKind.SMALLINT: (-(2**15), 2**15 - 1),
+    TypeKind.INTEGER: (-(2**31), 2**31 - 1),
+    TypeKind.BIGINT: (-(2**63), 2**63 - 1),
+    TypeKind.REGCLASS: (-(2**31), 2**32 - 1),
+    TypeKind.REGPROC: (-(2**31), 2**32 - 1),
+    TypeKind.REGTYPE: (-(2**31), 2**32 - 1),
+}
+
+
+# --- text format -----------------------------------------------------------------------------------------------------
+
+
+def check_range(value: int, kind: TypeKind) -> int:
+    """Return an integer, or raise ConversionError if it does not fit the type. Unsigned oids become signed."""
+    low, high = PARAMETER_RANGES[kind]
+    if not low <= value <= high:
+        raise ConversionError(f"Cannot cast value `{value}` to type `{kind}`")
+    return value if value < 2**31 or kind not in CATALOG_ID_KINDS else value - 2**32
+
+
+def parse_numeric(text: str) -> str:
+    """Parse a numeric into decimal text without an exponent. Raise ValueError if it is invalid or not finite."""
+    try:
+        value = decimal.Decimal(text.strip())
+    except decimal.InvalidOperation as error:
+        raise ValueError(text) from error
+    if not value.is_finite() or abs(value.adjusted()) > 131_072:
+        raise ValueError(text)
+    return format(value, "f")
+
+
+def parse_bit(text: str) -> str:
+    bits = text.strip().removeprefix("B'").removesuffix("'")
+    if bits.strip("01"):
+        raise ValueError(text)
+    return bits
+
+
+def parse_shape(text: str) -> Any:
+    return msgspec.json.decode(text) if text.lstrip()[:1] == "{" else text
+
+
+def parse_vector(text: str) -> list[float]:
+    return [float(item.strip(' "')) for item in text.strip().strip("{}[]").split(",") if item.strip(' "')]
+
+
+def parse_date(text: str) -> int:
+    """Parse a date or a timestamp, and return the midnight of its day."""
+    return parse_timestamp(text.strip(), keeps_zone=False, is_lenient=True) // TICKS_PER_DAY * TICKS_PER_DAY
+
+
+def parse_oidvector(text: str) -> list[int]:
+    return [int(item) for item in text.replace(",", " ").strip("{}").split()]
+
+
+def format_oidvector(value: list[int]) -> bytes:
+    return " ".join(map(str, value)).encode()
+
+
+def json_bytes(value: Any) -> bytes:
+    """Encode an object, nested array or untyped value as JSON.
+
+    A string, which may already be JSON or WKT, is sent as it is.
+    """
+    return value.encode() if isinstance(value, str) else json_text(value).encode()
+
+
+def format_point(value: list[float]) -> bytes:
+    return f"({double_text(value[0])},{double_text(value[1])})".encode()
+
+
+def format_array(values: list[Any], encode: Callable[[Any], bytes]) -> bytes:
+    items = [b"NULL" if value is None else _quote_array_item(encode(value)) for value in values]
+    return b"{" + b",".join(items) + b"}"
+
+
+def _quote_array_item(item: bytes) -> bytes:
+    return b'"' + item.replace(b"\\", b"\\\\").replace(b'"', b'\\"') + b'"'
+
+
+# --- binary format ---------------------------------------------------------------------------------------------------
+
+
+def unpack_one(code: str, data: bytes) -> Any:
+    """Unpack one value with a struct format. Raise struct.error unless the data has exactly that size."""
+    return struct.unpack(code, data)[0]
+
+
+def decode_byte(data: bytes) -> int:
+    """Decode a byte parameter, which is a smallint (the advertised type) or a single byte."""
+    return check_range(unpack_one(">h" if len(data) == 2 else ">b", data), TypeKind.BYTE)
+
+
+def decode_date(data: bytes) -> int:
+    return int(unpack_one(">i", data)) * TICKS_PER_DAY + POSTGRES_EPOCH
+
+
+def decode_numeric(data: bytes) -> str:
+    count, weight, sign, scale = struct.unpack_from(">hhHH", data)
+    if sign >= NUMERIC_NAN or sign not in (0, 0x4000) or count < 0:
+        raise ValueError("numeric")
+    digits = struct.unpack(f">{count}H", data[8:])
+    text = "".join(f"{digit:04d}" for digit in digits)
+    point = (weight + 1) * 4
+    if point <= 0:
+        text, point = "0" * -point + text, 0
+    text = text.ljust(point + scale, "0")
+    whole = text[:point].lstrip("0") or "0"
+    fraction = text[point : point + scale]
+    return f"{'-' if sign else ''}{whole}{f'.{fraction}' if fraction else ''}"
+
+
+def decode_timestamp(data: bytes) -> int:
+    micros = unpack_one(">q", data)
+    if micros in (2**63 - 1, -(2**63)):
+        raise ValueError("infinity")
+    return int(micros // MICROS_PER_TICK) + POSTGRES_EPOCH
+
+
+def decode_interval(data: bytes) -> list[int]:
+    micros, days, months = struct.unpack(">qii", data)
+    return [months, days, micros // MICROS_PER_TICK]
+
+
+def decode_address(data: bytes) -> str:
+    """Decode a binary IP parameter, which is text (the advertised type) or, if the client declares it, PostgreSQL's
+    inet.
+
+    An inet consists of family, mask bits, is-cidr flag, length and address.
+    """
+    if data[:1] not in (b"\x02", b"\x03"):
+        return normalize_address(data.decode().strip())
+    _family, bits, _is_cidr, size = struct.unpack_from(">BBBB", data)
+    if size != len(data) - 4 or bits != size * 8:
+        raise ValueError("network")
+    return normalize_address(str(ip_address(data[4:])))
+
+
+def decode_timetz(data: bytes) -> list[int]:
+    if len(data) == 8:
+        return [unpack_one(">q", data), 0]
+    micros, west = struct.unpack(">qi", data)
+    return [micros, -west]
+
+
+def decode_bit(data: bytes) -> str:
+    count = unpack_one(">i", data[:4])
+    bits = "".join(f"{byte:08b}" for byte in data[4:])
+    if not 0 <= count <= len(bits):
+        raise struct.error("bit")
+    return bits[:count]
+
+
+def encode_date(value: int) -> bytes:
+    return pack_int4((value - POSTGRES_EPOCH) // TICKS_PER_DAY)
+
+
+def encode_interval(value: list[int]) -> bytes:
+    return _INTERVAL(value[2] * MICROS_PER_TICK, value[1], value[0])
+
+
+def out_of_range(value: int) -> ConversionError:
+    """Build the error for a timestamp that the binary format cannot represent. The text format has no such limit."""
+    return ConversionError(f"Cannot send timestamp `{value}` in binary format, it is out of range")
+
+
+def encode_timestamp(value: int) -> bytes:
+    if not TIMESTAMP_MIN <= value <= TIMESTAMP_MAX:
+        raise out_of_range(value)
+    return pack_int8((value - POSTGRES_EPOCH) * MICROS_PER_TICK)
+
+
+def encode_timetz(value: list[int]) -> bytes:
+    # The wire counts seconds west of Greenwich.
+    return _TIMETZ(value[0], -value[1])
+
+
+def encode_inet(value: str) -> bytes:
+    """Encode an IP address as inet: family, mask bits, is-cidr flag, length and address."""
+    packed = ip_address(value).packed
+    return bytes((2 if len(packed) == 4 else 3, 8 * len(packed), 0, len(packed))) + packed
+
+
+def encode_bit(value: str) -> bytes:
+    count = len(value)
+    padded = value + "0" * (-count % 8)
+    return pack_int4(count) + (int(padded, 2).to_bytes(len(padded) // 8, "big") if padded else b"")
+
+
+def encode_numeric(text: str) -> bytes:
+    """Encode a decimal string as PostgreSQL's binary numeric: digit count, weight, sign, scale and
+    base-10,000 digits.
+    """
+    if text == "NaN":
+        return struct.pack(">hhHh", 0, 0, NUMERIC_NAN, 0)
+    sign = 0x4000 if text.startswith("-") else 0
+    whole, _, fraction = text.lstrip("+-").partition(".")
+    scale = len(fraction)
+    whole = whole.lstrip("0")
+    whole = "0" * (-len(whole) % 4) + whole
+    fraction += "0" * (-scale % 4)
+    digits = [int(whole[i : i + 4]) for i in range(0, len(whole), 4)]
+    weight = len(digits) - 1
+    digits += [int(fraction[i : i + 4]) for i in range(0, len(fraction), 4)]
+    while digits and digits[-1] == 0:
+        digits.pop()
+    while digits and digits[0] == 0:
+        digits.pop(0)
+        weight -= 1
+    if not digits:
+        weight, sign = 0, 0
+    return struct.pack(f">hhHH{len(digits)}H", len(digits), weight, sign, scale, *digits)
+
+
+def encode_array(values: list[Any], encode: Callable[[Any], bytes], element_oid: int, *, lower_bound: int = 1) -> bytes:
+    """Encode a one-dimensional array in binary format. An empty one has one dimension of length 0, as in CrateDB."""
+    has_nulls = int(None in values)
+    parts = [struct.pack(">iiIii", 1, has_nulls, element_oid, len(values), lower_bound)]
+    for value in values:
+        if value is None:
+            parts.append(NULL_LENGTH)
+        else:
+            item = encode(value)
+            parts.append(pack_int4(len(item)))
+            parts.append(item)
+    return b"".join(parts)
+
+
+# --- JSON of HTTP replies --------------------------------------------------------------------------------------------
+
+
+def double_to_json(value: float) -> Any:
+    """Prepare a double for orjson so that it is written in Java's style, with NaN and infinities as strings."""
+    magnitude = -value if value < 0 else value
+    if 1e-3 <= magnitude < 1e7 or magnitude == 0:
+        return value
+    text = double_text(value)
+    return text if text[-1] in "Ny" else orjson.Fragment(text)
+
+
+def real_to_json(value: float) -> Any:
+    """Prepare a real for orjson so that it is written in Java's style, with NaN and infinities as strings."""
+    text = real_text(value)
+    return text if text[-1] in "Ny" else orjson.Fragment(text)
+
+
+def document_to_json(value: Any) -> Any:
+    """Serialize an object ahead of orjson, which refuses numbers beyond 64 bits and more than 255 levels."""
+    return orjson.Fragment(msgspec.json.encode(value))
