@@ -101,7 +101,7 @@ class FastPath:
             return Unanswered.NEEDS_TASK
         waiting = PendingJob(self._start_job(plan, context), self._jobs, on_answer=on_answer)
 
-        def done(rows: list[tuple[Any, ...]] | None) -> None:
+        def done(rows: list[tuple[Any, ...]] | None, _error: BaseException | None) -> None:
             if rows is not None:
                 waiting.complete(rows)
             elif self.nursery is None:
@@ -109,7 +109,7 @@ class FastPath:
             else:
                 self.nursery.start_soon(self._read_in_task, waiting, compiled, context)
 
-        pending.when_done(done)
+        pending.when_complete(done)
         return Unanswered.PENDING
 
     def _may_begin(self, context: StatementContext) -> bool:
@@ -169,7 +169,7 @@ class FastPath:
             return Unanswered.NEEDS_TASK
         waiting = PendingJob(self._start_job(plan, context), self._jobs, on_answer=on_answer)
 
-        def done(outcome: Outcome) -> None:
+        def done(outcome: Outcome, _error: BaseException | None) -> None:
             if isinstance(outcome, int | CrateError):
                 waiting.complete(outcome)
             elif self.nursery is None:
@@ -177,7 +177,7 @@ class FastPath:
             else:
                 self.nursery.start_soon(self._finish_write, waiting, outcome, compiled, context)
 
-        pending.when_done(done)
+        pending.when_complete(done)
         return Unanswered.PENDING
 
     async def _finish_write(

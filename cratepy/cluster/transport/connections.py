@@ -6,7 +6,7 @@ as soon as the connection breaks. :class:`IncomingConnection` runs request handl
 streams. Choosing peers and reconnecting is left to :mod:`cratepy.cluster.transport.transport`.
 
 A request handler may be a synchronous function, which needs no task. Its reply is sent before the next frame is read
-or, if it returns a :class:`~cratepy.cluster.transport.pending_reply.PendingReply`, when that completes. A coroutine
+or, if it returns a :class:`~cratepy.future.Future`, when that completes. A coroutine
 handler runs in a task, which is cancelled when the request's deadline passes, the requester stops waiting or the
 connection breaks. At most ``limits.TRANSPORT_HANDLERS_MAX`` handlers of both kinds may be in progress per connection.
 """
@@ -25,7 +25,6 @@ import pyarrow as pa
 import trio
 
 from cratepy import limits
-from cratepy.cluster.transport.pending_reply import PendingReply
 from cratepy.cluster.transport.streams import Batch, StreamReceiver, StreamRegistry, StreamSender
 from cratepy.cluster.transport.wire import Wire, WireBroken
 from cratepy.errors import (
@@ -39,6 +38,7 @@ from cratepy.errors import (
     error_from_wire,
     error_to_wire,
 )
+from cratepy.future import Future
 from cratepy.protocols.node.frames import Frame, FrameError, Kind
 from cratepy.protocols.node.messages import (
     StreamEnd,
@@ -97,10 +97,10 @@ def report_bug(action: str, error: Exception) -> InternalError:
 
 @dataclass(frozen=True, slots=True)
 class _PendingRequest:
-    """An in-flight request that completes a `PendingReply` instead of waking a task."""
+    """An in-flight request that completes a `Future` instead of waking a task."""
 
     action: str
-    reply: PendingReply
+    reply: Future[Any]
     decode: Callable[[bytes], Any]
     deadline: float
 
@@ -115,7 +115,7 @@ class OutgoingConnection:
         self.ephemeral_id = ephemeral_id
         #: True if the peer knows only the transport key of earlier versions.
         self.is_legacy = is_legacy
-        #: The message set version that the peer supports; see :data:`~cratepy.protocols.node.messages.MESSAGES`.
+        #: The protocol level that the peer supports; see :mod:`cratepy.protocols.node.capabilities`.
         self.messages = messages
         self.wire = wire
         self._next_number = 0
@@ -149,8 +149,8 @@ class OutgoingConnection:
 
     def request_nowait(
         self, action: str, payload: bytes, *, decode: Callable[[bytes], Any], timeout_s: float
-    ) -> PendingReply | None:
-        """Send a request without waiting, and return a `PendingReply` for the decoded reply or the error.
+    ) -> Future[Any] | None:
+        """Send a request without waiting, and return a `Future` for the decoded reply or the error.
 
         Return None, without sending, if the connection is congested, broken or at its in-flight limit. Timeouts are
         detected by :meth:`expire`.
@@ -158,7 +158,7 @@ class OutgoingConnection:
         if self.wire.is_congested or self.wire.is_broken or len(self._waiting) >= limits.TRANSPORT_IN_FLIGHT_MAX:
             return None
         self._next_number += 1
-        reply = PendingReply()
+        reply: Future[Any] = Future()
         try:
             self.wire.send(Kind.REQUEST, self._next_number, encode_request(action, round(timeout_s * 1000), payload))
         except WireBroken:
@@ -329,7 +329,7 @@ class IncomingConnection:
         self._actions = actions
         self._registry = streams
         self._now = now
-        self._running: dict[int, trio.CancelScope | PendingReply] = {}
+        self._running: dict[int, trio.CancelScope | Future[Any]] = {}
         # One-way requests have no number, so their running handlers are keyed by negative numbers.
         self._last_notice = 0
         self._handlers_free = trio.Event()
@@ -392,14 +392,14 @@ class IncomingConnection:
             scope = trio.CancelScope()
             self._running[number] = scope
             nursery.start_soon(self._run_handler, number, name, answer, scope, timeout_ms / 1000)
-        elif isinstance(answer, PendingReply):
+        elif isinstance(answer, Future):
             self._running[number] = answer
             answer.when_complete(lambda given, error: self._complete(number, name, given, error))
         else:
             self._reply(number, answer)
 
     def _complete(self, number: int, name: str, answer: Any, error: BaseException | None) -> None:
-        """Send the result of a completed `PendingReply` and release its handler slot."""
+        """Send the result of a completed `Future` and release its handler slot."""
         if error is None:
             self._reply(number, answer)
         else:
@@ -449,7 +449,8 @@ class IncomingConnection:
         number = frame.number
         match frame.kind:
             case Kind.CANCEL:
-                if (scope := self._running.get(number)) is not None:
+                # A request that has no task continues, because its outcome would otherwise be unknown.
+                if isinstance(scope := self._running.get(number), trio.CancelScope):
                     scope.cancel()
             case Kind.STREAM_OPEN:
                 self._open_stream(number, decode_body(frame.body, StreamOpen).key)

@@ -26,7 +26,6 @@ from cratepy.clock import Clock
 from cratepy.cluster.transport.cluster_secret import LegacyNodeTracker
 from cratepy.cluster.transport.connections import Action, Handler, IncomingConnection, OutgoingConnection, report_bug
 from cratepy.cluster.transport.network import Address, Listener, Network, TcpNetwork
-from cratepy.cluster.transport.pending_reply import PendingReply
 from cratepy.cluster.transport.security import SecureChannel, TransportSecurity
 from cratepy.cluster.transport.streams import StreamReceiver as StreamReceiver
 from cratepy.cluster.transport.streams import StreamRegistry, local_stream, refused_stream
@@ -34,8 +33,10 @@ from cratepy.cluster.transport.streams import StreamSender as StreamSender
 from cratepy.cluster.transport.unauthenticated import UnauthenticatedConnections
 from cratepy.cluster.transport.wire import Wire, WireBroken
 from cratepy.errors import Condition, CrateError, PeerUnavailable, RequestTimeout
+from cratepy.future import Future
+from cratepy.protocols.node.capabilities import PROTOCOL_LEVEL
 from cratepy.protocols.node.frames import FrameError, Kind
-from cratepy.protocols.node.messages import MESSAGES, Hello, Refused, Welcome, decode_body, rejection_reason
+from cratepy.protocols.node.messages import Hello, Refused, Welcome, decode_body, rejection_reason
 
 logger = logging.getLogger(__name__)
 _encode = msgspec.msgpack.Encoder().encode
@@ -114,7 +115,7 @@ class Transport:
         """Register the handler for requests named ``action``. ``handler(source node id, request)`` returns a Struct or
         None.
 
-        A synchronous handler must return within microseconds, possibly with a PendingReply; a coroutine handler may
+        A synchronous handler must return within microseconds, possibly with a Future; a coroutine handler may
         wait. A CrateError or StaleRouting that it raises is re-raised on the requester. Any other exception is a bug:
         it is logged and reported as InternalError.
         """
@@ -191,8 +192,8 @@ class Transport:
         *,
         reply_type: type,
         timeout_s: float = limits.REQUEST_TIMEOUT_S,
-    ) -> PendingReply | None:
-        """Send a request to another node without waiting, and return a `PendingReply` for the reply or the error.
+    ) -> Future[Any] | None:
+        """Send a request to another node without waiting, and return a `Future` for the reply or the error.
 
         Return None, without sending, if the node is not connected or the connection is congested; use :meth:`request`
         then. A timeout is detected up to ``_SWEEP_S`` late.
@@ -215,7 +216,7 @@ class Transport:
         with trio.move_on_after(timeout_s):
             try:
                 answer = handler(self.node_id, request)
-                if isinstance(answer, PendingReply):
+                if isinstance(answer, Future):
                     return await answer.wait()
                 return await answer if inspect.iscoroutine(answer) else answer
             except (CrateError, Condition):
@@ -298,13 +299,13 @@ class Transport:
             peer.connection.wire.close(reason)
 
     def message_version(self, node_id: str) -> int:
-        """Return the message set version that the node supports, or 1 if it is not connected.
+        """Return the protocol level that the node supports, or 1 if it is not connected.
 
-        See :data:`~cratepy.protocols.node.messages.MESSAGES`.
+        See :mod:`cratepy.protocols.node.capabilities`.
         """
         peer = self._peers.get(node_id)
         if node_id == self.node_id:
-            return MESSAGES
+            return PROTOCOL_LEVEL
         return 1 if peer is None or peer.connection is None else peer.connection.messages
 
     async def wait_connected(self, node_id: str, *, timeout_s: float) -> bool:
@@ -554,7 +555,7 @@ class Transport:
             node_id=self.node_id,
             ephemeral_id=self.ephemeral_id,
             earlier_node_age_s=self._legacy_nodes.age_s,
-            messages=MESSAGES,
+            messages=PROTOCOL_LEVEL,
         )
         wire.send(Kind.WELCOME, 0, _encode(welcome))
         return hello

@@ -13,13 +13,13 @@ from typing import Any, Final
 
 from cratepy import limits
 from cratepy.cluster.service import ClusterService
-from cratepy.cluster.transport.pending_reply import PendingReply
 from cratepy.errors import CrateError, RelationUnknown
 from cratepy.execution.engine.engine import Engine
 from cratepy.execution.local_operators import run_operators
 from cratepy.execution.rows.executor import RowInput, try_run_in_python
 from cratepy.execution.scan.row_reader import Row, RowReader
 from cratepy.execution.writes.rows.values import all_exact, evaluate_constants
+from cratepy.future import Future
 from cratepy.model.catalog.schema import TableDefinition
 from cratepy.model.catalog.subcolumns import get_key_column
 from cratepy.model.cluster.partitions import all_shard_keys, shard_key_of_id
@@ -66,34 +66,6 @@ class _Keys:
 
     ids: list[str]
     shards: list[int]
-
-
-class PendingRead:
-    """A single-row key lookup that was sent to another node and awaits its reply."""
-
-    __slots__ = ("_finish", "_reply")
-
-    def __init__(self, reply: PendingReply, finish: Callable[[ShardRows], list[Row] | None]) -> None:
-        self._reply = reply
-        self._finish = finish
-
-    def when_done(self, done: Callable[[list[Row] | None], None]) -> None:
-        """Call ``done`` with the rows on the event loop, immediately if the reply has already arrived.
-
-        On any failure ``done`` receives None, and the caller must run the statement in a task. That task meets the
-        failure again, and waits for newer routing or reports the error.
-        """
-
-        def arrive(reply: ShardRows, error: BaseException | None) -> None:
-            rows = None
-            if error is None and reply.status == "done":
-                try:
-                    rows = self._finish(reply)
-                except CrateError:
-                    rows = None
-            done(rows)
-
-        self._reply.when_complete(arrive)
 
 
 class KeyReads:
@@ -148,8 +120,12 @@ class KeyReads:
             rows = [row for row in slots if row is not None]
         return rows if prepared.relation is None else self._apply_operators(prepared, rows, context)
 
-    def start_remote_read(self, plan: QueryPlan, context: StatementContext) -> PendingRead | None:
-        """Send a single-key lookup to another node without using a task. Return None if no request was sent."""
+    def start_remote_read(self, plan: QueryPlan, context: StatementContext) -> Future[list[Row] | None] | None:
+        """Send a single-key lookup to another node without using a task. Return None if no request was sent.
+
+        On any failure the future's value is None, and the caller must run the statement in a task. That task meets the
+        failure again, and waits for newer routing or reports the error.
+        """
         prepared = self._prepare(plan)
         text = self._single_id(prepared, context)
         if text is None:
@@ -158,11 +134,16 @@ class KeyReads:
         if reply is None:
             return None
 
-        def finish(found: ShardRows) -> list[Row] | None:
+        def to_rows(found: ShardRows, error: BaseException | None) -> list[Row] | None:
+            if error is not None or found.status != "done":
+                return None
             rows = [tuple(row) for row in found.rows if row is not None]
-            return rows if prepared.relation is None else self._apply_operators(prepared, rows, context)
+            try:
+                return rows if prepared.relation is None else self._apply_operators(prepared, rows, context)
+            except CrateError:
+                return None
 
-        return PendingRead(reply, finish)
+        return reply.then(to_rows)
 
     def _apply_operators(
         self, prepared: _PreparedLookup, rows: list[Row], context: StatementContext

@@ -13,7 +13,6 @@ import trio
 
 from cratepy import limits
 from cratepy.cluster.service import ClusterService
-from cratepy.cluster.transport.pending_reply import PendingReply
 from cratepy.errors import (
     NO_MASTER,
     NoMaster,
@@ -24,6 +23,7 @@ from cratepy.errors import (
     ShardUnavailable,
     StaleRouting,
 )
+from cratepy.future import Future
 from cratepy.model.catalog.schema import TableDefinition
 from cratepy.model.cluster.partitions import find_resize_successor, full_definition, resolve_shard_key
 from cratepy.model.cluster.routing import possible_shards
@@ -104,7 +104,7 @@ class RowReader:
 
     def start_remote_read(
         self, definition: TableDefinition, shard_key: int, ids: list[str], sources: Sequence[str]
-    ) -> PendingReply | None:
+    ) -> Future[ShardRows] | None:
         """Send a read to the primary's node without using a task. The pending reply is a :class:`ShardRows`.
 
         Return None without sending if the primary is local or unknown, or the send queue is full. :meth:`read` handles

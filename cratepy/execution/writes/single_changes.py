@@ -14,7 +14,7 @@ from __future__ import annotations
 from cratepy.cluster.service import ClusterService
 from cratepy.errors import PartitionUnknown
 from cratepy.execution.scan.key_reads import KeyReads
-from cratepy.execution.writes.routing.pending import PendingLocalWrite, PendingWrite, resolve_as_not_written
+from cratepy.execution.writes.routing.pending import PendingWrite, pending_local_write, resolve_as_not_written
 from cratepy.execution.writes.routing.router import WriteRouter
 from cratepy.execution.writes.rows.layout import TableLayout
 from cratepy.execution.writes.rows.program import (
@@ -84,7 +84,7 @@ class SingleRowChanges:
             return None
         (found,) = copy.get((row_id,), ("_seq_no", "_primary_term", *layout.schema.names))
         if found is None and proposed is None:
-            return PendingLocalWrite(self._primary, copy, copy.position, 0, resolve_as_not_written)
+            return pending_local_write(self._primary, copy, copy.position, 0, resolve_as_not_written)
         if found is None:
             return self._router.write_local_row_nowait(
                 definition, copy, "insert", row_id, proposed, _retry_if_rejected, primary_term=term

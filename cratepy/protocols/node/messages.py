@@ -11,14 +11,10 @@ from typing import Final, TypeVar
 
 import msgspec
 
-from cratepy.protocols.node.capabilities import PROTOCOL_LEVEL
 from cratepy.protocols.node.frames import PROTOCOL_VERSION, FrameError
 
 T = TypeVar("T")
 _REQUEST_HEAD: Final = struct.Struct(">IB")
-
-
-MESSAGES: Final = PROTOCOL_LEVEL
 
 
 class Hello(msgspec.Struct, frozen=True, kw_only=True):

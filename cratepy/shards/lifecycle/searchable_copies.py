@@ -14,7 +14,7 @@ import trio
 
 from cratepy import limits
 from cratepy.errors import CopiesBehind, StaleRouting
-from cratepy.shards.primary.durability import Barrier
+from cratepy.future import Future
 
 if TYPE_CHECKING:
     from cratepy.cluster.service import ClusterService
@@ -68,10 +68,10 @@ class SearchableCopies:
             seq_no, confirmation = copy.in_doubt_seq_no, copy.global_checkpoint
             if seq_no is None or confirmation is None:
                 continue
-            barrier = Barrier(1)
-            confirmation.when_reached(seq_no, barrier.complete)
-            await barrier.event.wait()
+            reached: Future[BaseException | None] = Future()
+            confirmation.when_reached(seq_no, reached.complete)
+            failure = await reached.wait()
             if confirmation.has_ended:
                 raise StaleRouting(f"{copy} is not the primary any more")
-            if barrier.failure is not None:
+            if failure is not None:
                 raise CopiesBehind(f"{copy} was opened with operations that its replicas have not confirmed")

@@ -11,20 +11,14 @@ from __future__ import annotations
 import itertools
 from collections import deque
 from collections.abc import Sequence
-from typing import Protocol
+from functools import partial
 
 import trio
 
 from cratepy.errors import Condition, CrateError, OutcomeUnknown, ShardFailed
+from cratepy.future import Future, OnDone, after_all
 from cratepy.storage.shard import Shard
 from cratepy.storage.store import ShardStore
-
-
-class Waiter(Protocol):
-    """The receiver of a durability notification: a waiting task, or a pending reply that has no task."""
-
-    def complete(self, failure: BaseException | None) -> None:
-        """Report that the write is durable (``failure`` is None), or why it never will be."""
 
 
 class Durability:
@@ -37,7 +31,7 @@ class Durability:
         self._store = store
         #: Waiters whose positions are durable but that have not been notified yet. The committer's thread appends to
         #: it.
-        self._completed: deque[tuple[Waiter, BaseException | None]] = deque()
+        self._completed: deque[tuple[OnDone, BaseException | None]] = deque()
         #: True while a wake-up of the event loop is pending. Waking the loop is expensive.
         self._is_woken = False
         self._token: trio.lowlevel.TrioToken | None = None
@@ -59,48 +53,47 @@ class Durability:
         for copy, position in waiting:
             is_alone = copy.global_checkpoint is None and not is_demoted(copy)
             (unreplicated if is_alone else others).append((copy, position))
-        barrier = Barrier(len(others) + bool(unreplicated))
+        durable: Future[None] = Future()
+        done = after_all(len(others) + bool(unreplicated), partial(durable.complete, None))
         if unreplicated:
-            self._call_when_all_durable(unreplicated, barrier)
+            self._call_when_all_durable(unreplicated, done)
         for copy, position in others:
-            self._call_when_durable(copy, position, barrier)
-        await barrier.event.wait()
-        if barrier.failure is not None:
-            raise barrier.failure
+            self._call_when_durable(copy, position, done)
+        await durable.wait()
 
-    def when_durable(self, copy: Shard, position: int, waiter: Waiter) -> None:
-        """Complete ``waiter`` once a translog position is durable. This is the callback form of `wait`.
+    def when_durable(self, copy: Shard, position: int, waiter: OnDone) -> None:
+        """Call ``waiter`` once a translog position is durable. This is the callback form of `wait`.
 
         The waiter is called on the event loop, possibly before this returns. Raises TooManyRequests.
         """
         if copy.is_synchronous or copy.global_checkpoint is not None or is_demoted(copy):
             self._call_when_durable(copy, position, waiter)
         else:
-            waiter.complete(None)
+            waiter(None)
 
-    def _call_when_durable(self, copy: Shard, position: int, waiter: Waiter) -> None:
-        """Complete ``waiter`` once the position is synced locally (unless durability is ASYNC) and replicated.
+    def _call_when_durable(self, copy: Shard, position: int, waiter: OnDone) -> None:
+        """Call ``waiter`` once the position is synced locally (unless durability is ASYNC) and replicated.
 
-        The waiter fails with OutcomeUnknown if the primary has been demoted.
+        The waiter receives OutcomeUnknown if the primary has been demoted.
         """
         if is_demoted(copy):
             # A demoted primary's global checkpoint no longer advances, and its translog may be truncated.
-            waiter.complete(primary_changed_error(copy))
+            waiter(primary_changed_error(copy))
             return
         if copy.global_checkpoint is not None:
             # Notify the replicas immediately, so that they write the operation while it is being synced here.
-            waiter = _SyncAndReplicationWaiter(waiter)
-            copy.global_checkpoint.when_reached(copy.last_seq_no, waiter.complete)
+            waiter = after_all(2, waiter)
+            copy.global_checkpoint.when_reached(copy.last_seq_no, waiter)
             if not copy.is_synchronous:
-                waiter.complete(None)
+                waiter(None)
                 return
         if self._token is None:
             self._token = trio.lowlevel.current_trio_token()
         completed = self._completed.append
         self._store.when_durable(copy, position, lambda failure: completed((waiter, failure)))
 
-    def _call_when_all_durable(self, written: Sequence[tuple[Shard, int]], waiter: Waiter) -> None:
-        """Complete ``waiter`` once all positions are on the local disk. The shards must have no replicas to wait for.
+    def _call_when_all_durable(self, written: Sequence[tuple[Shard, int]], waiter: OnDone) -> None:
+        """Call ``waiter`` once all positions are on the local disk. The shards must have no replicas to wait for.
 
         The event loop is woken only once, for the last position.
         """
@@ -138,45 +131,7 @@ class Durability:
         completed = self._completed
         while completed:
             waiter, failure = completed.popleft()
-            waiter.complete(None if failure is None else _as_client_error(failure))
-
-
-class _SyncAndReplicationWaiter:
-    """A waiter that completes another waiter after two completions: the local sync and replication."""
-
-    __slots__ = ("_failure", "_missing", "_waiter")
-
-    def __init__(self, waiter: Waiter) -> None:
-        self._waiter = waiter
-        self._missing = 2
-        self._failure: BaseException | None = None
-
-    def complete(self, failure: BaseException | None) -> None:
-        self._missing -= 1
-        self._failure = self._failure or failure
-        if self._missing == 0:
-            self._waiter.complete(self._failure)
-
-
-class Barrier:
-    """A countdown latch for the event loop.
-
-    ``event`` is set by the last completion, and ``failure`` records any error.
-    """
-
-    __slots__ = ("event", "failure", "missing")
-
-    def __init__(self, missing: int) -> None:
-        self.event = trio.Event()
-        self.missing = missing
-        self.failure: BaseException | None = None
-
-    def complete(self, failure: BaseException | None) -> None:
-        self.missing -= 1
-        if failure is not None:
-            self.failure = failure
-        if self.missing == 0:
-            self.event.set()
+            waiter(None if failure is None else _as_client_error(failure))
 
 
 def is_demoted(copy: Shard) -> bool:

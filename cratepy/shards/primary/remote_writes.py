@@ -13,6 +13,7 @@ from __future__ import annotations
 
 from collections import OrderedDict
 from collections.abc import Awaitable
+from functools import partial
 from typing import Literal, cast
 
 import trio
@@ -20,8 +21,8 @@ import trio
 from cratepy import limits
 from cratepy.clock import Clock
 from cratepy.cluster.service import ClusterService
-from cratepy.cluster.transport.pending_reply import PendingReply
 from cratepy.errors import CrateError, OutcomeUnknown, StaleRouting
+from cratepy.future import Future
 from cratepy.model.cluster.partitions import full_definition
 from cratepy.shards.primary.local_primary import may_decide_writes, primary_nowait, wait_for_primary
 from cratepy.shards.primary.write_requests import ShardWrite, ShardWritten, decode_rows, make_done_reply
@@ -43,9 +44,9 @@ class RemoteWrites:
         self._clock = clock
         self._schemas = SchemaCache()
         #: The replies by request id, including those of writes still in progress.
-        self._operations: OrderedDict[str, PendingReply] = OrderedDict()
+        self._operations: OrderedDict[str, Future[ShardWritten]] = OrderedDict()
 
-    def write(self, request: ShardWrite) -> PendingReply | Awaitable[ShardWritten]:
+    def write(self, request: ShardWrite) -> Future[ShardWritten] | Awaitable[ShardWritten]:
         """Apply a write request unless its id has been seen, and return a pending reply or an awaitable with the rows'
         outcome.
         """
@@ -55,7 +56,7 @@ class RemoteWrites:
         outcome = self._remember(request.op_id)
         return outcome if self._write_nowait(request, outcome) else self._write_in_task(request, outcome)
 
-    def _write_nowait(self, request: ShardWrite, outcome: PendingReply) -> bool:
+    def _write_nowait(self, request: ShardWrite, outcome: Future[ShardWritten]) -> bool:
         """Write a small first-attempt request inline, completing ``outcome`` once it is durable or has failed.
 
         Return False, doing nothing, if the write has to wait for something first.
@@ -78,12 +79,12 @@ class RemoteWrites:
         if result is None:
             return False
         try:
-            self._primary.when_durable(copy, result.position, _ReplyWaiter(self, request.op_id, outcome, result))
+            self._primary.when_durable(copy, result.position, partial(self._on_durable, request.op_id, outcome, result))
         except CrateError as error:
             self._fail(request.op_id, outcome, as_outcome_unknown(error))
         return True
 
-    async def _write_in_task(self, request: ShardWrite, outcome: PendingReply) -> ShardWritten:
+    async def _write_in_task(self, request: ShardWrite, outcome: Future[ShardWritten]) -> ShardWritten:
         """Write a request in a task and return the reply.
 
         The write is shielded, so it continues if the sender's connection breaks.
@@ -96,10 +97,9 @@ class RemoteWrites:
             except BaseException:
                 outcome.fail(OutcomeUnknown("The write failed on its primary and may have been done in part"))
                 raise
-        written: ShardWritten = await outcome.wait()
-        return written
+        return await outcome.wait()
 
-    def _fail(self, op_id: str, outcome: PendingReply, error: CrateError | StaleRouting) -> None:
+    def _fail(self, op_id: str, outcome: Future[ShardWritten], error: CrateError | StaleRouting) -> None:
         """Complete a request's reply after an error: with the status ``stale`` or ``moved``, or with
         the error itself.
         """
@@ -114,7 +114,9 @@ class RemoteWrites:
         else:
             outcome.fail(error)
 
-    def on_durable(self, op_id: str, outcome: PendingReply, result: WriteResult, failure: BaseException | None) -> None:
+    def _on_durable(
+        self, op_id: str, outcome: Future[ShardWritten], result: WriteResult, failure: BaseException | None
+    ) -> None:
         """Complete a request's reply once its rows are durable, or the wait for durability has failed."""
         if failure is None:
             outcome.complete(make_done_reply(result))
@@ -178,27 +180,13 @@ class RemoteWrites:
             return
         raise StaleRouting(f"definition {version} of table {uuid} did not arrive")
 
-    def _remember(self, op_id: str) -> PendingReply:
+    def _remember(self, op_id: str) -> Future[ShardWritten]:
         """Register a new pending reply under a request id, evicting the oldest completed ones beyond the limit."""
-        outcome = self._operations[op_id] = PendingReply()
+        outcome: Future[ShardWritten] = Future()
+        self._operations[op_id] = outcome
         while len(self._operations) > limits.WRITE_OPERATIONS_REMEMBERED:
             oldest = next(iter(self._operations.values()))
             if not oldest.is_complete:
                 break
             self._operations.popitem(last=False)
         return outcome
-
-
-class _ReplyWaiter:
-    """A durability waiter that sends the reply to a remote write once its rows are durable."""
-
-    __slots__ = ("_op_id", "_outcome", "_result", "_writes")
-
-    def __init__(self, writes: RemoteWrites, op_id: str, outcome: PendingReply, result: WriteResult) -> None:
-        self._writes = writes
-        self._op_id = op_id
-        self._outcome = outcome
-        self._result = result
-
-    def complete(self, failure: BaseException | None) -> None:
-        self._writes.on_durable(self._op_id, self._outcome, self._result, failure)

@@ -15,9 +15,10 @@ import trio
 
 from cratepy import limits
 from cratepy.errors import CopiesBehind, CrateError, DiskFull, OutcomeUnknown, StaleRouting, TooManyRequests
+from cratepy.future import OnDone
 from cratepy.model.catalog.schema import TableDefinition
 from cratepy.model.catalog.table_blocks import check_blocks
-from cratepy.shards.primary.durability import Durability, Waiter
+from cratepy.shards.primary.durability import Durability
 from cratepy.storage.operations import WriteBatch, WriteResult
 from cratepy.storage.rows.tuple_rows import TupleRow
 from cratepy.storage.shard import Shard
@@ -158,8 +159,8 @@ class PrimaryWriter:
         except CrateError as error:
             raise as_outcome_unknown(error) from error
 
-    def when_durable(self, copy: Shard, position: int, waiter: Waiter) -> None:
-        """Complete ``waiter`` once a translog position is durable. See `Durability.when_durable`."""
+    def when_durable(self, copy: Shard, position: int, waiter: OnDone) -> None:
+        """Call ``waiter`` once a translog position is durable. See `Durability.when_durable`."""
         self._durability.when_durable(copy, position, waiter)
 
     async def _wait_for_capacity(self, copy: Shard, *, is_small: bool) -> None:

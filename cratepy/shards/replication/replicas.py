@@ -11,14 +11,15 @@ from __future__ import annotations
 import logging
 from collections.abc import AsyncIterator, Awaitable, Callable
 from contextlib import asynccontextmanager
+from functools import partial
 from typing import TYPE_CHECKING
 
 import trio
 
 from cratepy import limits
 from cratepy.clock import Clock
-from cratepy.cluster.transport.pending_reply import PendingReply
 from cratepy.errors import CrateError, RequestTimeout, StaleRouting
+from cratepy.future import Future
 from cratepy.model.catalog.schema import TableDefinition
 from cratepy.model.cluster.partitions import full_definition
 from cratepy.model.cluster.state import ClusterState, ShardRouting
@@ -249,7 +250,7 @@ class ReplicaHost:
         table = state.tables.get(replica.table_uuid)
         return None if table is None else full_definition(state, table)
 
-    def _on_replicate(self, _source: str, request: ReplicateOperations) -> PendingReply | Awaitable[Reply]:
+    def _on_replicate(self, _source: str, request: ReplicateOperations) -> Future[Reply] | Awaitable[Reply]:
         """Handle a batch of operations.
 
         A small batch is logged inline and acknowledged once durable. Anything else goes to a task.
@@ -267,13 +268,14 @@ class ReplicaHost:
         if not is_inline:
             return self._apply_operations(request)
         assert copy is not None
-        reply = PendingReply()
+        reply: Future[Reply] = Future()
         try:
             position = _log_operations(copy, request)
             if request.frame is None:
                 reply.complete(_make_acknowledgement(copy, copy.replication.logged_seq_no))
             else:
-                self._durability.when_durable(copy, position, _PendingAcknowledgement(copy, replica, reply))
+                done = partial(_acknowledge, copy, replica, copy.replication.logged_seq_no, reply)
+                self._durability.when_durable(copy, position, done)
         except _REPLICATION_ERRORS as error:
             reply.complete(_make_error_reply(replica, error))
         return reply
@@ -409,23 +411,15 @@ class ReplicaHost:
             await self._workers.run_file_io(before.close)
 
 
-class _PendingAcknowledgement:
-    """A durability callback that acknowledges logged operations to the primary once they are on disk."""
-
-    __slots__ = ("_copy", "_last_seq_no", "_replica", "_reply")
-
-    def __init__(self, copy: Shard, replica: ReplicaId, reply: PendingReply) -> None:
-        self._copy = copy
-        self._last_seq_no = copy.replication.logged_seq_no
-        self._replica = replica
-        self._reply = reply
-
-    def complete(self, failure: BaseException | None) -> None:
-        if failure is None:
-            self._reply.complete(_make_acknowledgement(self._copy, self._last_seq_no))
-        else:
-            assert isinstance(failure, Exception)
-            self._reply.complete(_make_failure_reply(self._replica, failure))
+def _acknowledge(
+    copy: Shard, replica: ReplicaId, last_seq_no: int, reply: Future[Reply], failure: BaseException | None
+) -> None:
+    """Acknowledge logged operations to the primary once they are on disk, or report why they never will be."""
+    if failure is None:
+        reply.complete(_make_acknowledgement(copy, last_seq_no))
+    else:
+        assert isinstance(failure, Exception)
+        reply.complete(_make_failure_reply(replica, failure))
 
 
 def _is_small(frame: LogBatch | None) -> bool:

@@ -21,7 +21,6 @@ import trio.testing
 
 from cratepy.clock import FakeClock
 from cratepy.cluster.metadata.commands import apply
-from cratepy.cluster.transport.pending_reply import PendingReply
 from cratepy.errors import (
     Condition,
     CrateError,
@@ -36,6 +35,7 @@ from cratepy.execution.scan.row_reader import RowReader
 from cratepy.execution.scan.table_counts import TableCounts
 from cratepy.execution.writes.routing.pending import Outcome
 from cratepy.execution.writes.write_service import WriteService
+from cratepy.future import Future
 from cratepy.model.catalog.names import RelationName
 from cratepy.model.catalog.schema import CheckConstraint, ColumnDefinition, TableDefinition
 from cratepy.model.cluster.commands import AddColumns
@@ -44,7 +44,7 @@ from cratepy.model.plan.expressions import Call, Cast, Column, Expression, Liter
 from cratepy.model.plan.plans import StatementContext
 from cratepy.model.plan.relations import Item
 from cratepy.outbound.access_policy import ExternalAccessPolicy
-from cratepy.protocols.node.messages import MESSAGES
+from cratepy.protocols.node.capabilities import PROTOCOL_LEVEL
 from cratepy.shards.lifecycle.workers import Workers
 from cratepy.shards.primary.durability import Durability
 from cratepy.storage.io.filesystem import AppendFile, FileSystem, RealFileSystem
@@ -181,11 +181,11 @@ class FakeTransport:
         self.handlers[action] = (request_type, handler)
 
     def message_version(self, node_id: str) -> int:
-        return MESSAGES
+        return PROTOCOL_LEVEL
 
-    def request_nowait(self, node_id: str, action: str, request: Any, *, reply_type: Any) -> PendingReply:
+    def request_nowait(self, node_id: str, action: str, request: Any, *, reply_type: Any) -> Future[Any]:
         """Send a request from a background task, and return its pending reply."""
-        reply = PendingReply()
+        reply: Future[Any] = Future()
 
         async def ask() -> None:
             try:
@@ -207,7 +207,7 @@ class FakeTransport:
         request_type, handler = self.network[node_id].handlers[action]
         received = msgspec.msgpack.decode(msgspec.msgpack.encode(request), type=request_type)
         reply = handler(self.node_id, received)
-        if isinstance(reply, PendingReply):
+        if isinstance(reply, Future):
             reply = await reply.wait()
         elif inspect.iscoroutine(reply):
             reply = await reply
@@ -480,7 +480,8 @@ class OutcomeCollector:
         self.are_all = trio.Event()
         self._expected = expected
 
-    def record(self, outcome: Outcome) -> None:
+    def record(self, outcome: Outcome, error: BaseException | None) -> None:
+        assert error is None
         self.outcomes.append(outcome)
         if len(self.outcomes) == self._expected:
             self.are_all.set()

@@ -152,7 +152,7 @@ def test_a_pending_change_is_written_and_reports_its_row_count(tmp_path: Path) -
             collector = OutcomeCollector(len(pending))
             for one in pending:
                 assert one is not None
-                one.when_done(collector.record)
+                one.when_complete(collector.record)
             with trio.fail_after(10):
                 await collector.are_all.wait()
             assert sorted(collector.outcomes) == [0, 0, 1, 1]

@@ -16,14 +16,6 @@ from cratepy.storage.store import ShardStore
 from tests.storage.shards import insert, table
 
 
-class _Outcome:
-    def __init__(self) -> None:
-        self.failures: list[BaseException | None] = []
-
-    def complete(self, failure: BaseException | None) -> None:
-        self.failures.append(failure)
-
-
 def _written(store: ShardStore) -> tuple[Shard, int]:
     copy = store.open_shard(table(), 0, "a", primary_term=1, create=True)
     return copy, copy.write(insert({"a": (1, "x")})).position
@@ -31,7 +23,10 @@ def _written(store: ShardStore) -> tuple[Shard, int]:
 
 def test_the_wait_returns_once_the_write_is_on_disk(tmp_path: Path) -> None:
     store = ShardStore(tmp_path, clock=FakeClock())
-    trio.run(Durability(store).wait, [_written(store)])
+    copy, position = _written(store)
+    assert copy.synced_position < position
+    trio.run(Durability(store).wait, [(copy, position)])
+    assert copy.synced_position >= position
     store.close()
 
 
@@ -46,9 +41,9 @@ def test_a_demoted_primary_acknowledges_nothing(tmp_path: Path, is_synced: bool)
     copy.replication.demote()
     with pytest.raises(OutcomeUnknown):
         trio.run(durability.wait, [(copy, position)])
-    outcome = _Outcome()
-    durability.when_durable(copy, position, outcome)
-    assert isinstance(outcome.failures[0], OutcomeUnknown)
+    failures: list[BaseException | None] = []
+    durability.when_durable(copy, position, failures.append)
+    assert isinstance(failures[0], OutcomeUnknown)
     store.close()
 
 

@@ -153,7 +153,7 @@ def test_a_pending_write_and_its_rejection_are_reported_only_once_durable(tmp_pa
             pending = [service.write_nowait(values_plan([(1, text, 1)], definition), context()) for text in "ab"]
             for one in pending:
                 assert one is not None
-                one.when_done(collector.record)
+                one.when_complete(collector.record)
             await trio.testing.wait_all_tasks_blocked(0.05)
             assert collector.outcomes == []
             disk.may_sync.set()

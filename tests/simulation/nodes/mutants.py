@@ -8,7 +8,7 @@ from typing import Any, Final
 from unittest import mock
 
 from cratepy.cluster.service import ClusterService
-from cratepy.cluster.transport.pending_reply import PendingReply
+from cratepy.future import Future
 from cratepy.shards.primary.remote_writes import RemoteWrites
 from cratepy.shards.replication.replica_messages import ReplicaId
 from cratepy.shards.replication.replicas import ReplicaHost
@@ -38,8 +38,8 @@ def _acknowledges_at_once(self: GlobalCheckpoint, seq_no: int, told: Callable[[B
     told(None)
 
 
-def _forgets(self: RemoteWrites, op_id: str) -> PendingReply:
-    return PendingReply()
+def _forgets(self: RemoteWrites, op_id: str) -> Future[Any]:
+    return Future()
 
 
 #: An (object, attribute, replacement) patch. All patches of a mutant apply together.

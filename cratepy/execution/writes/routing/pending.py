@@ -1,6 +1,6 @@
 """Defines single-row writes that are in flight without a task waiting for them.
 
-The row is either in the translog of a local primary or on its way to a remote one. The caller's callback receives the
+The row is either in the translog of a local primary or on its way to a remote one. The caller's future receives the
 outcome, a row count or an error, once it is durable on all required copies. That is all that most writes need.
 
 If the primary is lost in the meantime, the outcome is `InDoubt` and a task must resolve it. If nothing was written,
@@ -11,14 +11,11 @@ general path, which waits and retries.
 from __future__ import annotations
 
 from collections.abc import Awaitable, Callable
-from typing import Protocol
 
-import trio
-
-from cratepy.cluster.transport.pending_reply import PendingReply
 from cratepy.errors import CrateError, PeerUnavailable, RequestTimeout, StaleRouting
 from cratepy.execution.writes.routing.attempts import check_write_reply
 from cratepy.execution.writes.routing.shard_batches import ShardBatch
+from cratepy.future import Future
 from cratepy.records import dataclass
 from cratepy.shards.primary.write_requests import ShardWritten
 from cratepy.shards.primary.writer import PrimaryWriter, as_outcome_unknown
@@ -41,88 +38,54 @@ class InDoubt:
 
 
 Outcome = RowWriteResult | InDoubt
-OutcomeCallback = Callable[[Outcome], None]
+#: A single-row write in flight. It always completes with an outcome, never with an error.
+PendingWrite = Future[Outcome]
 
 
-class PendingWrite(Protocol):
-    """A single-row write in flight, which reports its outcome to a callback."""
+def pending_local_write(
+    primary: PrimaryWriter, copy: Shard, position: int, outcome: int | CrateError, resolve: Resolver | None
+) -> PendingWrite:
+    """Return a future that has ``outcome`` once a local primary's translog is durable up to ``position``.
 
-    def when_done(self, done: OutcomeCallback) -> None:
-        """Register the only callback for the outcome. It is called on the event loop, possibly before this returns."""
-
-
-class PendingLocalWrite:
-    """A single-row write to a local primary that waits for durability.
-
-    A rejection waits too, because the row that caused it may not be durable yet.
+    A rejection waits too, because the row that caused it may not be durable yet. If the wait fails, the write is in
+    doubt. ``resolve`` is None if no other shard copy could determine a lost outcome.
     """
+    pending: PendingWrite = Future()
 
-    __slots__ = ("_done", "_primary", "_resolve", "copy", "outcome", "position")
-
-    def __init__(
-        self, primary: PrimaryWriter, copy: Shard, position: int, outcome: int | CrateError, resolve: Resolver | None
-    ) -> None:
-        """Track a write up to translog ``position``.
-
-        ``resolve`` is None if no other shard copy could determine a lost outcome.
-        """
-        self.copy = copy
-        self.position = position
-        #: Valid only once the position is durable.
-        self.outcome = outcome
-        self._primary = primary
-        self._resolve = resolve
-
-    def when_done(self, done: OutcomeCallback) -> None:
-        self._done = done
-        try:
-            self._primary.when_durable(self.copy, self.position, self)
-        except CrateError as error:
-            self.complete(error)
-
-    def complete(self, failure: BaseException | None) -> None:
-        """Report the outcome once the position is durable, or report the write as in doubt if the wait failed."""
+    def on_durable(failure: BaseException | None) -> None:
         if failure is None:
-            self._done(self.outcome)
-        elif self._resolve is not None:
-            self._done(InDoubt(self._resolve))
+            pending.complete(outcome)
+        elif resolve is not None:
+            pending.complete(InDoubt(resolve))
         else:
             assert isinstance(failure, CrateError), "a failed sync is reported as a CrateError"
-            self._done(as_outcome_unknown(failure))
+            pending.complete(as_outcome_unknown(failure))
+
+    try:
+        primary.when_durable(copy, position, on_durable)
+    except CrateError as error:
+        on_durable(error)
+    return pending
 
 
-class PendingRemoteWrite:
-    """A single-row write that was sent to a primary on another node and waits for the reply."""
+def pending_remote_write(
+    shard_batch: ShardBatch, node_id: str, reply: Future[ShardWritten], outcome_of: OutcomeOf, resolve: Resolver
+) -> PendingWrite:
+    """Return a future for the outcome of a single-row write that was sent to a primary on another node."""
 
-    __slots__ = ("_done", "_node_id", "_outcome_of", "_reply", "_resolve", "_shard_batch")
-
-    def __init__(
-        self, shard_batch: ShardBatch, node_id: str, reply: PendingReply, outcome_of: OutcomeOf, resolve: Resolver
-    ) -> None:
-        self._shard_batch = shard_batch
-        self._node_id = node_id
-        self._reply = reply
-        self._outcome_of = outcome_of
-        self._resolve = resolve
-
-    def when_done(self, done: OutcomeCallback) -> None:
-        self._done = done
-        self._reply.when_complete(self._on_reply)
-
-    def _on_reply(self, reply: ShardWritten, error: BaseException | None) -> None:
+    def to_outcome(written: ShardWritten, error: BaseException | None) -> Outcome:
         try:
             if error is not None:
                 raise error
-            outcome: Outcome = self._outcome_of(
-                bool(check_write_reply(reply, self._shard_batch, self._node_id).failures)
-            )
+            return outcome_of(bool(check_write_reply(written, shard_batch, node_id).failures))
         except (PeerUnavailable, RequestTimeout):
-            outcome = InDoubt(self._resolve)
+            return InDoubt(resolve)
         except StaleRouting:
-            outcome = None
+            return None
         except CrateError as refusal:
-            outcome = refusal
-        self._done(outcome)
+            return refusal
+
+    return reply.then(to_outcome)
 
 
 async def resolve_as_not_written() -> None:
@@ -143,15 +106,7 @@ async def try_single_row_write(begin: Callable[[], PendingWrite | None]) -> int 
         return None
     if pending is None:
         return None
-    is_done, outcomes = trio.Event(), list[Outcome]()
-
-    def done(outcome: Outcome) -> None:
-        outcomes.append(outcome)
-        is_done.set()
-
-    pending.when_done(done)
-    await is_done.wait()
-    return await resolve_outcome(outcomes[0])
+    return await resolve_outcome(await pending.wait())
 
 
 async def resolve_outcome(outcome: Outcome) -> int | None:

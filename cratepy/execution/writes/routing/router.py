@@ -26,10 +26,10 @@ from cratepy.execution.writes.routing.attempts import (
 )
 from cratepy.execution.writes.routing.pending import (
     OutcomeOf,
-    PendingLocalWrite,
-    PendingRemoteWrite,
     PendingWrite,
     RowWriteResult,
+    pending_local_write,
+    pending_remote_write,
 )
 from cratepy.execution.writes.routing.shard_batches import (
     Kind,
@@ -194,7 +194,7 @@ class WriteRouter:
         )
         if reply is None:
             return None
-        return PendingRemoteWrite(
+        return pending_remote_write(
             shard_batch,
             target.node_id,
             reply,
@@ -241,12 +241,12 @@ class WriteRouter:
         if outcome is None:
             return None
         if not op_id:
-            return PendingLocalWrite(self._primary, copy, position, outcome, None)
+            return pending_local_write(self._primary, copy, position, outcome, None)
         shard_batch, sent_at = (
             _single_row_batch(definition, copy.shard, kind, id, row, expected),
             self._clock.monotonic(),
         )
-        return PendingLocalWrite(
+        return pending_local_write(
             self._primary,
             copy,
             position,
