@@ -22,7 +22,7 @@ from tests.crash.session import Session, Setup, Step, Write, draw_setup, draw_st
 
 _STEPS: Final = 14
 #: Calls that need space on the disk.
-_TAKING: Final = frozenset({"write", "create", "make_directory", "reserve", "link"})
+_TAKING: Final = frozenset({"write", "create", "make_directory", "reserve"})
 #: The fault kinds, each as (errno, number of consecutive calls that fail).
 _FAULT_KINDS: Final = (
     (errno.EIO, 1),

@@ -75,7 +75,7 @@ def main() -> None:
             if name == "write":
                 position = result.position
             elif name == "write_row" and result is not None:
-                position = result
+                position, _ = result
         except Exception as error:
             result = RuntimeError(f"{type(error).__name__}: {error}")
         _answer(result)

@@ -227,18 +227,21 @@ def test_opening_a_file_waits_for_a_free_descriptor(tmp_path: Path, descriptors:
         file.write(b"x")
         file.close()
 
-    for use in (
-        write,
-        lambda: files.append(path).close(),
-        lambda: files.read(path),
-        lambda: files.map(path),
-        lambda: list(files.chunks(path, 1)),
-        lambda: files.names(tmp_path),
-        lambda: files.sync_directory(tmp_path),
-        lambda: files.remove_tree(tmp_path),
+    for use, expected in (
+        (write, None),
+        (lambda: files.append(path).close(), None),
+        (lambda: files.read(path), b"x"),
+        (lambda: files.map(path).to_pybytes(), b"x"),
+        (lambda: list(files.chunks(path, 1)), [b"x"]),
+        (lambda: list(files.names(tmp_path)), ["file"]),
+        (lambda: files.sync_directory(tmp_path), None),
+        (lambda: files.remove_tree(tmp_path), None),
     ):
         descriptors(3)
-        use()
+        assert use() == expected
+        # This fails if the operation has not used up the three refusals.
+        os.close(os.open(os.devnull, os.O_RDONLY))
+    assert not tmp_path.exists()
 
 
 def test_a_shard_without_free_descriptors_defers_maintenance_and_loses_nothing(

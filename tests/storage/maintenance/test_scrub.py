@@ -34,25 +34,6 @@ def test_a_healthy_copy_is_read_completely(tmp_path: Path) -> None:
     assert shard.failure is None
 
 
-def changed_byte_is_found(shard: Shard, path: Path, position: int) -> None:
-    """Flip a byte, check that scrubbing detects it, and restore it."""
-    changed = bytearray(path.read_bytes())
-    changed[position] ^= 4
-    # Modify it in place, because the copy has the file open and mapped.
-    with path.open("r+b") as file:
-        file.write(changed)
-    with pytest.raises(ShardFailed, match=path.name):
-        shard.scrub()
-    assert shard.failure is not None
-    assert path.name in shard.failure
-    with pytest.raises(ShardFailed):
-        shard.get(["k0-0"], ["c1"])
-    shard.close()
-    changed[position] ^= 4
-    with path.open("r+b") as file:
-        file.write(changed)
-
-
 def test_a_changed_byte_in_any_durable_file_fails_the_copy_with_its_name(tmp_path: Path) -> None:
     sound = shard_with_everything(tmp_path / "sound")
     names = [path.relative_to(tmp_path / "sound") for path in (tmp_path / "sound").rglob("*") if path.is_file()]
@@ -100,9 +81,13 @@ def test_a_missing_file_is_corruption_unless_a_flush_removed_it(tmp_path: Path) 
 
 def test_unsynced_translog_records_are_not_reported_as_corruption(tmp_path: Path) -> None:
     shard = shard_with_everything(tmp_path / "s")
+    durable_bytes = shard.scrub()
     for number in range(100):
         shard.write(insert({f"unsynced-{number}": (number, "")}))
-    shard.scrub()
+    assert shard.scrub() == durable_bytes
+    assert shard.failure is None
+    shard.sync()
+    assert shard.scrub() > durable_bytes
 
 
 def test_a_closed_copy_is_not_scrubbed(tmp_path: Path) -> None:

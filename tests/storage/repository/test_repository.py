@@ -69,8 +69,9 @@ def test_a_copy_restored_from_a_repository_has_all_rows(tmp_path: Path) -> None:
         assert file.name in wanted
         fetch_file(store, file, incoming, pace=_free)
     incoming.finish(file_id=bytes(16))
-    assert (tmp_path / "copy" / "c" / "manifest").exists()
-    assert len(scanned(shard)) == 898
+    rows = scanned(open_shard(tmp_path / "copy" / "c", create=False))
+    assert len(rows) == 898
+    assert rows == scanned(shard)
 
 
 def test_a_file_that_is_corrupt_on_disk_is_not_uploaded(tmp_path: Path) -> None:

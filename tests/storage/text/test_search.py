@@ -214,7 +214,6 @@ def test_scores_over_several_fields_follow_the_match_type_and_its_options(tmp_pa
 
 
 def test_cross_fields_matches_words_in_different_fields(tmp_path: Path) -> None:
-    columns = (("f", TEXT), ("l", TEXT))
     definition = fulltext()
     base = definition.columns[1]
     first, last = (msgspec.structs.replace(base, oid=oid, name=name) for oid, name in ((1, "f"), (2, "l")))
@@ -227,7 +226,6 @@ def test_cross_fields_matches_words_in_different_fields(tmp_path: Path) -> None:
     query = MatchQuery(sources=both, text="will smith", kind="cross_fields", options=(("operator", "and"),))
     assert found(shard, query) == ["a"]
     assert found(shard, MatchQuery(sources=both, text="will smith", options=(("operator", "and"),))) == []
-    assert len(columns) == 2
 
 
 def test_a_named_index_covers_columns_arrays_and_subcolumns(tmp_path: Path) -> None:
@@ -295,8 +293,9 @@ def test_unusual_texts_can_be_indexed_and_searched(tmp_path: Path, text: str) ->
     short = " ".join(words(text)[:50])
     assert found(shard, match(short)) == (["a"] if short else [])
     assert found(shard, match(short, kind="phrase"), limit=10) == (["a"] if short else [])
-    assert found(shard, TermsQuery(source="c3", values=(text,))) == (["a"] if len(text.encode()) <= 65_000 else [])
-    assert found(shard, match(text[:60_000], ("fuzziness", "2"), source="c3"), limit=10) is not None
+    whole = ["a"] if len(text.encode()) <= 65_000 else []
+    assert found(shard, TermsQuery(source="c3", values=(text,))) == whole
+    assert found(shard, match(text[:60_000], ("fuzziness", "2"), source="c3"), limit=10) == (whole if text else [])
 
 
 def test_hits_are_estimated_from_frequencies(tmp_path: Path) -> None:
