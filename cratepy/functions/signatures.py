@@ -23,18 +23,10 @@ from typing import Any, Final, cast
 
 from cratepy.model.plan.expressions import Call
 from cratepy.records import dataclass
-from cratepy.types.cast_rules import can_cast
-from cratepy.types.data_types import (
-    INT2VECTOR,
-    TYPE_FACTS,
-    TYPE_NAMES,
-    DataType,
-    TypeKind,
-    array_of,
-    common_type,
-    innermost,
-)
+from cratepy.types.cast_rules import can_cast, common_type
+from cratepy.types.data_types import INT2VECTOR, TYPE_FACTS, DataType, TypeKind, array_of, innermost
 from cratepy.types.numeric_bounds import bounded_argument
+from cratepy.types.registry import TYPE_NAMES
 
 #: Chooses a SQL template by the argument and result types, or returns None if there is none for them.
 TemplateChooser = Callable[[tuple[DataType, ...], DataType], str | None]

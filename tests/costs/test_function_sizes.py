@@ -24,8 +24,9 @@ from cratepy.functions.registry import SCALARS, can_cast, declaration_of, resolv
 from cratepy.functions.signatures import Declaration
 from cratepy.model.plan.expressions import Call, Cast, Literal
 from cratepy.types.casts import convert, try_convert
-from cratepy.types.data_types import INTEGER, JSONB, NUMERIC, OBJECT, TEXT, TYPE_NAMES, DataType, array_of
+from cratepy.types.data_types import INTEGER, JSONB, NUMERIC, OBJECT, TEXT, DataType, array_of
 from cratepy.types.memory_checks import value_bytes_max
+from cratepy.types.registry import TYPE_NAMES
 from cratepy.types.value_sizes import value_bytes
 from tests.costs.allocations import measure, small_node
 from tests.costs.calls import SIZE, calls_of, values_of

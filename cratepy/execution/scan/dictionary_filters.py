@@ -23,8 +23,8 @@ from cratepy.model.plan.relations import ExchangeInput, Filter, Relation
 from cratepy.model.plan.walk import conjunction, has_columns, subexpressions
 from cratepy.storage.operations import ColumnRange
 from cratepy.storage.segment.encoding import is_fixed_width
-from cratepy.types.arrow import MS_PER_DAY
 from cratepy.types.data_types import DataType, TypeKind
+from cratepy.types.temporal import TICKS_PER_DAY
 
 #: The most intervals of passing codes that are tested by comparison, which is twenty times as fast as a table lookup.
 _INTERVALS_MAX: Final = 8
@@ -171,7 +171,7 @@ def _mask_by_range(blocks: Sequence[BlockRows], wanted: ColumnRange, block_index
     )
 
     def bound(value: float) -> float:
-        return value / MS_PER_DAY if pa.types.is_date32(column.type) else np.float64(value) if is_float else value
+        return value / TICKS_PER_DAY if pa.types.is_date32(column.type) else np.float64(value) if is_float else value
 
     if low is None or high is None:
         flags: np.ndarray = values <= bound(high) if high is not None else values >= bound(low or 0)

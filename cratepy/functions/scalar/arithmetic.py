@@ -22,15 +22,8 @@ from cratepy.types import intervals
 from cratepy.types.arrow import DECIMAL128_DIGITS_MAX, decimal_name
 from cratepy.types.data_types import INTEGER_DIGITS, DataType, TypeKind, decimal_digits
 from cratepy.types.sortable_numbers import WHOLE_DIGITS_MAX, out_of_range
-from cratepy.types.values import (
-    DAY_MS,
-    EXACT_CONTEXT,
-    checked_date,
-    checked_integer,
-    decimal_of,
-    float32,
-    numeric_text,
-)
+from cratepy.types.temporal import TICKS_PER_DAY
+from cratepy.types.values import EXACT_CONTEXT, checked_date, checked_integer, decimal_of, float32, numeric_text
 
 _SAME_TYPE_SIGNATURES: Final = (
     "integer,integer -> integer",
@@ -198,7 +191,7 @@ def _date_and_days_row(symbol: str, arguments: tuple[DataType, ...]) -> Callable
     """Return the row function that adds days to a date or subtracts them from it."""
 
     def moved(date: int, days: int) -> int:
-        return checked_date(date + days * DAY_MS)
+        return checked_date(date + days * TICKS_PER_DAY)
 
     if symbol == "-":
         return lambda date, days: moved(date, -days)

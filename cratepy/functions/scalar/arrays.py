@@ -16,7 +16,8 @@ from cratepy.functions.scalar.array_kernels import array_length_kernel, lengths,
 from cratepy.functions.scalar.operators import array_depth
 from cratepy.functions.signatures import Declaration, signatures
 from cratepy.types.data_types import DataType, TypeKind
-from cratepy.types.values import checked_integer, decimal_of, exact_sum, numeric_text, order_key
+from cratepy.types.ordering import order_key
+from cratepy.types.values import checked_integer, decimal_of, exact_sum, numeric_text
 
 _INDEX_MAX: Final = 2_147_483_647
 _NULL_KEY: Final = ("null",)

@@ -25,7 +25,19 @@ from cratepy.functions.signatures import Declaration, Volatility, signatures
 from cratepy.model.plan.expressions import Call, Literal
 from cratepy.types import intervals
 from cratepy.types.data_types import DataType, TypeKind
-from cratepy.types.intervals import DAY_MS, civil_from_days, days_from_civil
+from cratepy.types.temporal import (
+    MICROS_PER_TICK,
+    TICKS_PER_DAY,
+    TICKS_PER_HOUR,
+    TICKS_PER_MILLISECOND,
+    TICKS_PER_MINUTE,
+    TICKS_PER_SECOND,
+    YEAR_1,
+    YEAR_10000,
+    civil_from_days,
+    days_from_civil,
+    interval_length,
+)
 from cratepy.types.values import checked_integer
 
 #: The start of the year 10000 in seconds. A float this large that is compared with a timestamp means milliseconds.
@@ -47,15 +59,15 @@ def _date_field(compute: Callable[[int, int, int, int], int]) -> Callable[[int],
     """Return a function that extracts a field from a timestamp by calling ``compute(year, month, day, epoch_day)``."""
 
     def extract(timestamp: int) -> int:
-        days = timestamp // DAY_MS
+        days = timestamp // TICKS_PER_DAY
         return compute(*civil_from_days(days), days)
 
     return extract
 
 
-def _time_field(unit_ms: int, modulus: int) -> Callable[[int], int]:
-    """Return a function that extracts a time-of-day field, whose unit is ``unit_ms``, from a timestamp."""
-    return lambda timestamp: timestamp % DAY_MS // unit_ms % modulus
+def _time_field(unit_ticks: int, modulus: int) -> Callable[[int], int]:
+    """Return a function that extracts a time-of-day field, whose unit is ``unit_ticks``, from a timestamp."""
+    return lambda timestamp: timestamp % TICKS_PER_DAY // unit_ticks % modulus
 
 
 _FROM_TIMESTAMP: Final[dict[str, Callable[[int], int]]] = {
@@ -67,9 +79,9 @@ _FROM_TIMESTAMP: Final[dict[str, Callable[[int], int]]] = {
     "day": _date_field(lambda _y, _m, day, _n: day),
     "day_of_week": _date_field(lambda _y, _m, _d, number: (number + _EPOCH_WEEKDAY) % 7 + 1),
     "day_of_year": _date_field(lambda year, _m, _d, number: number - days_from_civil(year, 1, 1) + 1),
-    "hour": _time_field(3_600_000, 24),
-    "minute": _time_field(60_000, 60),
-    "second": _time_field(1_000, 60),
+    "hour": _time_field(TICKS_PER_HOUR, 24),
+    "minute": _time_field(TICKS_PER_MINUTE, 60),
+    "second": _time_field(TICKS_PER_SECOND, 60),
 }
 
 
@@ -88,9 +100,9 @@ _FROM_INTERVAL: Final[dict[str, Callable[[list[int]], int]]] = {
     "quarter": lambda value: _signed_component(value[0], 1, 12) // 3,
     "month": lambda value: _signed_component(value[0], 1, 12),
     "day": lambda value: value[1],
-    "hour": lambda value: _divide_truncating(value[2], 3_600_000),
-    "minute": lambda value: _signed_component(value[2], 60_000, 60),
-    "second": lambda value: _signed_component(value[2], 1_000, 60),
+    "hour": lambda value: _divide_truncating(value[2], TICKS_PER_HOUR),
+    "minute": lambda value: _signed_component(value[2], TICKS_PER_MINUTE, 60),
+    "second": lambda value: _signed_component(value[2], TICKS_PER_SECOND, 60),
 }
 #: The fields for which the engine's date_part gives the same result, with their names there.
 _NATIVE_PARTS: Final = {
@@ -137,15 +149,15 @@ def _epoch_row(arguments: tuple[DataType, ...], _result: DataType) -> Callable[.
             _divide_truncating(value[0], 12) * _YEAR_S
             + _signed_component(value[0], 1, 12) * _MONTH_S
             + value[1] * 86_400
-            + value[2] / 1000
+            + value[2] / TICKS_PER_SECOND
         )
-    return lambda timestamp: timestamp / 1000
+    return lambda timestamp: timestamp / TICKS_PER_SECOND
 
 
 def _epoch_arrow(arguments: tuple[DataType, ...], result: DataType) -> Callable[..., Any] | None:
     if arguments[0].kind == TypeKind.INTERVAL:
         return interval_seconds
-    return time_kernel(lambda values: values / 1000, 0)(arguments, result)
+    return time_kernel(lambda values: values / TICKS_PER_SECOND, 0)(arguments, result)
 
 
 # --- truncating ------------------------------------------------------------------------------------------------------
@@ -154,18 +166,18 @@ def _epoch_arrow(arguments: tuple[DataType, ...], result: DataType) -> Callable[
 def _start_of_month(days: int, months: int) -> int:
     """Return the timestamp at which the period of ``months`` months that contains this epoch day starts."""
     year, month, _ = civil_from_days(days)
-    return days_from_civil(year, (month - 1) // months * months + 1, 1) * DAY_MS
+    return days_from_civil(year, (month - 1) // months * months + 1, 1) * TICKS_PER_DAY
 
 
 _TRUNCATE: Final[dict[str, Callable[[int], int]]] = {
-    "second": lambda value: value - value % 1_000,
-    "minute": lambda value: value - value % 60_000,
-    "hour": lambda value: value - value % 3_600_000,
-    "day": lambda value: value - value % DAY_MS,
-    "week": lambda value: (value // DAY_MS - (value // DAY_MS + _EPOCH_WEEKDAY) % 7) * DAY_MS,
-    "month": lambda value: _start_of_month(value // DAY_MS, 1),
-    "quarter": lambda value: _start_of_month(value // DAY_MS, 3),
-    "year": lambda value: _start_of_month(value // DAY_MS, 12),
+    "second": lambda value: value - value % TICKS_PER_SECOND,
+    "minute": lambda value: value - value % TICKS_PER_MINUTE,
+    "hour": lambda value: value - value % TICKS_PER_HOUR,
+    "day": lambda value: value - value % TICKS_PER_DAY,
+    "week": lambda value: (value // TICKS_PER_DAY - (value // TICKS_PER_DAY + _EPOCH_WEEKDAY) % 7) * TICKS_PER_DAY,
+    "month": lambda value: _start_of_month(value // TICKS_PER_DAY, 1),
+    "quarter": lambda value: _start_of_month(value // TICKS_PER_DAY, 3),
+    "year": lambda value: _start_of_month(value // TICKS_PER_DAY, 12),
 }
 
 
@@ -214,7 +226,7 @@ def _truncate_in_zone(values: Any, unit: str, name: str) -> Any:
 
 def _date_bins(values: Any, step: list[int], origin: int) -> Any:
     """Apply date_bin to a NumPy array of timestamps. Return None if the step needs the row function."""
-    width = abs(step[1] * DAY_MS + step[2])
+    width = abs(step[1] * TICKS_PER_DAY + step[2])
     return None if step[0] or not 0 < width < 2**60 else values - (values - origin % width) % width
 
 
@@ -222,7 +234,7 @@ def _date_bin(step: list[int], timestamp: int, origin: int) -> int:
     months, days, milliseconds = step
     if months:
         raise SQLParseError("Cannot use intervals containing months or years")
-    width = abs(days * DAY_MS + milliseconds)
+    width = abs(days * TICKS_PER_DAY + milliseconds)
     if width == 0:
         raise SQLParseError("Interval cannot be zero")
     return checked_integer(origin + (timestamp - origin) // width * width, TypeKind.BIGINT)
@@ -259,13 +271,13 @@ def time_zone(name: str, message: str) -> datetime.tzinfo:
 
 _EPOCH: Final = datetime.datetime(1970, 1, 1)
 #: Timestamps outside this range use the UTC offset at its nearest end.
-_FIRST_MS: Final = -62_135_596_800_000 + DAY_MS
-_LAST_MS: Final = 253_402_300_799_999 - DAY_MS
+_FIRST_ZONED: Final = YEAR_1 + TICKS_PER_DAY
+_LAST_ZONED: Final = YEAR_10000 - 1 - TICKS_PER_DAY
 
 
 def to_local(timestamp: int, zone: datetime.tzinfo) -> int:
     """Convert a UTC timestamp to the zone's wall-clock time, also in epoch milliseconds."""
-    near = min(max(timestamp, _FIRST_MS), _LAST_MS)
+    near = min(max(timestamp, _FIRST_ZONED), _LAST_ZONED)
     moment = (_EPOCH + datetime.timedelta(milliseconds=near)).replace(tzinfo=datetime.UTC)
     offset = moment.astimezone(zone).utcoffset()
     assert offset is not None
@@ -278,7 +290,7 @@ def from_local(local: int, zone: datetime.tzinfo, *, is_second: bool = False) ->
     A time in a daylight-saving gap uses the offset before the gap. For a time that occurs twice, ``is_second`` selects
     the later occurrence.
     """
-    near = min(max(local, _FIRST_MS), _LAST_MS)
+    near = min(max(local, _FIRST_ZONED), _LAST_ZONED)
     moment = (_EPOCH + datetime.timedelta(milliseconds=near)).replace(tzinfo=zone, fold=int(is_second))
     offset = moment.utcoffset()
     assert offset is not None
@@ -291,7 +303,7 @@ def offset_change_ms(name: str, timestamp: int) -> int:
         zone = time_zone(name, "{}")
     except SQLParseError:
         return 0
-    moments = range(timestamp - 2 * DAY_MS, timestamp + 2 * DAY_MS + 1, DAY_MS)
+    moments = range(timestamp - 2 * TICKS_PER_DAY, timestamp + 2 * TICKS_PER_DAY + 1, TICKS_PER_DAY)
     offsets = [to_local(moment, zone) - moment for moment in moments]
     return max(offsets) - min(offsets)
 
@@ -301,7 +313,7 @@ def _time_of_float(number: Any) -> Any:
     if isinstance(number, list):
         return [None if item is None else _time_of_float(item) for item in number]
     if abs(number) < FLOAT_SECONDS_MAX:
-        return math.floor(decimal.Decimal(repr(number)) * 1_000)
+        return math.floor(decimal.Decimal(repr(number)) * TICKS_PER_SECOND)
     # NaN is greater than every number.
     return math.floor(max(-(2**63), number)) if number < 2**63 else 2**63 - 1
 
@@ -325,7 +337,7 @@ def _timezone_arrow(arguments: tuple[DataType, ...], result: DataType) -> Callab
 
 def _now(context: Any, precision: int | None = None) -> int:
     """Return the statement's start time, truncated to ``precision`` fractional digits."""
-    now: int = context.now_ms
+    now: int = context.now_ms * TICKS_PER_MILLISECOND
     if precision is None:
         return now
     if not 0 <= precision <= 3:
@@ -337,14 +349,14 @@ def _now(context: Any, precision: int | None = None) -> int:
 def _current_time(context: Any, precision: int | None = None) -> list[int]:
     if precision is not None and not 0 <= precision <= 6:
         raise SQLParseError("precision must be between [0..6]")
-    micros = context.now_ms % DAY_MS * 1000
+    micros = context.now_ms * TICKS_PER_MILLISECOND % TICKS_PER_DAY * MICROS_PER_TICK
     unit = 10 ** (6 - (6 if precision is None else precision))
     return [micros - micros % unit, 0]
 
 
 def _age(context: Any, left: int, right: int | None = None) -> list[int]:
     if right is None:
-        today = context.now_ms - context.now_ms % DAY_MS
+        today = context.now_ms * TICKS_PER_MILLISECOND - context.now_ms * TICKS_PER_MILLISECOND % TICKS_PER_DAY
         return intervals.age(today, left)
     return intervals.age(left, right)
 
@@ -443,7 +455,9 @@ DECLARATIONS: Final[tuple[Declaration, ...]] = (
         name="current_date",
         aliases=("curdate",),
         signatures=signatures("-> date"),
-        row=lambda context: context.now_ms - context.now_ms % DAY_MS,
+        row=lambda context: (
+            context.now_ms * TICKS_PER_MILLISECOND - context.now_ms * TICKS_PER_MILLISECOND % TICKS_PER_DAY
+        ),
         takes_context=True,
         volatility=Volatility.STABLE,
     ),
@@ -457,7 +471,7 @@ DECLARATIONS: Final[tuple[Declaration, ...]] = (
     Declaration(
         name="_interval_length",
         signatures=signatures("interval -> bigint"),
-        row=lambda value: value[0] * 30 * DAY_MS + value[1] * DAY_MS + value[2],
+        row=interval_length,
         doc="what intervals are ordered by",
     ),
     Declaration(

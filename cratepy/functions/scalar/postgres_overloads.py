@@ -17,11 +17,11 @@ from cratepy.functions.scalar.text.strings import ENCODERS
 from cratepy.functions.signatures import Declaration, signatures
 from cratepy.types.canonical_strings import bytea_bytes, bytea_text, time_micros, time_text
 from cratepy.types.data_types import BYTEA, TIME, DataType, TypeKind, innermost
+from cratepy.types.ordering import order_key
 from cratepy.types.temporal import (
     MICROS_PER_DAY,
     MICROS_PER_TICK,
 )
-from cratepy.types.values import order_key
 
 _READ: Final[dict[DataType, Callable[[str], Any]]] = {BYTEA: bytea_bytes, TIME: time_micros}
 _WRITE: Final[dict[DataType, Callable[[Any], str]]] = {

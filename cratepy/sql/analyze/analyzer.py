@@ -39,7 +39,8 @@ from cratepy.sql.analyzed_statements import (
 from cratepy.sql.parse import statement_tree, tree
 from cratepy.sql.parse.statement_tree import ParsedStatement
 from cratepy.sql.session_view import SessionView
-from cratepy.types.data_types import BYTEA, TEXT, DataType, array_of, type_oid
+from cratepy.types.data_types import BYTEA, TEXT, DataType, array_of
+from cratepy.types.registry import type_oid
 
 #: Parameters that the client sends as ``bytea`` are read as UTF-8 text if the statement fails to analyze with
 #: ``bytea``.

@@ -35,8 +35,9 @@ from cratepy.storage.segment.numeric_take import BlockPositions
 from cratepy.storage.segment.segment import TAKE_ROWS_MIN, LiveSegment, Segment
 from cratepy.storage.segment.shredding import subcolumn_reader
 from cratepy.storage.segment.stored_blocks import StoredBlock
-from cratepy.types.arrow import MS_PER_DAY, stored_type
+from cratepy.types.arrow import stored_type
 from cratepy.types.data_types import TypeKind
+from cratepy.types.temporal import TICKS_PER_DAY
 
 #: Up to this many ids are looked up one by one; more are looked up as a batch.
 _SINGLE_LOOKUPS_MAX: Final = 128
@@ -292,7 +293,7 @@ def _take_numbers(segment: Segment, source: str, rows: BlockPositions, layout: L
     column = segment.number_column(source, rows)
     if column is None or segment.schema.field(source).type != stored_type(data_type):
         return None
-    return column.values(rows, factor=MS_PER_DAY if data_type.kind == TypeKind.DATE else 1)
+    return column.values(rows, factor=TICKS_PER_DAY if data_type.kind == TypeKind.DATE else 1)
 
 
 def _read_cells(segment: Segment, source: str, rows: list[int], layout: Layout) -> list[Any]:

@@ -13,8 +13,9 @@ from typing import Any, Final
 import msgspec
 import pyarrow as pa
 
-from cratepy.types.arrow import JSON_KINDS, MS_PER_DAY, TEXT_KINDS, from_arrow, stored_type
+from cratepy.types.arrow import JSON_KINDS, TEXT_KINDS, from_arrow, stored_type
 from cratepy.types.data_types import DataType, TypeKind
+from cratepy.types.temporal import TICKS_PER_DAY
 
 CellReader = Callable[[int], Any]
 
@@ -52,7 +53,7 @@ def cell_reader(array: pa.Array, data_type: DataType) -> CellReader:
         reader = _fixed_reader(array, fixed[0], fixed[1])
         if kind == TypeKind.DATE:
             days = reader
-            reader = lambda row: days(row) * MS_PER_DAY  # noqa: E731
+            reader = lambda row: days(row) * TICKS_PER_DAY  # noqa: E731
     elif kind in TEXT_KINDS:
         reader = _text_reader(array, is_json=kind in JSON_KINDS)
     elif kind == TypeKind.BOOLEAN:

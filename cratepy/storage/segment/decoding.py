@@ -26,8 +26,9 @@ from cratepy.storage.segment.encoding import (
     SectionReader,
     is_fixed_width,
 )
-from cratepy.types.arrow import JSON_KINDS, MS_PER_DAY, stored_type
+from cratepy.types.arrow import JSON_KINDS, stored_type
 from cratepy.types.data_types import DataType, TypeKind
+from cratepy.types.temporal import TICKS_PER_DAY
 
 _HEAD_CHARS: Final = KEY_CHARS - TAIL_CHARS
 _LETTERS: Final = np.frombuffer(ALPHABET, np.uint8)
@@ -208,7 +209,7 @@ def _read_unsigned_view(parts: SectionReader, count: int, width: int) -> memoryv
 
 def _number_reader(chunk: ColumnChunk, parts: SectionReader, rows: int, data_type: DataType) -> CellReader:
     """Return a cell reader for a SEQUENCE or FRAME chunk."""
-    base, step, factor = chunk.base, chunk.step, MS_PER_DAY if data_type.kind == TypeKind.DATE else 1
+    base, step, factor = chunk.base, chunk.step, TICKS_PER_DAY if data_type.kind == TypeKind.DATE else 1
     if chunk.encoding is Encoding.SEQUENCE:
         return lambda row: (base + step * row) * factor
     assert chunk.encoding is Encoding.FRAME

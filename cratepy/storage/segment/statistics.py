@@ -17,7 +17,7 @@ import pyarrow as pa
 
 from cratepy.storage.operations import Bounds, ColumnRange, Scalar
 from cratepy.types import lazy_compute as pc
-from cratepy.types.arrow import MS_PER_DAY
+from cratepy.types.temporal import TICKS_PER_DAY
 
 #: The number of characters of a string that a minimum or maximum keeps.
 _TEXT_BOUND_CHARS: Final = 32
@@ -46,7 +46,7 @@ def value_bounds(array: pa.Array) -> tuple[Scalar, Scalar]:
     if pa.types.is_timestamp(arrow_type):
         array = array.view(pa.int64())
     elif pa.types.is_date32(arrow_type):
-        array, factor = array.view(pa.int32()), MS_PER_DAY
+        array, factor = array.view(pa.int32()), TICKS_PER_DAY
     if array.null_count == 0 and pa.types.is_integer(array.type):
         # Arrow's kernel has a fixed overhead of 25 µs.
         values = array.to_numpy()

@@ -67,7 +67,12 @@ from cratepy.types.arrow import arrow_type, from_arrow, is_text
 from cratepy.types.data_types import INTERVAL, NUMERIC, DataType, TypeKind, array_of, decimal_digits
 from cratepy.types.memory_checks import check_result
 from cratepy.types.numeric_bounds import bounded_result
-from cratepy.types.values import decimal_of, numeric_text, order_key
+from cratepy.types.ordering import order_key
+from cratepy.types.temporal import (
+    FRACTION_DIGITS,
+    TICKS_PER_SECOND,
+)
+from cratepy.types.values import decimal_of, numeric_text
 
 #: The memory of one value as a Python object, including its list slot but not the bytes of a string.
 _OBJECT_BYTES: Final = 64
@@ -564,8 +569,8 @@ def _render_frame_bound(bound: FrameBound, ctx: RenderContext, *, has_fractions:
         return kind
     distance = _frame_distance(bound.offset, ctx)
     if isinstance(distance, list):
-        months, days, milliseconds = distance
-        return f"INTERVAL '{months} months {days} days {milliseconds / 1000:.3f} seconds' {kind}"
+        months, days, ticks = distance
+        return f"INTERVAL '{months} months {days} days {ticks / TICKS_PER_SECOND:.{FRACTION_DIGITS}f} seconds' {kind}"
     return f"{format(distance, 'f') if has_fractions else int(distance)} {kind}"
 
 

@@ -90,17 +90,9 @@ from cratepy.model.plan.relations import Item, OutputColumn
 from cratepy.model.plan.walk import has_columns
 from cratepy.records import dataclass
 from cratepy.types.arrow import arrow_type, is_text
+from cratepy.types.cast_rules import common_type
 from cratepy.types.casts import convert, try_convert
-from cratepy.types.data_types import (
-    NUMERIC,
-    TEXT,
-    DataType,
-    TypeKind,
-    array_of,
-    common_type,
-    decimal_digits,
-    numeric_of,
-)
+from cratepy.types.data_types import NUMERIC, TEXT, DataType, TypeKind, array_of, decimal_digits, numeric_of
 from cratepy.types.memory_checks import row_bytes_max
 from cratepy.types.value_sizes import value_bytes
 

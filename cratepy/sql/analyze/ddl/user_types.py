@@ -20,7 +20,8 @@ from cratepy.sql.analyze.context import Context
 from cratepy.sql.analyze.expression.coercion import resolve_type_name
 from cratepy.sql.analyze.expression.storable import check_composite
 from cratepy.sql.parse.statement_tree import AddLabelNode, CreateTypeNode, DropNode
-from cratepy.types.data_types import TYPE_NAMES, DataType, Field, NamedType, TypeKind, type_oid
+from cratepy.types.data_types import DataType, Field, NamedType, TypeKind
+from cratepy.types.registry import TYPE_NAMES, type_oid
 
 
 def create_type(context: Context, node: CreateTypeNode) -> PutObjects:

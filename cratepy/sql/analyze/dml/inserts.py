@@ -42,15 +42,8 @@ from cratepy.sql.analyzed_statements import (
     AnalyzedQuery,
 )
 from cratepy.sql.parse import statement_tree, tree
-from cratepy.types.data_types import (
-    UNDEFINED,
-    DataType,
-    Field,
-    TypeKind,
-    innermost,
-    is_undetermined,
-    stored_common_type,
-)
+from cratepy.types.cast_rules import stored_common_type
+from cratepy.types.data_types import UNDEFINED, DataType, Field, TypeKind, innermost, is_undetermined
 
 
 def analyze_insert(context: Context, node: statement_tree.InsertNode) -> AnalyzedInsert:

@@ -31,7 +31,8 @@ from cratepy.sql.parse import tree
 from cratepy.sql.parse.grammar.queries import parse_qualified_name
 from cratepy.sql.parse.parser import parse
 from cratepy.sql.parse.tokens import tokenize_statements
-from cratepy.types.data_types import BOOLEAN, TYPE_NAMES, DataType
+from cratepy.types.data_types import BOOLEAN, DataType
+from cratepy.types.registry import TYPE_NAMES
 
 #: The prefix that turns a stored expression into a statement that can be parsed.
 _SELECT: Final = "SELECT "

@@ -18,7 +18,7 @@ from cratepy.model.plan.walk import has_columns, subexpressions
 from cratepy.sql.analyze.context import Context
 from cratepy.sql.analyze.expression.coercion import cast_to
 from cratepy.types.data_types import DOUBLE, TIMESTAMPTZ, DataType, TypeKind, array_of, innermost
-from cratepy.types.values import DAY_MS
+from cratepy.types.temporal import TICKS_PER_DAY
 
 _FLOATS: Final = (TypeKind.REAL, TypeKind.DOUBLE)
 
@@ -58,7 +58,7 @@ def cast_to_time(context: Context, number: Expression, other: DataType) -> Expre
             other.kind == TypeKind.DATE
             and isinstance(cast, Literal)
             and type(cast.value) is int
-            and cast.value % DAY_MS == 0
+            and cast.value % TICKS_PER_DAY == 0
         ):
             return cast_to(context, cast, other)
     except ConversionError:

@@ -34,7 +34,8 @@ from cratepy.functions.exact_values import (
 )
 from cratepy.model.catalog.schema import ColumnDefinition, Keys
 from cratepy.types import lazy_compute as pc
-from cratepy.types.arrow import DECIMAL128_DIGITS_MAX, spell_non_finite
+from cratepy.types.arrow import DECIMAL128_DIGITS_MAX
+from cratepy.types.canonical_strings import spell_non_finite
 from cratepy.types.data_types import DOUBLE, REAL, DataType, TypeKind, innermost
 
 #: Identifiers and telephone numbers that Arrow would parse as numbers: ``007``, ``0x1F``, ``+4930123``.

@@ -14,6 +14,7 @@ from cratepy.execution.external.files.formats.parquet_rows import is_valid_key_n
 from cratepy.execution.writes.rows.values import raw_type
 from cratepy.functions.exact_values import EXACT_INTEGER_MAX
 from cratepy.model.catalog.schema import Keys
+from cratepy.types.cast_rules import stored_common_type
 from cratepy.types.data_types import (
     BIGINT,
     BOOLEAN,
@@ -30,7 +31,6 @@ from cratepy.types.data_types import (
     array_of,
     innermost,
     object_of,
-    stored_common_type,
 )
 
 _ANY_OBJECT: Final = object_of((), "ignored")
