@@ -11,7 +11,7 @@ import pytest
 
 from cratepy import limits
 from cratepy.errors import ShardFailed
-from cratepy.model.cluster.mirrors import HashRange
+from cratepy.model.catalog.mirrors import HashRange
 from cratepy.storage.tombstones import PREFIX
 from cratepy.storage.translog.log_batches import HistoryTrimmed
 from tests.storage.shards import delete, insert, open_shard, table

@@ -20,9 +20,9 @@ from cratepy import limits
 from cratepy.cluster.allocation import allocation
 from cratepy.cluster.metadata.table_commands import check_shard_limit, drop_tables, with_definitions
 from cratepy.errors import OperationOnInaccessibleRelation, RelationUnknown
+from cratepy.model.catalog.mirrors import FormerIdentity, MirrorSource, Resize
 from cratepy.model.catalog.schema import TableDefinition
 from cratepy.model.cluster.commands import AdvanceResize, BeginResize, MirrorReport
-from cratepy.model.cluster.mirrors import FormerIdentity, MirrorSource, Resize
 from cratepy.model.cluster.routing import routing_shards_of
 from cratepy.model.cluster.state import ClusterState, ShardRouting, TableState
 

@@ -25,6 +25,7 @@ from cratepy.errors import (
     SubscriptionRefused,
     SubscriptionUnknown,
 )
+from cratepy.model.catalog.mirrors import MirrorSource
 from cratepy.model.catalog.names import check_relation_name
 from cratepy.model.catalog.roles import Access
 from cratepy.model.catalog.schema import Partition, TableDefinition
@@ -35,7 +36,6 @@ from cratepy.model.cluster.commands import (
     SubscriptionCommand,
     SyncSubscription,
 )
-from cratepy.model.cluster.mirrors import MirrorSource
 from cratepy.model.cluster.partitions import partitions_of
 from cratepy.model.cluster.publications import PublishedTables, Subscription, is_publishable
 from cratepy.model.cluster.state import ClusterState, TableState

@@ -11,10 +11,8 @@ import zlib
 from functools import cache
 from typing import Final
 
-from cratepy.model.catalog.catalog_objects import ForeignTable
 from cratepy.model.catalog.names import SUPERUSER, RelationName
 from cratepy.model.catalog.system_tables import system_tables
-from cratepy.model.cluster.state import ClusterState
 from cratepy.types.pg_names import RelationNames
 
 #: PostgreSQL's oids of its catalog tables (src/include/catalog).
@@ -95,17 +93,3 @@ def system_relation_name(oid: int) -> str | None:
 
 #: The names of the system tables, for casts to and from ``regclass``.
 SYSTEM_RELATIONS: Final = RelationNames(system_relation_oid, system_relation_name)
-
-
-def relation_oid(state: ClusterState, name: RelationName) -> int | None:
-    """Return the oid of the table, view, foreign table or system table with this name, or None if there is none."""
-    system = system_relation_oids().get(name)
-    if system is not None:
-        return system
-    table = state.table(name)
-    if table is not None:
-        return table.definition.oid
-    view = state.views.get(str(name)) or next(
-        (one for one in state.objects_of_kind(ForeignTable) if one.name == name), None
-    )
-    return None if view is None else view.oid

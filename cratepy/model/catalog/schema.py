@@ -13,10 +13,9 @@ import msgspec
 from cratepy.errors import SQLParseError
 from cratepy.limits import TABLE_COLUMNS_MAX
 from cratepy.model.catalog.full_text import AnalyzerDefinition, IndexDefinition, subcolumn_path
+from cratepy.model.catalog.mirrors import FormerIdentity, MirrorSource, Resize
 from cratepy.model.catalog.names import RelationName
 from cratepy.model.catalog.temporary_schemas import is_temporary
-from cratepy.model.cluster.mirrors import FormerIdentity, MirrorSource, Resize
-from cratepy.model.cluster.snapshots import RestoreSource
 from cratepy.types.data_types import BIGINT, OBJECT, REAL, TEXT, DataType, TypeKind
 
 #: Values a table setting can have.
@@ -90,6 +89,13 @@ class Partition(msgspec.Struct, frozen=True, gc=False):
 
     table_uuid: str
     values: tuple[str | None, ...]
+
+
+class RestoreSource(msgspec.Struct, frozen=True, gc=False):
+    """The source of a restored table's rows: the id of the restore, and the table's uuid in the snapshot."""
+
+    restore_id: str
+    table_uuid: str
 
 
 class TableDefinition(msgspec.Struct, frozen=True, gc=False, kw_only=True, omit_defaults=True):

@@ -12,6 +12,7 @@ import msgspec
 
 from cratepy.model.catalog.catalog_objects import CatalogObject
 from cratepy.model.catalog.full_text import AnalyzerDefinition, IndexDefinition
+from cratepy.model.catalog.mirrors import MirrorCheckpoint
 from cratepy.model.catalog.names import RelationName
 from cratepy.model.catalog.roles import JwtIdentity, Privilege, Role
 from cratepy.model.catalog.schema import (
@@ -23,7 +24,6 @@ from cratepy.model.catalog.schema import (
     ViewDefinition,
 )
 from cratepy.model.catalog.sequences import Counter
-from cratepy.model.cluster.mirrors import MirrorCheckpoint
 from cratepy.model.cluster.publications import Publication, PublishedTables, Subscription
 from cratepy.model.cluster.repositories import Repository
 from cratepy.model.cluster.snapshots import RunningRestore, RunningSnapshot, SnapshotState

@@ -42,13 +42,6 @@ class RunningSnapshot(msgspec.Struct, frozen=True, gc=False, kw_only=True):
         return self.state in ("IN_PROGRESS", "ABORTED")
 
 
-class RestoreSource(msgspec.Struct, frozen=True, gc=False):
-    """The source of a restored table's rows: the id of the restore, and the table's uuid in the snapshot."""
-
-    restore_id: str
-    table_uuid: str
-
-
 class RunningRestore(msgspec.Struct, frozen=True, gc=False, kw_only=True):
     """A restore that is in progress or has recently ended."""
 

@@ -15,13 +15,14 @@ from typing import TypeVar
 import msgspec
 
 from cratepy.errors import ResourceUnknown
-from cratepy.model.catalog.catalog_objects import CatalogObject, ForeignServer, UserType, user_types_in
+from cratepy.model.catalog.catalog_objects import CatalogObject, ForeignServer, ForeignTable, UserType, user_types_in
 from cratepy.model.catalog.full_text import AnalyzerDefinition
+from cratepy.model.catalog.mirrors import MirrorCheckpoint
 from cratepy.model.catalog.names import RelationName
+from cratepy.model.catalog.oids import system_relation_oids
 from cratepy.model.catalog.roles import Role
 from cratepy.model.catalog.schema import SettingValue, TableDefinition, ViewDefinition
 from cratepy.model.catalog.sequences import Counter, SequenceDefinition, own_sequences
-from cratepy.model.cluster.mirrors import MirrorCheckpoint
 from cratepy.model.cluster.publications import Publication, Subscription
 from cratepy.model.cluster.repositories import Repository
 from cratepy.model.cluster.snapshots import RunningRestore, RunningSnapshot
@@ -232,3 +233,17 @@ class ClusterState(msgspec.Struct, frozen=True, kw_only=True):
         """
         table = self.current(uuid)
         return uuid if table is None else table.definition.uuid
+
+
+def relation_oid(state: ClusterState, name: RelationName) -> int | None:
+    """Return the oid of the table, view, foreign table or system table with this name, or None if there is none."""
+    system = system_relation_oids().get(name)
+    if system is not None:
+        return system
+    table = state.table(name)
+    if table is not None:
+        return table.definition.oid
+    view = state.views.get(str(name)) or next(
+        (one for one in state.objects_of_kind(ForeignTable) if one.name == name), None
+    )
+    return None if view is None else view.oid

@@ -9,7 +9,7 @@ import trio
 
 from cratepy import limits
 from cratepy.errors import Condition, ShardUnavailable, StaleRouting
-from cratepy.model.cluster.mirrors import ChangeCursor, HashRange, Resize
+from cratepy.model.catalog.mirrors import ChangeCursor, HashRange, Resize
 from cratepy.model.cluster.state import ShardCopy
 from cratepy.shards.lifecycle.searchable_copies import SearchableCopies
 from cratepy.shards.primary.local_primary import primary_nowait

@@ -14,8 +14,8 @@ import trio
 
 from cratepy import limits
 from cratepy.errors import CrateError
+from cratepy.model.catalog.mirrors import MirrorSource
 from cratepy.model.cluster.commands import MirrorReport, ReportMirrors
-from cratepy.model.cluster.mirrors import MirrorSource
 from cratepy.model.cluster.state import ClusterState, ShardRouting
 from cratepy.shards.mirroring.change_requests import ReadChanges, ShardChanges
 from cratepy.shards.mirroring.shard_mirror import MirrorServices, ShardMirror

@@ -16,7 +16,7 @@ from typing import TYPE_CHECKING
 import trio
 
 from cratepy.clock import Clock
-from cratepy.model.cluster.mirrors import MirrorSource
+from cratepy.model.catalog.mirrors import MirrorSource
 from cratepy.outbound.access_policy import ExternalAccessPolicy
 from cratepy.shards.mirroring.change_requests import ChangeRequests, ReadChanges, ShardChanges
 from cratepy.shards.mirroring.local_mirrors import LocalMirrors

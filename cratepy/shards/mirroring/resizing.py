@@ -16,9 +16,9 @@ from cratepy import limits
 from cratepy.clock import Clock
 from cratepy.cluster.metadata.resizes import describe_resize_wait, find_resize_failure
 from cratepy.errors import CrateError
+from cratepy.model.catalog.mirrors import Resize
 from cratepy.model.catalog.schema import TableDefinition
 from cratepy.model.cluster.commands import AdvanceResize
-from cratepy.model.cluster.mirrors import Resize
 from cratepy.model.cluster.state import ClusterState
 from cratepy.shards.primary.primary_routing import newer_than
 

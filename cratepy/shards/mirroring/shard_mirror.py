@@ -19,9 +19,9 @@ import trio
 
 from cratepy import limits
 from cratepy.errors import BadRequest, CrateError, DiskFull, StaleRouting
+from cratepy.model.catalog.mirrors import HashRange, MirrorCheckpoint, MirrorSource
 from cratepy.model.catalog.schema import TableDefinition
 from cratepy.model.catalog.subcolumns import subcolumns_of
-from cratepy.model.cluster.mirrors import HashRange, MirrorCheckpoint, MirrorSource
 from cratepy.records import dataclass
 from cratepy.shards.mirroring.change_requests import ReadChanges, ShardChanges
 from cratepy.shards.primary.write_requests import decode_rows

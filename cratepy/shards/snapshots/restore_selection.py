@@ -14,11 +14,11 @@ from cratepy.errors import PartitionUnknown, ResourceUnknown, RestoreFailed, SQL
 from cratepy.functions.scalar.text.patterns import regexp_replace
 from cratepy.model.catalog.names import RelationName, check_relation_name
 from cratepy.model.catalog.roles import Access
-from cratepy.model.catalog.schema import Partition, TableDefinition
+from cratepy.model.catalog.schema import Partition, RestoreSource, TableDefinition
 from cratepy.model.cluster.commands import BeginRestore, RestoredTable
 from cratepy.model.cluster.partitions import PartitionValues, partition_columns, unknown_partition_error
 from cratepy.model.cluster.routing import key_text
-from cratepy.model.cluster.snapshots import RestoreSource, RunningRestore
+from cratepy.model.cluster.snapshots import RunningRestore
 from cratepy.model.cluster.state import ClusterState
 from cratepy.model.plan.authorization import authorize_command, authorize_restored_table
 from cratepy.model.plan.plans import ChosenTable, Renaming, RestoreSnapshotPlan

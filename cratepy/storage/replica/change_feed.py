@@ -18,8 +18,8 @@ import pyarrow as pa
 
 from cratepy import limits
 from cratepy.errors import StaleRouting
+from cratepy.model.catalog.mirrors import ChangeCursor, HashRange, LogPoint
 from cratepy.model.catalog.schema import TableDefinition
-from cratepy.model.cluster.mirrors import ChangeCursor, HashRange, LogPoint
 from cratepy.model.cluster.routing import routing_hashes
 from cratepy.records import dataclass
 from cratepy.storage.core.shard_core import ShardCore

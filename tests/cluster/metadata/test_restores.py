@@ -20,7 +20,7 @@ from cratepy.errors import (
     VersionConflict,
 )
 from cratepy.model.catalog.names import RelationName
-from cratepy.model.catalog.schema import ColumnDefinition, Partition, TableDefinition
+from cratepy.model.catalog.schema import ColumnDefinition, Partition, RestoreSource, TableDefinition
 from cratepy.model.cluster.commands import (
     AbortSnapshot,
     BeginRestore,
@@ -35,7 +35,7 @@ from cratepy.model.cluster.commands import (
     ShardFailed,
 )
 from cratepy.model.cluster.repositories import Repository
-from cratepy.model.cluster.snapshots import RestoreSource, RunningRestore, RunningSnapshot
+from cratepy.model.cluster.snapshots import RunningRestore, RunningSnapshot
 from cratepy.model.cluster.state import ClusterState
 from cratepy.types.data_types import INTEGER, TEXT
 from tests.cluster.states import created, definition, next_version, node, started, with_nodes

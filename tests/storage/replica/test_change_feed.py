@@ -8,7 +8,7 @@ import pytest
 
 from cratepy import limits
 from cratepy.errors import StaleRouting
-from cratepy.model.cluster.mirrors import HashRange, MirrorSource, Resize
+from cratepy.model.catalog.mirrors import HashRange, MirrorSource, Resize
 from cratepy.model.cluster.routing import routing_hash
 from cratepy.storage.operations import WriteBatch
 from cratepy.storage.translog.log_batches import HistoryTrimmed

@@ -12,7 +12,7 @@ from cratepy.functions import registry
 from cratepy.functions.catalog.pg_functions import split_qualified_name
 from cratepy.functions.scalar.operators import array_depth
 from cratepy.limits import ARRAY_DEPTH_MAX
-from cratepy.model.catalog.oids import relation_oid
+from cratepy.model.cluster.state import relation_oid
 from cratepy.model.plan.expressions import (
     Cast,
     Expression,
