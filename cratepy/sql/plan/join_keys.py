@@ -2,15 +2,24 @@
 
 from __future__ import annotations
 
+from typing import Final
+
+from cratepy.functions.scalar.comparison_keys import may_hold_floats
 from cratepy.model.plan.expressions import Call, Expression, conjuncts
 from cratepy.model.plan.relations import Join
 from cratepy.model.plan.walk import column_ids, output_ids
-from cratepy.sql.plan.distribute.fragments import (
-    is_partitionable,
-)
-from cratepy.types.data_types import TypeKind
+from cratepy.types.data_types import DataType, TypeKind
 
 KeyPair = tuple[Expression, Expression]
+
+
+#: Kinds that have no hash. Types that contain floats are not partitioned either: equal values may differ in their bits.
+_UNHASHABLE_KINDS: Final = frozenset({TypeKind.ARRAY, TypeKind.OIDVECTOR})
+
+
+def is_partitionable(data_type: DataType) -> bool:
+    """Return True if equal values of the type always have equal hashes, so that rows can be hash-partitioned by it."""
+    return data_type.kind not in _UNHASHABLE_KINDS and not may_hold_floats(data_type)
 
 
 def find_equi_join_keys(join: Join) -> list[KeyPair]:

@@ -21,13 +21,8 @@ from cratepy.model.plan.expressions import Aggregate, Column
 from cratepy.model.plan.relations import Aggregation, Item, Project
 from cratepy.records import dataclass
 from cratepy.sql.plan.cost.cardinality import has_small_groups
-from cratepy.sql.plan.distribute.fragments import (
-    Fragment,
-    FragmentBuilder,
-    add_computed_columns,
-    extend_fragment,
-    is_partitionable,
-)
+from cratepy.sql.plan.distribute.fragments import Fragment, FragmentBuilder, add_computed_columns, extend_fragment
+from cratepy.sql.plan.join_keys import is_partitionable
 
 
 @dataclass(frozen=True, slots=True)

@@ -46,8 +46,7 @@ from cratepy.model.plan.walk import column_ids, output_ids, pass_through
 from cratepy.sql.plan.cost.cardinality import estimate_cardinality
 from cratepy.sql.plan.cost.estimates import Estimates
 from cratepy.sql.plan.distribute.aggregations import pass_through_keys, split_aggregates
-from cratepy.sql.plan.distribute.fragments import is_partitionable
-from cratepy.sql.plan.join_keys import find_equi_join_keys
+from cratepy.sql.plan.join_keys import find_equi_join_keys, is_partitionable
 from cratepy.types.data_types import TypeKind
 
 #: The join kinds whose left (right) side may be grouped first: those that keep or drop all rows of a group alike.

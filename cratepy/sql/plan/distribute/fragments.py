@@ -14,7 +14,6 @@ from typing import Final
 
 import msgspec
 
-from cratepy.functions.scalar.comparison_keys import may_hold_floats
 from cratepy.model.cluster.state import ClusterState
 from cratepy.model.plan.expressions import Column
 from cratepy.model.plan.plans import Broadcast, Gather, HashPartition, Output, Phase, ShardSource
@@ -22,13 +21,9 @@ from cratepy.model.plan.relations import ExchangeInput, Item, Project, Relation,
 from cratepy.model.plan.walk import operators
 from cratepy.records import dataclass
 from cratepy.sql.plan.cost.estimates import Estimates
-from cratepy.types.data_types import DataType, TypeKind
 
 #: One set of equivalent columns per partitioning key. Rows that agree on one column of each set are on the same node.
 Partitioning = tuple[frozenset[int], ...]
-
-#: Kinds that have no hash. Types that contain floats are not partitioned either: equal values may differ in their bits.
-_UNHASHABLE_KINDS: Final = frozenset({TypeKind.ARRAY, TypeKind.OIDVECTOR})
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)
@@ -160,11 +155,6 @@ def merge_shard_sources(fragments: Sequence[Fragment]) -> tuple[ShardSource, ...
     """Return the shards that any of the fragments reads, without duplicates and in a fixed order."""
     found = {source for fragment in fragments for source in fragment.shards}
     return tuple(sorted(found, key=lambda source: (source.node_id, source.table_uuid)))
-
-
-def is_partitionable(data_type: DataType) -> bool:
-    """Return True if equal values of the type always have equal hashes, so that rows can be hash-partitioned by it."""
-    return data_type.kind not in _UNHASHABLE_KINDS and not may_hold_floats(data_type)
 
 
 def add_computed_columns(fragment: Fragment, items: Sequence[Item]) -> Fragment:

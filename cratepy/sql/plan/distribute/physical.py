@@ -62,16 +62,11 @@ from cratepy.sql.plan.distribute.aggregations import distribute_aggregation
 from cratepy.sql.plan.distribute.common_subplans import mark_common_aggregations
 from cratepy.sql.plan.distribute.eager_aggregation import apply_eager_aggregation
 from cratepy.sql.plan.distribute.exchanges import prune_exchange_columns
-from cratepy.sql.plan.distribute.fragments import (
-    Fragment,
-    FragmentBuilder,
-    extend_fragment,
-    is_partitionable,
-    merge_shard_sources,
-)
+from cratepy.sql.plan.distribute.fragments import Fragment, FragmentBuilder, extend_fragment, merge_shard_sources
 from cratepy.sql.plan.distribute.joins import distribute_join
 from cratepy.sql.plan.distribute.mixed_distinct import split_mixed_distinct
 from cratepy.sql.plan.distribute.placement import shard_sources, system_nodes
+from cratepy.sql.plan.join_keys import is_partitionable
 from cratepy.sql.plan.optimizer import Optimized
 from cratepy.sql.plan.repeatability import depends_on_row_order, is_repeatable_relation
 from cratepy.sql.plan.rules.limits import max_input_rows
