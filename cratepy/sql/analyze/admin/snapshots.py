@@ -44,9 +44,9 @@ from cratepy.model.plan.plans import (
 )
 from cratepy.sql.analyze.admin.settings import integer_value, size_bytes, time_ms
 from cratepy.sql.analyze.context import Context
-from cratepy.sql.analyze.ddl.partition_clause import partition_uuid
 from cratepy.sql.analyze.expression.expressions import ExpressionAnalyzer
 from cratepy.sql.analyze.expression.option_values import boolean_value, evaluate_constant, text_value
+from cratepy.sql.analyze.expression.partition_clause import partition_uuid
 from cratepy.sql.analyze.query.scope import Scope
 from cratepy.sql.analyzed_statements import AnalyzedDirect, AnalyzedStatement
 from cratepy.sql.parse import statement_tree, tree

@@ -30,9 +30,9 @@ from cratepy.model.cluster.commands import ChangeTable, Command
 from cratepy.model.plan.plans import ConstraintPlan
 from cratepy.sql.analyze.context import Context
 from cratepy.sql.analyze.ddl.column_definitions import analyze_default_sql
-from cratepy.sql.analyze.ddl.partition_clause import is_partitioned_by
 from cratepy.sql.analyze.ddl.table_definitions import analyze_check_constraints, check_new_column_name
 from cratepy.sql.analyze.expression.coercion import resolve_type_name
+from cratepy.sql.analyze.expression.partition_clause import is_partitioned_by
 from cratepy.sql.analyze.expression.stored_expressions import (
     format_stored_sql,
     referenced_column_names,

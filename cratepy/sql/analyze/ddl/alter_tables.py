@@ -44,10 +44,10 @@ from cratepy.sql.analyze.ddl import alter_columns, table_definitions
 from cratepy.sql.analyze.ddl.column_definitions import resolve_column_type
 from cratepy.sql.analyze.ddl.generated_columns import analyze_generated_columns
 from cratepy.sql.analyze.ddl.indexes import custom_analyzers, nested_indexes, subcolumn_indexes
-from cratepy.sql.analyze.ddl.partition_clause import partition_uuid
 from cratepy.sql.analyze.ddl.subcolumn_constraints import refuse_subcolumn_constraints
 from cratepy.sql.analyze.ddl.view_cycles import refuse_view_cycle
 from cratepy.sql.analyze.expression.option_values import boolean_value, evaluate_constant
+from cratepy.sql.analyze.expression.partition_clause import partition_uuid
 from cratepy.sql.parse import statement_tree
 from cratepy.types.data_types import DataType, Field, TypeKind, array_of, object_of
 

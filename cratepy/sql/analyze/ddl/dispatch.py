@@ -50,12 +50,12 @@ from cratepy.sql.analyze.ddl.alter_columns import column_at, with_column
 from cratepy.sql.analyze.ddl.alter_tables import alter_table, swap_tables
 from cratepy.sql.analyze.ddl.blob_tables import create_blob_table
 from cratepy.sql.analyze.ddl.foreign import analyze_foreign_ddl
-from cratepy.sql.analyze.ddl.partition_clause import partition_uuid
 from cratepy.sql.analyze.ddl.sequences import analyze_sequence_ddl, drop_sequences
 from cratepy.sql.analyze.ddl.user_functions import analyze_function_ddl
 from cratepy.sql.analyze.ddl.user_types import add_label, create_type, drop_types
 from cratepy.sql.analyze.ddl.view_cycles import refuse_view_cycle
 from cratepy.sql.analyze.expression.option_values import evaluate_constant
+from cratepy.sql.analyze.expression.partition_clause import partition_uuid
 from cratepy.sql.analyze.query.queries import analyze_query
 from cratepy.sql.analyzed_statements import AnalyzedDirect, AnalyzedStatement
 from cratepy.sql.parse import statement_tree

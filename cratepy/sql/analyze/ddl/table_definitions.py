@@ -40,7 +40,6 @@ from cratepy.sql.analyze.ddl.column_definitions import analyze_default_sql, reso
 from cratepy.sql.analyze.ddl.generated_columns import analyze_generated_columns
 from cratepy.sql.analyze.ddl.indexes import column_index, custom_analyzers, named_indexes, nested_indexes
 from cratepy.sql.analyze.ddl.like_tables import like_definition
-from cratepy.sql.analyze.ddl.partition_clause import check_partition_column
 from cratepy.sql.analyze.ddl.sequences import identity_of
 from cratepy.sql.analyze.ddl.subcolumn_constraints import (
     analyze_subcolumn_defaults,
@@ -50,6 +49,7 @@ from cratepy.sql.analyze.ddl.subcolumn_constraints import (
 from cratepy.sql.analyze.expression.coercion import cast_to
 from cratepy.sql.analyze.expression.expressions import ExpressionAnalyzer
 from cratepy.sql.analyze.expression.option_values import evaluate_constant
+from cratepy.sql.analyze.expression.partition_clause import check_partition_column
 from cratepy.sql.analyze.expression.storable import check_storable
 from cratepy.sql.analyze.expression.stored_expressions import table_scope, to_stored_sql
 from cratepy.sql.analyze.query.queries import analyze_query, cast_columns
