@@ -18,7 +18,7 @@ removed after the lag timeout.
 from __future__ import annotations
 
 from collections import deque
-from collections.abc import Callable, Collection, Iterable
+from collections.abc import Callable, Collection, Iterable, Mapping
 from dataclasses import field
 from typing import TypeAlias, assert_never
 
@@ -26,7 +26,6 @@ import msgspec
 
 from cratepy import limits
 from cratepy.cluster.allocation.allocation import change_nodes
-from cratepy.cluster.coordination.batching import is_worth_batching
 from cratepy.cluster.coordination.coordination_state import CoordinationState, Rejected, choose_voting_config
 from cratepy.cluster.coordination.deduplication import ChangeDeduplicator
 from cratepy.cluster.coordination.messages import (
@@ -49,7 +48,8 @@ from cratepy.cluster.coordination.outbox import Outbox
 from cratepy.cluster.coordination.settings import CoordinationSettings
 from cratepy.cluster.metadata.commands import apply
 from cratepy.errors import CrateError, TooManyRequests
-from cratepy.model.cluster.state import ClusterState, NodeInfo
+from cratepy.model.cluster.commands import Command, ShardsStarted
+from cratepy.model.cluster.state import ClusterState, NodeInfo, TableState
 from cratepy.records import dataclass
 
 replace = msgspec.structs.replace
@@ -511,3 +511,24 @@ def _is_same_process(node: NodeInfo, known: NodeInfo | None) -> bool:
     If every voter has restarted, the whole cluster has, and the transient settings are discarded.
     """
     return known is not None and known.ephemeral_id == node.ephemeral_id
+
+
+def is_worth_batching(commands: Iterable[Command | None], tables: Mapping[str, TableState]) -> bool:
+    """Return True if all queued commands are ``ShardsStarted`` and other primaries of their tables are still
+    initializing.
+
+    None in ``commands`` stands for a task that is not a command. Like any other kind of command, it is never delayed.
+    """
+    reported: dict[str, set[int]] = {}
+    for command in commands:
+        if not isinstance(command, ShardsStarted):
+            return False
+        for copy in command.copies:
+            reported.setdefault(copy.table_uuid, set()).add(copy.shard)
+    return any(
+        copy.is_primary and copy.state == "initializing" and routing.shard not in shards
+        for uuid, shards in reported.items()
+        if uuid in tables
+        for routing in tables[uuid].routing
+        for copy in routing.copies
+    )
