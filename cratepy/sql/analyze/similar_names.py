@@ -6,10 +6,12 @@ length. The distance takes quadratic time in the length of the names, so the num
 
 from __future__ import annotations
 
-from collections.abc import Iterable
+from collections.abc import Callable, Iterable
 from typing import Final
 
+from cratepy.errors import ColumnUnknown
 from cratepy.limits import SIMILAR_NAMES_MAX, SUGGESTED_NAMES_MAX
+from cratepy.model.catalog.names import quoted_name
 
 _SIMILARITY_THRESHOLD: Final = 0.7
 
@@ -43,3 +45,17 @@ def _edit_distance(one: str, other: str) -> int:
             row.append(min(before[column] + 1, row[-1] + 1, before[column - 1] + (character != known)))
         before = row
     return before[-1]
+
+
+def unknown_column(
+    name: str, visible: Iterable[str], *, shown: str | None = None, spell: Callable[[str], str] = quoted_name
+) -> ColumnUnknown:
+    """Return a ColumnUnknown error that suggests the ``visible`` names which differ from ``name`` only in case.
+
+    The message calls the column ``shown``, and ``spell`` formats a suggestion as SQL. ``visible`` must hold only names
+    that the user can see, from relations that the statement has resolved.
+    """
+    folded = name.casefold()
+    similar = dict.fromkeys(spell(known) for known in visible if known != name and known.casefold() == folded)
+    suggestion = f". Did you mean {' or '.join(similar)}?" if similar else ""
+    return ColumnUnknown(f"Column {shown or name} unknown{suggestion}")

@@ -38,7 +38,7 @@ from cratepy.sql.analyze.expression.stored_expressions import (
     referenced_column_names,
     rename_column_in_sql,
 )
-from cratepy.sql.analyze.suggestions import unknown_column
+from cratepy.sql.analyze.similar_names import unknown_column
 from cratepy.sql.parse import statement_tree
 from cratepy.types.data_types import DataType, TypeKind
 

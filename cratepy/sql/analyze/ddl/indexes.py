@@ -19,7 +19,7 @@ from cratepy.model.catalog.schema import ColumnDefinition
 from cratepy.sql.analyze.context import Context
 from cratepy.sql.analyze.expression.naming import format_syntax_node
 from cratepy.sql.analyze.expression.option_values import evaluate_constant
-from cratepy.sql.analyze.suggestions import unknown_column
+from cratepy.sql.analyze.similar_names import unknown_column
 from cratepy.sql.parse import statement_tree, tree
 from cratepy.types.data_types import DataType, TypeKind, innermost
 

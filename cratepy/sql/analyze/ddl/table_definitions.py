@@ -53,7 +53,7 @@ from cratepy.sql.analyze.expression.partition_clause import check_partition_colu
 from cratepy.sql.analyze.expression.storable import check_storable
 from cratepy.sql.analyze.expression.stored_expressions import table_scope, to_stored_sql
 from cratepy.sql.analyze.query.queries import analyze_query, cast_columns
-from cratepy.sql.analyze.suggestions import unknown_column
+from cratepy.sql.analyze.similar_names import unknown_column
 from cratepy.sql.analyzed_statements import AnalyzedCreateTableAs, AnalyzedInsert, AnalyzedQuery
 from cratepy.sql.parse import statement_tree, tree
 from cratepy.types.data_types import BOOLEAN, UNDEFINED, DataType, TypeKind, numeric

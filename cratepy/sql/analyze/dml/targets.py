@@ -33,7 +33,7 @@ from cratepy.sql.analyze.expression.expressions import ExpressionAnalyzer
 from cratepy.sql.analyze.expression.naming import format_syntax_node, output_name
 from cratepy.sql.analyze.expression.storable import check_storable
 from cratepy.sql.analyze.query.scope import Scope, TableSource
-from cratepy.sql.analyze.suggestions import unknown_column
+from cratepy.sql.analyze.similar_names import unknown_column
 from cratepy.sql.parse import tree
 from cratepy.types.data_types import (
     BIGINT,

@@ -20,7 +20,7 @@ from cratepy.model.plan.expressions import (
 )
 from cratepy.sql.analyze.expression.coercion import cast_to, default_to_any_json
 from cratepy.sql.analyze.expression.naming import format_syntax_node, output_name
-from cratepy.sql.analyze.suggestions import unknown_column
+from cratepy.sql.analyze.similar_names import unknown_column
 from cratepy.sql.parse import tree
 from cratepy.sql.parse.tree import Node
 from cratepy.types.data_types import (

@@ -33,7 +33,7 @@ from cratepy.records import dataclass
 from cratepy.sql.analyze.catalog import SystemTable
 from cratepy.sql.analyze.context import Context
 from cratepy.sql.analyze.query.materialization import WithReaders
-from cratepy.sql.analyze.suggestions import unknown_column
+from cratepy.sql.analyze.similar_names import unknown_column
 from cratepy.sql.parse import tree
 from cratepy.types.data_types import BOOLEAN, INTEGER, DataType, Field, object_of
 
