@@ -19,8 +19,7 @@ from cratepy.limits import STATEMENT_NESTING_MAX
 from cratepy.sql.parse import tree
 from cratepy.sql.parse.grammar.special_forms import parse_special_form
 from cratepy.sql.parse.grammar.type_names import TYPE_WORDS, is_typed_literal, parse_type
-from cratepy.sql.parse.keywords import FUNCTION_WORDS
-from cratepy.sql.parse.tokens import BITS, NUMBER, PARAMETER, QUOTED, STRING, Cursor
+from cratepy.sql.parse.tokens import BITS, FUNCTION_WORDS, NUMBER, PARAMETER, QUOTED, STRING, Cursor
 from cratepy.sql.parse.tree import Node, Query
 
 _COMPARISONS: Final = {

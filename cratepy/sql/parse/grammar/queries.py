@@ -16,8 +16,7 @@ from cratepy.sql.parse.grammar.expressions import (
 )
 from cratepy.sql.parse.grammar.function_calls import parse_sort_items, parse_window
 from cratepy.sql.parse.grammar.unenforced import take_row_lock
-from cratepy.sql.parse.keywords import FUNCTION_WORDS, NO_IMPLICIT_ALIAS
-from cratepy.sql.parse.tokens import QUOTED, Cursor
+from cratepy.sql.parse.tokens import FUNCTION_WORDS, NO_IMPLICIT_ALIAS, QUOTED, Cursor
 from cratepy.sql.parse.tree import Node, Query, QueryBody, SelectItem, TableNode
 
 _ITEM_ENDS: Final = frozenset(
