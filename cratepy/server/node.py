@@ -51,7 +51,7 @@ from cratepy.server.monitoring.slow_statements import log_if_slow
 from cratepy.server.net.client_ports import ClientPort, ClientPorts, StartError, open_client_ports
 from cratepy.server.postgres.listener import PostgresServer
 from cratepy.server.retention_schedule import RetentionSchedule
-from cratepy.server.session.temporary_tables import sweep_temporary_tables
+from cratepy.server.session.temporary_relations import sweep_temporary_tables
 from cratepy.server.statement_services import StatementServices
 from cratepy.shards.snapshots.locations import RepositoryLocations
 from cratepy.types import lazy_compute

@@ -7,10 +7,16 @@ tables of a node that was paused or cut off, or when another session drops, rena
 
 from __future__ import annotations
 
+import logging
 from typing import Final
 
-from cratepy.errors import RelationUnknown, TemporaryRelationLost
+import trio
+
+from cratepy import limits
+from cratepy.cluster.service import ClusterService
+from cratepy.errors import CrateError, RelationUnknown, TemporaryRelationLost
 from cratepy.model.catalog.names import RelationName
+from cratepy.model.catalog.temporary_schemas import is_temporary, process_prefix
 from cratepy.model.cluster.commands import (
     Command,
     CreateTable,
@@ -22,6 +28,7 @@ from cratepy.model.cluster.commands import (
     SwapTables,
 )
 from cratepy.model.cluster.state import ClusterState
+from cratepy.server.session.registry import SessionRegistry
 
 #: Stands for the oid of a relation that was removed before this node saw it in a cluster state.
 _NEVER_SEEN: Final = -1
@@ -92,3 +99,34 @@ class TemporaryRelations:
         schema, definitions = self._schema, (table.definition for table in state.tables.values())
         oids = {one.name: one.oid for one in definitions if one.name.schema == schema and one.is_relation}
         return oids | {view.name: view.oid for view in state.views.values() if view.name.schema == schema}
+
+
+logger = logging.getLogger(__name__)
+
+
+async def sweep_temporary_tables(cluster: ClusterService, sessions: SessionRegistry) -> None:
+    """Periodically drop the temporary schemas whose session has ended, until cancelled."""
+    version, schemas = -1, set[str]()
+    while True:
+        await trio.sleep(limits.TEMPORARY_SWEEP_S)
+        state = cluster.state
+        if state.version != version:
+            version, schemas = state.version, _temporary_schemas(state)
+        if not schemas or cluster.node_id not in state.nodes:
+            continue
+        own = process_prefix(state.nodes[cluster.node_id].ephemeral_id)
+        living = tuple(process_prefix(node.ephemeral_id) for node in state.nodes.values())
+        unused = sorted(schemas.difference(session.settings.temporary_schema for session in sessions))
+        ended = tuple(
+            name for name in unused if name.startswith(own) or (cluster.is_master and not name.startswith(living))
+        )
+        if ended:
+            try:
+                await cluster.submit(DropSchema(names=ended, if_exists=True, cascade=True))
+            except CrateError as error:
+                logger.debug("could not drop temporary tables, will retry: %s", error.message)
+
+
+def _temporary_schemas(state: ClusterState) -> set[str]:
+    names = {table.definition.name.schema for table in state.tables.values()}
+    return set(filter(is_temporary, names | {view.name.schema for view in state.views.values()}))
