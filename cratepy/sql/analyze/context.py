@@ -119,15 +119,11 @@ class Context:
         """Return the untyped parameter with the type that its context requires, and record that type if it has none
         yet.
         """
-        known = self.parameter_types[parameter.index]
-        if known is None:
-            self.parameter_types[parameter.index] = known = wanted
+        if self.parameter_types[parameter.index] is None:
+            self.parameter_types[parameter.index] = wanted
+        # If another use has given it a different type in the meantime, the second pass inserts the cast.
+        if self.parameter_types[parameter.index] == wanted:
             self._untyped -= 1
-            return Parameter(parameter.index, wanted)
-        if known == wanted:
-            self._untyped -= 1
-            return Parameter(parameter.index, wanted)
-        # Another use has given it a different type in the meantime. The second pass inserts the cast.
         return Parameter(parameter.index, wanted)
 
     def override_parameter_type(self, parameter: Parameter, wanted: DataType) -> Parameter:
@@ -145,11 +141,3 @@ class Context:
     def are_parameters_resolved(self) -> bool:
         """Return False if a parameter was used without its final type, so that a second pass is needed."""
         return self._untyped == 0
-
-    def check_parameters(self, declared: int) -> None:
-        """Raise SQLParseError if fewer than ``declared`` parameters are known.
-
-        The wire protocol needs a type for each.
-        """
-        if len(self.parameter_types) < declared:
-            raise SQLParseError(f"The query contains {declared} parameter placeholders")

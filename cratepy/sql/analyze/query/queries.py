@@ -109,7 +109,7 @@ def _analyze_values(
     for written in node.rows:
         rows.append([a.analyze(value) for value in written])
         apply_offsets.append(len(a.applies))
-    types = [_values_type([row[index].type for row in rows]) for index in range(width)]
+    types = [find_common_type([row[index].type for row in rows]) for index in range(width)]
     cast = tuple(tuple(cast_to(context, value, kind) for value, kind in zip(row, types, strict=True)) for row in rows)
     columns = tuple(OutputColumn(context.next_id(), f"col{index + 1}", kind) for index, kind in enumerate(types))
     if not a.applies:
@@ -122,10 +122,6 @@ def _analyze_values(
     if len(children) == 1:
         return _result_of(children[0])
     return QueryRelation(SetOperation(kind="union_all", children=tuple(children), columns=columns), columns)
-
-
-def _values_type(types: list[DataType]) -> DataType:
-    return find_common_type(types)
 
 
 def _result_of(relation: Project) -> QueryRelation:

@@ -359,7 +359,7 @@ def _add_aggregation(clauses: Clauses, relation: Relation) -> Relation:
             encoded = expression_key(expression)
             column = aggregate_columns.get(encoded)
             if column is None:
-                column = Column(clauses.context.next_id(), _aggregate_name(expression), expression.type)
+                column = Column(clauses.context.next_id(), expression.function, expression.type)
                 aggregate_columns[encoded] = column
                 note_milliseconds(clauses.context, column.id, expression)
                 aggregates.append(Item(column.id, column.name, expression))
@@ -421,10 +421,6 @@ def _check_outer_columns(relation: Relation, late: list[PendingApply], key_ids: 
         for column_id in sorted(outer_columns(apply.right)):
             if column_id in hidden:
                 raise _ungrouped_column_error(hidden[column_id])
-
-
-def _aggregate_name(aggregate: Aggregate) -> str:
-    return aggregate.function
 
 
 def _split_applies(

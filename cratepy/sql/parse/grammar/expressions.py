@@ -14,7 +14,6 @@ from typing import Final
 
 from cratepy import limits
 from cratepy.errors import StatementTooComplex
-from cratepy.functions.catalog.keywords import RESERVED
 from cratepy.limits import STATEMENT_NESTING_MAX
 from cratepy.sql.parse import tree
 from cratepy.sql.parse.grammar.special_forms import parse_special_form
@@ -531,7 +530,3 @@ def parse_subquery(cursor: Cursor) -> Query:
     from cratepy.sql.parse.grammar.queries import parse_query  # queries and expressions import each other
 
     return parse_query(cursor)
-
-
-def is_reserved(key: str) -> bool:
-    return key in RESERVED

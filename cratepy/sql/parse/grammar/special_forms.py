@@ -11,7 +11,7 @@ from typing import Final
 
 from cratepy.sql.parse import tree
 from cratepy.sql.parse.grammar.type_names import parse_type
-from cratepy.sql.parse.tokens import QUOTED, STRING, Cursor
+from cratepy.sql.parse.tokens import STRING, Cursor
 from cratepy.sql.parse.tree import Node
 
 #: The canonical name of each function that is called without parentheses.
@@ -199,8 +199,3 @@ def _parse_boosted_column(cursor: Cursor) -> tuple[Node, Node | None]:
     column = _parse_value(cursor)
     boost = None if cursor.key in (",", ")") else _parse_value(cursor)
     return column, boost
-
-
-def is_quoted(cursor: Cursor) -> bool:
-    """Return True if the current token is a quoted identifier."""
-    return cursor.key == QUOTED
