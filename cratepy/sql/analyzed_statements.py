@@ -16,8 +16,15 @@ from typing import Final
 import msgspec
 
 from cratepy.model.catalog.names import RelationName
-from cratepy.model.cluster.commands import CreateTable
-from cratepy.model.plan.plans import CopyFromPlan, CopyToPlan, InsertPlan, Plan
+from cratepy.model.cluster.commands import (
+    CreateTable,
+)
+from cratepy.model.plan.plans import (
+    CopyFromPlan,
+    CopyToPlan,
+    InsertPlan,
+    Plan,
+)
 from cratepy.model.plan.relations import Item, OutputColumn, Relation
 from cratepy.types.data_types import BIGINT, BOOLEAN, DataType
 
@@ -188,3 +195,8 @@ class Analysis(msgspec.Struct, frozen=True, kw_only=True):
     notices: tuple[str, ...] = ()
     #: The queries that the statement's MaterializedScans read, by their numbers.
     materialized: tuple[Relation, ...] = ()
+
+
+def wrap_plan(plan: Plan, tag: str) -> tuple[AnalyzedStatement, str]:
+    """Wrap a finished plan as an analyzed statement, and return it with the command tag."""
+    return AnalyzedDirect(plan=plan, columns=None, tag=tag), tag

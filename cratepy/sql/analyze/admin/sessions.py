@@ -21,7 +21,6 @@ from cratepy.model.plan.plans import (
     FetchPlan,
     KillPlan,
     NoOperationPlan,
-    Plan,
     PreparePlan,
     ResetPlan,
     ScriptPlan,
@@ -33,9 +32,9 @@ from cratepy.sql.analyze.admin.settings import check_cluster_setting, expand_set
 from cratepy.sql.analyze.context import Context
 from cratepy.sql.analyze.expression.coercion import cast_to, resolve_type_name
 from cratepy.sql.analyze.expression.expressions import ExpressionAnalyzer
-from cratepy.sql.analyze.expression.option_values import evaluate_constant
+from cratepy.sql.analyze.expression.option_values import evaluate_constant, text_value
 from cratepy.sql.analyze.query.scope import Scope
-from cratepy.sql.analyzed_statements import AnalyzedDirect, AnalyzedStatement
+from cratepy.sql.analyzed_statements import AnalyzedStatement, wrap_plan
 from cratepy.sql.parse import statement_tree, tree
 from cratepy.types.data_types import TEXT, TypeKind
 
@@ -81,11 +80,11 @@ def analyze_session_statement(context: Context, node: _Node) -> tuple[AnalyzedSt
                     f"isolation level {node.isolation} is not provided: other sessions see each write immediately"
                 )
             block = TransactionPlan(action=node.action, name=node.name, is_read_only=node.is_read_only)
-            return _wrap_plan(block, _TAGS[node.action])
+            return wrap_plan(block, _TAGS[node.action])
         case statement_tree.ScriptNode():
-            return _wrap_plan(ScriptPlan(texts=node.texts, are_independent=node.are_independent), node.tag)
+            return wrap_plan(ScriptPlan(texts=node.texts, are_independent=node.are_independent), node.tag)
         case statement_tree.PrepareNode():
-            return _wrap_plan(
+            return wrap_plan(
                 PreparePlan(
                     name=node.name,
                     types=tuple(resolve_type_name(context, written) for written in node.types),
@@ -95,35 +94,31 @@ def analyze_session_statement(context: Context, node: _Node) -> tuple[AnalyzedSt
             )
         case statement_tree.ExecuteNode():
             a = ExpressionAnalyzer(context, Scope(), clause="EXECUTE")
-            return _wrap_plan(ExecutePlan(name=node.name, arguments=tuple(map(a.analyze, node.arguments))), "EXECUTE")
+            return wrap_plan(ExecutePlan(name=node.name, arguments=tuple(map(a.analyze, node.arguments))), "EXECUTE")
         case statement_tree.KillStatement():
-            return _wrap_plan(_analyze_kill(context, node), "KILL")
+            return wrap_plan(_analyze_kill(context, node), "KILL")
         case statement_tree.AlterClusterStatement():
             node_name = None if node.node is None else _node_name(context, node.node)
-            return _wrap_plan(ClusterPlan(action=node.action, node=node_name), "ALTER")
+            return wrap_plan(ClusterPlan(action=node.action, node=node_name), "ALTER")
         case statement_tree.DeallocateStatement():
             tag = "DISCARD" if node.discards_session else "DEALLOCATE"
-            return _wrap_plan(DeallocatePlan(name=node.name, discards_session=node.discards_session), tag)
+            return wrap_plan(DeallocatePlan(name=node.name, discards_session=node.discards_session), tag)
         case statement_tree.FetchStatement():
             plan = FetchPlan(name=node.name, direction=node.direction, count=node.count, is_move=node.is_move)
-            return _wrap_plan(plan, "MOVE" if node.is_move else "FETCH")
+            return wrap_plan(plan, "MOVE" if node.is_move else "FETCH")
         case statement_tree.CloseStatement():
-            return _wrap_plan(ClosePlan(name=node.name), "CLOSE")
+            return wrap_plan(ClosePlan(name=node.name), "CLOSE")
         case statement_tree.UnsupportedCopyNode():
             raise UnsupportedFeature(node.reason)
         case statement_tree.NoOperation():
-            return _wrap_plan(NoOperationPlan(rowcount=node.rowcount, notice=node.notice), node.tag)
+            return wrap_plan(NoOperationPlan(rowcount=node.rowcount, notice=node.notice), node.tag)
         case _:
             assert_never(node)
 
 
-def _wrap_plan(plan: Plan, tag: str) -> tuple[AnalyzedStatement, str]:
-    return AnalyzedDirect(plan=plan, columns=None, tag=tag), tag
-
-
 def _analyze_set(context: Context, node: statement_tree.SetStatement) -> tuple[AnalyzedStatement, str]:
     if node.scope.startswith("global"):
-        return _wrap_plan(CommandPlan(command=_set_global(context, node)), "SET")
+        return wrap_plan(CommandPlan(command=_set_global(context, node)), "SET")
     values: list[tuple[str, Expression | None]] = []
     for name, nodes in node.values:
         if nodes is None:
@@ -131,12 +126,12 @@ def _analyze_set(context: Context, node: statement_tree.SetStatement) -> tuple[A
         elif len(nodes) == 1:
             value = _session_value(context, nodes[0])
             if name == "session_authorization" and isinstance(value, Literal):
-                check_role(context, _format_value(value.value))
+                check_role(context, text_value(value.value))
             values.append((name, value))
         else:
-            joined = ", ".join(_format_value(evaluate_constant(context, item)) for item in nodes)
+            joined = ", ".join(text_value(evaluate_constant(context, item)) for item in nodes)
             values.append((name, Literal(joined, TEXT)))
-    return _wrap_plan(SetPlan(values=tuple(values), is_local=node.scope == "local"), "SET")
+    return wrap_plan(SetPlan(values=tuple(values), is_local=node.scope == "local"), "SET")
 
 
 def _session_value(context: Context, node: tree.Node) -> Expression:
@@ -148,10 +143,6 @@ def _session_value(context: Context, node: tree.Node) -> Expression:
         return expression
     (folded,) = context.fold([expression])
     return folded
-
-
-def _format_value(value: Any) -> str:
-    return str(value).lower() if isinstance(value, bool) else str(value)
 
 
 def _set_global(context: Context, node: statement_tree.SetStatement) -> SetClusterSettings:
@@ -186,8 +177,8 @@ def _analyze_reset(node: statement_tree.ResetStatement) -> tuple[AnalyzedStateme
         for name in node.names:
             check_cluster_setting(name)
         names = [found for name in node.names for found in expand_setting_prefix(name)]
-        return _wrap_plan(CommandPlan(command=SetClusterSettings(settings=dict.fromkeys(names))), "RESET")
-    return _wrap_plan(ResetPlan(name=None if node.names is None else node.names[0]), "RESET")
+        return wrap_plan(CommandPlan(command=SetClusterSettings(settings=dict.fromkeys(names))), "RESET")
+    return wrap_plan(ResetPlan(name=None if node.names is None else node.names[0]), "RESET")
 
 
 def _node_name(context: Context, node: tree.Node) -> Expression:

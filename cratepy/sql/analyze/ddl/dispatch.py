@@ -57,7 +57,7 @@ from cratepy.sql.analyze.ddl.view_cycles import refuse_view_cycle
 from cratepy.sql.analyze.expression.option_values import evaluate_constant
 from cratepy.sql.analyze.expression.partition_clause import partition_uuid
 from cratepy.sql.analyze.query.queries import analyze_query
-from cratepy.sql.analyzed_statements import AnalyzedDirect, AnalyzedStatement
+from cratepy.sql.analyzed_statements import AnalyzedStatement, wrap_plan
 from cratepy.sql.parse import statement_tree
 
 _Node = (
@@ -90,7 +90,7 @@ def analyze_ddl(context: Context, node: _Node) -> tuple[AnalyzedStatement, str]:
         case statement_tree.CreateTableNode():
             if node.query is not None:
                 return table_definitions.create_table_as(context, node, node.query), "CREATE"
-            return _wrap_plan(table_definitions.create_table(context, node), "CREATE")
+            return wrap_plan(table_definitions.create_table(context, node), "CREATE")
         case statement_tree.CreateViewNode():
             return _wrap_command(_create_view(context, node), "CREATE")
         case statement_tree.CreateSchemaNode():
@@ -104,47 +104,42 @@ def analyze_ddl(context: Context, node: _Node) -> tuple[AnalyzedStatement, str]:
         case statement_tree.AlterTableNode():
             altered = alter_table(context, node)
             return (
-                _wrap_plan(altered, "ALTER")
+                wrap_plan(altered, "ALTER")
                 if isinstance(altered, ResizePlan | ConstraintPlan | NoOperationPlan)
                 else _wrap_command(altered, "ALTER")
             )
         case statement_tree.FunctionNode():
             return _wrap_command(analyze_function_ddl(context, node), "CREATE" if node.result else "DROP")
         case statement_tree.ForeignNode():
-            return _wrap_plan(analyze_foreign_ddl(context, node), node.action.upper())
+            return wrap_plan(analyze_foreign_ddl(context, node), node.action.upper())
         case statement_tree.CreateBlobTableNode():
-            return _wrap_plan(create_blob_table(context, node.table), "CREATE")
+            return wrap_plan(create_blob_table(context, node.table), "CREATE")
         case statement_tree.CreateTypeNode():
             return _wrap_command(create_type(context, node), "CREATE")
         case statement_tree.AddLabelNode():
             return _wrap_command(add_label(context, node), "ALTER")
         case statement_tree.CommentNode():
-            return _wrap_plan(_analyze_comment(context, node), "COMMENT")
+            return wrap_plan(_analyze_comment(context, node), "COMMENT")
         case statement_tree.SequenceNode():
-            return _wrap_plan(analyze_sequence_ddl(context, node), "CREATE" if node.action == "create" else "ALTER")
+            return wrap_plan(analyze_sequence_ddl(context, node), "CREATE" if node.action == "create" else "ALTER")
         case statement_tree.SwapTablesNode():
             return _wrap_command(swap_tables(context, node), "ALTER")
         case statement_tree.RefreshNode():
-            return _wrap_plan(RefreshPlan(tables=_resolve_table_uuids(context, node.tables, "REFRESH")), "REFRESH")
+            return wrap_plan(RefreshPlan(tables=_resolve_table_uuids(context, node.tables, "REFRESH")), "REFRESH")
         case statement_tree.OptimizeNode():
             options = {name: optimize_option(name, evaluate_constant(context, value)) for name, value in node.options}
             if options.get("upgrade_segments") is True and len(options) > 1:
                 raise SQLParseError("cannot use other parameters if upgrade_segments is set to true")
-            return _wrap_plan(
+            return wrap_plan(
                 OptimizePlan(tables=_resolve_table_uuids(context, node.tables, "OPTIMIZE"), options=options), "OPTIMIZE"
             )
         case _:
             assert_never(node)
 
 
-def _wrap_plan(plan: Plan, tag: str) -> tuple[AnalyzedStatement, str]:
-    """Wrap a finished plan as an analyzed statement, and return it with the command tag."""
-    return AnalyzedDirect(plan=plan, columns=None, tag=tag), tag
-
-
 def _wrap_command(command: Command, tag: str) -> tuple[AnalyzedStatement, str]:
     """Wrap a command for the master as an analyzed statement, and return it with the command tag."""
-    return _wrap_plan(CommandPlan(command=command), tag)
+    return wrap_plan(CommandPlan(command=command), tag)
 
 
 def _analyze_comment(context: Context, node: statement_tree.CommentNode) -> Plan:
@@ -243,7 +238,7 @@ def _drop_table(context: Context, node: statement_tree.DropNode) -> tuple[Analyz
             name = catalog.new_name(node.names[0])
             if not catalog.access.may("DDL", name.schema, name.name):
                 # A hidden table may have this name. The reply is the one for a table that does not exist.
-                return _wrap_plan(NoOperationPlan(), "DROP 0")
+                return wrap_plan(NoOperationPlan(), "DROP 0")
             return _wrap_command(DropTable(name=name, if_exists=True), "DROP")
         catalog.relation(node.names[0])
         raise AssertionError("looking up an unknown relation must raise")
@@ -271,7 +266,7 @@ def _drop_schema(context: Context, node: statement_tree.DropNode) -> tuple[Analy
     catalog: CatalogView = context.catalog
     if names == (PG_TEMP,):
         if catalog.temporary_schema is None:
-            return _wrap_plan(NoOperationPlan(), "DROP")
+            return wrap_plan(NoOperationPlan(), "DROP")
         names = (catalog.temporary_schema,)
     if node.if_exists:
         names = tuple(filter(catalog.access.sees, names))

@@ -11,7 +11,7 @@ messages follow CrateDB's ``ExpressionAnalyzer``, ``MatchPredicate`` and ``Optio
 
 from __future__ import annotations
 
-from typing import Any, Final
+from typing import Final
 
 from cratepy.errors import BadRequest, ColumnUnknown, SQLParseError, UnsupportedFeature
 from cratepy.functions.analysis.analyzers import find_analyzer
@@ -41,7 +41,7 @@ from cratepy.records import dataclass
 from cratepy.sql.analyze.expression.coercion import cast_to
 from cratepy.sql.analyze.expression.expressions import ExpressionAnalyzer, compare, negate_if
 from cratepy.sql.analyze.expression.naming import format_syntax_node
-from cratepy.sql.analyze.expression.option_values import evaluate_constant
+from cratepy.sql.analyze.expression.option_values import evaluate_constant, text_value
 from cratepy.sql.analyze.query.scope import (
     DerivedSource,
     Scope,
@@ -386,7 +386,7 @@ def _analyze_options(
         if isinstance(value, tree.ParameterNode)
     )
     found = {
-        name.lower(): _option_text(evaluate_constant(a.context, value))
+        name.lower(): text_value(evaluate_constant(a.context, value))
         for name, value in node.options
         if not isinstance(value, tree.ParameterNode)
     }
@@ -398,10 +398,6 @@ def _analyze_options(
     if checked.analyzer is not None and find_analyzer(checked.analyzer, definition.analyzers) is None:
         raise SQLParseError(f"[match] analyzer [{checked.analyzer}] not found")
     return checked.kind, tuple(found.items()), late
-
-
-def _option_text(value: Any) -> str:
-    return str(value).lower() if isinstance(value, bool) else str(value)
 
 
 def _boost_text(boost: float | Expression | None) -> str:

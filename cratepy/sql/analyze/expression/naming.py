@@ -11,6 +11,7 @@ from collections.abc import Callable
 from typing import assert_never
 
 from cratepy.model.catalog.names import quote_identifier
+from cratepy.model.catalog.sql_text import quote_literal
 from cratepy.sql.parse import tree
 from cratepy.sql.parse.tree import Node
 from cratepy.types.data_types import TypeKind
@@ -54,12 +55,12 @@ def format_syntax_node(node: Node, qualify: Qualify | None = None) -> str:
         case tree.NumberLiteral():
             return _format_number(node.text)
         case tree.StringLiteral():
-            return _format_string(node.value)
+            return quote_literal(node.value)
         case tree.BitStringLiteral():
             return f"B'{node.text}'"
         case tree.IntervalLiteral():
             if qualify is not None and node.unit is None:
-                return f"cast({_format_string(node.text)} AS INTERVAL)"
+                return f"cast({quote_literal(node.text)} AS INTERVAL)"
             return _format_interval(node)
         case tree.ParameterNode():
             return f"${node.index + 1}"
@@ -238,16 +239,12 @@ def _format_number(text: str) -> str:
     return float_text(float(text))
 
 
-def _format_string(value: str) -> str:
-    return "'" + value.replace("'", "''") + "'"
-
-
 def _format_interval(node: tree.IntervalLiteral) -> str:
     if node.unit is None:
-        return f"CAST({_format_string(node.text)} AS interval)"
+        return f"CAST({quote_literal(node.text)} AS interval)"
     end = "" if node.end is None else f" TO {node.end.upper()}"
     sign = "-" if node.is_negative else ""
-    return f"INTERVAL {sign}{_format_string(node.text)} {node.unit.upper()}{end}"
+    return f"INTERVAL {sign}{quote_literal(node.text)} {node.unit.upper()}{end}"
 
 
 def type_text(written: tree.TypeName) -> str:
