@@ -102,7 +102,6 @@ class SimulatedCluster:
         #: to the state version at its first submission.
         self._marks: dict[int, int] = {}
         self._since: dict[int, int] = {}
-        self._delays: dict[str, float] = {}
 
     @property
     def now(self) -> float:

@@ -238,12 +238,6 @@ def _forgets_states(old: Disk, new: Disk) -> Disk:
     return (new[0], old[1]) if new[1].version % 3 == 0 else new
 
 
-def _forgets_commits(old: Disk, new: Disk) -> Disk:
-    """Skip rewriting a state that is already on disk, even though its configuration is now committed."""
-    is_same = (old[1].coordination.term, old[1].version) == (new[1].coordination.term, new[1].version)
-    return (new[0], old[1]) if is_same else new
-
-
 MUTANTS: tuple[Mutant, ...] = (
     Mutant("vote_not_durable", "a vote is given before the term is on disk", store=_forgets_terms),
     Mutant("accept_not_durable", "a state is accepted before it is on disk", store=_forgets_states),

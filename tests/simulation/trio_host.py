@@ -7,8 +7,7 @@ using the deterministic scheduling of trio's own tests. The checker is the same 
 
 from __future__ import annotations
 
-from collections.abc import Callable, Iterator
-from contextlib import contextmanager
+from collections.abc import Callable
 from random import Random
 from typing import Any, cast
 
@@ -41,6 +40,7 @@ from cratepy.model.cluster.state import ClusterState, NodeInfo
 from tests.simulation.checker import Checker, Violation, at
 from tests.simulation.history import History
 from tests.simulation.loop import RandomStreams
+from tests.simulation.scheduling import deterministic_scheduling
 
 _WRITE_S = 0.01
 _SETTLE_S = 45.0
@@ -347,25 +347,11 @@ class TrioCluster:
             self.nursery.cancel_scope.cancel()
 
 
-@contextmanager
-def _deterministic(chance: RandomStreams) -> Iterator[None]:
-    """Make trio's task order depend only on the seed."""
-    from trio._core import _run
-
-    before = _run._ALLOW_DETERMINISTIC_SCHEDULING
-    _run._ALLOW_DETERMINISTIC_SCHEDULING = True
-    _run._r.seed(chance.stream("trio").getrandbits(64))
-    try:
-        yield
-    finally:
-        _run._ALLOW_DETERMINISTIC_SCHEDULING = before
-
-
 def explore_on_trio(seed: int, *, seconds: float, nodes: int = 3) -> History:
     """Run the history of a seed and return its statistics. Raise Violation, possibly in an ExceptionGroup."""
     cluster = TrioCluster(seed, nodes)
     clock = trio.testing.MockClock(autojump_threshold=0)
-    with _deterministic(cluster.chance):
+    with deterministic_scheduling(cluster.chance):
         trio.run(cluster.main, seconds, clock=clock)
     checker = cluster.checker
     return History(

@@ -23,6 +23,7 @@ from cratepy import limits
 from cratepy.cluster.allocation.deciders import Deciders
 from cratepy.cluster.allocation.full_disks import forget_former_members, unblock_relocated_tables
 from cratepy.cluster.allocation.shard_copies import (
+    NODE_LEFT,
     Placement,
     allocate_copies,
     fail_copy,
@@ -165,7 +166,7 @@ def _apply_membership_to_copy(copy: ShardCopy, gone: set[str], fresh: set[str]) 
             copy,
             node_id=None,
             state="unassigned",
-            reason="node left",
+            reason=NODE_LEFT,
             last_node_id=copy.node_id,
             failed_attempts=0,
             attempt=copy.attempt + 1,

@@ -20,6 +20,7 @@ from __future__ import annotations
 
 import base64
 import hashlib
+import operator
 from collections.abc import Callable, Collection, Mapping, Sequence
 from typing import Any, Final
 
@@ -262,11 +263,7 @@ def _assign_replicas(routing: ShardRouting, place: Placement) -> ShardRouting:
                 copies[number] = replace(
                     copy, allocation_id=name, node_id=node_id, state="initializing", last_node_id=None
                 )
-    return replace(routing, copies=tuple(copies)) if any(map(_is_other, copies, routing.copies)) else routing
-
-
-def _is_other(one: ShardCopy, other: ShardCopy) -> bool:
-    return one is not other
+    return replace(routing, copies=tuple(copies)) if any(map(operator.is_not, copies, routing.copies)) else routing
 
 
 def start_copy(routing: ShardRouting, started: StartedCopy) -> ShardRouting:
@@ -391,4 +388,4 @@ def stop_waiting_for_nodes(routing: ShardRouting, node_ids: Collection[str]) -> 
         else copy
         for copy in routing.copies
     )
-    return replace(routing, copies=copies) if any(map(_is_other, copies, routing.copies)) else routing
+    return replace(routing, copies=copies) if any(map(operator.is_not, copies, routing.copies)) else routing

@@ -8,7 +8,7 @@ arrive in the command.
 from __future__ import annotations
 
 from collections.abc import Collection
-from typing import Final, TypeVar, assert_never
+from typing import Final, assert_never
 
 import msgspec
 
@@ -28,9 +28,7 @@ from cratepy.errors import (
     SQLParseError,
 )
 from cratepy.model.catalog.catalog_objects import UserMapping
-from cratepy.model.catalog.full_text import IndexDefinition
 from cratepy.model.catalog.names import DEFAULT_SCHEMA, SYSTEM_SCHEMAS
-from cratepy.model.catalog.schema import ColumnDefinition
 from cratepy.model.catalog.table_blocks import check_replication
 from cratepy.model.cluster.commands import (
     AbortSnapshot,
@@ -92,7 +90,6 @@ from cratepy.model.cluster.commands import (
 from cratepy.model.cluster.state import ClusterState
 
 replace = msgspec.structs.replace
-Numbered = TypeVar("Numbered", ColumnDefinition, IndexDefinition)
 _RESERVED_SCHEMAS: Final = SYSTEM_SCHEMAS | {DEFAULT_SCHEMA}
 
 

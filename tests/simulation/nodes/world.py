@@ -29,6 +29,7 @@ from tests.simulation.nodes.ledger import Violation
 from tests.simulation.nodes.node import PROCESS, Process
 from tests.simulation.nodes.sockets import Network
 from tests.simulation.nodes.threads import Threads, simulated
+from tests.simulation.scheduling import deterministic_scheduling
 
 #: Overrides for limits that a short history would not reach, or that would only cost time.
 _LIMITS: Final = {
@@ -196,7 +197,7 @@ class World:
             jump()
 
         self.clock._autojump = checked_jump  # type: ignore[method-assign]
-        with _deterministic(self.chance), _small_limits(), _simulated_repositories():
+        with deterministic_scheduling(self.chance), _small_limits(), _simulated_repositories():
             try:
                 trio.run(main, clock=self.clock)
             except trio.TrioInternalError as error:
@@ -239,12 +240,4 @@ def _small_limits() -> Iterator[None]:
         mock.patch.multiple(limits, **_LIMITS),
         mock.patch.multiple(machine, processors=lambda: 2, processor_seconds=lambda: (0.0, 0.0)),
     ):
-        yield
-
-
-@contextmanager
-def _deterministic(chance: RandomStreams) -> Iterator[None]:
-    """Make trio's task order depend only on the seed."""
-    with mock.patch.object(_run, "_ALLOW_DETERMINISTIC_SCHEDULING", True):
-        _run._r.seed(chance.stream("trio").getrandbits(64))
         yield
