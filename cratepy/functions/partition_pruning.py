@@ -28,7 +28,7 @@ from cratepy.model.catalog.table_blocks import check_blocks
 from cratepy.model.cluster.partitions import parse_key_string, partitions_of
 from cratepy.model.cluster.state import ClusterState
 from cratepy.model.plan.expressions import Call, Cast, Column, Expression, InList, Literal, Parameter, SubqueryValue
-from cratepy.model.plan.plans import StatementContext
+from cratepy.model.plan.plans import NO_STATEMENT, StatementContext
 from cratepy.model.plan.relations import PartitionColumn, Scan
 from cratepy.model.plan.walk import column_ids, has_columns, subexpressions
 from cratepy.types.data_types import BOOLEAN, TypeKind
@@ -52,8 +52,6 @@ _COMPARISONS: Final[dict[str, Callable[[Any, Any], bool]]] = {
 _MIRRORED: Final = {"op_=": "op_=", "op_<": "op_>", "op_<=": "op_>=", "op_>": "op_<", "op_>=": "op_<="}
 #: The negation of each comparison.
 _OPPOSITE: Final = {"op_<": "op_>=", "op_<=": "op_>", "op_>": "op_<=", "op_>=": "op_<"}
-#: A placeholder context for evaluating expressions when no statement is running.
-_NO_STATEMENT: Final = StatementContext(job_id="", handler_id="", user="", text="", now_ms=0)
 
 
 def remaining_partitions(
@@ -258,7 +256,7 @@ class _PrunerBuilder:
         if not named or not named <= self._places.keys() or not self._is_computable(expression):
             return None
         places = {column_id: self._places[column_id] for column_id in named}
-        context = self._context or _NO_STATEMENT
+        context = self._context or NO_STATEMENT
 
         def may_be_true(entry: PartitionEntry) -> bool:
             try:
@@ -275,7 +273,7 @@ class _PrunerBuilder:
         if has_columns(expression) or not self._is_computable(expression):
             return None
         try:
-            return (evaluated(expression, NO_COLUMNS, self._context or _NO_STATEMENT),)
+            return (evaluated(expression, NO_COLUMNS, self._context or NO_STATEMENT),)
         except CrateError:
             return None
 
@@ -295,7 +293,7 @@ def _evaluate_generated(generated: Expression, value: Any) -> tuple[Any] | None:
     """Return the generated value for this value of its column, in a tuple; None if computing it fails."""
     row = {part.id: value for part in subexpressions(generated) if isinstance(part, Column)}
     try:
-        return (evaluated(generated, row, _NO_STATEMENT),)
+        return (evaluated(generated, row, NO_STATEMENT),)
     except CrateError:
         return None
 

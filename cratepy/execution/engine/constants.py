@@ -27,7 +27,7 @@ from cratepy.functions.volatility import is_foldable
 from cratepy.model.catalog.oids import SYSTEM_RELATIONS
 from cratepy.model.plan.compile_budget import leave_event_loop, spend
 from cratepy.model.plan.expressions import Call, Case, Cast, Expression, Literal, Parameter
-from cratepy.model.plan.plans import StatementContext
+from cratepy.model.plan.plans import NO_STATEMENT, StatementContext
 from cratepy.model.plan.walk import child_expressions, has_columns, map_child_expressions, replace_subexpressions
 from cratepy.types.arrow import is_text
 from cratepy.types.casts import convert
@@ -35,9 +35,6 @@ from cratepy.types.data_types import DataType, TypeKind, innermost
 from cratepy.types.literal_format import literal_text, type_text
 from cratepy.types.memory_checks import row_bytes_max
 from cratepy.types.value_sizes import value_bytes
-
-#: An empty context for folding. Expressions that depend on the statement are not folded.
-_NO_STATEMENT: Final = StatementContext(job_id="", handler_id="", user="", text="", now_ms=0)
 
 
 def compute_constants(expressions: Sequence[Expression], context: StatementContext) -> list[Any]:
@@ -107,7 +104,7 @@ def _fold_expression(expression: Expression, large: _LargeValues) -> Expression:
             if large
             else expression
         )
-        value = Literal(evaluate_expression(known, NO_COLUMNS, _NO_STATEMENT), expression.type)
+        value = Literal(evaluate_expression(known, NO_COLUMNS, NO_STATEMENT), expression.type)
     except CrateError as error:
         raise to_constant_error(error) from error
     size_bytes = value_bytes(value.value)

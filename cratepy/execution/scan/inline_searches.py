@@ -15,7 +15,7 @@ from cratepy.execution.engine.constants import compute_constants
 from cratepy.execution.scan.index_scans import ScanReader, build_scan_reader
 from cratepy.execution.scan.top_k import TopKPlan, as_top_k_plan
 from cratepy.model.plan.expressions import Expression, Literal, Parameter
-from cratepy.model.plan.plans import Plan, QueryPlan, StatementContext
+from cratepy.model.plan.plans import NO_STATEMENT, Plan, QueryPlan, StatementContext
 from cratepy.records import dataclass
 
 if TYPE_CHECKING:
@@ -115,11 +115,8 @@ def _prepare_search(plan: QueryPlan, node_id: str) -> _Search | None:
     if isinstance(match.text, Literal) and type(match.text.value) is not str:
         return None
     if all(part is None or isinstance(part, Literal) for part in constants):
-        reader = build_scan_reader(best.scan, _NO_STATEMENT)
+        reader = build_scan_reader(best.scan, NO_STATEMENT)
     return _Search(best, source.table_uuid, source.shards, reader)
-
-
-_NO_STATEMENT = StatementContext(job_id="", handler_id="", user="", text="", now_ms=0)
 
 
 def _merge_hits(

@@ -693,3 +693,7 @@ class StatementContext(msgspec.Struct, frozen=True, kw_only=True):
     def with_parameters(self, parameters: Sequence[Any]) -> StatementContext:
         """Return a copy of the context with other parameters, for one row of a bulk request."""
         return msgspec.structs.replace(self, parameters=tuple(parameters))
+
+
+#: An empty context for folding. Expressions that depend on the statement are not folded.
+NO_STATEMENT: Final = StatementContext(job_id="", handler_id="", user="", text="", now_ms=0)
