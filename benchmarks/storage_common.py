@@ -254,10 +254,6 @@ def paired_seconds(
     return other + statistics.median(mine - other for mine, other in pairs), other
 
 
-def directory_bytes(path: Path) -> int:
-    return sum(file.stat().st_size for file in path.rglob("*") if file.is_file())
-
-
 def duckdb_file(path: Path, *, threads: int = 1) -> Any:
     """Open a new file-backed DuckDB database. It is as durable as ours: every commit is synced."""
     import duckdb

@@ -224,11 +224,6 @@ class WriteService:
             case _:
                 raise UnsupportedFeature(f"Bulk operation not supported for {type(plan).__name__}")
 
-    async def insert_bulk(
-        self, plan: InsertPlan, context: StatementContext, parameter_rows: Sequence[Sequence[Any]]
-    ) -> list[BulkItem]:
-        return await self.bulk(plan, context, parameter_rows)
-
     # --- all shards of tables ----------------------------------------------------------------------------------------
 
     async def refresh(self, plan: RefreshPlan) -> Result:

@@ -208,7 +208,7 @@ def test_bulk_rows_with_new_columns_fail_individually(tmp_path: Path) -> None:
         async with open_cluster(tmp_path, dynamic()) as cluster:
             statement = plan(cluster.definition, {"x": UNDEFINED})
             rows = [(1, 5), (2, "no"), (3, None), (4, "7")]
-            items = await cluster.first.writes.insert_bulk(statement, context(), rows)
+            items = await cluster.first.writes.bulk(statement, context(), rows)
             assert [item.rowcount for item in items] == [1, 0, 1, 1]
             assert items[1].error is not None
             assert stored(cluster, "x") == [(1, 5), (3, None), (4, 7)]

@@ -126,7 +126,7 @@ _MYSQL: Final[dict[str, Callable[[TimestampFields], str]]] = {
 def _monday_week(m: TimestampFields) -> int:
     """Return the ISO week, or 0 for a day that belongs to the last week of the previous year."""
     year, week = iso_week(m.days)
-    return week if year == m.year else 0 if year < m.year else week
+    return 0 if year < m.year else week
 
 
 _SPECIFIER: Final = re.compile(r"%(.?)")
