@@ -3,6 +3,9 @@
 A temporary relation hides a permanent one of the same name. If it disappeared without the session's knowledge, the
 session's next statement would read or change the permanent relation. That happens when the master drops the temporary
 tables of a node that was paused or cut off, or when another session drops, renames or swaps one.
+
+The temporary tables of sessions that have ended are dropped here too. Each node handles its own sessions, and the
+master handles those of departed nodes.
 """
 
 from __future__ import annotations

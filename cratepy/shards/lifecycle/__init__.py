@@ -1,5 +1,5 @@
 """Runs the life cycle of a node's shard copies: opens, refreshes, merges, scrubs and closes them. It also collects the
 row counts, column statistics and node loads that the planner uses.
 
-Start with ``lifecycle``, which follows the cluster state and owns the other tasks.
+Start with ``lifecycle``, which follows the cluster state.
 """

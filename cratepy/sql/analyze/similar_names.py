@@ -1,4 +1,4 @@
-"""Finds existing names that resemble an unknown one, for suggestions in error messages.
+"""Finds existing names that resemble an unknown one, and builds the errors that suggest them.
 
 As in CrateDB, two names are similar if their edit distance, ignoring case, is less than 30 % of the longer one's
 length. The distance takes quadratic time in the length of the names, so the number of candidates is limited.

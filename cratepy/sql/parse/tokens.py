@@ -3,6 +3,8 @@ errors.
 
 The tokenizer is sqlglot's. This module adds what it lacks: dollar quotes alongside ``$1``, the position of a lexical
 error, and a limit on nesting. The limit is checked on the tokens, so that no recursion over hostile text ever starts.
+
+The keywords that the grammar treats specially are here too. The reserved words are in ``functions.catalog.keywords``.
 """
 
 from __future__ import annotations
