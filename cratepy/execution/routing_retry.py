@@ -14,8 +14,7 @@ from cratepy.errors import ShardUnavailable, StaleRouting
 from cratepy.execution.distributed.unroutable import Unroutable, unroutable_error
 from cratepy.execution.jobs import Job
 from cratepy.model.plan.plans import CompiledStatement, StatementContext
-from cratepy.shards.primary.primary_routing import any_opening
-from cratepy.shards.primary.routing_waits import wait_for_routing
+from cratepy.shards.primary.primary_routing import any_opening, wait_for_routing
 
 if TYPE_CHECKING:
     from cratepy.cluster.service import ClusterService

@@ -31,8 +31,7 @@ from cratepy.model.cluster.state import ClusterState, ShardCopy
 from cratepy.records import dataclass
 from cratepy.shards.primary.durability import Durability
 from cratepy.shards.primary.local_primary import primary_nowait, wait_for_primary
-from cratepy.shards.primary.primary_routing import any_opening, newer_and_opened, primary_of
-from cratepy.shards.primary.routing_waits import wait_for_routing
+from cratepy.shards.primary.primary_routing import any_opening, newer_and_opened, primary_of, wait_for_routing
 from cratepy.shards.primary.write_requests import GET, ShardGet, ShardRows
 from cratepy.storage.shard import Shard
 from cratepy.storage.store import ShardStore

@@ -27,8 +27,7 @@ from cratepy.model.cluster.state import ClusterState
 from cratepy.model.plan.relations import RowCount
 from cratepy.shards.lifecycle.refresh import prepare_for_search
 from cratepy.shards.lifecycle.searchable_copies import SearchableCopies
-from cratepy.shards.primary.primary_routing import any_opening, newer_and_opened
-from cratepy.shards.primary.routing_waits import wait_for_routing
+from cratepy.shards.primary.primary_routing import any_opening, newer_and_opened, wait_for_routing
 from cratepy.shards.primary.write_requests import COUNT, Counted, ShardsOf
 from cratepy.storage.store import ShardStore
 

@@ -54,9 +54,8 @@ from cratepy.model.plan.plans import (
     UpdatePlan,
 )
 from cratepy.shards.primary.durability import Durability
-from cratepy.shards.primary.primary_routing import newer_than
+from cratepy.shards.primary.primary_routing import newer_than, wait_for_routing
 from cratepy.shards.primary.remote_writes import RemoteWrites
-from cratepy.shards.primary.routing_waits import wait_for_routing
 from cratepy.shards.primary.write_requests import (
     LARGE_INTEGERS,
     OPTIMIZE,

@@ -5,10 +5,14 @@ none.
 from __future__ import annotations
 
 from collections.abc import Callable, Iterable, Sequence
+from typing import TYPE_CHECKING
 
-from cratepy.errors import RelationUnknown, ShardUnavailable
+from cratepy.errors import RelationUnknown, RequestTimeout, ShardUnavailable
 from cratepy.model.catalog.names import RelationName
 from cratepy.model.cluster.state import ClusterState, ShardCopy
+
+if TYPE_CHECKING:
+    from cratepy.cluster.service import ClusterService
 
 
 def primary_of(state: ClusterState, table_uuid: str, shard: int, table: RelationName) -> ShardCopy:
@@ -48,3 +52,17 @@ def newer_than(state: ClusterState) -> Callable[[ClusterState], bool]:
     """Return a predicate for cluster states that are newer than ``state``. A retry waits for such a state."""
     version = state.version
     return lambda newer: newer.version > version
+
+
+async def wait_for_routing(
+    cluster: ClusterService, is_wanted: Callable[[ClusterState], bool], *, timeout_s: float
+) -> bool:
+    """Wait for a cluster state that satisfies ``is_wanted`` and return True.
+
+    Return False on timeout, or as soon as this node is cut off.
+    """
+    try:
+        state = await cluster.wait_for(lambda state: is_wanted(state) or cluster.is_cut_off, timeout_s=timeout_s)
+    except RequestTimeout:
+        return False
+    return is_wanted(state)
