@@ -12,7 +12,8 @@ from __future__ import annotations
 
 import os
 import re
-from collections.abc import Iterator, Mapping, Sequence
+from collections import defaultdict
+from collections.abc import Callable, Mapping, Sequence
 from dataclasses import field
 from ipaddress import ip_network
 from pathlib import Path
@@ -21,6 +22,7 @@ from typing import Any, Final
 from cratepy import limits
 from cratepy.errors import CrateError, suggest_name
 from cratepy.records import dataclass
+from cratepy.settings import Setting, SettingScope
 
 
 class ConfigError(CrateError):
@@ -210,43 +212,28 @@ def _substitute_variables(value: Any, environment: Mapping[str, str]) -> Any:
 def _build_config(given: Mapping[str, Any]) -> NodeConfig:
     """Parse raw settings into a NodeConfig. Raise ConfigError for an unknown name or an invalid value."""
     values: dict[str, Any] = {"given": dict(given)}
-    attributes: dict[str, str] = {}
+    mappings: dict[str, dict[str, Any]] = defaultdict(dict)
     unused: list[str] = []
-    coordination: dict[str, float] = {}
-    auth: dict[str, Any] = {}
-    gateway: dict[str, Any] = {}
-    ec2: dict[str, Any] = {}
     for name, value in given.items():
-        if name in _READERS:
-            target, read = _READERS[name]
-            values[target] = read(name, value)
-        elif name in _COORDINATION:
-            target, read = _COORDINATION[name]
-            coordination[target] = read(name, value)
+        if (setting := NODE_SETTINGS.get(name)) is not None and not name.endswith("*"):
+            mapping, _, key = setting.target.rpartition(".")
+            (mappings[mapping] if mapping else values)[key] = setting.parse(name, value)
         elif name == "auth.host_based.enabled" or name.startswith("auth.host_based.config."):
-            auth[name] = value
-        elif name in _GATEWAY:
-            target, read = _GATEWAY[name]
-            gateway[target] = read(name, value)
+            mappings["auth"][name] = value
         elif name.startswith("discovery.ec2."):
-            ec2[name.removeprefix("discovery.ec2.")] = value
+            mappings["discovery_ec2"][name.removeprefix("discovery.ec2.")] = value
         elif name.startswith("node.attr."):
-            attributes[name.removeprefix("node.attr.")] = str(value)
+            mappings["node_attributes"][name.removeprefix("node.attr.")] = str(value)
         elif any(name == known or (known.endswith(".") and name.startswith(known)) for known in KNOWN_WITHOUT_EFFECT):
             unused.append(name)
         else:
-            raise ConfigError(f"unknown setting [{name}]{suggest_name(name, _READERS | _COORDINATION | _GATEWAY)}")
-    values["node_attributes"] = attributes
-    values["discovery_ec2"] = ec2
-    values["gateway"] = gateway
-    values["auth"] = auth
-    values["coordination"] = _validate_coordination(coordination)
-    values["without_effect"] = tuple(sorted(unused))
-    return NodeConfig(**values)
+            raise ConfigError(f"unknown setting [{name}]{suggest_name(name, NODE_SETTINGS)}")
+    _validate_coordination(mappings["coordination"])
+    return NodeConfig(**(values | mappings), without_effect=tuple(sorted(unused)))
 
 
-def _validate_coordination(given: Mapping[str, float]) -> Mapping[str, float]:
-    """Return the coordination timings unchanged, or raise ConfigError if they contradict each other.
+def _validate_coordination(given: Mapping[str, float]) -> None:
+    """Raise ConfigError if the coordination timings contradict each other.
 
     The check is done here because the message needs the names of the settings.
     """
@@ -262,7 +249,6 @@ def _validate_coordination(given: Mapping[str, float]) -> Mapping[str, float]:
             f"[cluster.election.initial_timeout] is {initial_s:g}s, "
             f"which is above [cluster.election.max_timeout], {longest_s:g}s"
         )
-    return given
 
 
 def _parse_text(name: str, value: Any) -> str:
@@ -357,13 +343,6 @@ def _parse_duration(name: str, value: Any) -> float:
     return float(match[1]) * _DURATIONS[match[2]]
 
 
-def _parse_retry_count(name: str, value: Any) -> int:
-    count = _parse_count(name, value)
-    if count < 1:
-        raise ConfigError(f"setting [{name}] must be at least 1, got [{value}]")
-    return count
-
-
 def _parse_seed_providers(name: str, value: Any) -> tuple[str, ...]:
     names = _parse_list(name, value)
     for provider in names:
@@ -419,8 +398,8 @@ def _parse_duration_or_zero(name: str, value: Any) -> float:
     return 0.0 if re.fullmatch(r"0+\s*[a-z]*", str(value).strip().lower()) else _parse_duration(name, value)
 
 
-def _parse_length(name: str, value: Any) -> int:
-    """Parse a length in characters, which must be at least 1."""
+def _parse_positive_count(name: str, value: Any) -> int:
+    """Parse an integer that must be at least 1."""
     count = _parse_count(name, value)
     if not count:
         raise ConfigError(f"setting [{name}] must be at least 1, got [{value}]")
@@ -434,104 +413,349 @@ def _parse_port(name: str, value: Any) -> int:
     return ports.first
 
 
-_READERS: Final[dict[str, tuple[str, Any]]] = {
-    "cluster.name": ("cluster_name", _parse_text),
-    "node.name": ("node_name", _parse_text),
-    "path.data": ("path_data", _parse_path),
-    "network.host": ("network_host", _parse_host),
-    "network.bind_host": ("network_bind_host", _parse_host),
-    "network.publish_host": ("network_publish_host", _parse_text),
-    "http.bind_host": ("http_bind_host", _parse_host),
-    "http.publish_port": ("http_publish_port", _parse_port),
-    "psql.publish_port": ("psql_publish_port", _parse_port),
-    "transport.bind_host": ("transport_bind_host", _parse_host),
-    "transport.publish_host": ("network_publish_host", _parse_text),
-    "transport.publish_port": ("transport_publish_port", _parse_port),
-    "http.port": ("http_port", _parse_port_range),
-    "psql.port": ("psql_port", _parse_port_range),
-    "psql.enabled": ("psql_enabled", _parse_boolean),
-    "network.tcp.reuse_port": ("network_tcp_reuse_port", _parse_boolean),
-    "transport.port": ("transport_port", _parse_port_range),
-    "transport.tcp.port": ("transport_port", _parse_port_range),
-    "discovery.seed_hosts": ("discovery_seed_hosts", _parse_list),
-    "discovery.seed_providers": ("discovery_seed_providers", _parse_seed_providers),
-    "discovery.srv.query": ("discovery_srv_query", _parse_text),
-    "discovery.srv.resolver": ("discovery_srv_resolver", _parse_text),
-    "discovery.find_peers_interval": ("discovery_find_peers_interval_s", _parse_duration),
-    "discovery.request_peers_timeout": ("discovery_request_peers_timeout_s", _parse_duration),
-    "path.conf": ("path_conf", _parse_path),
-    "path.repo": ("path_repo", _parse_paths),
-    "repositories.url.allowed_urls": ("repositories_allowed_urls", _parse_list),
-    "files.allowed_networks": ("files_allowed_networks", _parse_networks),
-    "fdw.allow_local": ("fdw_allow_local", _parse_boolean),
-    "cluster.secret": ("cluster_secret", _parse_text),
-    "ssl.transport.mode": ("ssl_transport_mode", _parse_transport_mode),
-    "ssl.certificate_filepath": ("ssl_certificate", _parse_path),
-    "ssl.key_filepath": ("ssl_key", _parse_path),
-    "ssl.authority_filepath": ("ssl_authority", _parse_path),
-    "ssl.http.enabled": ("ssl_http_enabled", _parse_boolean),
-    "ssl.psql.enabled": ("ssl_psql_enabled", _parse_boolean),
-    "ssl.keystore_filepath": ("ssl_keystore", _parse_path),
-    "ssl.keystore_password": ("ssl_keystore_password", _parse_text),
-    "ssl.resource_poll_interval": ("ssl_resource_poll_interval_s", _parse_duration),
-    "transport.insecure": ("transport_insecure", _parse_boolean),
-    "discovery.type": ("discovery_type", _parse_discovery_type),
-    "cluster.initial_master_nodes": ("cluster_initial_master_nodes", _parse_list),
-    "node.master": ("node_master", _parse_boolean),
-    "node.data": ("node_data", _parse_boolean),
-    "auth.trust.http_default_user": ("auth_trust_http_default_user", _parse_text),
-    "auth.trust.http_allowed_hosts": ("auth_trust_http_allowed_hosts", _parse_list),
-    "cluster.no_master_block": ("cluster_no_master_block", _parse_no_master_block),
-    "discovery.zen.no_master_block": ("cluster_no_master_block", _parse_no_master_block),
-    "cluster.bootstrap_expect": ("cluster_bootstrap_expect", _parse_count),
-    "memory.limit": ("memory_limit", _parse_memory_limit),
-    "log.format": ("log_format", _parse_log_format),
-    "log.slow_statement_threshold": ("log_slow_statement_threshold_s", _parse_duration_or_zero),
-    "tracing.endpoint": ("tracing_endpoint", _parse_url),
-    "tracing.sample_ratio": ("tracing_sample_ratio", _parse_ratio),
-    "statement_max_length": ("statement_max_length", _parse_length),
-    "http.max_content_length": ("http_max_content_length", _parse_body_limit),
-}
-
-#: The coordination timings: setting → (field of ``CoordinationSettings``, parser).
-_COORDINATION: Final[dict[str, tuple[str, Any]]] = {
-    "cluster.election.initial_timeout": ("election_initial_timeout_s", _parse_duration),
-    "cluster.election.back_off_time": ("election_back_off_s", _parse_duration),
-    "cluster.election.max_timeout": ("election_max_timeout_s", _parse_duration),
-    "cluster.election.duration": ("election_duration_s", _parse_duration),
-    "cluster.fault_detection.follower_check.interval": ("follower_check_interval_s", _parse_duration),
-    "cluster.fault_detection.follower_check.timeout": ("follower_check_timeout_s", _parse_duration),
-    "cluster.fault_detection.follower_check.retry_count": ("follower_check_retries", _parse_retry_count),
-    "cluster.fault_detection.leader_check.interval": ("leader_check_interval_s", _parse_duration),
-    "cluster.fault_detection.leader_check.timeout": ("leader_check_timeout_s", _parse_duration),
-    "cluster.fault_detection.leader_check.retry_count": ("leader_check_retries", _parse_retry_count),
-    "cluster.publish.timeout": ("publish_timeout_s", _parse_duration),
-    "cluster.follower_lag.timeout": ("lag_timeout_s", _parse_duration),
-    "cluster.auto_shrink_voting_configuration": ("auto_shrink", _parse_boolean),
-}
-
-#: Settings for how many nodes to wait for after a full restart: setting → (field of ``GatewayOptions``, parser).
-_GATEWAY: Final[dict[str, tuple[str, Any]]] = {
-    "gateway.expected_data_nodes": ("expected_data_nodes", _parse_node_count),
-    "gateway.expected_nodes": ("expected_nodes", _parse_node_count),
-    "gateway.recover_after_data_nodes": ("recover_after_data_nodes", _parse_node_count),
-    "gateway.recover_after_nodes": ("recover_after_nodes", _parse_node_count),
-    "gateway.recover_after_time": ("recover_after_time_s", _parse_duration_or_zero),
-}
-
 #: A human-readable description of the values that each parser accepts.
 _TYPES: Final[dict[Any, str]] = {
     _parse_text: "text", _parse_boolean: "boolean", _parse_networks: "networks", _parse_list: "list",
     _parse_port_range: "ports", _parse_port: "port", _parse_path: "path", _parse_paths: "paths", _parse_host: "host",
     _parse_discovery_type: "zen, single-node", _parse_memory_limit: "size", _parse_body_limit: "size",
-    _parse_duration: "time", _parse_duration_or_zero: "time", _parse_retry_count: "integer", _parse_count: "integer",
-    _parse_node_count: "integer", _parse_length: "integer", _parse_seed_providers: "file, srv, ec2",
+    _parse_duration: "time", _parse_duration_or_zero: "time", _parse_count: "integer",
+    _parse_node_count: "integer", _parse_positive_count: "integer", _parse_seed_providers: "file, srv, ec2",
     _parse_transport_mode: "on, off, legacy", _parse_no_master_block: "write, all", _parse_log_format: "text, json",
     _parse_url: "URL", _parse_ratio: "0 to 1",
 }  # fmt: skip
 
 
-def node_settings() -> Iterator[tuple[str, str, str]]:
-    """Yield the name, the type description and the configuration field of every node setting."""
-    for name, (target, read) in (_READERS | _COORDINATION | _GATEWAY).items():
-        yield name, _TYPES[read], target
+@dataclass(frozen=True, slots=True)
+class NodeSetting:
+    """The declaration of a node setting, with its parser and the place of its value."""
+
+    declaration: Setting
+    #: The field of NodeConfig, or ``field.key`` for an entry of one of its mappings.
+    target: str
+    parse: Callable[[str, Any], Any]
+
+
+def _declare(
+    name: str, target: str, parse: Callable[[str, Any], Any], default: str | None, description: str
+) -> NodeSetting:
+    return NodeSetting(Setting(SettingScope.NODE, name, _TYPES[parse], default, description), target, parse)
+
+
+_DECLARATIONS: Final = (
+    _declare(
+        "cluster.name", "cluster_name", _parse_text, "crate",
+        "The name of the cluster. A node joins only nodes that have the same cluster name.",
+    ),
+    _declare(
+        "node.name", "node_name", _parse_text, None,
+        "The name of this node in logs, system tables and allocation filters. Without one, a name is chosen for it.",
+    ),
+    _declare(
+        "path.data", "path_data", _parse_path, "data",
+        "The directory in which the node keeps its shards and its copy of the cluster state.",
+    ),
+    _declare(
+        "network.host", "network_host", _parse_host, "127.0.0.1",
+        "The address on which the node listens, and which it announces to others, unless a more specific setting "
+        "applies.",
+    ),
+    _declare(
+        "network.bind_host", "network_bind_host", _parse_host, None,
+        "The address on which the node listens, if that differs from network.host.",
+    ),
+    _declare(
+        "network.publish_host", "network_publish_host", _parse_text, None,
+        "The address under which other nodes reach this node, if that differs from the one it listens on.",
+    ),
+    _declare(
+        "http.bind_host", "http_bind_host", _parse_host, None,
+        "The address on which the HTTP port listens, if that differs from the other ports.",
+    ),
+    _declare(
+        "http.publish_port", "http_publish_port", _parse_port, "0",
+        "The HTTP port that the node announces, for example behind port forwarding. 0 means the port it listens on.",
+    ),
+    _declare(
+        "psql.publish_port", "psql_publish_port", _parse_port, "0",
+        "The PostgreSQL port that the node announces. 0 means the port it listens on.",
+    ),
+    _declare(
+        "transport.bind_host", "transport_bind_host", _parse_host, None,
+        "The address on which the port for other nodes listens, if that differs from the other ports.",
+    ),
+    _declare(
+        "transport.publish_host", "network_publish_host", _parse_text, None,
+        "Another name for network.publish_host.",
+    ),
+    _declare(
+        "transport.publish_port", "transport_publish_port", _parse_port, "0",
+        "The port under which other nodes reach this node. 0 means the port it listens on.",
+    ),
+    _declare(
+        "http.port", "http_port", _parse_port_range, "4200-4300",
+        "The port for HTTP clients. Of a range, the node takes the first free port.",
+    ),
+    _declare(
+        "psql.port", "psql_port", _parse_port_range, "5432-5532",
+        "The port for PostgreSQL clients. Of a range, the node takes the first free port.",
+    ),
+    _declare(
+        "psql.enabled", "psql_enabled", _parse_boolean, "true",
+        "Whether the node accepts clients of the PostgreSQL protocol.",
+    ),
+    _declare(
+        "network.tcp.reuse_port", "network_tcp_reuse_port", _parse_boolean, "false",
+        "Lets several nodes on one machine share their client ports. The kernel spreads the connections over them.",
+    ),
+    _declare(
+        "transport.port", "transport_port", _parse_port_range, "4300-4400",
+        "The port for traffic between nodes. Of a range, the node takes the first free port.",
+    ),
+    _declare(
+        "transport.tcp.port", "transport_port", _parse_port_range, "4300-4400",
+        "Another name for transport.port.",
+    ),
+    _declare(
+        "discovery.seed_hosts", "discovery_seed_hosts", _parse_list, None,
+        "The addresses (host or host:port) that the node contacts to find its cluster.",
+    ),
+    _declare(
+        "discovery.seed_providers", "discovery_seed_providers", _parse_seed_providers, None,
+        "Further sources of seed addresses: the file unicast_hosts.txt, DNS SRV records or the EC2 API.",
+    ),
+    _declare(
+        "discovery.srv.query", "discovery_srv_query", _parse_text, None,
+        "The DNS name whose SRV records list the seed addresses, for the srv provider.",
+    ),
+    _declare(
+        "discovery.srv.resolver", "discovery_srv_resolver", _parse_text, None,
+        "The DNS server that the srv provider asks instead of the system's resolver.",
+    ),
+    _declare(
+        "discovery.find_peers_interval", "discovery_find_peers_interval_s", _parse_duration, "1s",
+        "How often a node without a master contacts its seed addresses.",
+    ),
+    _declare(
+        "discovery.request_peers_timeout", "discovery_request_peers_timeout_s", _parse_duration, "3s",
+        "How long a node waits for a seed address to answer.",
+    ),
+    _declare(
+        "path.conf", "path_conf", _parse_path, None,
+        "The directory that holds unicast_hosts.txt. By default it is the directory of the settings file.",
+    ),
+    _declare(
+        "path.repo", "path_repo", _parse_paths, None,
+        "The directories in which snapshot repositories of type fs may be created.",
+    ),
+    _declare(
+        "repositories.url.allowed_urls", "repositories_allowed_urls", _parse_list, None,
+        "The URLs from which snapshot repositories of type url may read. An asterisk matches any text.",
+    ),
+    _declare(
+        "files.allowed_networks", "files_allowed_networks", _parse_networks, None,
+        "The non-public networks, such as 10.1.0.0/16, that all users may reach for files and repositories.",
+    ),
+    _declare(
+        "fdw.allow_local", "fdw_allow_local", _parse_boolean, "false",
+        "Lets all users connect foreign servers and subscriptions to addresses on this machine.",
+    ),
+    _declare(
+        "cluster.secret", "cluster_secret", _parse_text, None,
+        "A secret shared by all nodes, with which they authenticate each other and encrypt their traffic.",
+    ),
+    _declare(
+        "ssl.transport.mode", "ssl_transport_mode", _parse_transport_mode, None,
+        "With on, nodes authenticate each other with certificates and encrypt their traffic with TLS.",
+    ),
+    _declare(
+        "ssl.certificate_filepath", "ssl_certificate", _parse_path, None,
+        "The PEM file with this node's TLS certificate.",
+    ),
+    _declare(
+        "ssl.key_filepath", "ssl_key", _parse_path, None,
+        "The PEM file with the private key of this node's certificate.",
+    ),
+    _declare(
+        "ssl.authority_filepath", "ssl_authority", _parse_path, None,
+        "The PEM file with the certificate authorities that this node trusts.",
+    ),
+    _declare(
+        "ssl.http.enabled", "ssl_http_enabled", _parse_boolean, "false",
+        "Whether the HTTP port uses TLS.",
+    ),
+    _declare(
+        "ssl.psql.enabled", "ssl_psql_enabled", _parse_boolean, "false",
+        "Whether the PostgreSQL port offers TLS.",
+    ),
+    _declare(
+        "ssl.keystore_filepath", "ssl_keystore", _parse_path, None,
+        "A PKCS12 file with the certificate and key for clients, as an alternative to PEM files.",
+    ),
+    _declare(
+        "ssl.keystore_password", "ssl_keystore_password", _parse_text, None,
+        "The password of the PKCS12 file.",
+    ),
+    _declare(
+        "ssl.resource_poll_interval", "ssl_resource_poll_interval_s", _parse_duration, "300s",
+        "How often the node checks whether its certificate files for clients have changed, and reloads them.",
+    ),
+    _declare(
+        "transport.insecure", "transport_insecure", _parse_boolean, "false",
+        "Allows unauthenticated, unencrypted traffic between nodes even though other machines can reach the port.",
+    ),
+    _declare(
+        "discovery.type", "discovery_type", _parse_discovery_type, "zen",
+        "With single-node, the node forms a cluster of its own and looks for no other nodes.",
+    ),
+    _declare(
+        "cluster.initial_master_nodes", "cluster_initial_master_nodes", _parse_list, None,
+        "The names of the master-eligible nodes that elect the first master. It is ignored once the cluster has "
+        "formed.",
+    ),
+    _declare(
+        "node.master", "node_master", _parse_boolean, "true",
+        "Whether this node votes in elections and may become the master.",
+    ),
+    _declare(
+        "node.data", "node_data", _parse_boolean, "true",
+        "Whether this node holds shards.",
+    ),
+    _declare(
+        "auth.trust.http_default_user", "auth_trust_http_default_user", _parse_text, "crate",
+        "The user as whom an HTTP request without credentials runs, where such requests are trusted.",
+    ),
+    _declare(
+        "auth.trust.http_allowed_hosts", "auth_trust_http_allowed_hosts", _parse_list, None,
+        "Further host names under which a browser without credentials is trusted. An asterisk matches any text.",
+    ),
+    _declare(
+        "cluster.no_master_block", "cluster_no_master_block", _parse_no_master_block, None,
+        "What the node refuses while it has no master: writes (the default), or reads too. SET GLOBAL overrides it.",
+    ),
+    _declare(
+        "discovery.zen.no_master_block", "cluster_no_master_block", _parse_no_master_block, None,
+        "Another name for cluster.no_master_block.",
+    ),
+    _declare(
+        "cluster.bootstrap_expect", "cluster_bootstrap_expect", _parse_count, "0",
+        "Forms a new cluster once this many master-eligible nodes have met, instead of naming them. 0 turns this off.",
+    ),
+    _declare(
+        "memory.limit", "memory_limit", _parse_memory_limit, "0",
+        "The memory by which the node sizes its pools, caches and buffers. 0 means all of the machine or container.",
+    ),
+    _declare(
+        "log.format", "log_format", _parse_log_format, "text",
+        "Whether log entries are lines of text or JSON objects.",
+    ),
+    _declare(
+        "log.slow_statement_threshold", "log_slow_statement_threshold_s", _parse_duration_or_zero, "0s",
+        "Statements that take longer than this are logged. 0 turns the slow statement log off.",
+    ),
+    _declare(
+        "tracing.endpoint", "tracing_endpoint", _parse_url, None,
+        "The OpenTelemetry collector to which the node sends traces of statements. Without one, nothing is traced.",
+    ),
+    _declare(
+        "tracing.sample_ratio", "tracing_sample_ratio", _parse_ratio, "0.01",
+        "The fraction of statements that are traced when the client sends no trace context.",
+    ),
+    _declare(
+        "statement_max_length", "statement_max_length", _parse_positive_count, "262144",
+        "The largest number of characters in the text of a statement.",
+    ),
+    _declare(
+        "http.max_content_length", "http_max_content_length", _parse_body_limit, "104857600",
+        "The largest size of the body of an HTTP request.",
+    ),
+    _declare(
+        "cluster.election.initial_timeout", "coordination.election_initial_timeout_s", _parse_duration, "0.1s",
+        "A node without a master starts its first election after a random fraction of this time.",
+    ),
+    _declare(
+        "cluster.election.back_off_time", "coordination.election_back_off_s", _parse_duration, "0.1s",
+        "The amount by which each failed election extends the random wait before the next one.",
+    ),
+    _declare(
+        "cluster.election.max_timeout", "coordination.election_max_timeout_s", _parse_duration, "10s",
+        "The upper limit of the random wait before an election.",
+    ),
+    _declare(
+        "cluster.election.duration", "coordination.election_duration_s", _parse_duration, "0.5s",
+        "How long an election may take before the node schedules the next one.",
+    ),
+    _declare(
+        "cluster.fault_detection.follower_check.interval",
+        "coordination.follower_check_interval_s", _parse_duration, "0.5s",
+        "How often the master checks that each other node is alive.",
+    ),
+    _declare(
+        "cluster.fault_detection.follower_check.timeout",
+        "coordination.follower_check_timeout_s", _parse_duration, "1s",
+        "How long the master waits for a node to answer a check.",
+    ),
+    _declare(
+        "cluster.fault_detection.follower_check.retry_count",
+        "coordination.follower_check_retries", _parse_positive_count, "3",
+        "The number of failed checks in a row after which the master removes a node.",
+    ),
+    _declare(
+        "cluster.fault_detection.leader_check.interval",
+        "coordination.leader_check_interval_s", _parse_duration, "0.5s",
+        "How often a node checks that its master is alive.",
+    ),
+    _declare(
+        "cluster.fault_detection.leader_check.timeout", "coordination.leader_check_timeout_s", _parse_duration, "1s",
+        "How long a node waits for its master to answer a check.",
+    ),
+    _declare(
+        "cluster.fault_detection.leader_check.retry_count",
+        "coordination.leader_check_retries", _parse_positive_count, "3",
+        "The number of failed checks in a row after which a node looks for a new master.",
+    ),
+    _declare(
+        "cluster.publish.timeout", "coordination.publish_timeout_s", _parse_duration, "5s",
+        "A master that cannot commit a new cluster state within this time steps down.",
+    ),
+    _declare(
+        "cluster.follower_lag.timeout", "coordination.lag_timeout_s", _parse_duration, "15s",
+        "A node that has not applied a cluster state within this time is removed from the cluster.",
+    ),
+    _declare(
+        "cluster.auto_shrink_voting_configuration", "coordination.auto_shrink", _parse_boolean, "true",
+        "Whether nodes that leave lose their vote, as long as three voters remain. SET GLOBAL overrides it.",
+    ),
+    _declare(
+        "gateway.expected_data_nodes", "gateway.expected_data_nodes", _parse_node_count, None,
+        "After a full restart, the copies of absent nodes are rebuilt as soon as this many data nodes have joined.",
+    ),
+    _declare(
+        "gateway.expected_nodes", "gateway.expected_nodes", _parse_node_count, None,
+        "Like gateway.expected_data_nodes, but counts all nodes.",
+    ),
+    _declare(
+        "gateway.recover_after_data_nodes", "gateway.recover_after_data_nodes", _parse_node_count, None,
+        "After a full restart, the copies of absent nodes are not rebuilt before this many data nodes have joined.",
+    ),
+    _declare(
+        "gateway.recover_after_nodes", "gateway.recover_after_nodes", _parse_node_count, None,
+        "Like gateway.recover_after_data_nodes, but counts all nodes.",
+    ),
+    _declare(
+        "gateway.recover_after_time", "gateway.recover_after_time_s", _parse_duration_or_zero, None,
+        "After a full restart, how long the cluster waits for the expected nodes before it rebuilds their copies.",
+    ),
+    _declare(
+        "node.attr.*", "node_attributes", _parse_text, None,
+        "A custom attribute of this node, such as its zone, for allocation awareness and allocation filters.",
+    ),
+    _declare(
+        "auth.host_based.*", "auth", _parse_text, None,
+        "The rules that decide which users may connect from which addresses, and how they authenticate.",
+    ),
+    _declare(
+        "discovery.ec2.*", "discovery_ec2", _parse_text, None,
+        "The credentials, groups and tags with which the ec2 provider finds seed addresses.",
+    ),
+)  # fmt: skip
+NODE_SETTINGS: Final[Mapping[str, NodeSetting]] = {one.declaration.name: one for one in _DECLARATIONS}

@@ -8,9 +8,8 @@ from pathlib import Path
 import pytest
 
 from cratepy.config import (
-    _COORDINATION,
-    _READERS,
     KNOWN_WITHOUT_EFFECT,
+    NODE_SETTINGS,
     ConfigError,
     PortRange,
     load_config,
@@ -124,13 +123,13 @@ def test_the_guide_documents_the_actual_effect_of_each_setting(name: str, effect
         return
     config = load_config([f"{name}={value}"])
     assert (name in config.without_effect) is (effect in ("no effect", "SQL only"))
-    is_sql = name in CLUSTER_SETTINGS and CLUSTER_SETTINGS[name].is_dynamic
+    is_sql = name in CLUSTER_SETTINGS and not CLUSTER_SETTINGS[name].is_read_only
     assert is_sql is (effect in ("works, SQL too", "SQL only"))
     assert config != load_config()
 
 
 def test_the_guide_lists_every_coordination_and_discovery_setting() -> None:
-    ours = [*_READERS, *_COORDINATION, *KNOWN_WITHOUT_EFFECT]
+    ours = [*NODE_SETTINGS, *KNOWN_WITHOUT_EFFECT]
     relevant = [name for name in ours if re.match(r"discovery\.(?!.*\.$)|cluster\.(?!.*\.$)", name)]
-    aliases = {"discovery.zen.no_master_block", "cluster.max_shards_per_node"}
+    aliases = {"discovery.ec2.*", "discovery.zen.no_master_block", "cluster.max_shards_per_node"}
     assert set(relevant) - aliases <= set(_guide())

@@ -5,7 +5,7 @@ import re
 from pathlib import Path
 
 from cratepy.functions.registry import _AGGREGATES, _TABLES, _WINDOWS, SCALARS
-from cratepy.server.cli.commands.settings_list import all_settings
+from cratepy.server.cli.commands.settings_list import all_settings, format_setting
 from cratepy.types.registry import TYPE_NAMES
 
 DIRECTORY = Path(__file__).parents[2] / "docs/reference"
@@ -128,7 +128,9 @@ def settings():
     )
     for scope, how in SCOPES.items():
         rows = [
-            (f"`{one.name}`", *one[2:]) for one in all_settings() if one.scope == scope and one.read_by != "no effect"
+            (f"`{one.name}`", *format_setting(one)[2:])
+            for one in all_settings()
+            if one.scope == scope and one.has_effect
         ]
-        text += f"\n## Of a {scope}\n\n{how}\n\n" + table(("name", "type", "default", "unit", "read by"), rows)
+        text += f"\n## Of a {scope}\n\n{how}\n\n" + table(("name", "type", "default", "unit", "description"), rows)
     return text

@@ -117,7 +117,7 @@ from cratepy.model.plan.plans import (
     UpdatePlan,
 )
 from cratepy.model.plan.relations import OutputColumn
-from cratepy.model.settings.setting_readers import find_no_effect_warnings
+from cratepy.model.settings.no_effect import find_no_effect_warnings
 
 if TYPE_CHECKING:
     from cratepy.cluster.service import ClusterService

@@ -9,6 +9,7 @@ from __future__ import annotations
 from collections.abc import Iterable, Iterator, Mapping
 from typing import Any, Final
 
+from cratepy import limits
 from cratepy.execution.system.view import Provider, Row, SystemView
 from cratepy.functions.analysis.analyzers import (
     BUILTIN_ANALYZERS,
@@ -172,7 +173,7 @@ def table_settings(given: Mapping[str, Any]) -> dict[str, Any]:
         "mapping": {"total_fields": {"limit": 1000}, "depth": {"limit": 100}},
         "write": {"wait_for_active_shards": "1"},
         "unassigned": {"node_left": {"delayed_timeout": 60_000}},
-        "merge": {"scheduler": {"max_thread_count": 1, "max_merge_count": 6}},
+        "merge": {"scheduler": {"max_thread_count": limits.MERGE_THREADS_MAX, "max_merge_count": 6}},
         "routing": {"allocation": {"enable": "all", "total_shards_per_node": -1}},
     }
     for name, value in given.items():

@@ -18,7 +18,7 @@ from cratepy.model.settings.session_settings import OPERATION_LIMIT
 #: The severity of each health colour, as in CrateDB.
 SEVERITY: Final = {"GREEN": 1, "YELLOW": 2, "RED": 3}
 _AWARENESS: Final = "cluster.routing.allocation.awareness.attributes"
-_DEFAULTS: Final = {setting.name: setting.default for setting in CLUSTER_SETTINGS.values()}
+_DEFAULTS: Final = {setting.name: setting.default_value for setting in CLUSTER_SETTINGS.values()}
 
 
 def _cluster(view: SystemView) -> Iterable[Row]:
@@ -54,7 +54,7 @@ def _format_setting(name: str, value: SettingValue) -> Any:
     # The operation memory limit is a size that CrateDB shows as a number.
     if known is None or not isinstance(value, int) or isinstance(value, bool) or name == OPERATION_LIMIT:
         return value
-    return f"{value}ms" if known.kind == "time" else f"{value}b" if known.kind == "size" else value
+    return f"{value}ms" if known.type == "time" else f"{value}b" if known.type == "size" else value
 
 
 def nest_settings(settings: Mapping[str, Any]) -> dict[str, Any]:

@@ -65,7 +65,7 @@ def _current_setting(context: Any, name: str, missing_ok: bool = False) -> str |
     if name in DEFINITIONS:
         return DEFINITIONS[name].default
     if name in SILENT_SETTINGS:
-        return SILENT_SETTINGS[name]
+        return SILENT_SETTINGS[name].default
     if not missing_ok:
         raise SettingUnknown(f"Unrecognised Setting: {name}")
     return None

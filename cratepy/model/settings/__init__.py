@@ -1,5 +1,5 @@
-"""Defines the cluster and session settings: their names, defaults and valid values.
+"""Declares the cluster, table and session settings: their names, types, defaults and descriptions.
 
-See ``cluster_settings.py`` and ``session_settings.py``. ``access_paths.py`` lists the optimizations that a session can
-disable.
+Each of the three scopes has a module of :class:`cratepy.settings.Setting` records. ``access_paths.py`` lists the
+optimizations that a session can disable.
 """

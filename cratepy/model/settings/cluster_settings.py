@@ -1,123 +1,320 @@
-"""Lists the cluster settings: their names, types and defaults, and which of them can change at run time.
+"""Declares the cluster settings, which SET GLOBAL changes and ``sys.cluster`` shows.
 
-The names and defaults are CrateDB's (docs: config/cluster; the defaults are those that a fresh node of CrateDB 6.4
-shows in ``sys.cluster``). ``sql`` checks SET GLOBAL against this list, and ``execution`` displays it. A listed setting
-can be set, but does not necessarily have an effect: docs/operations/clusters.md says which ones do.
+The names and most defaults are CrateDB's (docs: config/cluster). The read-only ones can only be set for a node.
 """
 
 from __future__ import annotations
 
 from collections.abc import Mapping
+from functools import partial
 from typing import Final
 
-from cratepy.model.catalog.schema import SettingValue
-from cratepy.records import dataclass
+from cratepy.settings import Setting, SettingScope
 
-_TABLE: Final = """
-boolean cluster.auto_shrink_voting_configuration true
-boolean cluster.graceful_stop.force false
-boolean cluster.routing.allocation.disk.threshold_enabled true
-boolean stats.enabled true
-integer cluster.max_partitions_per_table 2000 >=1
-integer cluster.max_shards_per_node 1000 >=1
-integer cluster.routing.allocation.cluster_concurrent_rebalance 2 >=0
-integer cluster.routing.allocation.node_concurrent_recoveries 2 >=0
-integer cluster.routing.allocation.node_initial_primaries_recoveries 4 >=0
-integer cluster.routing.allocation.total_shards_per_node -1 >=-1
-integer indices.recovery.max_concurrent_file_chunks 2 >=1
-integer overload_protection.dml.initial_concurrency 5 >=0
-integer overload_protection.dml.max_concurrency 100 >=0
-integer overload_protection.dml.min_concurrency 1 >=0
-integer overload_protection.dml.queue_size 25 >=0
-integer replication.logical.ops_batch_size 50000 >=16
-integer replication.logical.recovery.max_concurrent_file_chunks 2 >=1
-integer stats.jobs_log_size 10000 >=0
-integer stats.operations_log_size 10000 >=0
-time bulk.request_timeout 1m
-time cluster.graceful_stop.timeout 7200000ms
-time cluster.info.update.interval 30s
-time indices.recovery.internal_action_long_timeout 1800000ms
-time indices.recovery.internal_action_timeout 15m
-time indices.recovery.recovery_activity_timeout 1800000ms
-time indices.recovery.retry_delay_network 5s
-time indices.recovery.retry_delay_state_sync 500ms
-time indices.replication.retry_timeout 60s
-time cluster.retention.interval 1m
-time replication.logical.reads_poll_duration 50ms
-time statement_timeout 0ms
-time stats.jobs_log_expiration 0s
-time stats.operations_log_expiration 0s
-time stats.service.interval 24h
-size indices.recovery.max_bytes_per_sec 400mb
-size memory.operation_limit 0
-size replication.logical.recovery.chunk_size 1mb
-size stats.service.max_bytes_per_sec 40mb
-share cluster.routing.allocation.disk.watermark.flood_stage 95%
-share cluster.routing.allocation.disk.watermark.high 90%
-share cluster.routing.allocation.disk.watermark.low 85%
-share indices.breaker.query.limit 60%
-share indices.breaker.request.limit 60%
-share indices.breaker.total.limit 95%
-share stats.breaker.log.jobs.limit 5%
-share stats.breaker.log.operations.limit 5%
-number cluster.routing.allocation.balance.index 0.55
-number cluster.routing.allocation.balance.shard 0.45
-number cluster.routing.allocation.balance.threshold 1.0
-none|primaries|full cluster.graceful_stop.min_availability PRIMARIES
-write|all cluster.no_master_block write
-always|indices_primaries_active|indices_all_active cluster.routing.allocation.allow_rebalance indices_all_active
-all|none|primaries|new_primaries cluster.routing.allocation.enable all
-all|none|primaries|replicas cluster.routing.rebalance.enable all
-on-heap|off-heap memory.allocation.type on-heap
-text cluster.routing.allocation.awareness.attributes
-text indices.breaker.policy CURRENT
-text stats.jobs_log_filter true
-text stats.jobs_log_persistent_filter false
-boolean fdw.allow_local false fixed
-boolean udc.enabled true fixed
-integer gateway.expected_data_nodes -1 fixed
-integer gateway.expected_nodes -1 fixed
-integer gateway.recover_after_data_nodes -1 fixed
-integer gateway.recover_after_nodes -1 fixed
-integer statement_max_length 262144 fixed
-time gateway.recover_after_time 0ms fixed
-time udc.initial_delay 10m fixed
-time udc.interval 24h fixed
-text udc.url https://udc.crate.io/ fixed
-"""
+_declare: Final = partial(Setting, SettingScope.CLUSTER)
+_declare_without_effect: Final = partial(_declare, has_effect=False)
 
-
-@dataclass(frozen=True, slots=True)
-class ClusterSetting:
-    """The declaration of a cluster setting.
-
-    ``kind`` is boolean, integer, time, size, share, number or text. It is empty if the only valid values are ``words``.
-    """
-
-    name: str
-    kind: str
-    words: tuple[str, ...]
-    default: SettingValue
-    minimum: int | None
-    #: True if SET GLOBAL may change the setting. The others can only be set in crate.yml.
-    is_dynamic: bool
-
-
-def _parse_declaration(line: str) -> ClusterSetting:
-    """Parse one line of ``_TABLE`` into a setting's declaration."""
-    kind, name, *rest = line.split()
-    is_dynamic = "fixed" not in rest
-    minimum = next((int(part.removeprefix(">=")) for part in rest if part.startswith(">=")), None)
-    text = rest[0] if rest and rest[0] != "fixed" else ""
-    default: SettingValue = {"boolean": text == "true"}.get(kind, text)
-    if kind == "integer" or text == "0":
-        default = int(text)
-    elif kind == "number":
-        default = float(text)
-    words = tuple(kind.split("|")) if "|" in kind else ()
-    return ClusterSetting(name, "" if words else kind, words, default, minimum, is_dynamic)
-
-
-CLUSTER_SETTINGS: Final[Mapping[str, ClusterSetting]] = {
-    setting.name: setting for setting in map(_parse_declaration, _TABLE.strip().splitlines())
-}
+_DECLARATIONS: Final = (
+    _declare(
+        "cluster.auto_shrink_voting_configuration", "boolean", "true",
+        "Whether nodes that leave lose their vote, as long as three voters remain.",
+    ),
+    _declare(
+        "cluster.graceful_stop.force", "boolean", "false",
+        "Whether a decommissioned node stops even if its shards could not be moved in time.",
+    ),
+    _declare(
+        "cluster.graceful_stop.min_availability", ("none", "primaries", "full"), "PRIMARIES",
+        "What must be on other nodes before a decommissioned node stops: nothing, its primaries, or all of its "
+        "copies.",
+    ),
+    _declare(
+        "cluster.graceful_stop.timeout", "time", "7200000ms",
+        "How long the decommissioning of a node waits for its shards to move.",
+    ),
+    _declare(
+        "cluster.max_partitions_per_table", "integer", "2000",
+        "The largest number of partitions of one table. A write that would create more fails.", minimum=1,
+    ),
+    _declare(
+        "cluster.max_shards_per_node", "integer", "1000",
+        "The largest number of shard copies for each data node. Creating a table or partition beyond that fails.",
+        minimum=1,
+    ),
+    _declare(
+        "cluster.no_master_block", ("write", "all"), "write",
+        "What a node refuses while it has no master: writes, or reads too.",
+    ),
+    _declare(
+        "cluster.retention.interval", "time", "1m",
+        "How often the master applies the retention policies of tables.",
+    ),
+    _declare(
+        "cluster.routing.allocation.allow_rebalance",
+        ("always", "indices_primaries_active", "indices_all_active"), "indices_all_active",
+        "When balancing may move shards: always, once all primaries are active, or once all copies are.",
+    ),
+    _declare(
+        "cluster.routing.allocation.awareness.attributes", "text", "",
+        "The node attributes, such as a zone, over whose values the copies of each shard are spread.",
+    ),
+    _declare(
+        "cluster.routing.allocation.awareness.force.*", "text", None,
+        "All values of an awareness attribute. Copies for a value without nodes stay unassigned.",
+    ),
+    _declare(
+        "cluster.routing.allocation.balance.index", "number", "0.55",
+        "The weight that balancing gives to spreading each table evenly over the nodes.",
+    ),
+    _declare(
+        "cluster.routing.allocation.balance.shard", "number", "0.45",
+        "The weight that balancing gives to an equal total number of shards on each node.",
+    ),
+    _declare(
+        "cluster.routing.allocation.balance.threshold", "number", "1.0",
+        "The imbalance between two nodes above which shards are moved. A higher value causes fewer moves.",
+    ),
+    _declare(
+        "cluster.routing.allocation.cluster_concurrent_rebalance", "integer", "2",
+        "The number of shard copies that may be moving at the same time to balance the cluster.", minimum=0,
+    ),
+    _declare(
+        "cluster.routing.allocation.disk.threshold_enabled", "boolean", "true",
+        "Whether the disk watermarks apply.",
+    ),
+    _declare(
+        "cluster.routing.allocation.disk.watermark.flood_stage", "share", "95%",
+        "The disk usage, or remaining space, at which the tables on a node stop accepting rows.",
+    ),
+    _declare(
+        "cluster.routing.allocation.disk.watermark.high", "share", "90%",
+        "The disk usage, or remaining space, at which shards are moved off a node.",
+    ),
+    _declare(
+        "cluster.routing.allocation.disk.watermark.low", "share", "85%",
+        "The disk usage, or remaining space, at which a node gets no further shard copies.",
+    ),
+    _declare(
+        "cluster.routing.allocation.enable", ("all", "none", "primaries", "new_primaries"), "all",
+        "Which shard copies may be allocated to nodes. It is usually restricted during a rolling restart.",
+    ),
+    _declare(
+        "cluster.routing.allocation.exclude.*", "text", None,
+        "Keeps shards off nodes whose attribute has any of these values.",
+    ),
+    _declare(
+        "cluster.routing.allocation.include.*", "text", None,
+        "Allocates shards only to nodes whose attribute has one of these values.",
+    ),
+    _declare(
+        "cluster.routing.allocation.node_concurrent_recoveries", "integer", "2",
+        "The number of shard copies that a node sends at the same time.", minimum=0,
+    ),
+    _declare(
+        "cluster.routing.allocation.require.*", "text", None,
+        "Allocates shards only to nodes whose attribute matches all of these values.",
+    ),
+    _declare(
+        "cluster.routing.allocation.total_shards_per_node", "integer", "-1",
+        "The largest number of shard copies that are allocated to one node. -1 means no limit.", minimum=-1,
+    ),
+    _declare(
+        "cluster.routing.rebalance.enable", ("all", "none", "primaries", "replicas"), "all",
+        "Which shard copies may be moved to balance the cluster.",
+    ),
+    _declare(
+        "fdw.allow_local", "boolean", "false",
+        "Shows the node setting of this name.", is_read_only=True,
+    ),
+    _declare(
+        "gateway.expected_data_nodes", "integer", "-1",
+        "Shows the node setting of this name.", is_read_only=True,
+    ),
+    _declare(
+        "gateway.expected_nodes", "integer", "-1",
+        "Shows the node setting of this name.", is_read_only=True,
+    ),
+    _declare(
+        "gateway.recover_after_data_nodes", "integer", "-1",
+        "Shows the node setting of this name.", is_read_only=True,
+    ),
+    _declare(
+        "gateway.recover_after_nodes", "integer", "-1",
+        "Shows the node setting of this name.", is_read_only=True,
+    ),
+    _declare(
+        "gateway.recover_after_time", "time", "0ms",
+        "Shows the node setting of this name.", is_read_only=True,
+    ),
+    _declare(
+        "indices.recovery.max_bytes_per_sec", "size", "400mb",
+        "The bytes per second at which a node sends shard copies to other nodes. 0 means no limit.",
+    ),
+    _declare(
+        "memory.operation_limit", "size", "0",
+        "The memory that one part of a query may use on a node, unless the session sets it. 0 leaves it to the node.",
+    ),
+    _declare(
+        "statement_max_length", "integer", "262144",
+        "Shows the node setting of this name.", is_read_only=True,
+    ),
+    _declare_without_effect(
+        "bulk.request_timeout", "time", "1m",
+        "CrateDB's timeout for the shard requests of a bulk write.",
+    ),
+    _declare_without_effect(
+        "cluster.info.update.interval", "time", "30s",
+        "CrateDB's interval for collecting the disk usage of nodes.",
+    ),
+    _declare_without_effect(
+        "cluster.routing.allocation.node_initial_primaries_recoveries", "integer", "4",
+        "CrateDB's limit on the primaries that a node opens at the same time.", minimum=0,
+    ),
+    _declare_without_effect(
+        "indices.breaker.policy", "text", "CURRENT",
+        "CrateDB's choice of the query to cancel when memory runs out.",
+    ),
+    _declare_without_effect(
+        "indices.breaker.query.limit", "share", "60%",
+        "CrateDB's memory limit for queries.",
+    ),
+    _declare_without_effect(
+        "indices.breaker.request.limit", "share", "60%",
+        "CrateDB's memory limit for requests.",
+    ),
+    _declare_without_effect(
+        "indices.breaker.total.limit", "share", "95%",
+        "CrateDB's memory limit for all circuit breakers together.",
+    ),
+    _declare_without_effect(
+        "indices.recovery.internal_action_long_timeout", "time", "1800000ms",
+        "CrateDB's timeout for the long steps of a recovery.",
+    ),
+    _declare_without_effect(
+        "indices.recovery.internal_action_timeout", "time", "15m",
+        "CrateDB's timeout for the short steps of a recovery.",
+    ),
+    _declare_without_effect(
+        "indices.recovery.max_concurrent_file_chunks", "integer", "2",
+        "CrateDB's limit on the file chunks in flight during a recovery.", minimum=1,
+    ),
+    _declare_without_effect(
+        "indices.recovery.recovery_activity_timeout", "time", "1800000ms",
+        "CrateDB's timeout for a recovery without progress.",
+    ),
+    _declare_without_effect(
+        "indices.recovery.retry_delay_network", "time", "5s",
+        "CrateDB's delay before it retries a recovery after a network error.",
+    ),
+    _declare_without_effect(
+        "indices.recovery.retry_delay_state_sync", "time", "500ms",
+        "CrateDB's delay before it retries a recovery that awaits a cluster state.",
+    ),
+    _declare_without_effect(
+        "indices.replication.retry_timeout", "time", "60s",
+        "CrateDB's time limit for retrying a write on a replica.",
+    ),
+    _declare_without_effect(
+        "memory.allocation.type", ("on-heap", "off-heap"), "on-heap",
+        "CrateDB's choice of memory inside or outside the Java heap.",
+    ),
+    _declare_without_effect(
+        "overload_protection.dml.initial_concurrency", "integer", "5",
+        "CrateDB's initial number of concurrent write requests to a node.", minimum=0,
+    ),
+    _declare_without_effect(
+        "overload_protection.dml.max_concurrency", "integer", "100",
+        "CrateDB's upper limit on concurrent write requests to a node.", minimum=0,
+    ),
+    _declare_without_effect(
+        "overload_protection.dml.min_concurrency", "integer", "1",
+        "CrateDB's lower limit on concurrent write requests to a node.", minimum=0,
+    ),
+    _declare_without_effect(
+        "overload_protection.dml.queue_size", "integer", "25",
+        "CrateDB's limit on the write requests that wait for a node.", minimum=0,
+    ),
+    _declare_without_effect(
+        "replication.logical.ops_batch_size", "integer", "50000",
+        "CrateDB's number of changes in one request of a subscriber.", minimum=16,
+    ),
+    _declare_without_effect(
+        "replication.logical.reads_poll_duration", "time", "50ms",
+        "CrateDB's interval at which a subscriber asks for changes.",
+    ),
+    _declare_without_effect(
+        "replication.logical.recovery.chunk_size", "size", "1mb",
+        "CrateDB's size of the file chunks sent to a subscriber.",
+    ),
+    _declare_without_effect(
+        "replication.logical.recovery.max_concurrent_file_chunks", "integer", "2",
+        "CrateDB's limit on the file chunks in flight to a subscriber.", minimum=1,
+    ),
+    _declare_without_effect(
+        "statement_timeout", "time", "0ms",
+        "CrateDB's default for the session setting of this name.",
+    ),
+    _declare_without_effect(
+        "stats.breaker.log.jobs.limit", "share", "5%",
+        "CrateDB's memory limit for sys.jobs_log.",
+    ),
+    _declare_without_effect(
+        "stats.breaker.log.operations.limit", "share", "5%",
+        "CrateDB's memory limit for sys.operations_log.",
+    ),
+    _declare_without_effect(
+        "stats.enabled", "boolean", "true",
+        "CrateDB's switch for recording jobs and operations.",
+    ),
+    _declare_without_effect(
+        "stats.jobs_log_expiration", "time", "0s",
+        "CrateDB's age limit for entries of sys.jobs_log.",
+    ),
+    _declare_without_effect(
+        "stats.jobs_log_filter", "text", "true",
+        "CrateDB's condition for recording a job in sys.jobs_log.",
+    ),
+    _declare_without_effect(
+        "stats.jobs_log_persistent_filter", "text", "false",
+        "CrateDB's condition for writing a job to the log file.",
+    ),
+    _declare_without_effect(
+        "stats.jobs_log_size", "integer", "10000",
+        "CrateDB's number of entries in sys.jobs_log.", minimum=0,
+    ),
+    _declare_without_effect(
+        "stats.operations_log_expiration", "time", "0s",
+        "CrateDB's age limit for entries of sys.operations_log.",
+    ),
+    _declare_without_effect(
+        "stats.operations_log_size", "integer", "10000",
+        "CrateDB's number of entries in sys.operations_log.", minimum=0,
+    ),
+    _declare_without_effect(
+        "stats.service.interval", "time", "24h",
+        "CrateDB's interval for refreshing table statistics.",
+    ),
+    _declare_without_effect(
+        "stats.service.max_bytes_per_sec", "size", "40mb",
+        "CrateDB's limit on the read rate of ANALYZE.",
+    ),
+    _declare_without_effect(
+        "udc.enabled", "boolean", "true",
+        "CrateDB's switch for sending usage data. This server never sends any.", is_read_only=True,
+    ),
+    _declare_without_effect(
+        "udc.initial_delay", "time", "10m",
+        "CrateDB's delay before it first sends usage data.", is_read_only=True,
+    ),
+    _declare_without_effect(
+        "udc.interval", "time", "24h",
+        "CrateDB's interval for sending usage data.", is_read_only=True,
+    ),
+    _declare_without_effect(
+        "udc.url", "text", "https://udc.crate.io/",
+        "CrateDB's address for usage data.", is_read_only=True,
+    ),
+)  # fmt: skip
+CLUSTER_SETTINGS: Final[Mapping[str, Setting]] = {one.name: one for one in _DECLARATIONS if not one.name.endswith("*")}
+#: The settings whose names end in a suffix that the user chooses, by prefix.
+CLUSTER_PREFIXES: Final[Mapping[str, Setting]] = {one.name[:-1]: one for one in _DECLARATIONS if one.name.endswith("*")}

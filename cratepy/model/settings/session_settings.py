@@ -8,93 +8,77 @@ pg_settings read it.
 
 from __future__ import annotations
 
+from functools import partial
 from typing import Final
-
-import msgspec
 
 from cratepy import CRATEDB_VERSION, POSTGRES_VERSION
 from cratepy.limits import IDENTIFIER_BYTES_MAX
 from cratepy.model.settings.access_paths import CLOSED_PATHS
+from cratepy.settings import Setting, SettingScope
 
+_declare: Final = partial(Setting, SettingScope.SESSION)
+_declare_without_effect: Final = partial(_declare, has_effect=False)
 
-class SettingDefinition(msgspec.Struct, frozen=True):
-    """The declaration of a session setting.
-
-    ``type`` is the vartype in pg_settings: text, boolean, integer or interval. ``default`` is formatted as SHOW prints
-    it.
-    """
-
-    name: str
-    default: str | None
-    type: str
-    description: str
-    is_read_only: bool = False
-
-
+#: CrateDB's settings. Their types and descriptions appear in pg_settings, and their defaults are as SHOW prints them.
 _NAMED: Final = (
-    SettingDefinition(
-        "application_name",
-        None,
-        "text",
+    _declare(
+        "application_name", "text", None,
         "Optional application name. Can be set by a client to identify the application which created the connection",
     ),
-    SettingDefinition(
-        "client_encoding", "UTF8", "text", "Sets the client-side encoding. The only supported encoding is UTF8"
+    _declare(
+        "client_encoding", "text", "UTF8",
+        "Sets the client-side encoding. The only supported encoding is UTF8",
     ),
-    SettingDefinition("datestyle", "ISO", "text", "Display format for date and time values."),
-    SettingDefinition(
-        "enable_hashjoin",
-        "true",
-        "boolean",
-        "Considers using the Hash Join instead of the Nested Loop Join implementation.",
+    _declare(
+        "datestyle", "text", "ISO",
+        "Display format for date and time values.",
     ),
-    SettingDefinition(
-        "error_on_unknown_object_key",
-        "true",
-        "boolean",
+    _declare(
+        "error_on_unknown_object_key", "boolean", "true",
         "Raises or suppresses ObjectKeyUnknownException when querying nonexistent keys to dynamic objects.",
     ),
-    SettingDefinition(
-        "insert_select_fail_fast", "false", "boolean", "Allows partial failure of 'INSERT FROM SELECT' statements"
+    _declare(
+        "max_identifier_length", "integer", "255",
+        "Shows the maximum length of identifiers in bytes.", is_read_only=True,
     ),
-    SettingDefinition(
-        "max_identifier_length",
-        "255",
-        "integer",
-        "Shows the maximum length of identifiers in bytes.",
-        is_read_only=True,
+    _declare(
+        "max_index_keys", "integer", "32",
+        "Shows the maximum number of index keys.", is_read_only=True,
     ),
-    SettingDefinition("max_index_keys", "32", "integer", "Shows the maximum number of index keys.", is_read_only=True),
-    SettingDefinition(
-        "memory.operation_limit",
-        "0",
-        "integer",
-        (
-            "Memory limit in bytes for an individual operation. 0 by-passes the operation limit, "
-            "relying entirely on the global circuit breaker limits"
-        ),
+    _declare(
+        "memory.operation_limit", "integer", "0",
+        "Memory limit in bytes for an individual operation. 0 by-passes the operation limit, relying entirely on the "
+        "global circuit breaker limits",
     ),
-    SettingDefinition("search_path", "doc", "text", "Sets the schema search order."),
-    SettingDefinition(
-        "server_version", "14.0", "text", "Reports the emulated PostgreSQL version number", is_read_only=True
+    _declare(
+        "search_path", "text", "doc",
+        "Sets the schema search order.",
     ),
-    SettingDefinition(
-        "server_version_num", "140000", "integer", "Reports the emulated PostgreSQL version number", is_read_only=True
+    _declare(
+        "server_version", "text", "14.0",
+        "Reports the emulated PostgreSQL version number", is_read_only=True,
     ),
-    SettingDefinition(
-        "standard_conforming_strings",
-        "on",
-        "text",
-        "Causes '...' strings to treat backslashes literally.",
-        is_read_only=True,
+    _declare(
+        "server_version_num", "integer", "140000",
+        "Reports the emulated PostgreSQL version number", is_read_only=True,
     ),
-    SettingDefinition(
-        "statement_timeout",
-        "0s",
-        "interval",
+    _declare(
+        "standard_conforming_strings", "text", "on",
+        "Causes '...' strings to treat backslashes literally.", is_read_only=True,
+    ),
+    _declare(
+        "statement_timeout", "interval", "0s",
         "The maximum duration of any statement before it gets killed. Infinite/disabled if 0",
     ),
-)
+    _declare_without_effect(
+        "enable_hashjoin", "boolean", "true",
+        "Considers using the Hash Join instead of the Nested Loop Join implementation.",
+    ),
+    _declare_without_effect(
+        "insert_select_fail_fast", "boolean", "false",
+        "Allows partial failure of 'INSERT FROM SELECT' statements",
+    ),
+)  # fmt: skip
 #: CrateDB's optimizer rules. They can be set and shown, but the optimizer here has its own rules.
 _OPTIMIZER_RULES: Final = (
     "deduplicate_order",
@@ -137,69 +121,152 @@ _OPTIMIZER_RULES: Final = (
 )
 
 
-def _declare_rule_setting(name: str) -> SettingDefinition:
+def _declare_rule_setting(name: str) -> Setting:
     """Return the declaration of the setting that enables one of CrateDB's optimizer rules."""
     words = "".join(word.capitalize() for word in name.split("_"))
     default = "false" if name == "equi_join_to_lookup_join" else "true"
-    return SettingDefinition(
-        f"optimizer_{name}", default, "boolean", f"Indicates if the optimizer rule {words} is activated."
+    return _declare_without_effect(
+        f"optimizer_{name}", "boolean", default, f"Indicates if the optimizer rule {words} is activated."
     )
 
 
-#: If on, the queries of a PostgreSQL session see the session's earlier writes.
 READ_OWN_WRITES: Final = "read_own_writes"
-#: The bytes of memory that one fragment may use on a node. 0 means the cluster's setting.
 OPERATION_LIMIT: Final = "memory.operation_limit"
-#: ``error`` or ``notice``: the response to constraints and locks that the cluster cannot enforce.
 UNENFORCED: Final = "unenforced"
-#: ``crate`` or ``postgres``: the database whose types certain columns of pg_catalog have.
 CATALOG_TYPES: Final = "catalog_types"
-#: The SQL dialect of the session's statements: ours, or one that sqlglot can read.
+FORCE_OPTIMIZATIONS: Final = "force_optimizations"
 SQL_DIALECT: Final = "sql_dialect"
 SQL_DIALECTS: Final = (
     "crate", "athena", "bigquery", "clickhouse", "databricks", "doris", "duckdb", "hive", "mysql", "oracle", "postgres",
     "presto", "redshift", "snowflake", "spark", "sqlite", "starrocks", "teradata", "trino", "tsql",
 )  # fmt: skip
 #: In the order of SHOW ALL.
-SETTINGS: Final[tuple[SettingDefinition, ...]] = tuple(
+SETTINGS: Final[tuple[Setting, ...]] = tuple(
     sorted(
         (*_NAMED, *(_declare_rule_setting(name) for name in _OPTIMIZER_RULES)), key=lambda definition: definition.name
     )
 )
-#: The defaults of settings that can be read by name but are not listed: PostgreSQL's, and our own.
-SILENT_SETTINGS: Final[dict[str, str]] = {
-    CLOSED_PATHS: "",
-    READ_OWN_WRITES: "on",
-    UNENFORCED: "error",
-    CATALOG_TYPES: "crate",
-    SQL_DIALECT: "crate",
-    "bytea_output": "hex",
-    "client_min_messages": "notice",
-    "crate_version": CRATEDB_VERSION,
-    "default_table_access_method": "heap",
-    "default_transaction_isolation": "read uncommitted",
-    "default_transaction_read_only": "off",
-    "escape_string_warning": "on",
-    "extra_float_digits": "1",
-    "idle_in_transaction_session_timeout": "0",
-    "in_hot_standby": "off",
-    "integer_datetimes": "on",
-    "intervalstyle": "postgres",
-    "is_superuser": "on",
-    "jit": "off",
-    "lc_collate": "C",
-    "lc_ctype": "C",
-    "lc_messages": "C",
-    "lock_timeout": "0",
-    "row_security": "on",
-    "server_encoding": "UTF8",
-    "timezone": "UTC",
-    "transaction_isolation": "read uncommitted",
-    "transaction_read_only": "off",
-}
-#: The unlisted settings that SET may not change.
-READ_ONLY_SILENT: Final = frozenset({"crate_version", "in_hot_standby", "integer_datetimes", "server_encoding"})
-DEFINITIONS: Final[dict[str, SettingDefinition]] = {definition.name: definition for definition in SETTINGS}
+#: The settings that can be read by name but are not listed: PostgreSQL's, and our own.
+_SILENT: Final = (
+    _declare(
+        CATALOG_TYPES, ("crate", "postgres"), "crate",
+        "Whether certain columns of pg_catalog have CrateDB's types or PostgreSQL's, which some tools need.",
+    ),
+    _declare(
+        CLOSED_PATHS, "text", "",
+        "The optimizations, or all, that this session does not use. If a result changes, one of them has a bug.",
+    ),
+    _declare(
+        "crate_version", "text", CRATEDB_VERSION,
+        "Shows the version of CrateDB that this server is compatible with.", is_read_only=True,
+    ),
+    _declare(
+        "default_transaction_read_only", "text", "off",
+        "Whether the session refuses writes, unless transaction_read_only is set.",
+    ),
+    _declare(
+        FORCE_OPTIMIZATIONS, ("on", "off"), "off",
+        "Applies the scan optimizations even to inputs that are too small to gain from them. It is meant for tests.",
+    ),
+    _declare(
+        "in_hot_standby", "text", "off",
+        "Shows that this server is not a standby.", is_read_only=True,
+    ),
+    _declare(
+        "integer_datetimes", "text", "on",
+        "Shows that timestamps are sent as integers in the binary format.", is_read_only=True,
+    ),
+    _declare(
+        "intervalstyle", "text", "postgres",
+        "The text format of intervals for PostgreSQL clients.",
+    ),
+    _declare(
+        READ_OWN_WRITES, "text", "on",
+        "Whether the queries of a PostgreSQL session see the session's earlier writes without a REFRESH.",
+    ),
+    _declare(
+        "server_encoding", "text", "UTF8",
+        "Shows the encoding in which text is stored.", is_read_only=True,
+    ),
+    _declare(
+        SQL_DIALECT, SQL_DIALECTS, "crate",
+        "The SQL dialect in which the session's statements are written. Other dialects are translated.",
+    ),
+    _declare(
+        "transaction_read_only", "text", "off",
+        "Whether the session refuses writes.",
+    ),
+    _declare(
+        UNENFORCED, ("error", "notice"), "error",
+        "Whether constraints and locks that the cluster cannot enforce are refused, or accepted with a notice.",
+    ),
+    _declare_without_effect(
+        "bytea_output", "text", "hex",
+        "PostgreSQL's text format of bytea values. The format is always hex.",
+    ),
+    _declare_without_effect(
+        "client_min_messages", "text", "notice",
+        "PostgreSQL's lowest level of messages that are sent to the client.",
+    ),
+    _declare_without_effect(
+        "default_table_access_method", "text", "heap",
+        "PostgreSQL's storage method for new tables.",
+    ),
+    _declare_without_effect(
+        "default_transaction_isolation", "text", "read uncommitted",
+        "PostgreSQL's isolation level for new transactions.",
+    ),
+    _declare_without_effect(
+        "escape_string_warning", "text", "on",
+        "PostgreSQL's warning about backslashes in ordinary strings.",
+    ),
+    _declare_without_effect(
+        "extra_float_digits", "text", "1",
+        "PostgreSQL's number of extra digits in the text of floats.",
+    ),
+    _declare_without_effect(
+        "idle_in_transaction_session_timeout", "text", "0",
+        "PostgreSQL's timeout for a session that is idle in a transaction.",
+    ),
+    _declare_without_effect(
+        "is_superuser", "text", "on",
+        "PostgreSQL's indication of a superuser. It grants nothing.",
+    ),
+    _declare_without_effect(
+        "jit", "text", "off",
+        "PostgreSQL's switch for just-in-time compilation.",
+    ),
+    _declare_without_effect(
+        "lc_collate", "text", "C",
+        "PostgreSQL's locale for sorting text.",
+    ),
+    _declare_without_effect(
+        "lc_ctype", "text", "C",
+        "PostgreSQL's locale for classifying characters.",
+    ),
+    _declare_without_effect(
+        "lc_messages", "text", "C",
+        "PostgreSQL's language of messages.",
+    ),
+    _declare_without_effect(
+        "lock_timeout", "text", "0",
+        "PostgreSQL's timeout for waiting for a lock.",
+    ),
+    _declare_without_effect(
+        "row_security", "text", "on",
+        "PostgreSQL's switch for row-level security.",
+    ),
+    _declare_without_effect(
+        "timezone", "text", "UTC",
+        "PostgreSQL's time zone of the session. Sessions are always in UTC.",
+    ),
+    _declare_without_effect(
+        "transaction_isolation", "text", "read uncommitted",
+        "PostgreSQL's isolation level of the current transaction.",
+    ),
+)  # fmt: skip
+SILENT_SETTINGS: Final[dict[str, Setting]] = {definition.name: definition for definition in _SILENT}
+DEFINITIONS: Final[dict[str, Setting]] = {definition.name: definition for definition in SETTINGS}
 
 assert DEFINITIONS["server_version"].default == POSTGRES_VERSION
 assert DEFINITIONS["max_identifier_length"].default == str(IDENTIFIER_BYTES_MAX)

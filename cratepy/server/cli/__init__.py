@@ -87,7 +87,7 @@ def _build_parser() -> argparse.ArgumentParser:
     for client in (shell, wait):
         client.add_argument("--url", default="http://127.0.0.1:4200", help="default: %(default)s")
         client.add_argument("--user", "-U", help="the password is taken from CRATEPY_PASSWORD; the shell asks for it")
-    config = commands.add_parser("config", help="list the settings with type, default, unit and what reads them")
+    config = commands.add_parser("config", help="list the settings with type, default, unit and description")
     config.add_argument("word", nargs="?", default="", help="only settings with this in their name")
     add_parser(commands)
     start.add_argument("--verbose", action="store_true", help="log at level DEBUG")
@@ -95,11 +95,11 @@ def _build_parser() -> argparse.ArgumentParser:
 
 
 def _list_settings(word: str) -> int:
-    from cratepy.server.cli.commands.settings_list import Setting, all_settings
+    from cratepy.server.cli.commands.settings_list import COLUMNS, all_settings, format_setting
     from cratepy.server.cli.commands.terminal import print_table
 
-    found = [setting for setting in all_settings() if word in setting.name]
-    print_table(Setting._fields, found)
+    found = [format_setting(setting) for setting in all_settings() if word in setting.name]
+    print_table(COLUMNS, found)
     return 0 if found else 1
 
 

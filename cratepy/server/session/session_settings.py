@@ -17,14 +17,9 @@ from cratepy.model.catalog.names import DEFAULT_SEARCH_PATH, quoted_name
 from cratepy.model.catalog.schema import SettingValue
 from cratepy.model.settings.access_paths import CLOSED_PATHS, normalize_closed_paths
 from cratepy.model.settings.session_settings import (
-    CATALOG_TYPES,
     DEFINITIONS,
-    READ_ONLY_SILENT,
     SETTINGS,
     SILENT_SETTINGS,
-    SQL_DIALECT,
-    SQL_DIALECTS,
-    UNENFORCED,
 )
 from cratepy.protocols.postgres.styles import DATE_ORDERS, DATE_STYLES, INTERVAL_STYLES, Styles
 
@@ -92,9 +87,9 @@ class SessionSettings:
             self._values[name] = _parse_date_style(text, self.styles or Styles())
         elif name == "intervalstyle" and self._has_styles:
             self._values[name] = _check_choice(name, text.lower(), INTERVAL_STYLES)
-        elif name in ("intervalstyle", "bytea_output") and text.lower() != SILENT_SETTINGS[name]:
+        elif name in ("intervalstyle", "bytea_output") and text.lower() != SILENT_SETTINGS[name].default:
             self._values[name] = text
-            notice = f"{name} {text} has no effect: values are written in the style {SILENT_SETTINGS[name]}"
+            notice = f"{name} {text} has no effect: values are written in the style {SILENT_SETTINGS[name].default}"
         else:
             self._values[name] = _normalize_value(name, text)
             # Any name is accepted, because clients set many that only PostgreSQL has.
@@ -155,7 +150,7 @@ class SessionSettings:
         if lowered in DEFINITIONS:
             return DEFINITIONS[lowered].default
         if lowered in SILENT_SETTINGS:
-            return SILENT_SETTINGS[lowered]
+            return SILENT_SETTINGS[lowered].default
         raise SettingUnknown(f"Unknown session setting name '{name}'{suggest_name(name, DEFINITIONS) or '.'}")
 
     def show_all(self) -> list[tuple[str, str | None, str]]:
@@ -227,16 +222,12 @@ def _normalize_value(name: str, text: str) -> str:
     """Validate a setting's value and return it in the form that SHOW prints."""
     if name == CLOSED_PATHS:
         return normalize_closed_paths(text)
-    if name == SQL_DIALECT:
-        return _check_choice(name, text, SQL_DIALECTS)
-    if name == CATALOG_TYPES:
-        return _check_choice(name, text, ("crate", "postgres"))
-    if name == UNENFORCED:
-        return _check_choice(name, text, ("error", "notice"))
+    if (silent := SILENT_SETTINGS.get(name)) is not None:
+        if silent.is_read_only and text.lower() != str(silent.default).lower():
+            raise UnsupportedFeature(f'"{name}" cannot be changed.')
+        return _check_choice(name, text, silent.keywords) if silent.keywords else text
     definition = DEFINITIONS.get(name)
     if definition is None:
-        if name in READ_ONLY_SILENT and text.lower() != SILENT_SETTINGS[name].lower():
-            raise UnsupportedFeature(f'"{name}" cannot be changed.')
         return text
     if definition.is_read_only:
         if name == "standard_conforming_strings" and text.lower() in _TRUE:

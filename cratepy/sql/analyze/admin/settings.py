@@ -11,63 +11,13 @@ from typing import Any, Final
 
 from cratepy.errors import SQLParseError, UnsupportedFeature, suggest_name
 from cratepy.model.catalog.schema import SettingValue, TableDefinition
-from cratepy.model.settings.cluster_settings import CLUSTER_SETTINGS, ClusterSetting
+from cratepy.model.settings.cluster_settings import CLUSTER_SETTINGS
+from cratepy.model.settings.table_settings import TABLE_SETTINGS
+from cratepy.settings import Setting
 from cratepy.sql.analyze.context import Context
 from cratepy.sql.analyze.expression.option_values import boolean_value, evaluate_constant, text_value
 from cratepy.sql.parse import tree
-from cratepy.types.data_types import TypeKind
 
-#: The kind of value of each table setting (boolean, integer, time, size, text, …), or its allowed keywords.
-TABLE_SETTINGS: Final[dict[str, str | tuple[str, ...]]] = {
-    "number_of_replicas": "replicas",
-    "number_of_shards": "integer",
-    "number_of_routing_shards": "integer",
-    "refresh_interval": "time",
-    "write.wait_for_active_shards": "active shards",
-    "blocks.read_only": "boolean",
-    "blocks.read_only_allow_delete": "boolean",
-    "blocks.read": "boolean",
-    "blocks.write": "boolean",
-    "blocks.metadata": "boolean",
-    "soft_deletes.enabled": "boolean",
-    "soft_deletes.retention_lease.period": "time",
-    "codec": ("default", "best_compression"),
-    "store.type": ("fs", "niofs", "mmapfs", "hybridfs"),
-    "mapping.keep_conflicts": "boolean",
-    "mapping.total_fields.limit": "integer",
-    "mapping.depth.limit": "integer",
-    "translog.flush_threshold_size": "size",
-    "translog.sync_interval": "time",
-    "translog.durability": ("REQUEST", "ASYNC"),
-    "routing.allocation.total_shards_per_node": "integer",
-    "routing.allocation.enable": ("all", "none", "primaries", "new_primaries"),
-    "allocation.max_retries": "integer",
-    "unassigned.node_left.delayed_timeout": "time",
-    "column_policy": ("strict", "dynamic"),
-    "max_ngram_diff": "integer",
-    "max_shingle_diff": "integer",
-    "merge.scheduler.max_thread_count": "integer",
-    "merge.scheduler.max_merge_count": "integer",
-    "merge.compact_read_only": "boolean",
-    "retention.column": "text",
-    "retention.period": "text",
-    "retention.read_only_after": "text",
-}
-#: The minimum of each integer setting that has one.
-_INTEGER_MIN: Final = {
-    "number_of_shards": 1,
-    "number_of_routing_shards": 1,
-    "mapping.total_fields.limit": 0,
-    "mapping.depth.limit": 1,
-    "routing.allocation.total_shards_per_node": -1,
-    "allocation.max_retries": 0,
-    "max_ngram_diff": 0,
-    "max_shingle_diff": 0,
-    "merge.scheduler.max_thread_count": 1,
-    "merge.scheduler.max_merge_count": 1,
-}
-#: Settings that determine the data layout when a table is created, and cannot be changed later.
-_FIXED: Final = frozenset({"store.type", "soft_deletes.enabled", "number_of_routing_shards"})
 _ALLOCATION: Final = re.compile(r"routing\.allocation\.(include|require|exclude)\.[\w.-]+\Z")
 #: Cluster settings whose names end in an arbitrary suffix.
 _WILDCARD_CLUSTER_SETTINGS: Final = re.compile(
@@ -98,9 +48,11 @@ def table_settings(context: Context, written: tuple[tuple[str, tree.Node], ...])
 def table_setting(name: str, value: Any) -> SettingValue:
     """Validate one table setting, and return its value in canonical form."""
     check_table_setting_name(name)
-    kind = TABLE_SETTINGS.get(name)
-    match kind:
-        case None | "text":
+    known = TABLE_SETTINGS.get(name)
+    if known is None:
+        return text_value(value)
+    match known.type:
+        case "text":
             return text_value(value)
         case "replicas":
             return _parse_replicas(value)
@@ -109,18 +61,18 @@ def table_setting(name: str, value: Any) -> SettingValue:
         case "boolean":
             return boolean_value(value)
         case "integer":
-            return integer_value(name, value)
+            return integer_value(name, value, minimum=known.minimum)
         case "time":
             return time_ms(name, value)
         case "size":
             return size_bytes(name, value)
         case _:
-            return _parse_keyword(name, value, kind)
+            return _parse_keyword(name, value, known.keywords)
 
 
 def check_changeable(name: str, definition: TableDefinition) -> None:
     """Raise SQLParseError if ALTER TABLE may not change the setting."""
-    if name in _FIXED:
+    if name in TABLE_SETTINGS and TABLE_SETTINGS[name].is_read_only:
         raise SQLParseError(f"Can't update non dynamic settings [[{name}]] for open indices [{definition.uuid}]")
 
 
@@ -130,7 +82,7 @@ def check_table_setting_name(name: str) -> None:
         raise SQLParseError(f'Invalid property "{name}" passed to [ALTER | CREATE] TABLE statement{suggestion}')
 
 
-def _parse_keyword(name: str, value: Any, words: str | tuple[str, ...]) -> str:
+def _parse_keyword(name: str, value: Any, words: tuple[str, ...]) -> str:
     """Return the allowed keyword that equals the value, ignoring case. Raise SQLParseError if there is none."""
     text = text_value(value)
     for word in words:
@@ -143,12 +95,12 @@ def _parse_keyword(name: str, value: Any, words: str | tuple[str, ...]) -> str:
     raise SQLParseError(f"unknown value for [index.{name}] must be one of [{', '.join(words)}] but was: {text}")
 
 
-def integer_value(name: str, value: Any) -> int:
+def integer_value(name: str, value: Any, *, minimum: int | None = None) -> int:
     try:
         number = int(value)
     except (TypeError, ValueError, OverflowError):
         raise SQLParseError(f"Failed to parse value [{value}] for setting [{name}]") from None
-    minimum = _INTEGER_MIN.get(name, -(2**31))
+    minimum = -(2**31) if minimum is None else minimum
     if number < minimum:
         raise SQLParseError(f"Failed to parse value [{value}] for setting [{name}] must be >= {minimum}")
     if number >= 2**31:
@@ -224,7 +176,7 @@ def check_cluster_setting(name: str) -> None:
     known = CLUSTER_SETTINGS.get(name)
     if known is None and not expand_setting_prefix(name):
         raise SQLParseError(f"Setting '{name}' is not supported{suggest_name(name, CLUSTER_SETTINGS)}")
-    if known is not None and not known.is_dynamic:
+    if known is not None and known.is_read_only:
         raise UnsupportedFeature(f"Setting '{name}' cannot be set/reset at runtime")
 
 
@@ -234,7 +186,9 @@ def expand_setting_prefix(name: str) -> tuple[str, ...]:
         return (name,)
     return tuple(
         sorted(
-            known.name for known in CLUSTER_SETTINGS.values() if known.is_dynamic and known.name.startswith(f"{name}.")
+            known.name
+            for known in CLUSTER_SETTINGS.values()
+            if not known.is_read_only and known.name.startswith(f"{name}.")
         )
     )
 
@@ -252,16 +206,13 @@ def parse_cluster_value(name: str, value: Any) -> SettingValue:
         if not _WILDCARD_CLUSTER_SETTINGS.match(name):
             raise SQLParseError(f"Setting '{name}' is not supported{suggest_name(name, CLUSTER_SETTINGS)}")
         return value if value is None else text_value(value)
-    if known.words:
+    if known.keywords:
         return _parse_cluster_keyword(known, value)
-    match known.kind:
-        case TypeKind.BOOLEAN:
+    match known.type:
+        case "boolean":
             return boolean_value(value)
-        case TypeKind.INTEGER:
-            number = integer_value(name, value)
-            if known.minimum is not None and number < known.minimum:
-                raise SQLParseError(f"Failed to parse value [{value}] for setting [{name}] must be >= {known.minimum}")
-            return number
+        case "integer":
+            return integer_value(name, value, minimum=known.minimum)
         case "number":
             return _parse_non_negative_float(name, value)
         case "time":
@@ -274,17 +225,17 @@ def parse_cluster_value(name: str, value: Any) -> SettingValue:
             return value if value is None else text_value(value)
 
 
-def _parse_cluster_keyword(setting: ClusterSetting, value: Any) -> str:
+def _parse_cluster_keyword(setting: Setting, value: Any) -> str:
     """Return the setting's allowed keyword that equals the value, ignoring case.
 
     Raise SQLParseError if there is none.
     """
     text = text_value(value)
-    for word in setting.words:
+    for word in setting.keywords:
         if text.lower() == word:
             return word
     raise SQLParseError(
-        f"Failed to parse value [{text}] for setting [{setting.name}] must be one of [{', '.join(setting.words)}]"
+        f"Failed to parse value [{text}] for setting [{setting.name}] must be one of [{', '.join(setting.keywords)}]"
     )
 
 
