@@ -8,7 +8,7 @@ STAMP := $(VENV)/.installed
 COMPILED := $(VENV)/.compiled
 
 .DEFAULT_GOAL := help
-.PHONY: docs costs privileges packages console reference clients drivers corpus fuzz netns crash-sim crash-kill bit-flips sim help demo demo-check test chaos check lint types layers bench bench-storage bench-cluster clean setup
+.PHONY: docs costs privileges packages console reference clients drivers corpus fuzz netns crash-sim crash-kill bit-flips sim help demo demo-check test test-quick chaos check lint types layers bench bench-storage bench-cluster clean setup
 
 help:  ## this list
 	@grep -hE '^[a-z-]+:.*## ' $(MAKEFILE_LIST) | awk -F ':.*## ' '{printf "  make %-14s %s\n", $$1, $$2}'
@@ -35,6 +35,9 @@ demo-check: $(COMPILED)  ## the same, every answer compared with DuckDB's; print
 
 test: $(COMPILED)  ## the whole test suite, in two processes (WORKERS=0: in one)
 	@$(BIN)/python -m pytest -n $(or $(WORKERS),2) --dist loadfile $(ARGS)
+
+test-quick: $(COMPILED)  ## the tests without real processes, long simulations or large data
+	@$(BIN)/python -m pytest -n $(or $(WORKERS),2) --dist loadfile -m "not processes and not slow" $(ARGS)
 
 corpus: $(COMPILED)  ## every SQL record of tests/corpus in every combination of ways to its answer (ARGS="-k joins")
 	@$(BIN)/python -m pytest tests/corpus --every-way $(ARGS)

@@ -19,6 +19,20 @@ settings.register_profile("seeded", derandomize=True)
 if "HYPOTHESIS_PROFILE" not in os.environ:
     settings.load_profile("seeded")
 
+#: The marker that every test in one of these folders gets. ``make test-quick`` leaves out both markers.
+FOLDER_MARKERS = {
+    **dict.fromkeys(("chaos", "clients", "postgres", "processes"), "processes"),
+    **dict.fromkeys(("corpus", "costs", "crash", "fuzz", "privileges", "simulation"), "slow"),
+}
+
+
+@pytest.hookimpl(tryfirst=True)  # before -m selects by marker
+def pytest_collection_modifyitems(items: list[pytest.Item]) -> None:
+    root = Path(__file__).parent
+    for item in items:
+        if marker := FOLDER_MARKERS.get(item.path.relative_to(root).parts[0]):
+            item.add_marker(marker)
+
 
 def pytest_addoption(parser: pytest.Parser) -> None:
     parser.addoption("--update-goldens", action="store_true", help="write what the code gives into the golden files")

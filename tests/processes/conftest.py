@@ -17,12 +17,6 @@ from harness.processes import Cluster
 SHARD_COUNTS = {"one": 1, "three": 3, "seven": 7}
 
 
-def pytest_collection_modifyitems(items: list[pytest.Item]) -> None:
-    for item in items:
-        if Path(__file__).parent in item.path.parents:
-            item.add_marker("processes")
-
-
 @pytest.fixture(scope="session")
 def flights_files() -> dict[str, Path]:
     """The flights data files. They never change, and are kept between runs."""
