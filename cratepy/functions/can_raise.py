@@ -26,16 +26,20 @@ from cratepy.model.plan.expressions import (
     Window,
 )
 from cratepy.model.plan.walk import child_expressions
-from cratepy.types.data_types import CONSTRUCTED_KINDS, DataType, TypeKind
+from cratepy.types.data_types import (
+    CONSTRUCTED_KINDS,
+    FLOAT_KINDS,
+    DataType,
+    TypeKind,
+)
 from cratepy.types.registry import ORDERED_AS_TEXT
 
-_FLOATS: Final = frozenset({TypeKind.REAL, TypeKind.DOUBLE})
 _INTEGER_RANK: Final = {TypeKind.BYTE: 0, TypeKind.SMALLINT: 1, TypeKind.INTEGER: 2, TypeKind.BIGINT: 3}
 #: The type kinds whose cast to text never fails.
 _ALWAYS_CASTABLE_TO_TEXT: Final = frozenset(
     {
         *_INTEGER_RANK,
-        *_FLOATS,
+        *FLOAT_KINDS,
         TypeKind.BOOLEAN,
         TypeKind.NUMERIC,
         TypeKind.TEXT,
@@ -99,7 +103,7 @@ def _is_total_cast(source: DataType, target: DataType) -> bool:
         return target.length is None and source.kind in _ALWAYS_CASTABLE_TO_TEXT
     if source.kind in _INTEGER_RANK:
         is_wider = _INTEGER_RANK.get(target.kind, -1) > _INTEGER_RANK[source.kind]
-        return is_wider or target.kind in _FLOATS or (target.kind == TypeKind.NUMERIC and target.precision is None)
+        return is_wider or target.kind in FLOAT_KINDS or (target.kind == TypeKind.NUMERIC and target.precision is None)
     if source.kind == TypeKind.NUMERIC:
         return target.kind == TypeKind.NUMERIC and target.precision is None
     if source.kind in (TypeKind.DATE, TypeKind.TIMESTAMPTZ, TypeKind.TIMESTAMP):

@@ -31,17 +31,20 @@ from cratepy.model.plan.expressions import Call, Cast, Column, Expression, InLis
 from cratepy.model.plan.plans import NO_STATEMENT, StatementContext
 from cratepy.model.plan.relations import PartitionColumn, Scan
 from cratepy.model.plan.walk import column_ids, has_columns, subexpressions
-from cratepy.types.data_types import BOOLEAN, TypeKind
+from cratepy.types.data_types import (
+    BOOLEAN,
+    DATETIME_KINDS,
+    INTEGER_KINDS,
+    TypeKind,
+)
 
 #: A partition: its SQL values in the order of the PARTITIONED BY columns, followed by its uuid.
 PartitionEntry = tuple[Any, ...]
 #: A function that returns the partitions which may hold matching rows, in their original order.
 Pruner = Callable[[Sequence[PartitionEntry]], Sequence[PartitionEntry]]
 
-_INTEGERS: Final = frozenset({TypeKind.BYTE, TypeKind.SMALLINT, TypeKind.INTEGER, TypeKind.BIGINT})
-_TIMES: Final = frozenset({TypeKind.TIMESTAMPTZ, TypeKind.TIMESTAMP, TypeKind.DATE})
 #: The type kinds that Python compares as SQL does, and whose equal values behave alike in every function.
-_PLAIN: Final = _INTEGERS | _TIMES | {TypeKind.TEXT, TypeKind.BOOLEAN}
+_PLAIN: Final = INTEGER_KINDS | DATETIME_KINDS | {TypeKind.TEXT, TypeKind.BOOLEAN}
 _COMPARISONS: Final[dict[str, Callable[[Any, Any], bool]]] = {
     "op_=": operator.eq,
     "op_<": operator.lt,
@@ -362,7 +365,7 @@ def _unwrap_column(expression: Expression) -> Column | None:
     """Return the column inside any casts that keep its numeric value, or None if the expression is something else."""
     while isinstance(expression, Cast) and not expression.is_try:
         kinds = {expression.type.kind, expression.argument.type.kind}
-        if not (kinds <= _INTEGERS or kinds <= _TIMES - {TypeKind.DATE}):
+        if not (kinds <= INTEGER_KINDS or kinds <= DATETIME_KINDS - {TypeKind.DATE}):
             return None
         expression = expression.argument
     return expression if isinstance(expression, Column) else None
@@ -372,7 +375,7 @@ def _is_directly_comparable(column: Column, one: Expression, other: Expression) 
     """Return True if both operands can be compared with the column's values in Python without a conversion."""
     kinds = {column.type.kind, one.type.kind, other.type.kind}
     return column.type.length is None and (
-        kinds <= _INTEGERS or kinds <= _TIMES or (len(kinds) == 1 and kinds <= _PLAIN)
+        kinds <= INTEGER_KINDS or kinds <= DATETIME_KINDS or (len(kinds) == 1 and kinds <= _PLAIN)
     )
 
 
@@ -385,9 +388,11 @@ def _is_monotone(generated: Expression) -> bool:
         case Column():
             return True
         case Cast(argument=argument, is_try=False):
-            return {generated.type.kind, argument.type.kind} <= _INTEGERS | _TIMES and _is_monotone(argument)
+            return {generated.type.kind, argument.type.kind} <= INTEGER_KINDS | DATETIME_KINDS and _is_monotone(
+                argument
+            )
         case Call(function="op_/", arguments=(argument, Literal(value=int(divisor)))) if divisor > 0:
-            return argument.type.kind in _INTEGERS | _TIMES and _is_monotone(argument)
+            return argument.type.kind in INTEGER_KINDS | DATETIME_KINDS and _is_monotone(argument)
         case Call(function=function, arguments=arguments) if (
             index := declaration_of(function).monotonic_argument
         ) is not None:

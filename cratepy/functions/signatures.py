@@ -3,9 +3,8 @@
 The analyzer (``sql``) and the engine read the same declaration, so they always agree on types.
 
 Binding follows CrateDB's ``SignatureBinder``. It tries an exact match, then casts only to types of higher precedence,
-then any implicit cast. Among several matches, the one whose parameters have the lowest precedence wins. A type variable
-is a :class:`DataType` whose kind starts with ``$``, and all arguments that it stands for get their common type. ``V``
-instead lets each argument keep its own type, and ``C`` accepts only an enum, a composite type or a range.
+then any implicit cast. Among several matches, the one whose parameters have the lowest precedence wins. All arguments
+that one :class:`TypeVariable` stands for get their common type.
 
 A function has up to three implementations, which must agree:
 
@@ -19,14 +18,22 @@ from __future__ import annotations
 import enum
 import functools
 from collections.abc import Callable, Iterator, Sequence
-from typing import Any, Final, cast
+from typing import Any, Final
 
 from cratepy.model.plan.expressions import Call
 from cratepy.records import dataclass
 from cratepy.types.cast_rules import can_cast, common_type
-from cratepy.types.data_types import INT2VECTOR, TYPE_FACTS, DataType, TypeKind, array_of, innermost
+from cratepy.types.data_types import (
+    DATETIME_KINDS,
+    INT2VECTOR,
+    UNDEFINED,
+    DataType,
+    TypeKind,
+    array_of,
+    innermost,
+)
 from cratepy.types.numeric_bounds import bounded_argument
-from cratepy.types.registry import TYPE_NAMES
+from cratepy.types.registry import DEFINITIONS, TYPE_NAMES
 
 #: Chooses a SQL template by the argument and result types, or returns None if there is none for them.
 TemplateChooser = Callable[[tuple[DataType, ...], DataType], str | None]
@@ -49,14 +56,38 @@ class Volatility(enum.Enum):
 
 
 @dataclass(frozen=True, slots=True)
+class TypeVariable:
+    """Stands for any type in a signature, or for an array of it with ``depth`` dimensions, as ``E[]`` does.
+
+    ``V`` lets each argument keep its own type, and ``C`` accepts only an enum, a composite type or a range.
+    """
+
+    letter: str
+    depth: int = 0
+
+
+#: The type of a parameter or of the result in a signature.
+DeclaredType = DataType | TypeVariable
+
+
+def substitute(declared: DeclaredType, value: DataType) -> DataType:
+    """Return a declared type with its type variable, if it has one, replaced by ``value``."""
+    if isinstance(declared, DataType):
+        return declared
+    for _ in range(declared.depth):
+        value = array_of(value)
+    return value
+
+
+@dataclass(frozen=True, slots=True)
 class Signature:
     """The parameter and result types of one overload.
 
     The last ``variadic`` parameters repeat one or more times. ``is_strict`` forbids implicit casts.
     """
 
-    parameters: tuple[DataType, ...]
-    result: DataType
+    parameters: tuple[DeclaredType, ...]
+    result: DeclaredType
     variadic: int = 0
     is_strict: bool = False
 
@@ -125,29 +156,27 @@ def _parse_signature(text: str, is_strict: bool) -> Signature:
     return Signature(parameters, _parse_type(right.strip()), variadic, is_strict)
 
 
-def _type_variable(letter: str) -> DataType:
-    """Return the placeholder that stands for any type in a signature. It never reaches a plan."""
-    return DataType(cast(TypeKind, f"${letter}"))
+def _parse_type(text: str) -> DeclaredType:
+    name = text.rstrip("[]")
+    if len(name) == 1 and name.isupper():
+        return TypeVariable(name, text.count("["))
+    data_type = TYPE_NAMES[name] if name != "record" else DataType(TypeKind.RECORD)
+    for _ in range(text.count("[")):
+        data_type = array_of(data_type)
+    return data_type
 
 
-def _parse_type(text: str) -> DataType:
-    if text.endswith("[]"):
-        return array_of(_parse_type(text[:-2]))
-    if len(text) == 1 and text.isupper():
-        return _type_variable(text)
-    return TYPE_NAMES[text] if text != "record" else DataType(TypeKind.RECORD)
-
-
-def _format_parameter(parameter: DataType) -> str:
-    if parameter.kind == TypeKind.ARRAY:
-        assert parameter.element is not None
+def _format_parameter(parameter: DeclaredType) -> str:
+    if isinstance(parameter, TypeVariable):
+        return "array(" * parameter.depth + parameter.letter + ")" * parameter.depth
+    if parameter.element is not None:
         return f"array({_format_parameter(parameter.element)})"
-    return parameter.name if parameter.named else parameter.kind.removeprefix("$")
+    return parameter.name if parameter.named else str(parameter.kind)
 
 
 #: The type variable that binds to each argument's own type.
-_EACH: Final = _type_variable("V")
-CONSTRUCTED: Final = _type_variable("C")
+_EACH: Final = TypeVariable("V")
+CONSTRUCTED: Final = TypeVariable("C")
 #: The coercion levels, strictest first. ``exact``: no casts; ``precedence``: casts to higher types; ``any``: all
 #: implicit casts.
 COERCIONS: Final = ("exact", "precedence", "any")
@@ -178,30 +207,33 @@ def _specificity(binding: Binding, arguments: Sequence[DataType]) -> tuple[int, 
 def _precedence(data_type: DataType) -> int:
     if data_type.kind == TypeKind.ARRAY:
         assert data_type.element is not None
-        return TYPE_FACTS[TypeKind.ARRAY].precedence + _precedence(data_type.element)
-    return TYPE_FACTS[data_type.kind].precedence
+        return DEFINITIONS[TypeKind.ARRAY].precedence + _precedence(data_type.element)
+    return DEFINITIONS[data_type.kind].precedence
 
 
-_TIMES: Final = frozenset({TypeKind.TIMESTAMPTZ, TypeKind.TIMESTAMP, TypeKind.DATE})
-
-
-def _needs_surprising_cast(parameters: Sequence[DataType], arguments: Sequence[DataType], coercion: str) -> bool:
+def _needs_surprising_cast(parameters: Sequence[DeclaredType], arguments: Sequence[DataType], coercion: str) -> bool:
     """Return True if the overload needs an implicit cast that would surprise the user.
 
     These are: a non-temporal value to a timestamp next to an interval, other types to ``character``, and a value that
     may have a time of day to a date.
     """
-    if len(parameters) == 1 and parameters[0].kind == TypeKind.DATE:
+    kinds = [parameter.kind for parameter in parameters if isinstance(parameter, DataType)]
+    if len(parameters) == 1 and TypeKind.DATE in kinds:
         return arguments[0].kind not in (TypeKind.DATE, TypeKind.UNDEFINED)
-    if len(parameters) == 2 and any(parameter.kind == TypeKind.INTERVAL for parameter in parameters):
-        pairs = zip(parameters, arguments, strict=True)
-        return any(p.kind in _TIMES and a.kind not in _TIMES and a.kind != TypeKind.UNDEFINED for p, a in pairs)
-    if coercion == "any" and any(parameter.kind == TypeKind.CHARACTER for parameter in parameters):
+    if len(parameters) == 2 and TypeKind.INTERVAL in kinds:
+        return any(
+            isinstance(p, DataType)
+            and p.kind in DATETIME_KINDS
+            and a.kind not in DATETIME_KINDS
+            and a.kind != TypeKind.UNDEFINED
+            for p, a in zip(parameters, arguments, strict=True)
+        )
+    if coercion == "any" and TypeKind.CHARACTER in kinds:
         return not any(argument.kind in (TypeKind.CHARACTER, TypeKind.UNDEFINED) for argument in arguments)
     return False
 
 
-def _expand_variadic(signature: Signature, count: int) -> tuple[DataType, ...] | None:
+def _expand_variadic(signature: Signature, count: int) -> tuple[DeclaredType, ...] | None:
     """Return a signature's parameter types for ``count`` arguments, or None if it does not accept that many."""
     parameters = signature.parameters
     if not signature.variadic:
@@ -220,27 +252,28 @@ def _bind_one(signature: Signature, arguments: Sequence[DataType], coercion: str
     if parameters is None or _needs_surprising_cast(parameters, arguments, coercion):
         return None
     if signature.is_strict and any(
-        p.kind != a.kind and a.kind != TypeKind.UNDEFINED for p, a in zip(parameters, arguments, strict=True)
+        isinstance(p, DataType) and p.kind != a.kind and a.kind != TypeKind.UNDEFINED
+        for p, a in zip(parameters, arguments, strict=True)
     ):
         return None
     variables: dict[str, DataType] = {}
     for parameter, argument in zip(parameters, arguments, strict=True):
-        if not _unify(parameter, argument, variables, coercion):
+        if isinstance(parameter, TypeVariable) and not _unify(parameter, argument, variables, coercion):
             return None
-    if CONSTRUCTED.kind in variables and variables[CONSTRUCTED.kind].named is None:
+    if CONSTRUCTED.letter in variables and variables[CONSTRUCTED.letter].named is None:
         return None
     bound = tuple(
         argument if parameter == _EACH else _substitute(parameter, variables)
         for parameter, argument in zip(parameters, arguments, strict=True)
     )
     for parameter, declared, argument in zip(bound, parameters, arguments, strict=True):
-        if not _accepts(parameter, argument, coercion, is_variable=_has_variable(declared)):
+        if not _accepts(parameter, argument, coercion, is_variable=isinstance(declared, TypeVariable)):
             return None
     return Binding(_keep_lengths(bound, parameters, arguments), _substitute(signature.result, variables))
 
 
 def _keep_lengths(
-    bound: tuple[DataType, ...], declared: tuple[DataType, ...], arguments: Sequence[DataType]
+    bound: tuple[DataType, ...], declared: tuple[DeclaredType, ...], arguments: Sequence[DataType]
 ) -> tuple[DataType, ...]:
     """Return the parameter types, using the argument's own type where only its length or precision differs.
 
@@ -248,7 +281,7 @@ def _keep_lengths(
     """
     return tuple(
         (argument if argument == INT2VECTOR and parameter.element == argument.element else parameter)
-        if _has_variable(d)
+        if isinstance(d, TypeVariable)
         else argument
         if _is_same_kind(parameter, argument)
         else bounded_argument(parameter, argument)
@@ -266,36 +299,25 @@ def _is_same_kind(parameter: DataType, argument: DataType) -> bool:
     return parameter.kind == argument.kind and parameter.kind != TypeKind.ARRAY and parameter.named == argument.named
 
 
-def _has_variable(data_type: DataType) -> bool:
-    if data_type.kind == TypeKind.ARRAY:
-        assert data_type.element is not None
-        return _has_variable(data_type.element)
-    return data_type.kind.startswith("$")
-
-
-def _unify(parameter: DataType, argument: DataType, variables: dict[str, DataType], coercion: str) -> bool:
+def _unify(parameter: TypeVariable, argument: DataType, variables: dict[str, DataType], coercion: str) -> bool:
     """Update ``variables`` with what the argument implies for the parameter's type variable.
 
     Return False on a conflict.
     """
-    if parameter.kind == TypeKind.ARRAY and _has_variable(parameter):
-        assert parameter.element is not None
-        if argument.kind == TypeKind.UNDEFINED:
-            return coercion != "exact"
-        if argument.kind != TypeKind.ARRAY:
-            return False
-        assert argument.element is not None
-        return _unify(parameter.element, argument.element, variables, coercion)
-    if not parameter.kind.startswith("$") or parameter == _EACH:
+    for _ in range(parameter.depth):
+        if argument.element is None:
+            return argument.kind == TypeKind.UNDEFINED and coercion != "exact"
+        argument = argument.element
+    if parameter.letter == _EACH.letter:
         return True
-    known = variables.get(parameter.kind)
+    known = variables.get(parameter.letter)
     if known is None:
-        variables[parameter.kind] = argument
+        variables[parameter.letter] = argument
         return True
     common = _find_common_type(known, argument, coercion)
     if common is None:
         return False
-    variables[parameter.kind] = common
+    variables[parameter.letter] = common
     return True
 
 
@@ -314,14 +336,11 @@ def _find_common_type(left: DataType, right: DataType, coercion: str) -> DataTyp
     return None
 
 
-def _substitute(data_type: DataType, variables: dict[str, DataType]) -> DataType:
-    """Replace the type variables in a type by their bindings."""
-    if data_type.kind == TypeKind.ARRAY:
-        assert data_type.element is not None
-        return array_of(_substitute(data_type.element, variables)) if _has_variable(data_type) else data_type
-    if data_type.kind.startswith("$"):
-        return variables.get(data_type.kind, TYPE_NAMES["undefined"])
-    return data_type
+def _substitute(declared: DeclaredType, variables: dict[str, DataType]) -> DataType:
+    """Replace the type variable of a declared type by its binding."""
+    return (
+        declared if isinstance(declared, DataType) else substitute(declared, variables.get(declared.letter, UNDEFINED))
+    )
 
 
 def _accepts(parameter: DataType, argument: DataType, coercion: str, *, is_variable: bool) -> bool:

@@ -71,4 +71,4 @@ def _is_of_type(value: Any, data_type: DataType) -> bool:
         return (kind is int and abs(value) < _BIGINT_LIMIT**2 and float(value) == value) or value in _NON_FINITE
     if data_type.is_integer:
         return kind is int and -_BIGINT_LIMIT <= value < _BIGINT_LIMIT
-    return data_type.policy == "any" or kind is _JSON_TYPES.get(data_type.kind, kind)
+    return data_type.is_any_json or kind is _JSON_TYPES.get(data_type.kind, kind)

@@ -8,8 +8,8 @@ from typing import Any
 
 from cratepy.errors import FunctionUnknown
 from cratepy.functions.registry import resolve
-from cratepy.functions.signatures import Declaration
-from cratepy.types.data_types import INTEGER, OBJECT, TEXT, DataType, array_of
+from cratepy.functions.signatures import Declaration, substitute
+from cratepy.types.data_types import INTEGER, OBJECT, TEXT, DataType
 from cratepy.types.value_sizes import has_variable_size, value_bytes
 
 SIZE = 20_000
@@ -46,12 +46,6 @@ def values_of(data_type: DataType) -> list[Any]:
     small = min(values_of(data_type.element), key=value_bytes, default=None)
     many = [small] * (SIZE // (16 + value_bytes(small)) + 1)
     return [many, [None] * (SIZE // 16), *([value] for value in values_of(data_type.element)[:3])]
-
-
-def substitute(parameter: DataType, variable: DataType) -> DataType:
-    if parameter.element is not None:
-        return array_of(substitute(parameter.element, variable))
-    return variable if parameter.kind.startswith("$") else parameter
 
 
 def calls_of(declaration: Declaration) -> Iterator[tuple[tuple[DataType, ...], DataType]]:

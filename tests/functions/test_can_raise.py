@@ -11,10 +11,11 @@ import pytest
 from cratepy.functions.can_raise import may_fail
 from cratepy.functions.evaluate import evaluate_expression
 from cratepy.functions.registry import SCALARS
+from cratepy.functions.signatures import TypeVariable, substitute
 from cratepy.model.plan.expressions import Call, Cast, Column, Expression, Literal
 from cratepy.model.plan.plans import StatementContext
 from cratepy.types.cast_rules import can_cast
-from cratepy.types.data_types import BIGINT, DOUBLE, INTEGER, NUMERIC, TEXT, DataType, array_of
+from cratepy.types.data_types import BIGINT, DOUBLE, INTEGER, NUMERIC, TEXT, DataType
 from cratepy.types.registry import TYPE_NAMES
 from tests.functions.edge_values import VALUES, values_of
 
@@ -34,22 +35,15 @@ def is_known(data_type: DataType) -> bool:
     return (data_type.element or data_type).kind in VALUES
 
 
-def of_kind(parameter: DataType, kind: DataType) -> DataType:
-    """Return a parameter type with its type variable replaced by ``kind``."""
-    if parameter.element is not None:
-        return array_of(of_kind(parameter.element, kind))
-    return kind if parameter.kind.startswith("$") else parameter
-
-
 def calls() -> Iterator[Call]:
     for declaration in SCALARS:
         for signature in declaration.signatures:
-            has_variable = any("$" in p.name for p in signature.parameters)
+            has_variable = any(isinstance(p, TypeVariable) for p in signature.parameters)
             for kind in KINDS if has_variable else (TEXT,):
-                types = [of_kind(parameter, kind) for parameter in signature.parameters]
+                types = [substitute(parameter, kind) for parameter in signature.parameters]
                 if types and all(map(is_known, types)):
                     columns = tuple(Column(number, f"x{number}", each) for number, each in enumerate(types, 1))
-                    yield Call(declaration.name, columns, of_kind(signature.result, kind))
+                    yield Call(declaration.name, columns, substitute(signature.result, kind))
 
 
 TOTAL_CALLS = [call for call in calls() if not may_fail(call)]

@@ -12,7 +12,7 @@ import pytest
 from cratepy.errors import UnsupportedFeature
 from cratepy.model.catalog.sql_text import quote_literal
 from cratepy.sql.analyze.expression.storable import check_storable
-from cratepy.types.data_types import CONSTRUCTED_KINDS, JSON_TEXT_KINDS, TYPE_FACTS, DataType
+from cratepy.types.data_types import CONSTRUCTED_KINDS, JSON_TEXT_KINDS, DataType, TypeKind
 from tests.processes.web import request
 
 SEED = 28
@@ -80,7 +80,7 @@ def is_storable(kind):
 
 
 def test_the_samples_cover_every_storable_kind():
-    assert set(SAMPLES) == set(filter(is_storable, TYPE_FACTS.keys() - {"array"})) | CONSTRUCTED_KINDS
+    assert set(SAMPLES) == set(filter(is_storable, set(TypeKind) - {TypeKind.ARRAY})) | CONSTRUCTED_KINDS
 
 
 def build_columns():

@@ -6,10 +6,12 @@ import re
 from collections.abc import Iterator
 
 from cratepy.functions.catalog import pg_functions
+from cratepy.functions.signatures import substitute
 from cratepy.model.catalog.catalog_objects import ForeignTable, user_type
 from cratepy.model.catalog.oids import PRIMARY_KEY_INDEX_OFFSET, constraint_oid, schema_oid
 from cratepy.model.catalog.system_tables import system_tables
 from cratepy.model.cluster.state import ClusterState
+from cratepy.types.data_types import TEXT
 from cratepy.types.registry import type_oid
 from tests.privileges.node import LocalNode
 from tests.privileges.statements import PROTECTED, STATEMENTS
@@ -94,7 +96,7 @@ def _list_calls() -> Iterator[tuple[str, bool]]:
     """Yield queries with a placeholder for an object, and whether it takes a name rather than an oid."""
     for declaration in pg_functions.DECLARATIONS:
         for signature in declaration.signatures:
-            match [kind.kind for kind in signature.parameters]:
+            match [substitute(declared, TEXT).kind for declared in signature.parameters]:
                 case [first, *rest]:
                     others = "".join({"text": ", 'id'", "boolean": ", true"}.get(kind, ", 1") for kind in rest)
                     place = "'{}'" if first == "text" else f"{{}}::{first}"

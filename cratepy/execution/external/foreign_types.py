@@ -23,10 +23,10 @@ from cratepy.protocols.postgres.oids import CHAR_OID, OID_OID, PARAMETER_TYPES
 from cratepy.protocols.postgres.parameters import ARRAY_DIMENSIONS_MAX, Decoder, column_decoder, parameter_decoder
 from cratepy.types.arrow import arrow_type
 from cratepy.types.data_types import (
+    DATETIME_KINDS,
     JSON_TEXT_KINDS,
     NUMERIC_KINDS,
     TEXT,
-    TIMESTAMP_KINDS,
     DataType,
     Field,
     TypeKind,
@@ -38,11 +38,10 @@ from cratepy.types.temporal import (
     YEAR_10000,
 )
 
-_TIMES: Final = TIMESTAMP_KINDS | {TypeKind.DATE}
 #: Read in binary, because CrateDB's text of an array or an interval is ambiguous. Other types are read as text.
 _BINARY_KINDS: Final = (
     NUMERIC_KINDS
-    | _TIMES
+    | DATETIME_KINDS
     | {
         TypeKind.BOOLEAN,
         TypeKind.TEXT,
@@ -70,7 +69,7 @@ def adapt_sql(query: ForeignQuery, remote: Sequence[int], values: Sequence[Any],
     ``remote`` has the remote type oid of each column.
     """
     reaches_infinity = any(
-        parameter.type.kind in _TIMES and value is not None and not YEAR_1 + 1 < value < _LAST_DAY
+        parameter.type.kind in DATETIME_KINDS and value is not None and not YEAR_1 + 1 < value < _LAST_DAY
         for parameter, value in zip(query.parameters, values, strict=True)
     )
     items = {}
@@ -78,7 +77,7 @@ def adapt_sql(query: ForeignQuery, remote: Sequence[int], values: Sequence[Any],
         is_compared = column.name in query.compared
         sql = _convert_remotely(column, oid, is_compared=is_compared)
         is_affected = column.name in query.keys or (is_compared and reaches_infinity)
-        if column.type.kind in _TIMES and is_affected and not is_crate:
+        if column.type.kind in DATETIME_KINDS and is_affected and not is_crate:
             last = "9999-12-31" if column.type.kind == TypeKind.DATE else "9999-12-31 23:59:59.999"
             sql = f"CASE {sql} WHEN 'infinity' THEN '{last}' WHEN '-infinity' THEN '0001-01-01' ELSE {sql} END"
         items[quoted_name(column.name)] = sql
@@ -95,7 +94,7 @@ def _convert_remotely(column: Field, oid: int, *, is_compared: bool) -> str:
     if declared.kind == TypeKind.TEXT or declared.named or _is_exact(declared, remote):
         return name  # The planner casts text itself.
     # These conversions may round, so the server applies them in every query, not only in those that compare the column.
-    is_rounded = any({declared.kind, remote.kind} <= kinds for kinds in (NUMERIC_KINDS - {"byte"}, _TIMES))
+    is_rounded = any({declared.kind, remote.kind} <= kinds for kinds in (NUMERIC_KINDS - {"byte"}, DATETIME_KINDS))
     if not (is_rounded or is_compared):
         return name
     if declared.is_integer and remote.is_numeric:
@@ -133,12 +132,14 @@ def decode_column(cells: list[bytes | None], oid: int, declared: DataType) -> pa
     elif remote.element is not None:
         is_json = declared.element is not None and declared.element.kind in JSON_TEXT_KINDS
         element = declared.element if is_json and remote.element.kind == TypeKind.OBJECT else remote.element
-        for infinite, moment in _infinity_replacements(remote.element).items() if remote.element.kind in _TIMES else ():
+        for infinite, moment in (
+            _infinity_replacements(remote.element).items() if remote.element.kind in DATETIME_KINDS else ()
+        ):
             size = struct.pack(">i", len(moment))  # The length prefix of each element.
             cells = [cell and cell.replace(size + infinite, size + moment) for cell in cells]
         values = [None if cell is None else _array_decoder(element, oid, cell[3])(cell) for cell in cells]
     else:
-        if remote.kind in _TIMES and not (finite := _infinity_replacements(remote)).keys().isdisjoint(cells):
+        if remote.kind in DATETIME_KINDS and not (finite := _infinity_replacements(remote)).keys().isdisjoint(cells):
             cells = [cell and finite.get(cell, cell) for cell in cells]
         values = column_decoder(remote, oid, is_binary=True)(cells)
     errors: dict[int, CrateError] = {}

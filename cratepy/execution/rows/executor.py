@@ -45,7 +45,11 @@ from cratepy.model.plan.walk import count_nodes, subexpressions
 from cratepy.model.settings.access_paths import AccessPath, is_open
 from cratepy.records import dataclass
 from cratepy.types.arrow import from_arrow
-from cratepy.types.data_types import BIGINT, DataType, TypeKind
+from cratepy.types.data_types import (
+    BIGINT,
+    DataType,
+    TypeKind,
+)
 from cratepy.types.memory_checks import TooLargeForEventLoop, call_on_event_loop, check_result
 from cratepy.types.value_sizes import value_bytes
 from cratepy.types.values import INTEGER_RANGES
@@ -336,4 +340,8 @@ def is_normalized(value: Any, kind: TypeKind) -> bool:
     if type(value) is int:
         bounds = INTEGER_RANGES.get(kind)
         return bounds is not None and bounds[0] <= value <= bounds[1]
-    return value is None or (type(value) is bool and kind == "boolean") or (type(value) is str and kind == "text")
+    return (
+        value is None
+        or (type(value) is bool and kind == TypeKind.BOOLEAN)
+        or (type(value) is str and kind == TypeKind.TEXT)
+    )

@@ -15,13 +15,19 @@ from typing import Final
 
 from cratepy.functions.signatures import Declaration, TemplateChooser, signatures
 from cratepy.types.arrow import DECIMAL128_DIGITS_MAX, DECIMAL256_DIGITS_MAX, JSON_KINDS, decimal_name
-from cratepy.types.data_types import CONSTRUCTED_KINDS, DataType, TypeKind, decimal_digits
-from cratepy.types.registry import ORDERED_AS_TEXT
+from cratepy.types.data_types import (
+    CONSTRUCTED_KINDS,
+    TIMESTAMP_KINDS,
+    DataType,
+    TypeKind,
+    decimal_digits,
+)
+from cratepy.types.registry import NAMES_ORDERED_AS_TEXT, ORDERED_AS_TEXT
 
 _INTEGERS: Final = ("byte", "smallint", "integer", "bigint")
 _PRIMITIVES: Final = (
     "byte", "boolean", "char", "text", "ip", "double", "real", "smallint", "integer", "interval", "bigint",
-    "timestamptz", "timestamp", "date", "numeric", "uuid", "time", "C",
+    "timestamptz", "timestamp", "date", "numeric", *(name for name in NAMES_ORDERED_AS_TEXT if name != "bytea"), "C",
 )  # fmt: skip
 _MEASURED: Final = ("double", "real", "byte", "smallint", "integer", "bigint", "timestamptz")
 #: The type kinds that the engine's built-in min and max order as SQL does.
@@ -120,7 +126,7 @@ def _dispersion_sql(name: str) -> TemplateChooser:
 
     def choose(arguments: tuple[DataType, ...], _result: DataType) -> str | None:
         kind = arguments[0].kind
-        if kind == TypeKind.NUMERIC or kind.startswith("timestamp"):
+        if kind == TypeKind.NUMERIC or kind in TIMESTAMP_KINDS:
             return None
         return f"{name}({{distinct}}CAST({{0}} AS DOUBLE){{order}}){{filter}}"
 

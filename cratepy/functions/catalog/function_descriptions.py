@@ -10,7 +10,7 @@ import functools
 from typing import Final
 
 from cratepy.functions.catalog.pg_functions import catalog_function
-from cratepy.functions.signatures import Declaration, Signature
+from cratepy.functions.signatures import Declaration, DeclaredType, Signature, TypeVariable
 from cratepy.model.catalog.catalog_objects import UserFunction
 from cratepy.model.plan.plans import StatementContext
 from cratepy.types.data_types import DataType, TypeKind
@@ -25,11 +25,10 @@ _RECORD: Final = 2249
 _PSEUDO_TYPE_NAMES: Final = {_ANY_ELEMENT: "anyelement", _ANY_ARRAY: "anyarray", _RECORD: "record"}
 
 
-def pseudo_type_oid(data_type: DataType) -> int:
+def pseudo_type_oid(data_type: DeclaredType) -> int:
     """Return the oid of a parameter or result type. A type variable maps to anyelement or anyarray."""
-    element = data_type.element if data_type.kind == TypeKind.ARRAY else data_type
-    if element is not None and element.kind.startswith("$"):
-        return _ANY_ELEMENT if data_type.kind != TypeKind.ARRAY else _ANY_ARRAY
+    if isinstance(data_type, TypeVariable):
+        return _ANY_ARRAY if data_type.depth else _ANY_ELEMENT
     return type_oid(data_type)
 
 
@@ -55,10 +54,10 @@ def _find_user_function(context: StatementContext, oid: int) -> UserFunction | N
     return next((one for one in objects if isinstance(one, UserFunction) and procedure_oid(one.key) == oid), None)
 
 
-def _type_text(data_type: DataType) -> str:
-    if data_type.kind == TypeKind.TEXT:
+def _type_text(data_type: DeclaredType) -> str:
+    if isinstance(data_type, DataType) and data_type.kind == TypeKind.TEXT:
         return "text"  # as the documentation writes it; its oid is that of varchar
-    if data_type.element is not None and data_type.element.kind == TypeKind.TEXT:
+    if isinstance(data_type, DataType) and data_type.element is not None and data_type.element.kind == TypeKind.TEXT:
         return "text[]"
     oid = pseudo_type_oid(data_type)
     return _PSEUDO_TYPE_NAMES.get(oid) or str(format_type(oid, None))

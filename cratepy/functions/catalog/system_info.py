@@ -21,6 +21,9 @@ from cratepy.model.catalog.temporary_schemas import is_temporary
 from cratepy.model.settings.session_settings import DEFINITIONS, SILENT_SETTINGS
 from cratepy.types.data_types import DataType
 from cratepy.types.pg_names import type_name
+from cratepy.types.temporal import (
+    TICKS_PER_MILLISECOND,
+)
 
 #: PostgreSQL's numbers of encodings.
 _ENCODINGS: Final = {0: "SQL_ASCII", 6: "UTF8"}
@@ -146,7 +149,9 @@ DECLARATIONS: Final[tuple[Declaration, ...]] = (
         has_side_effect=True,
     ),
     _declare_with_context("pg_backend_pid", "-> integer", lambda context: context.backend_pid),
-    _declare_with_context("pg_postmaster_start_time", "-> timestamptz", lambda context: context.now_ms),
+    _declare_with_context(
+        "pg_postmaster_start_time", "-> timestamptz", lambda context: context.now_ms * TICKS_PER_MILLISECOND
+    ),
     _declare_with_context("pg_is_in_recovery", "-> boolean", lambda _context: False),
     _declare_with_context("txid_current", "-> bigint", lambda context: context.now_ms),
     _declare("acldefault", "text,integer -> text[]", _acl_default),

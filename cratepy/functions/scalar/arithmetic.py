@@ -20,7 +20,13 @@ from cratepy.functions.signatures import ArrowMaker, Declaration, Signature, sig
 from cratepy.model.plan.expressions import Call, Literal
 from cratepy.types import intervals
 from cratepy.types.arrow import DECIMAL128_DIGITS_MAX, decimal_name
-from cratepy.types.data_types import INTEGER_DIGITS, DataType, TypeKind, decimal_digits
+from cratepy.types.data_types import (
+    FLOAT_KINDS,
+    INTEGER_DIGITS,
+    DataType,
+    TypeKind,
+    decimal_digits,
+)
 from cratepy.types.sortable_numbers import WHOLE_DIGITS_MAX, out_of_range
 from cratepy.types.temporal import TICKS_PER_DAY
 from cratepy.types.values import EXACT_CONTEXT, checked_date, checked_integer, decimal_of, float32, numeric_text
@@ -60,7 +66,6 @@ _MINUS: Final = (
     "interval,interval -> interval",
 )
 _QUOTIENT: Final = decimal.Context(prec=38, rounding=decimal.ROUND_HALF_UP)
-_FLOATS: Final = frozenset({TypeKind.REAL, TypeKind.DOUBLE})
 
 
 def truncated_division(left: int, right: int) -> int:
@@ -178,7 +183,7 @@ def _arithmetic_row(symbol: str) -> Callable[[tuple[DataType, ...], DataType], C
             return _date_and_days_row(symbol, arguments)
         if result.kind == TypeKind.NUMERIC:
             return _numeric_row(symbol)
-        if result.kind in _FLOATS:
+        if result.kind in FLOAT_KINDS:
             floating = _FLOAT[symbol]
             return floating if result.kind != TypeKind.REAL else lambda a, b: float32(floating(a, b))
         exact, kind = _INTEGER[symbol], result.kind
@@ -203,7 +208,7 @@ def _arithmetic_sql(symbol: str) -> Callable[[tuple[DataType, ...], DataType], s
 
     def choose(arguments: tuple[DataType, ...], result: DataType) -> str | None:
         kinds = [argument.kind for argument in arguments]
-        if result.kind in _FLOATS:
+        if result.kind in FLOAT_KINDS:
             return f"({{0}} {symbol} {{1}})"
         if result.kind == TypeKind.INTEGER and kinds == ["integer", "integer"]:
             if symbol in "+-*":
@@ -246,7 +251,7 @@ def _decimal_sql(symbol: str, arguments: tuple[DataType, ...], result: DataType)
 def _negate_row(_arguments: tuple[DataType, ...], result: DataType) -> Callable[[Any], Any]:
     if result.kind == TypeKind.NUMERIC:
         return lambda value: numeric_text(decimal_of(value).copy_negate(), result)
-    if result.kind in _FLOATS:
+    if result.kind in FLOAT_KINDS:
         return operator.neg
     if result.kind == TypeKind.INTERVAL:
         return intervals.negate
@@ -363,7 +368,7 @@ DECLARATIONS: Final[tuple[Declaration, ...]] = (
             is_strict=True,
         ),
         row_of=_negate_row,
-        sql=lambda arguments, result: "(- {0})" if result.kind in _FLOATS else None,
+        sql=lambda arguments, result: "(- {0})" if result.kind in FLOAT_KINDS else None,
         arrow=checked_arithmetic("negate"),
         can_raise=can_overflow,
         doc="the number with the other sign",

@@ -231,10 +231,10 @@ def _date_bins(values: Any, step: list[int], origin: int) -> Any:
 
 
 def _date_bin(step: list[int], timestamp: int, origin: int) -> int:
-    months, days, milliseconds = step
+    months, days, ticks = step
     if months:
         raise SQLParseError("Cannot use intervals containing months or years")
-    width = abs(days * TICKS_PER_DAY + milliseconds)
+    width = abs(days * TICKS_PER_DAY + ticks)
     if width == 0:
         raise SQLParseError("Interval cannot be zero")
     return checked_integer(origin + (timestamp - origin) // width * width, TypeKind.BIGINT)
@@ -356,7 +356,7 @@ def _current_time(context: Any, precision: int | None = None) -> list[int]:
 
 def _age(context: Any, left: int, right: int | None = None) -> list[int]:
     if right is None:
-        today = context.now_ms * TICKS_PER_MILLISECOND - context.now_ms * TICKS_PER_MILLISECOND % TICKS_PER_DAY
+        today = context.now_ms * TICKS_PER_MILLISECOND // TICKS_PER_DAY * TICKS_PER_DAY
         return intervals.age(today, left)
     return intervals.age(left, right)
 
@@ -455,9 +455,7 @@ DECLARATIONS: Final[tuple[Declaration, ...]] = (
         name="current_date",
         aliases=("curdate",),
         signatures=signatures("-> date"),
-        row=lambda context: (
-            context.now_ms * TICKS_PER_MILLISECOND - context.now_ms * TICKS_PER_MILLISECOND % TICKS_PER_DAY
-        ),
+        row=lambda context: context.now_ms * TICKS_PER_MILLISECOND // TICKS_PER_DAY * TICKS_PER_DAY,
         takes_context=True,
         volatility=Volatility.STABLE,
     ),

@@ -19,12 +19,16 @@ from cratepy.functions.scalar.decimal_math import DECIMAL_FUNCTIONS
 from cratepy.functions.scalar.numeric_kernels import checked_arithmetic, double_kernel, make_rounding_kernel
 from cratepy.functions.signatures import Declaration, Volatility, signatures
 from cratepy.types import lazy_compute as pc
-from cratepy.types.data_types import DataType, TypeKind, decimal_digits
+from cratepy.types.data_types import (
+    FLOAT_KINDS,
+    DataType,
+    TypeKind,
+    decimal_digits,
+)
 from cratepy.types.float_format import float_text
 from cratepy.types.sortable_numbers import FRACTION_DIGITS_MAX, WHOLE_DIGITS_MAX
 from cratepy.types.values import EXACT_CONTEXT, checked_integer, decimal_of, numeric_text
 
-_FLOATS: Final = frozenset({TypeKind.REAL, TypeKind.DOUBLE})
 _SAME: Final = ("double", "real", "byte", "smallint", "integer", "bigint", "numeric")
 _ROUNDED: Final = (
     "double -> bigint",
@@ -62,7 +66,7 @@ def _rounding_row(
             return partial(_round_numeric, mode=mode) if result.kind == TypeKind.NUMERIC else _trunc_digits
         if result.kind == TypeKind.NUMERIC:
             return lambda value: numeric_text(decimal_of(value).to_integral_value(mode, EXACT_CONTEXT))
-        if arguments[0].kind in _FLOATS:
+        if arguments[0].kind in FLOAT_KINDS:
             return lambda value: _round_to_integer(value, how, result.kind)
         return lambda value: value
 
@@ -88,7 +92,7 @@ def _rounding_arrow(
     how: str,
 ) -> Callable[[tuple[DataType, ...], DataType], Callable[..., Any] | None]:
     def make(arguments: tuple[DataType, ...], result: DataType) -> Callable[..., Any] | None:
-        is_float = len(arguments) == 1 and arguments[0].kind in _FLOATS and result.is_integer
+        is_float = len(arguments) == 1 and arguments[0].kind in FLOAT_KINDS and result.is_integer
         return make_rounding_kernel(how, result) if is_float else None
 
     return make
@@ -122,7 +126,7 @@ def _trunc_digits(value: float, digits: int) -> float:
 def _abs_row(_arguments: tuple[DataType, ...], result: DataType) -> Callable[..., Any]:
     if result.kind == TypeKind.NUMERIC:
         return lambda value: numeric_text(decimal_of(value).copy_abs(), result)
-    if result.kind in _FLOATS:
+    if result.kind in FLOAT_KINDS:
         return math.fabs
     return lambda value: checked_integer(abs(value), result.kind)
 
@@ -258,7 +262,7 @@ DECLARATIONS: Final[tuple[Declaration, ...]] = (
         name="abs",
         signatures=signatures(*(f"{name} -> {name}" for name in _SAME)),
         row_of=_abs_row,
-        sql=lambda _arguments, result: "abs({0})" if result.kind in _FLOATS else None,
+        sql=lambda _arguments, result: "abs({0})" if result.kind in FLOAT_KINDS else None,
         arrow=checked_arithmetic("abs"),
         can_raise=can_overflow,
         doc="the number without its sign",

@@ -20,9 +20,13 @@ from typing import Any, Final
 from cratepy.functions.scalar.array_kernels import COMPARISONS, quantified_kernel
 from cratepy.functions.scalar.ip_addresses import in_network, in_network_kernel, make_address_comparison
 from cratepy.functions.signatures import Declaration, Signature, signatures
-from cratepy.types.data_types import CONSTRUCTED_KINDS, DataType, TypeKind
+from cratepy.types.data_types import (
+    CONSTRUCTED_KINDS,
+    DataType,
+    TypeKind,
+)
 from cratepy.types.ordering import order_key
-from cratepy.types.registry import ORDERED_AS_TEXT
+from cratepy.types.registry import NAMES_ORDERED_AS_TEXT, ORDERED_AS_TEXT
 
 PRIMITIVES: Final = (
     "byte",
@@ -62,7 +66,6 @@ _NATIVE_COMPARISON: Final = frozenset(
     | {TypeKind.REAL, TypeKind.DOUBLE}
     | {TypeKind.TIMESTAMPTZ, TypeKind.TIMESTAMP, TypeKind.REGPROC, TypeKind.REGTYPE, TypeKind.UNDEFINED}
 )
-_FLOATS: Final = frozenset({"real", "double precision"})
 
 
 # --- comparison ------------------------------------------------------------------------------------------------------
@@ -224,10 +227,7 @@ def _declare_comparison(symbol: str, candidates: tuple[Signature, ...]) -> Decla
 
 _EQUALITY: Final = signatures("E,E -> boolean")
 _ORDER: Final = signatures(
-    *(f"{name},{name} -> boolean" for name in PRIMITIVES),
-    "uuid,uuid -> boolean",
-    "time,time -> boolean",
-    "bytea,bytea -> boolean",
+    *(f"{name},{name} -> boolean" for name in (*PRIMITIVES, *NAMES_ORDERED_AS_TEXT)),
     "C,C -> boolean",
     "regclass,regclass -> boolean",
 )

@@ -36,7 +36,16 @@ from cratepy.model.plan.plans import CompiledStatement, QueryPlan
 from cratepy.model.plan.relations import Aggregation, Apply, Join
 from cratepy.sql.analyze.expression.literals import number_literal
 from cratepy.types.casts import convert
-from cratepy.types.data_types import BIGINT, DOUBLE, INTEGER_KINDS, TEXT, DataType, TypeKind
+from cratepy.types.data_types import (
+    BIGINT,
+    DOUBLE,
+    FLOAT_KINDS,
+    INTEGER_KINDS,
+    TEXT,
+    TIMESTAMP_KINDS,
+    DataType,
+    TypeKind,
+)
 from cratepy.types.values import INTEGER_RANGES
 
 #: A string without backslashes, or a number without an exponent that is no part of a name or of a parameter.
@@ -56,8 +65,6 @@ _BETWEEN_ITEMS: Final = re.compile(r"(?:::[\w ]++)?\s*+,\s*+")
 _LOOK_BEHIND_CHARS: Final = 100
 #: The characters that are stripped from both ends of a statement.
 _STATEMENT_PADDING: Final = " \t\n\r\f\v;"
-_TIMESTAMPS: Final = frozenset({TypeKind.TIMESTAMP, TypeKind.TIMESTAMPTZ})
-_FLOATS: Final = frozenset({TypeKind.REAL, TypeKind.DOUBLE})
 _INTEGER_MAX: Final = INTEGER_RANGES[TypeKind.INTEGER][1]
 
 #: Compiles a text with these parameter types.
@@ -256,7 +263,7 @@ def _choose_converter(kind: str, target: DataType) -> _Converter:
     """
     if kind == "text" and target == TEXT:
         return _unquote
-    if kind == "text" and target.kind in _TIMESTAMPS | INTEGER_KINDS | {TypeKind.DATE, TypeKind.IP}:
+    if kind == "text" and target.kind in TIMESTAMP_KINDS | INTEGER_KINDS | {TypeKind.DATE, TypeKind.IP}:
         return lambda literal: convert(_unquote(literal), TEXT, target, is_implicit=True)
     if kind == "double" and target == DOUBLE:
         return lambda literal: float(literal) if number_literal(literal.lstrip("-")).written is None else None
@@ -264,7 +271,7 @@ def _choose_converter(kind: str, target: DataType) -> _Converter:
         # The magnitude is checked, because the analyzer may see the sign as an operator.
         largest = INTEGER_RANGES[target.kind][1]
         return lambda literal: value if abs(value := int(literal)) <= largest else None
-    if kind in ("integer", "bigint") and target.kind in _TIMESTAMPS | _FLOATS:
+    if kind in ("integer", "bigint") and target.kind in TIMESTAMP_KINDS | FLOAT_KINDS:
         return lambda literal: convert(int(literal), BIGINT, target, is_implicit=True)
     raise _Unsuitable
 

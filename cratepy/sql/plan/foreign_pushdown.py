@@ -44,7 +44,13 @@ from cratepy.model.plan.relations import (
 from cratepy.model.plan.walk import has_columns, is_pass_through
 from cratepy.sql.plan.predicates import merge_predicates
 from cratepy.sql.plan.rules.limits import max_input_rows
-from cratepy.types.data_types import INTERVAL, NUMERIC_KINDS, TIMESTAMP_KINDS, Field, TypeKind
+from cratepy.types.data_types import (
+    INTERVAL,
+    NUMERIC_KINDS,
+    TIMESTAMP_KINDS,
+    Field,
+    TypeKind,
+)
 
 _COMPARISONS: Final = {
     "op_=": exp.EQ,
@@ -55,8 +61,8 @@ _COMPARISONS: Final = {
     "op_>=": exp.GTE,
 }
 _AGGREGATES: Final = {"count": exp.Count, "sum": exp.Sum, "avg": exp.Avg, "min": exp.Min, "max": exp.Max}
-_ORDERED: Final = NUMERIC_KINDS - {"byte"} | {"date"}
-_EQUAL: Final = _ORDERED | {"text", "boolean", "uuid"}
+_ORDERED: Final = NUMERIC_KINDS - {TypeKind.BYTE} | {TypeKind.DATE}
+_EQUAL: Final = _ORDERED | {TypeKind.TEXT, TypeKind.BOOLEAN, TypeKind.UUID}
 
 
 class _NotPushable(Exception):

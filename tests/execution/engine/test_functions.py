@@ -20,7 +20,7 @@ from cratepy.execution.engine.inputs import rows_input
 from cratepy.functions.evaluate import evaluate_expression
 from cratepy.functions.registry import SCALARS, resolve
 from cratepy.functions.scalar.engine_casts import native_cast
-from cratepy.functions.signatures import CONSTRUCTED, Declaration
+from cratepy.functions.signatures import CONSTRUCTED, Declaration, TypeVariable, substitute
 from cratepy.model.plan.expressions import Call, Cast, Column, Expression, Literal
 from cratepy.model.plan.relations import OutputColumn
 from cratepy.types.cast_rules import can_cast
@@ -99,10 +99,10 @@ def calls() -> Iterator[tuple[Declaration, tuple[DataType, ...], DataType]]:
         for signature in declaration.signatures:
             if CONSTRUCTED in signature.parameters:
                 continue  # compared with PostgreSQL in tests/postgres/scripts
-            variables = any(p.kind.startswith("$") for p in signature.parameters)
+            variables = any(isinstance(p, TypeVariable) for p in signature.parameters)
             for kind in KINDS if variables else (TEXT,):
-                types = tuple(kind if p.kind.startswith("$") else p for p in signature.parameters)
-                result = kind if signature.result.kind.startswith("$") else signature.result
+                types = tuple(substitute(p, kind) for p in signature.parameters)
+                result = substitute(signature.result, kind)
                 if all(t.kind in VALUES for t in types) and types:
                     yield declaration, types, result
 

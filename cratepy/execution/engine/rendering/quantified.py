@@ -22,7 +22,7 @@ from cratepy.execution.engine.kernels import encode_values
 from cratepy.functions.scalar.comparison_keys import FLOAT_KINDS, comparison_keys_of_array
 from cratepy.types import lazy_compute as pc
 from cratepy.types.arrow import arrow_type
-from cratepy.types.data_types import DataType, TypeKind
+from cratepy.types.data_types import CHARACTER_KINDS, DataType, TypeKind
 from cratepy.types.value_sizes import value_bytes
 
 #: Constant arrays with more elements are kept out of the engine's SQL and plan, which cost 10 µs per element.
@@ -30,8 +30,7 @@ ITEMS_INLINE_MAX: Final = 256
 #: The most elements that repeating a constant array may produce in one batch.
 _REPEATED_ITEMS_MAX: Final = 20_000_000
 
-_TEXTS: Final = frozenset({TypeKind.TEXT, TypeKind.CHARACTER})
-_PLAIN_KINDS: Final = _TEXTS | frozenset({TypeKind.BOOLEAN, TypeKind.REAL, TypeKind.DOUBLE, TypeKind.DATE})
+_PLAIN_KINDS: Final = CHARACTER_KINDS | frozenset({TypeKind.BOOLEAN, TypeKind.REAL, TypeKind.DOUBLE, TypeKind.DATE})
 #: For each operator, the extreme element whose comparison decides the result.
 _ANY_EXTREMES: Final = {"<": max, "<=": max, ">": min, ">=": min}
 _ALL_EXTREMES: Final = {"<": min, "<=": min, ">": max, ">=": max}
@@ -64,7 +63,7 @@ def membership_kernel(values: Sequence[Any], data_type: DataType, *, is_all: boo
 
 def _comparable(array: Any, data_type: DataType) -> Any:
     """Normalize an array so that equal values have equal bytes."""
-    if data_type.kind in _TEXTS:
+    if data_type.kind in CHARACTER_KINDS:
         return array.cast(pa.string())
     return comparison_keys_of_array(array, data_type) if data_type.kind in FLOAT_KINDS else array
 

@@ -17,7 +17,11 @@ from cratepy import limits
 from cratepy.errors import SQLParseError
 from cratepy.model.catalog.oids import SYSTEM_RELATIONS
 from cratepy.types.casts import cast_to_text
-from cratepy.types.data_types import DataType, TypeKind
+from cratepy.types.data_types import (
+    INTEGER_KINDS,
+    DataType,
+    TypeKind,
+)
 from cratepy.types.temporal import (
     TICKS_PER_DAY,
     TICKS_PER_SECOND,
@@ -25,7 +29,6 @@ from cratepy.types.temporal import (
 )
 
 _SPECIFIER: Final = re.compile(r"%(?:(\d{1,99})\$)?([-#+ 0,(<]*+)(\d{1,99})?(?:\.(\d{1,99}))?([tT]?[a-zA-Z%])")
-_INTEGERS: Final = frozenset({TypeKind.BYTE, TypeKind.SMALLINT, TypeKind.INTEGER, TypeKind.BIGINT})
 _DATES: Final = {"Y": "{0:04d}", "m": "{1:02d}", "d": "{2:02d}", "H": "{3:02d}", "M": "{4:02d}", "S": "{5:02d}"}
 
 
@@ -97,7 +100,7 @@ def _format_value(value: Any, data_type: DataType, conversion: str, flags: str, 
     elif lowered in ("f", "e", "g"):
         text = _format_float(value, data_type, lowered, flags, precision)
     elif lowered == "c":
-        text = _format_code_point(value) if data_type.kind in _INTEGERS else _raise_type_mismatch("c", data_type)
+        text = _format_code_point(value) if data_type.kind in INTEGER_KINDS else _raise_type_mismatch("c", data_type)
     elif lowered[0] == "t" and lowered[1:]:
         text = _format_date_field(value, data_type, conversion[1])
     else:

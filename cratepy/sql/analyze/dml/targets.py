@@ -35,6 +35,7 @@ from cratepy.sql.analyze.expression.storable import check_storable
 from cratepy.sql.analyze.query.scope import Scope, TableSource
 from cratepy.sql.analyze.similar_names import unknown_column
 from cratepy.sql.parse import tree
+from cratepy.types.cast_rules import common_type
 from cratepy.types.data_types import (
     BIGINT,
     DOUBLE,
@@ -46,7 +47,6 @@ from cratepy.types.data_types import (
     Field,
     TypeKind,
     array_of,
-    common_type,
     decimal_digits,
     innermost,
     is_undetermined,

@@ -2,8 +2,6 @@
 
 from __future__ import annotations
 
-from typing import Final
-
 from cratepy import limits
 from cratepy.errors import UnsupportedFeature
 from cratepy.limits import ARRAY_DEPTH_MAX
@@ -16,18 +14,7 @@ from cratepy.types.data_types import (
     innermost,
     is_anonymous,
 )
-
-_NOT_STORED: Final = frozenset(
-    {
-        TypeKind.INTERVAL,
-        TypeKind.TIMETZ,
-        TypeKind.REGCLASS,
-        TypeKind.REGPROC,
-        TypeKind.REGTYPE,
-        TypeKind.OIDVECTOR,
-        TypeKind.RECORD,
-    }
-)
+from cratepy.types.registry import definition_of
 
 
 def check_storable(kind: DataType) -> None:
@@ -40,7 +27,7 @@ def check_storable(kind: DataType) -> None:
         depth += 1
     if depth > ARRAY_DEPTH_MAX:
         raise UnsupportedFeature(f"Arrays are nested deeper than {ARRAY_DEPTH_MAX} levels")
-    if inner.kind in _NOT_STORED or is_anonymous(inner):
+    if not definition_of(inner).is_storable or is_anonymous(inner):
         raise UnsupportedFeature(f"Type `{inner.name}` does not support storage")
     if inner.kind == TypeKind.UNDEFINED or inner == ANY_JSON:
         raise UnsupportedFeature(f"Type `{kind.name.upper()}` does not support storage using an index")

@@ -203,7 +203,7 @@ def _declared_field_type(
     part = object_type.field(name)
     if part is not None:
         return part
-    if object_type.policy in ("ignored", "any"):
+    if object_type.has_untyped_keys:
         return UNDEFINED
     is_column = _is_column_or_subcolumn(base)
     if object_type.policy == "dynamic" and (

@@ -35,21 +35,20 @@ from cratepy.types import lazy_compute as pc
 from cratepy.types.arrow import from_arrow, stored_type
 from cratepy.types.data_types import (
     CONSTRUCTED_KINDS,
+    DATETIME_KINDS,
     JSON_TEXT_KINDS,
     NUMERIC_KINDS,
-    TIMESTAMP_KINDS,
     DataType,
     TypeKind,
     innermost,
 )
 from cratepy.types.parsing import Unparsable, parse_array
 
-_TIMES: Final = TIMESTAMP_KINDS | {TypeKind.DATE}
 #: The type kinds for which files use more notations than a cast accepts.
 _NORMALIZED_KINDS: Final = (
     CONSTRUCTED_KINDS
     | NUMERIC_KINDS
-    | _TIMES
+    | DATETIME_KINDS
     | {TypeKind.BOOLEAN, TypeKind.IP, TypeKind.UUID, TypeKind.TIME, TypeKind.JSON, TypeKind.JSONB}
 )
 #: Maps the full-width digits and signs used in Chinese and Japanese text to ASCII.
@@ -72,7 +71,7 @@ def convert_strings(
         column, values = layout.find(name), parsed.columns[index]
         if column is None or column.type.kind == TypeKind.TEXT:
             continue
-        if column.is_guessed and not is_csv and column.type.kind not in _TIMES:
+        if column.is_guessed and not is_csv and column.type.kind not in DATETIME_KINDS:
             if isinstance(values, pa.Array) and pa.types.is_string(values.type):
                 parsed.columns[index] = values.to_pylist()
             continue
@@ -121,7 +120,7 @@ def _is_direct_cast_safe(texts: pa.Array, column: ColumnDefinition, options: Cop
 
     It would not for digit-only dates, or for numbers that contain a point when the decimal separator is a comma.
     """
-    if column.type.kind in _TIMES:
+    if column.type.kind in DATETIME_KINDS:
         return not may_have_digit_dates(texts)
     if column.type.is_numeric and options.separator_of(column.name) == ",":
         return pc.any(pc.match_substring(texts, ".")).as_py() is not True
@@ -268,7 +267,7 @@ def _make_normalizer(texts: Collection[str], column: ColumnDefinition, options: 
     data_type, name = column.type, column.name
     if data_type.is_numeric:
         return make_number_normalizer(texts, options.separator_of(name), is_integer=data_type.is_integer)
-    if data_type.kind in _TIMES:
+    if data_type.kind in DATETIME_KINDS:
         order = options.inferred_orders.get(name, options.date_order)
         # Digit-only strings such as 20240131, and ISO weeks, count as dates only if the column's type was declared.
         normalize = make_date_normalizer(
@@ -286,4 +285,4 @@ def _option_hint(text: str, data_type: DataType) -> str:
         return ": it is empty; say empty_string_as_null = true"
     if data_type.is_numeric:
         return number_hint(text)
-    return date_order_hint(text) if data_type.kind in _TIMES else ""
+    return date_order_hint(text) if data_type.kind in DATETIME_KINDS else ""
