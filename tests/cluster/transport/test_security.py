@@ -151,11 +151,12 @@ def test_garbage_or_silence_before_the_handshake_ends_the_connection_in_bounded_
             for noise in (b"", b"GET / HTTP/1.1\r\n\r\n", b"\x16\x03\x01" + b"\xff" * 5_000, b"\0" * 100_000):
                 stream = await trio.open_tcp_stream("127.0.0.1", transport.port)
                 async with stream:
-                    with contextlib.suppress(trio.BrokenResourceError):
+                    with trio.move_on_after(60) as waiting, contextlib.suppress(trio.BrokenResourceError):
                         if noise:
                             await stream.send_all(noise)
                         while await stream.receive_some(4096):
                             pass
+                    assert not waiting.cancelled_caught, f"the connection stays open after {noise[:20]!r}"
 
     trio.run(main)
 

@@ -9,6 +9,7 @@ from typing import Any
 import msgspec
 import pytest
 
+from cratepy.execution.local_view import LocalView
 from cratepy.execution.system.tables import PROVIDERS, SystemTables
 from cratepy.execution.system.view import SystemView
 from cratepy.model.catalog.full_text import AnalyzerDefinition
@@ -27,11 +28,11 @@ CONTEXT = StatementContext(job_id="j", handler_id="n1", user="crate", text="", n
 TABLES = SystemTables(describe_views=lambda state: {RelationName("doc", "v"): (("1", INTEGER),)})
 
 
-def rows_of(schema: str, name: str) -> list[dict[str, object]]:
+def rows_of(schema: str, name: str, local: LocalView = LOCAL) -> list[dict[str, object]]:
     """Return all rows of a system table as dicts."""
     table = RelationName(schema, name)
     columns = [ScanColumn(i, c, t, c) for i, (c, t) in enumerate(system_tables()[table])]
-    batch = TABLES.read_table(table, columns, CONTEXT, LOCAL)
+    batch = TABLES.read_table(table, columns, CONTEXT, local)
     assert batch.num_columns == len(columns)
     values = [from_arrow(batch.column(i), column.type) for i, column in enumerate(columns)]
     return [dict(zip((c.name for c in columns), row, strict=True)) for row in zip(*values, strict=True)]
@@ -88,6 +89,9 @@ def test_a_relation_has_the_same_oid_everywhere() -> None:
 
 def test_missing_replicas_make_a_table_yellow_only_if_there_are_nodes_for_them() -> None:
     assert rows_of("sys", "health")[0]["health"] == "GREEN"
+    second = msgspec.structs.replace(STATE.nodes["n1"], id="n2", name="node-2")
+    state = msgspec.structs.replace(STATE, nodes={**STATE.nodes, "n2": second})
+    assert rows_of("sys", "health", dataclasses.replace(LOCAL, state=state))[0]["health"] == "YELLOW"
 
 
 def test_shards_report_their_node_and_state() -> None:

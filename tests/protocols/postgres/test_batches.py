@@ -93,4 +93,4 @@ def test_packed_fixed_width_columns_match_row_encoding() -> None:
 def test_a_batch_without_columns_is_encoded() -> None:
     batch = pa.record_batch([pa.array([1, 2])], names=["c0"]).select([])
     encoder = RowEncoder(())
-    assert encode_batch(encoder, batch) == b"" or encode_batch(encoder, batch) == encoder.encode([(), ()])
+    assert encode_batch(encoder, batch) == encoder.encode([(), ()]) == b"D\0\0\0\x06\0\0" * 2

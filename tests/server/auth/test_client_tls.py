@@ -158,7 +158,8 @@ def test_invalid_tls_records_end_only_their_own_connection(pki: Path, hello: byt
             plain.shutdown(socket.SHUT_WR)
             while plain.recv(1000):
                 pass
-        _connect(port, pki).close()
+        with _connect(port, pki) as connection:
+            assert connection.pgconn.ssl_in_use
 
     _talk(client, pki)
 

@@ -64,12 +64,14 @@ def test_the_loop_finds_a_damaged_file(tmp_path: Path, monkeypatch: pytest.Monke
     trio.run(main)
 
 
-def test_a_closed_demoted_copy_does_not_stop_the_scrub_loop(tmp_path: Path) -> None:
+def test_a_closed_demoted_copy_does_not_stop_the_scrub_loop(tmp_path: Path, caplog: pytest.LogCaptureFixture) -> None:
     async def main() -> None:
         store = ShardStore(tmp_path, clock=SystemClock())
         shard = store.open_shard(table_definition(), 0, "a", primary_term=1, create=True)
         shard.replication.demote()
         shard.close()
         await Scrubber(store=store, clock=SystemClock())._scrub(shard)
+        assert shard.failure is None
+        assert [record.message for record in caplog.records if record.levelname == "ERROR"] == []
 
     trio.run(main)

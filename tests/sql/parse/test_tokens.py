@@ -8,6 +8,8 @@ import sys
 import pytest
 
 from cratepy.errors import ParsingError, StatementTooComplex
+from cratepy.sql.parse import tree
+from cratepy.sql.parse.grammar.expressions import parse_expression
 from cratepy.sql.parse.parser import parse
 from cratepy.sql.parse.tokens import END, PARAMETER, tokenize_statements
 
@@ -100,8 +102,13 @@ def test_deep_nesting_is_refused_and_never_overflows_the_stack(text: str) -> Non
         parse(text)
 
 
-def test_long_chains_of_and_and_or_are_flat() -> None:
-    parse("select " + " or ".join(f"a = {i}" for i in range(10_000)))
+@pytest.mark.parametrize("operator", ["and", "or"])
+def test_long_chains_of_and_and_or_are_flat(operator: str) -> None:
+    (cursor,) = tokenize_statements(f" {operator} ".join(f"a = {i}" for i in range(10_000)))
+    chain = parse_expression(cursor)
+    assert isinstance(chain, tree.Logic)
+    assert chain.operator.lower() == operator
+    assert [type(operand) for operand in chain.operands] == [tree.Binary] * 10_000
 
 
 def test_an_error_on_a_later_line_reports_its_line_and_column() -> None:

@@ -135,7 +135,8 @@ def test_other_tables_shards_do_not_matter() -> None:
         cluster.tables["uuid-tb"],
         routing=tuple(msgspec.structs.replace(r, copies=()) for r in cluster.tables["uuid-tb"].routing),
     )
-    planned(plain_scan(Builder()), msgspec.structs.replace(cluster, tables={**cluster.tables, "uuid-tb": table}))
+    damaged = msgspec.structs.replace(cluster, tables={**cluster.tables, "uuid-tb": table})
+    assert planned(plain_scan(Builder()), damaged) == planned(plain_scan(Builder()), cluster)
 
 
 def test_rows_are_not_partitioned_by_float_keys() -> None:
