@@ -15,7 +15,7 @@ from typing import Final
 import msgspec
 
 from cratepy import limits
-from cratepy.errors import BadRequest, SQLParseError, UnsupportedFeature
+from cratepy.errors import BadRequest, UnsupportedFeature
 from cratepy.functions.analysis.filters import (
     CHAR_FILTERS,
     COSTLY_FILTERS,
@@ -86,14 +86,6 @@ def find_analyzer(name: str | None, custom: Iterable[AnalyzerDefinition] = ()) -
         if definition.name == name:
             return definition
     return BUILTIN_ANALYZERS.get(name)
-
-
-def analyzer_of_column(name: str | None, column: str, custom: Iterable[AnalyzerDefinition] = ()) -> AnalyzerDefinition:
-    """Return the analyzer with this name, or raise CREATE TABLE's SQLParseError that names the column."""
-    found = find_analyzer(name, custom)
-    if found is None:
-        raise SQLParseError(f'Analyzer "{name}" not found for column "{column}"')
-    return found
 
 
 def extend_builtin(name: str, base: str, settings: Mapping[str, str]) -> AnalyzerDefinition:

@@ -4,10 +4,9 @@ from __future__ import annotations
 
 import pytest
 
-from cratepy.errors import BadRequest, CrateError, SQLParseError, UnsupportedFeature
+from cratepy.errors import BadRequest, CrateError, UnsupportedFeature
 from cratepy.functions.analysis.analyzers import (
     BUILTIN_ANALYZERS,
-    analyzer_of_column,
     check_analyzer,
     extend_builtin,
     find_analyzer,
@@ -109,8 +108,6 @@ def test_an_analyzer_is_found_by_name_custom_ones_first() -> None:
     assert find_analyzer(None) == BUILTIN_ANALYZERS["standard"]
     assert find_analyzer("mine", (custom,)) is custom
     assert find_analyzer("nosuch") is None
-    with pytest.raises(SQLParseError, match='Analyzer "nosuch" not found for column "a"'):
-        analyzer_of_column("nosuch", "a")
 
 
 def test_a_builtin_analyzer_takes_only_its_parameters() -> None:
