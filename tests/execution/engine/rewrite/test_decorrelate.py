@@ -89,7 +89,7 @@ SOURCES: dict[str, Relation] = {
     "a limit with an offset": Limit(Sort(LESS, (SortKey(PETS[1]),)), lit(1, BIGINT), lit(1, BIGINT)),
     "a window": Project(
         WindowCalculation(LESS, (item(49, Window("count", (), BIGINT)),)),
-        (item(10, PETS[0]), item(11, call("op_||", PETS[1], Column(49, "x49", BIGINT), result=TEXT))),
+        (item(10, PETS[0]), item(11, PETS[1]), item(53, Column(49, "x49", BIGINT))),
     ),
     "literal rows": Values(
         rows=((AGE, lit("a", TEXT)), (lit(4), NAME)),
@@ -113,10 +113,6 @@ SOURCES: dict[str, Relation] = {
         Column(52, "e", BOOLEAN),
     ),
 }
-SOURCES["a window"] = Project(
-    WindowCalculation(LESS, (item(49, Window("count", (), BIGINT)),)),
-    (item(10, PETS[0]), item(11, PETS[1]), item(53, Column(49, "x49", BIGINT))),
-)
 NUMBER = (item(60, Column(10, "x10", INTEGER)),)
 TEXTS = (item(60, Column(11, "x11", TEXT)),)
 
