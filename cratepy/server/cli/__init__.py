@@ -144,8 +144,8 @@ def _start(parsed: argparse.Namespace) -> int:
             "MIMALLOC_PURGE_DELAY", "0"
         )  # Read by Arrow's and the engine's allocators when they are loaded.
     gc.disable()  # imports create no garbage, and collecting takes a tenth of their time
-    from cratepy.functions.result_sizes import NODE_MEMORY
     from cratepy.server.node import run_node  # imported late, so that an invalid option is rejected quickly
+    from cratepy.types.memory_checks import NODE_MEMORY
 
     NODE_MEMORY.limit_bytes = machine.memory_bytes(limit=config.memory_limit)
     gc.freeze()
