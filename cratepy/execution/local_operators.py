@@ -16,7 +16,7 @@ import pyarrow as pa
 
 from cratepy import limits
 from cratepy.execution.batches import reserve_for_rows
-from cratepy.execution.engine.inputs import FragmentInput
+from cratepy.execution.engine.inputs import FragmentInput, with_remaining_scans
 from cratepy.execution.rows.executor import VALUES_MAX, Input, RowInput, Rows, rows_of_batch, try_run_in_python
 from cratepy.execution.rows.unnested_arrays import as_unnested_arrays
 from cratepy.model.plan.plans import StatementContext
@@ -97,7 +97,7 @@ async def run_operators(
         if batches is not None:
             return OperatorResult(batches=batches)
     if callable(inputs):
-        given, rows = await workers.compute(_read_and_run, relation, inputs, context)
+        relation, given, rows = await workers.compute(_read_and_run, relation, inputs, context)
     else:
         rows = try_run_in_python(relation, inputs, context, values_max=inline_values_max)
         given = [] if rows is not None else _to_engine_inputs(inputs)
@@ -110,11 +110,14 @@ async def run_operators(
 
 def _read_and_run(
     relation: Relation, read: Callable[[], Sequence[Input]], context: StatementContext
-) -> tuple[list[FragmentInput], Rows | None]:
-    """Read the inputs and evaluate the relation in Python if they are small. Otherwise return them for the engine."""
+) -> tuple[Relation, list[FragmentInput], Rows | None]:
+    """Read the inputs and return the operators that remain to be done, with their inputs for the engine or with the
+    result if the inputs are small enough for Python.
+    """
     inputs = read()
+    relation = with_remaining_scans(relation, [given for given in inputs if isinstance(given, FragmentInput)])
     rows = try_run_in_python(relation, inputs, context)
-    return ([], rows) if rows is not None else (_to_engine_inputs(inputs), None)
+    return relation, [] if rows is not None else _to_engine_inputs(inputs), rows
 
 
 def _to_engine_inputs(inputs: Sequence[Input]) -> list[FragmentInput]:

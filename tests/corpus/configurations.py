@@ -40,6 +40,7 @@ READ_STEPS: Final[tuple[Closed, ...]] = (
         AccessPath.CONSTANT_ROWS,
         AccessPath.FEW_ROWS,
         AccessPath.SHORT_FRAGMENTS,
+        AccessPath.ROW_SELECTION,
         AccessPath.TEXT_INDEX,
     ),
     _ALL,

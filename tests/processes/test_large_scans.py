@@ -100,6 +100,9 @@ QUERIES = [
             "CASE WHEN id > 0 THEN true ELSE 1 / status > 0 END AND level LIKE '%22'",
             "status <> 0 AND 1000 % status = 1 AND level LIKE '%22'",
             "level LIKE 'none%'",
+            "level = 'level 7' AND id BETWEEN 70000 AND 300020 AND price > 0",
+            "agent IN ('a browser with a long name 3', 'a browser with a long name 7') AND status <= 0 AND id % 2 = 0",
+            "level IN ('none', 'level 22') AND level = 'level 22' AND status IN (1, 2, 3)",
         )
     ),
     "SELECT count(*) FROM logs WHERE level LIKE '%22'",
@@ -160,7 +163,7 @@ def session(node):
 
 @pytest.mark.parametrize("sql", QUERIES)
 def test_all_access_paths_give_the_same_answer(session, duck, sql):
-    for closed in ("", "short_fragments", "whole_scans", "all"):
+    for closed in ("", "short_fragments", "short_fragments, row_selection", "whole_scans", "all"):
         session.execute(f"SET closed_access_paths = '{closed}'")
         assert not difference(
             session.execute(sql).fetchall(), duck.execute(sql).fetchall(), is_ordered="ORDER" in sql
@@ -171,15 +174,23 @@ def test_all_access_paths_give_the_same_answer(session, duck, sql):
     ("path", "sql"),
     [
         ("column_index", "SELECT * FROM facts WHERE k = 44"),
+        ("row_selection", "SELECT sum(id) FROM logs WHERE level IN ('level 1', 'level 2') AND price > 1.5"),
         ("code_filters", "SELECT sum(id) FROM logs WHERE agent LIKE '%name 1_'"),
         ("late_reading", "SELECT * FROM facts ORDER BY x LIMIT 5"),
         ("join_filters", f"SELECT n FROM {FEW} d JOIN {GROUPED.format('k')} f USING (k)"),
     ],
 )
 def test_an_access_path_reads_fewer_rows(session, path, sql):
+    # Each of these also finds the rows of a simple condition.
+    rivals = {"column_index": "row_selection", "row_selection": "code_filters"}.get(path, "")
+    session.execute(f"SET closed_access_paths = '{rivals}'")
     assert any(figure(session, sql, "read") < ROWS / 20 for _ in polls(10))
-    session.execute(f"SET closed_access_paths = '{path}'")
+    session.execute(f"SET closed_access_paths = '{path}, {rivals}'")
     assert figure(session, sql, "read") > ROWS / 2
+
+
+def test_a_limit_stops_the_selection_of_rows(session):
+    assert figure(session, "SELECT * FROM logs WHERE level = 'level 1' AND id > 9 LIMIT 5 OFFSET 2", "read") == 7
 
 
 def test_min_and_max_read_only_the_blocks_that_hold_them_unless_those_rows_were_deleted(session):
@@ -218,6 +229,7 @@ def test_a_grouped_with_query_used_twice_is_computed_once_per_statement(session)
 
 
 def test_a_column_with_index_off_gets_no_column_index(session):
+    session.execute("SET closed_access_paths = 'row_selection'")
     assert all(figure(session, "SELECT * FROM facts WHERE hidden = 44", "read") > ROWS / 2 for _ in range(4))
 
 

@@ -53,7 +53,7 @@ from cratepy.execution.distributed.top_k_peers import RemoteTopKPeers, exchanges
 from cratepy.execution.distributed.unroutable import node_lost_error, node_stopping_error, unroutable_error
 from cratepy.execution.engine.engine import Engine
 from cratepy.execution.engine.failures import FilesNotDecoded, GroupsExhausted
-from cratepy.execution.engine.inputs import FileChunks, FragmentInput
+from cratepy.execution.engine.inputs import FileChunks, FragmentInput, with_remaining_scans
 from cratepy.execution.engine.partitioning import Partitioning
 from cratepy.execution.external.service import ExternalData
 from cratepy.execution.jobs import JobRegistry, Operation
@@ -391,8 +391,9 @@ async def _run_fragment(
     """Run the phase's fragment and pass its batches to ``consume``, until that returns False."""
     context = run.plan.context
     peers = _open_top_k_peers(phase, run, services, operation, stack) if exchanges_top_k_keys(phase, run.plan) else None
+    relation = with_remaining_scans(phase.relation, inputs)
     relation, inputs = await reduce_scans(
-        phase.relation, inputs, context, engine=services.engine, workers=services.workers, peers=peers
+        relation, inputs, context, engine=services.engine, workers=services.workers, peers=peers
     )
     if peers is not None:
         await peers.skip_exchange()

@@ -110,6 +110,9 @@ class FragmentInput:
     files: ParquetFiles | FileChunks | None = None
     #: True if the engine must pull one batch at a time on its own threads, however few there are.
     is_streamed: bool = False
+    #: Set if the rows already satisfy a part of their scan's filter: the scan with the rest of it, and with these
+    #: columns. See :func:`with_remaining_scans`.
+    remaining_scan: Scan | None = None
 
     @property
     def row_count(self) -> int:
@@ -132,6 +135,20 @@ class Series:
 
 
 EngineInput = FragmentInput | Series
+
+
+def with_remaining_scans(relation: Relation, inputs: Sequence[FragmentInput]) -> Relation:
+    """Return the relation with each scan replaced by what remains to be done to its input."""
+    if all(given.remaining_scan is None for given in inputs):
+        return relation
+    rests = (given.remaining_scan for given in inputs)
+
+    def replace_leaves(operator: Relation) -> Relation:
+        if isinstance(operator, Scan | SystemScan | ExchangeInput):
+            return next(rests) or operator
+        return with_children(operator, [replace_leaves(child) for child in children(operator)])
+
+    return replace_leaves(relation)
 
 
 def unread_bytes(given: EngineInput) -> int:

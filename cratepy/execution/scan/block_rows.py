@@ -20,7 +20,7 @@ from cratepy.storage.read.column_index import IndexSearch
 from cratepy.storage.read.scanning import LiveBlock
 from cratepy.storage.segment.column_cache import VIEW_BYTES
 from cratepy.storage.segment.dictionary_codes import Codes
-from cratepy.storage.segment.encoding import ColumnChunk
+from cratepy.storage.segment.encoding import ColumnChunk, is_fixed_width
 from cratepy.storage.shard import Shard
 from cratepy.storage.text.matches import Matches
 from cratepy.types.arrow import arrow_schema, from_arrow, to_arrow
@@ -32,6 +32,9 @@ POSITION_BITS: Final = 16
 #: Up to this many rows from several blocks are read value by value into one batch. Building an Arrow array costs as
 #: much as reading thirty values.
 CELL_ROWS_MAX: Final = 128
+#: Batches with fewer rows on average are concatenated: the engine's overhead per batch equals the work for a few
+#: thousand rows.
+_SHORT_BATCH_ROWS: Final = 8_192
 
 
 @dataclass(frozen=True, slots=True)
@@ -94,6 +97,9 @@ class BlockRows:
     def with_columns(self, columns: tuple[ScanColumn, ...], schema: pa.Schema) -> BlockRows:
         return BlockRows(self.block, columns, schema, self.number, self.positions)
 
+    def with_positions(self, positions: np.ndarray) -> BlockRows:
+        return BlockRows(self.block, self.columns, self.schema, self.number, positions)
+
     def values(self, column: ScanColumn) -> list[Any]:
         """Return a column of the selected rows as Python values."""
         cells = None if self.positions is None else self.block.cells(column.source, self.positions)
@@ -101,8 +107,7 @@ class BlockRows:
 
     def take(self, rows: np.ndarray) -> BlockRows:
         """Return a narrower selection. ``rows`` are indexes into the current selection."""
-        positions = rows.astype(np.uint16) if self.positions is None else self.positions[rows]
-        return BlockRows(self.block, self.columns, self.schema, self.number, positions)
+        return self.with_positions(rows.astype(np.uint16) if self.positions is None else self.positions[rows])
 
     def statistics(self, source: str) -> ColumnChunk | None:
         """Return the block's metadata (min, max, NULL count) for a column, or None if it is not stored."""
@@ -143,12 +148,26 @@ def row_count(blocks: Sequence[BlockRows]) -> int:
 
 
 def read_all(blocks: Sequence[BlockRows]) -> list[pa.RecordBatch]:
-    """Read the selected rows: one batch for each block, or a single batch if there are only a few rows."""
+    """Read the selected rows: one batch for each block, or a single batch if those would be short."""
     rows = row_count(blocks)
-    if len(blocks) < 2 or rows > CELL_ROWS_MAX or any(block.positions is None for block in blocks):
+    if len(blocks) < 2 or rows >= _SHORT_BATCH_ROWS * len(blocks):
         return [block.read() for block in blocks]
-    arrays = [to_arrow([value for block in blocks for value in block.values(c)], c.type) for c in blocks[0].columns]
-    return [batch_of(blocks[0].schema, arrays, rows)]
+    columns = zip(blocks[0].columns, blocks[0].schema.types, strict=True)
+    return [batch_of(blocks[0].schema, [_read_column(blocks, *column, rows) for column in columns], rows)]
+
+
+def _read_column(blocks: Sequence[BlockRows], column: ScanColumn, kind: pa.DataType, rows: int) -> pa.Array:
+    """Read one column of the selected rows of several blocks into one array."""
+    if is_fixed_width(kind) and not column.source.startswith("_"):
+        parts = [block.block.numbers(column.source, block.positions) for block in blocks]
+        validity = None
+        if any(is_valid is not None for _, is_valid in parts):
+            masks = [np.ones(len(numbers), bool) if is_valid is None else is_valid for numbers, is_valid in parts]
+            validity = pa.py_buffer(np.packbits(np.concatenate(masks), bitorder="little"))
+        return pa.Array.from_buffers(kind, rows, [validity, pa.py_buffer(np.concatenate([part[0] for part in parts]))])
+    if rows <= CELL_ROWS_MAX and all(block.positions is not None for block in blocks):
+        return to_arrow([value for block in blocks for value in block.values(column)], column.type)
+    return pa.concat_arrays([block.column(column.source) for block in blocks])
 
 
 def forces_optimizations(context: StatementContext) -> bool:
@@ -159,24 +178,28 @@ def forces_optimizations(context: StatementContext) -> bool:
     return not is_open(AccessPath.SHORT_FRAGMENTS, context.settings)
 
 
-def select_block_rows(
-    scan: Scan, shards: Sequence[Shard], ranges: Sequence[ColumnRange], context: StatementContext
-) -> list[BlockRows]:
-    """Return the blocks and rows of a scan that remain after pruning by statistics and column indexes.
+def list_block_rows(scan: Scan, shards: Sequence[Shard], ranges: Sequence[ColumnRange]) -> list[BlockRows]:
+    """Return the blocks of a scan whose statistics do not rule out the ranges.
 
     Raise StaleRouting if a shard and the plan disagree about a column.
     """
-    indexed = ranges if is_open(AccessPath.COLUMN_INDEX, context.settings) else ()
-    of_shards, schema = [shard.blocks(ranges) for shard in shards], arrow_schema(output_columns(scan))
-    search = IndexSearch(indexed, is_forced=forces_optimizations(context))
     found: list[BlockRows] = []
-    for blocks in of_shards:
+    schema = arrow_schema(output_columns(scan))
+    for blocks in [shard.blocks(ranges) for shard in shards]:
         _check_columns(scan, blocks)
-        for block in blocks:
-            positions = search.candidate_rows(block)
-            if positions is None or len(positions):
-                found.append(BlockRows(block, scan.columns, schema, len(found), positions))
+        found += [BlockRows(block, scan.columns, schema, number) for number, block in enumerate(blocks, len(found))]
     return found
+
+
+def search_column_indexes(
+    blocks: Sequence[BlockRows], ranges: Sequence[ColumnRange], context: StatementContext
+) -> Sequence[BlockRows]:
+    """Return the rows of whole blocks that the column indexes leave for the ranges."""
+    if not ranges or not is_open(AccessPath.COLUMN_INDEX, context.settings):
+        return blocks
+    search = IndexSearch(ranges, is_forced=forces_optimizations(context))
+    found = ((block, search.candidate_rows(block.block)) for block in blocks)
+    return [block if rows is None else block.with_positions(rows) for block, rows in found if rows is None or len(rows)]
 
 
 def select_unsearched_rows(
@@ -184,7 +207,7 @@ def select_unsearched_rows(
 ) -> list[UnsearchedRows]:
     """Return a shard's blocks that remain after pruning by statistics, with their full-text search deferred.
 
-    Raise StaleRouting as :func:`select_block_rows` does.
+    Raise StaleRouting as :func:`list_block_rows` does.
     """
     blocks, schema = shard.blocks_of(matches, ranges) if matches.count else [], arrow_schema(output_columns(scan))
     _check_columns(scan, blocks)

@@ -46,9 +46,6 @@ _SELECTIVITY_MAX: Final = 0.3
 _SAMPLE_BLOCKS: Final = 3
 #: The number of blocks whose selected rows are read into one batch.
 _BLOCKS_PER_BATCH: Final = 16
-#: Batches with fewer rows on average are concatenated: the engine's overhead per batch equals the work for a few
-#: thousand rows.
-_SHORT_BATCH_ROWS: Final = 8_192
 
 
 class PreExecution:
@@ -183,7 +180,7 @@ class PreExecution:
     async def _read(self, blocks: Sequence[BlockRows]) -> list[pa.RecordBatch]:
         """Read the blocks' selected rows on worker threads."""
         runs = [blocks[start : start + _BLOCKS_PER_BATCH] for start in range(0, len(blocks), _BLOCKS_PER_BATCH)]
-        return [*itertools.chain(*await self.workers.compute_each(_read_together, runs))]
+        return [*itertools.chain(*await self.workers.compute_each(read_all, runs))]
 
 
 def take_sample(blocks: Sequence[_T]) -> Sequence[_T]:
@@ -195,16 +192,6 @@ def only_column(expression: Expression) -> Column | None:
     """Return the column that the expression refers to, or None unless it refers to exactly one."""
     named = {part.id: part for part in subexpressions(expression) if isinstance(part, Column)}
     return named.popitem()[1] if len(named) == 1 else None
-
-
-def _read_together(blocks: Sequence[BlockRows]) -> list[pa.RecordBatch]:
-    """Read the blocks, and concatenate their batches if those are short on average."""
-    batches = [part.read() for part in blocks]
-    return (
-        [pa.concat_batches(batches)]
-        if row_count(blocks) < _SHORT_BATCH_ROWS * len(blocks) and blocks[0].columns
-        else batches
-    )
 
 
 def _sort_results(batches: Sequence[pa.RecordBatch]) -> pa.Array:

@@ -43,6 +43,8 @@ _TIMESTAMPS: Final = ("timestamp with time zone", "timestamp without time zone")
 _COMPARABLE: Final = frozenset(
     {*_INTEGERS, *_TIMESTAMPS, TypeKind.DATE, TypeKind.REAL, TypeKind.DOUBLE, TypeKind.BOOLEAN, TypeKind.TEXT}
 )
+#: The sets of kinds within which a column can be compared with a constant exactly, without the engine.
+_EXACT: Final = ({*_INTEGERS}, {*_TIMESTAMPS}, {TypeKind.REAL, TypeKind.DOUBLE}, {TypeKind.TEXT})
 _SYSTEM: Final = frozenset({"_id", "_uid", "_seq_no", "_primary_term", "_version"})
 #: The magnitude below which the float type represents every integer exactly, so that the cast strictly preserves order.
 _EXACT_BELOW: Final = {"real": 2**24, "double precision": 2**53}
@@ -113,6 +115,15 @@ def column_ranges(scan: Scan | ExternalScan, context: StatementContext) -> tuple
         source = next((column.source for column in scan.columns if _has_statistics(column.source)), "_seq_no")
         return ColumnRange(source, is_null=True), ColumnRange(source, is_null=False)
     return tuple(found for source, interval in demands.items() for found in _to_ranges(source, interval))
+
+
+def exact_ranges(scan: Scan, conditions: Sequence[Expression], context: StatementContext) -> list[ColumnRange | None]:
+    """Return for each condition the range that holds exactly the rows for which it is true, or None if there is none.
+
+    Such ranges exist for comparisons of integers, timestamps and floats, and for ``=`` and IN of strings.
+    """
+    builder = _ConstraintBuilder(scan, context)
+    return [builder.exact_range(condition) for condition in conditions]
 
 
 def _to_ranges(source: str, interval: _Interval) -> list[ColumnRange]:
@@ -194,6 +205,27 @@ class _ConstraintBuilder:
                 return {} if value is (not is_negated) else None
             case _:
                 return {}
+
+    def exact_range(self, condition: Expression) -> ColumnRange | None:
+        """Return the range that is equivalent to the condition, or None."""
+        match condition:
+            case Call(function=operator, arguments=(one, other)) if operator in _MIRRORED and operator != "op_<>":
+                if self._operand(one) is None:
+                    one, other, operator = other, one, _MIRRORED[operator]
+                values = self._try_evaluate([other]) if other.type.kind == one.type.kind else None
+            case InList(operand=one, items=items):
+                operator, values = "op_=", self._try_evaluate(items)
+            case Call(function="op_any_=", arguments=(one, array)):
+                operator, values = "op_=", self._elements(array)
+            case _:
+                return None
+        operand = self._operand(one)
+        if operand is None or not values or not any({operand.kind, operand.compared} <= kinds for kinds in _EXACT):
+            return None
+        bounds: list[Any] = [_to_bounds(value, operand, DataType(operand.compared)) for value in values]
+        if None in bounds or any(isinstance(bound[0], float) and math.isinf(bound[0]) for bound in bounds):
+            return None
+        return _range_of(operand, operator, [bound[0] for bound in bounds])
 
     def _from_comparison(self, operator: str, one: Expression, other: Expression) -> _Constraints:
         """Return the constraints implied by comparing a column with a constant, on either side."""
@@ -278,6 +310,19 @@ class _ConstraintBuilder:
             return None
         elements = values[0]
         return elements if isinstance(elements, list) else None
+
+
+def _range_of(operand: _Operand, operator: str, values: Sequence[Any]) -> ColumnRange | None:
+    """Return the inclusive range for a comparison with one value, or for equality with any of several."""
+    if operator == "op_=":
+        return ColumnRange(operand.source, min(values), max(values), is_null=False, values=frozenset(values))
+    if operand.kind == TypeKind.TEXT:
+        return None
+    (bound,), is_lower = values, operator in ("op_>", "op_>=")
+    if operator in ("op_>", "op_<"):
+        step = 1 if is_lower else -1
+        bound = math.nextafter(bound, step * math.inf) if operand.kind in _EXACT_BELOW else bound + step
+    return ColumnRange(operand.source, *((bound, None) if is_lower else (None, bound)), is_null=False)
 
 
 def _is_constant(expression: Expression) -> bool:

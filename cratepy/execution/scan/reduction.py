@@ -33,7 +33,7 @@ from cratepy.execution.scan.late_materialization import TopKPeers, reduce_by_fil
 from cratepy.execution.scan.pre_execution import PreExecution
 from cratepy.execution.scan.pruning import column_ranges
 from cratepy.execution.scan.runtime_filters import build_key_test, runtime_filter_targets
-from cratepy.execution.scan.sources import leaves
+from cratepy.execution.scan.sources import leaves, used_column_ids
 from cratepy.execution.scan.top_k_pruning import can_rank_blocks, min_max_sort_keys, prune_for_min_max
 from cratepy.model.plan.plans import StatementContext
 from cratepy.model.plan.relations import (
@@ -45,14 +45,13 @@ from cratepy.model.plan.relations import (
     Project,
     Relation,
     Scan,
-    SetOperation,
     Sort,
     SystemScan,
     children,
     output_columns,
     with_children,
 )
-from cratepy.model.plan.walk import has_subquery_or_recursion, largest_id, operators, referenced_column_ids
+from cratepy.model.plan.walk import has_subquery_or_recursion, largest_id, operators
 from cratepy.model.settings.access_paths import AccessPath, is_open
 from cratepy.shards.lifecycle.workers import Workers
 from cratepy.types.arrow import arrow_schema
@@ -92,7 +91,7 @@ class _ScanReducer:
     async def reduce_fragment(self, relation: Relation, inputs: Sequence[FragmentInput]) -> Relation:
         """Apply all reduction steps. The leaves of the returned relation refer to numbered inputs."""
         relation = await self.number_inputs(relation, iter(inputs))
-        relation = await self.reduce_operators(self.prune_columns(relation, _used_columns(relation)))
+        relation = await self.reduce_operators(self.prune_columns(relation, used_column_ids(relation)))
         match relation:
             case Project(Aggregation(keys=()) as total, items) if len(items) >= _MANY_EXPRESSIONS:
                 # Run the aggregation as its own fragment, so that its single row is projected in Python.
@@ -119,7 +118,9 @@ class _ScanReducer:
                 await self.number_inputs(child, inputs, is_under_limit=is_under_limit) for child in children(relation)
             ]
             return with_children(relation, found)
-        leaf = self._steps.add_input(next(inputs))
+        leaf = self._steps.add_input(given := next(inputs))
+        if given.remaining_scan is not None:
+            self._filtered.add(leaf.phase)
         if not is_under_limit and (unsearched := self._steps.unsearched_blocks(leaf.phase)):
             self._steps.replace_blocks(leaf.phase, await self._steps.search_blocks(unsearched))
             self._filtered.add(leaf.phase)
@@ -260,13 +261,3 @@ class _ScanReducer:
             )
             if test is not None:
                 await apply_row_tests(number, [test], self._steps)
-
-
-def _used_columns(relation: Relation) -> frozenset[int]:
-    """Return the ids of the columns that expressions refer to, that the relation outputs, or that a set operation uses
-    by position.
-    """
-    branches = [child for node in operators(relation) if isinstance(node, SetOperation) for child in node.children]
-    return referenced_column_ids(relation) | {
-        column.id for one in (relation, *branches) for column in output_columns(one)
-    }

@@ -25,36 +25,47 @@ from cratepy.execution.scan.block_rows import (
     UnsearchedRows,
     column_widened_error,
     forces_optimizations,
+    list_block_rows,
     read_all,
-    select_block_rows,
+    search_column_indexes,
     select_unsearched_rows,
 )
 from cratepy.execution.scan.index_scans import ScanReader, build_scan_reader
 from cratepy.execution.scan.materialized_rows import MaterializedRows
 from cratepy.execution.scan.nearest import build_knn_reader
 from cratepy.execution.scan.pruning import column_ranges
+from cratepy.execution.scan.row_selection import plan_row_selection
+from cratepy.functions.evaluate import limit_end
 from cratepy.functions.partition_pruning import depends_on_statement, remaining_partitions
 from cratepy.model.cluster.state import ClusterState
+from cratepy.model.plan.expressions import Expression
 from cratepy.model.plan.plans import Phase, StatementContext
 from cratepy.model.plan.relations import (
     NEAREST,
+    Apply,
     ExchangeInput,
+    Limit,
     MaterializedScan,
     OutputColumn,
+    RecursiveQuery,
     Relation,
     Scan,
     ScanColumn,
+    SetOperation,
     SystemScan,
     children,
     output_columns,
 )
+from cratepy.model.plan.walk import map_relations, operators, referenced_column_ids
+from cratepy.model.settings.access_paths import AccessPath, is_open
 from cratepy.records import dataclass
-from cratepy.types.arrow import arrow_type
+from cratepy.types.arrow import arrow_schema, arrow_type
+from cratepy.types.data_types import TEXT
 
 if TYPE_CHECKING:
     from cratepy.execution.system.tables import SystemTables
     from cratepy.shards.lifecycle.searchable_copies import SearchableCopies
-    from cratepy.storage.operations import SearchRequest
+    from cratepy.storage.operations import ColumnRange, SearchRequest
     from cratepy.storage.shard import Shard
 
 Leaf = Scan | SystemScan | ExchangeInput
@@ -152,7 +163,55 @@ def _read_scan(scan: Scan, phase: Phase, context: StatementContext, sources: Loc
         return _read_matches(scan, reader.match_request, shards, limit, context)
     if not all(map(reader.bypasses_index, shards)):
         return FragmentInput(columns, [_read_shards(scan, reader, shards, limit)])
-    return _as_input(columns, select_block_rows(scan, shards, ranges, context), limit, context)
+    return _read_blocks(scan, phase.relation, list_block_rows(scan, shards, ranges), ranges, context)
+
+
+def _read_blocks(
+    scan: Scan,
+    fragment: Relation,
+    blocks: Sequence[BlockRows],
+    ranges: Sequence[ColumnRange],
+    context: StatementContext,
+) -> FragmentInput:
+    """Return the input for a scan of blocks, with the rows that its simple conditions and the column indexes leave."""
+    selection = None
+    if blocks and scan.filter is not None and is_open(AccessPath.ROW_SELECTION, context.settings):
+        selection = plan_row_selection(scan, blocks, context)
+    if selection is None or not selection.uses_codes or forces_optimizations(context):
+        blocks = search_column_indexes(blocks, ranges, context)
+    limit = None
+    if selection is not None and selection.remaining_filter is None:
+        above = (one for one in operators(fragment) if isinstance(one, Limit) and one.child is scan)
+        limit = next((limit_end(one, context) for one in above), None)
+    if selection is None or (selected := selection.apply(blocks, limit)) is None:
+        return _as_input(output_columns(scan), blocks, scan.limit if scan.filter is None else None, context)
+    rest = _narrow_scan(scan, selection.remaining_filter, fragment)
+    columns = output_columns(rest)
+    if len(rest.columns) < len(scan.columns):
+        schema = arrow_schema(columns)
+        selected = [block.with_columns(rest.columns, schema) for block in selected]
+    given = _as_input(columns, selected, limit, context)
+    return FragmentInput(columns, given.partitions, given.unread, remaining_scan=rest)
+
+
+def _narrow_scan(scan: Scan, remaining_filter: Expression | None, fragment: Relation) -> Scan:
+    """Return the scan with a part of its filter, and without the columns that the fragment then does not use."""
+    rest = msgspec.structs.replace(scan, filter=remaining_filter)
+    used = used_column_ids(map_relations(fragment, lambda operator: rest if operator is scan else operator))
+    # The engine cannot represent rows without columns, so keep a narrow one.
+    kept = [column for column in scan.columns if column.id in used] or [min(scan.columns, key=lambda c: c.type == TEXT)]
+    return msgspec.structs.replace(rest, columns=tuple(kept))
+
+
+def used_column_ids(relation: Relation) -> frozenset[int]:
+    """Return the ids of the columns that expressions refer to, that the relation outputs, or that an operator uses by
+    position.
+    """
+    by_position = (node for node in operators(relation) if isinstance(node, SetOperation | Apply | RecursiveQuery))
+    branches = [child for node in by_position for child in children(node)]
+    return referenced_column_ids(relation) | {
+        column.id for one in (relation, *branches) for column in output_columns(one)
+    }
 
 
 def _read_matches(

@@ -51,6 +51,8 @@ class AccessPath(StrEnum):
     BLOCK_STATISTICS = "block_statistics"
     #: Selective comparisons on scalar columns use per-block indexes.
     COLUMN_INDEX = "column_index"
+    #: A scan applies comparisons with constants itself if few rows pass. If closed: the filter tests those rows.
+    ROW_SELECTION = "row_selection"
     #: Predicates are evaluated on dictionary and frame-of-reference codes, before rows are decoded.
     CODE_FILTERS = "code_filters"
     #: Strings are grouped by their dictionary codes.

@@ -9,8 +9,8 @@ cell), ``_uid``, ``_docid`` and ``_score`` (always 1.0, as in CrateDB).
 
 from __future__ import annotations
 
-from collections.abc import Callable, Iterator, Sequence
-from dataclasses import dataclass
+from collections.abc import Callable, Iterator, Mapping, Sequence
+from dataclasses import dataclass, replace
 from itertools import islice
 from typing import Any, Final, TypeVar
 
@@ -36,6 +36,9 @@ from cratepy.types.data_types import innermost
 _DOCUMENTS_AT_ONCE: Final = 4_096
 #: Up to this many values of a block are read one by one instead of decoding the column.
 _CELLS_MAX: Final = 32
+#: The memory of a cache entry, and of a string in a Python dictionary, beyond their data.
+_ENTRY_BYTES: Final = 512
+_DICTIONARY_ENTRY_BYTES: Final = 128
 T = TypeVar("T")
 _encode_lines: Final = msgspec.json.Encoder().encode_lines
 
@@ -93,14 +96,7 @@ class LiveBlock:
         stored = self.stored
         if not stored.has(source):
             return None
-        key = (
-            self.live.segment.key,
-            source,
-            self.index,
-            0 if self.selection is None else self.live.generation,
-            "codes",
-            self.layout.type_of(source).kind,
-        )
+        key = self._cache_key(source, "codes")
         try:
             found: Codes | None = self.cache.get(
                 key, lambda: stored.codes(source, self.layout.type_of(source), self.selection)
@@ -108,6 +104,49 @@ class LiveBlock:
         except SegmentDamaged as error:
             raise self.fail_as_corrupt(error) from error
         return found
+
+    def codes_by_value(self, source: str) -> tuple[np.ndarray, Mapping[Any, int]] | None:
+        """Return the codes of the live rows and the code of each string, or None if the column has no dictionary."""
+
+        def make() -> tuple[tuple[np.ndarray, dict[Any, int]] | None, int]:
+            codes = self.codes(source)
+            if codes is None or codes.dictionary is None:
+                return None, _ENTRY_BYTES
+            by_value = dict(zip(codes.dictionary.to_pylist(), range(codes.count), strict=True))
+            size = codes.numbers.nbytes + codes.dictionary.nbytes + _DICTIONARY_ENTRY_BYTES * codes.count
+            return (codes.numbers, by_value), size + _ENTRY_BYTES
+
+        found: tuple[np.ndarray, Mapping[Any, int]] | None = self.cache.get(self._cache_key(source, "by value"), make)
+        return found
+
+    def numbers(self, source: str, positions: np.ndarray | None) -> tuple[np.ndarray, np.ndarray | None]:
+        """Return a fixed-width column as NumPy values, and a mask of those that are not NULL (None if all are).
+
+        For a few rows this is several times as fast as :meth:`column`, because it makes no Arrow array.
+        """
+        if positions is None:
+            return _to_numpy(self.column(source))
+        numbers, table, is_valid = self.cache.get(self._cache_key(source, "numbers"), lambda: self._lookup(source))
+        numbers = numbers.take(positions)
+        if is_valid is not None:
+            is_valid = is_valid.take(positions if table is None else numbers)
+        return numbers if table is None else table.take(numbers), is_valid
+
+    def _lookup(self, source: str) -> tuple[tuple[np.ndarray, np.ndarray | None, np.ndarray | None], int]:
+        """Return what :meth:`numbers` picks from, and its size: the values or codes of the rows, the value of each
+        code if there are codes, and the mask of the values that are not NULL.
+        """
+        if (codes := self.codes(source)) is None:
+            numbers, is_valid = _to_numpy(self.column(source))
+            return (numbers, None, is_valid), numbers.nbytes + len(numbers) + _ENTRY_BYTES
+        table, is_valid = _to_numpy(replace(codes, numbers=np.arange(codes.count)).decode())
+        return (codes.numbers, table, is_valid), codes.numbers.nbytes + table.nbytes + _ENTRY_BYTES
+
+    def _cache_key(self, source: str, name: str) -> tuple[Any, ...]:
+        """Return the cache key of something that is derived from the live rows of a column."""
+        generation = 0 if self.selection is None else self.live.generation
+        # Scans from before and after a widening read the same stored column as different types.
+        return self.live.segment.key, source, self.index, generation, name, self.layout.type_of(source).kind
 
     def batch(self, sources: Sequence[str], positions: np.ndarray | None = None) -> pa.RecordBatch:
         columns = [self.column(source, positions) for source in sources]
@@ -129,9 +168,7 @@ class LiveBlock:
 
         ``make`` returns it and its size.
         """
-        generation = 0 if self.selection is None else self.live.generation
-        key = (self.live.segment.key, source, self.index, generation, name)
-        found: T = self.cache.get(key, lambda: make(self.column(source)))
+        found: T = self.cache.get(self._cache_key(source, name), lambda: make(self.column(source)))
         return found
 
     def cells(self, source: str, positions: np.ndarray) -> list[Any] | None:
@@ -169,6 +206,14 @@ def live_blocks(
                 blocks.append(LiveBlock(live, index, selection, count, first, layout, cache, on_corrupt))
             first += count
     return blocks
+
+
+def _to_numpy(column: pa.Array) -> tuple[np.ndarray, np.ndarray | None]:
+    """Return a fixed-width array's values without copying, and a mask of those that are not NULL (None if all are)."""
+    width = column.type.byte_width
+    dtype = f"{'f' if pa.types.is_floating(column.type) else 'i'}{width}"
+    numbers = np.frombuffer(column.buffers()[1], dtype, len(column), column.offset * width)
+    return numbers, column.is_valid().to_numpy(zero_copy_only=False) if column.null_count else None
 
 
 def _selection(live: LiveSegment, index: int, cache: ColumnCache) -> np.ndarray | None:

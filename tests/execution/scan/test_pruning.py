@@ -18,11 +18,14 @@ from hypothesis import given, settings
 from hypothesis import strategies as st
 
 from cratepy.execution.engine.engine import Engine
+from cratepy.execution.scan.block_rows import list_block_rows, read_all
 from cratepy.execution.scan.pruning import column_ranges
+from cratepy.execution.scan.row_selection import plan_row_selection
 from cratepy.model.catalog.names import RelationName
-from cratepy.model.plan.expressions import Call, Cast, Column, Expression, InList, Literal, Parameter
+from cratepy.model.plan.expressions import Call, Cast, Column, Expression, InList, Literal, Parameter, conjuncts
 from cratepy.model.plan.plans import StatementContext
 from cratepy.model.plan.relations import Item, Scan, ScanColumn
+from cratepy.model.plan.walk import conjunction
 from cratepy.storage.operations import ColumnRange, WriteBatch
 from cratepy.storage.shard import Shard
 from cratepy.types.arrow import to_arrow
@@ -223,6 +226,28 @@ def test_no_matching_row_is_in_a_pruned_block(
     matching = {row for row, is_true in zip(rows, truths, strict=True) if is_true}
     scan = Scan(table_uuid="table-1", table=SCAN.table, columns=SCAN_COLUMNS, filter=predicate)
     assert matching <= identities(shards, column_ranges(scan, context()))
+
+
+@settings(max_examples=600, deadline=None)
+@given(predicates=st.lists(_predicates(depth=0), min_size=1, max_size=2))
+def test_row_selection_keeps_exactly_the_rows_that_pass_the_conditions_that_it_takes(
+    engine: Engine,
+    shards: list[Shard],
+    whole: tuple[list[tuple[int, str]], pa.RecordBatch],
+    predicates: list[Expression],
+) -> None:
+    scan = Scan(table_uuid="table-1", table=SCAN.table, columns=SCAN_COLUMNS, filter=conjunction(predicates))
+    blocks = list_block_rows(scan, shards, ())
+    selection = plan_row_selection(scan, blocks, context())
+    if selection is None:
+        return
+    taken = [
+        one for one in conjuncts(scan.filter) if not any(one is rest for rest in conjuncts(selection.remaining_filter))
+    ]
+    truths = engine.evaluate((Item(900, "p", conjunction(taken)),), whole[1], context()).column(0).to_pylist()
+    wanted = [row for row, is_true in zip(whole[1].to_pylist(), truths, strict=True) if is_true]
+    found = [row for batch in read_all(selection.apply(blocks, None) or ()) for row in batch.to_pylist()]
+    assert repr(found) == repr(wanted)
 
 
 def test_a_selective_filter_prunes_most_blocks(shards: list[Shard]) -> None:

@@ -1,0 +1,166 @@
+"""Applies a scan's simple conditions while its blocks are listed, so that a selective scan becomes a small input.
+
+``host = 'a' AND ts >= 5 AND ts < 9`` takes a few NumPy calls for each block. A string is looked up in the block's
+dictionary and its code is compared; numbers are compared only in the rows that are left; and a block whose bounds lie
+inside a range is not tested at all. The conditions are exact (:func:`pruning.exact_ranges`), so they leave the filter,
+and columns that only they refer to are not read.
+
+If many rows pass, the engine filters faster because it uses all threads. The selection is then abandoned.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Sequence
+from typing import Any, Final
+
+import numpy as np
+import pyarrow as pa
+
+from cratepy import limits
+from cratepy.execution.scan.block_rows import BlockRows, row_count
+from cratepy.execution.scan.pruning import exact_ranges
+from cratepy.model.plan.expressions import Expression, conjuncts
+from cratepy.model.plan.plans import StatementContext
+from cratepy.model.plan.relations import Scan
+from cratepy.model.plan.walk import conjunction
+from cratepy.records import dataclass
+from cratepy.storage.operations import ColumnRange
+from cratepy.storage.read.scanning import LiveBlock
+from cratepy.storage.segment.encoding import Encoding
+from cratepy.types import lazy_compute as pc
+
+#: Comparing a dictionary code is this many times as fast as comparing a number.
+_CODES_PER_NUMBER: Final = 16
+#: Up to this many values of an IN list are compared one by one, which is faster than a table lookup.
+_COMPARED_VALUES_MAX: Final = 16
+#: From this block on, the rows that have passed so far are taken to predict the total.
+_SAMPLE_BLOCKS: Final = 3
+
+
+@dataclass(frozen=True, slots=True)
+class RowSelection:
+    """The conditions of a scan that are applied to its blocks directly, and the rest of its filter."""
+
+    #: The cheapest and most selective come first.
+    ranges: Sequence[ColumnRange]
+    remaining_filter: Expression | None
+    #: True if the first range is tested on dictionary codes, which is as fast as a column index.
+    uses_codes: bool
+
+    def apply(self, blocks: Sequence[BlockRows], limit: int | None) -> list[BlockRows] | None:
+        """Return the rows of the blocks that are in all ranges, or None if testing them here does not pay.
+
+        The blocks after the first ``limit`` such rows are left out.
+        """
+        total = row_count(blocks)
+        if total > limits.ROW_SELECTION_ROWS_MAX * (_CODES_PER_NUMBER if self.uses_codes else 1):
+            return None
+        found, tested, passed = [], 0, 0
+        for number, block in enumerate(blocks, 1):
+            positions = block.positions
+            for wanted in self.ranges:
+                if (flags := _test_rows(block.block, positions, wanted)) is not None:
+                    positions = flags.nonzero()[0] if positions is None else positions[flags]
+                    if not len(positions):
+                        break
+            if positions is None or len(positions):
+                found.append(block if positions is block.positions else block.with_positions(positions))
+                passed += found[-1].row_count
+            tested += block.row_count
+            if limit is not None and passed >= limit:
+                break
+            expected = passed if number < _SAMPLE_BLOCKS else max(passed, passed * total // (2 * tested))
+            if expected > limits.SMALL_FRAGMENT_ROWS_MAX:
+                return None
+        return found
+
+
+def plan_row_selection(scan: Scan, blocks: Sequence[BlockRows], context: StatementContext) -> RowSelection | None:
+    """Choose the conditions that are applied to the blocks directly. Return None if there are none."""
+    conditions = conjuncts(scan.filter)
+    largest = max(blocks, key=lambda block: block.row_count).block
+    is_small = row_count(blocks) <= limits.EAGER_SCAN_ROWS_MAX
+    ranges: dict[str, ColumnRange] = {}
+    remaining = []
+    for condition, wanted in zip(conditions, exact_ranges(scan, conditions, context), strict=True):
+        if wanted is None or (_is_text(wanted) and not is_small and not _has_dictionary(largest, wanted.source)):
+            remaining.append(condition)
+        elif (earlier := ranges.setdefault(wanted.source, wanted)) is not wanted:
+            if earlier.values or wanted.values:
+                remaining.append(condition)
+            else:
+                ranges[wanted.source] = _intersect(earlier, wanted)
+    if not ranges:
+        return None
+    ordered = sorted(ranges.values(), key=lambda one: (not _is_text(one), not one.values))
+    uses_codes = _is_text(ordered[0]) and _has_dictionary(largest, ordered[0].source)
+    return RowSelection(ordered, conjunction(remaining) if remaining else None, uses_codes)
+
+
+def _intersect(one: ColumnRange, other: ColumnRange) -> ColumnRange:
+    lows: list[Any] = [bound for bound in (one.minimum, other.minimum) if bound is not None]
+    highs: list[Any] = [bound for bound in (one.maximum, other.maximum) if bound is not None]
+    return ColumnRange(one.source, max(lows, default=None), min(highs, default=None), is_null=False)
+
+
+def _is_text(wanted: ColumnRange) -> bool:
+    return isinstance(wanted.minimum, str)
+
+
+def _has_dictionary(block: LiveBlock, source: str) -> bool:
+    """Return True if the block stores the column with a dictionary that is small enough to look strings up in."""
+    chunk = block.stored.chunk_metadata(source)
+    return (
+        chunk is not None
+        and chunk.encoding is Encoding.DICTIONARY
+        and chunk.count <= limits.ROW_SELECTION_DICTIONARY_VALUES_MAX
+    )
+
+
+def _test_rows(block: LiveBlock, positions: np.ndarray | None, wanted: ColumnRange) -> np.ndarray | None:
+    """Return a mask of the rows at ``positions`` (or of all rows) that are in the range, or None if all are."""
+    if _is_text(wanted):
+        return _test_strings(block, positions, wanted)
+    low: Any = wanted.minimum
+    high: Any = wanted.maximum
+    chunk = block.stored.chunk_metadata(wanted.source)
+    if chunk is not None and not wanted.values and not chunk.null_count:
+        # A chunk with NaN has no maximum.
+        if isinstance(chunk.minimum, int | float) and isinstance(chunk.maximum, int | float):
+            low = None if low is None or low <= chunk.minimum else low
+            high = None if high is None or high >= chunk.maximum else high
+            if low is None and high is None:
+                return None
+    numbers, is_valid = block.numbers(wanted.source, positions)
+    # Without a type of its own, a bound would be rounded to the column's single precision.
+    typed = np.float64 if numbers.dtype.kind == "f" else int
+    flags: np.ndarray
+    if wanted.values:
+        flags = _is_among(numbers, [typed(value) for value in wanted.values])
+    elif high is None:
+        flags = ~(numbers < typed(low))  # NaN sorts above all numbers.
+    else:
+        flags = numbers <= typed(high)
+        if low is not None:
+            flags &= numbers >= typed(low)
+    return flags if is_valid is None else flags & is_valid
+
+
+def _test_strings(block: LiveBlock, positions: np.ndarray | None, wanted: ColumnRange) -> np.ndarray:
+    """Return a mask of the rows whose string is among the range's values."""
+    if _has_dictionary(block, wanted.source) and (coded := block.codes_by_value(wanted.source)) is not None:
+        numbers, codes = coded
+        found = [codes[value] for value in wanted.values if value in codes]
+        return _is_among(numbers if positions is None else numbers.take(positions), found)
+    strings = block.column(wanted.source, positions).cast(pa.large_string())
+    flags: np.ndarray = pc.is_in(strings, pa.array(wanted.values, strings.type)).to_numpy(zero_copy_only=False)
+    return flags
+
+
+def _is_among(numbers: np.ndarray, values: Sequence[Any]) -> np.ndarray:
+    if not 0 < len(values) <= _COMPARED_VALUES_MAX:
+        return np.isin(numbers, values) if values else np.zeros(len(numbers), bool)
+    flags: np.ndarray = numbers == values[0]
+    for value in values[1:]:
+        flags |= numbers == value
+    return flags
