@@ -108,13 +108,19 @@ _FIXED_UNITS: Final = {
 _MONTHS: Final = {"month": 1, "quarter": 3, "year": 12}
 
 
+#: Beyond this, the arithmetic could wrap around, where the row function reports an overflow.
+_TRUNCATED_MAX: Final = 2**60
+
+
 def truncate_timestamps(units: Any, timestamps: Any) -> Any | None:
-    """Apply date_trunc to an array of timestamps. Return None if the unit varies by row or is unknown."""
+    """Apply date_trunc to an array of timestamps. Return None to leave them to the row function."""
     unit = constant_value_of(units)
     if unit is None or (unit.lower() not in _FIXED_UNITS and unit.lower() not in _MONTHS):
         return None
     unit = unit.lower()
     values = to_numbers(timestamps.cast(ARROW_TIMESTAMP))
+    if len(values) and not (values.min() > -_TRUNCATED_MAX and values.max() < _TRUNCATED_MAX):
+        return None
     if unit in _FIXED_UNITS:
         width, origin = _FIXED_UNITS[unit]
         found = values - (values - origin) % width
