@@ -478,7 +478,7 @@ class Shard:
         core = self._core
         return (
             core.buffered_bytes > self._maintainer.buffer_bytes_max
-            or core.log.size_bytes > self._maintainer.flush_bytes
+            or core.log.uncompressed_bytes > self._maintainer.flush_bytes
         )
 
     @property
@@ -498,7 +498,8 @@ class Shard:
 
     @property
     def translog_bytes(self) -> int:
-        return self._core.log.size_bytes
+        """Return the uncompressed size of the translog, which is what :attr:`flush_bytes` limits."""
+        return self._core.log.uncompressed_bytes
 
     @property
     def buffered_bytes(self) -> int:

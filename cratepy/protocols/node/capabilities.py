@@ -19,6 +19,7 @@ class Capability(IntEnum):
     COPIES_FOUND = 4  # Applies the command ``CopiesFound`` as master.
     BOUND_OPERANDS = 4  # Runs plans with bound operands.
     TYPE_WIDENING = 4  # Widens inferred types, preserves their flags and answers ``shard/large_integers``.
+    TRANSLOG_FORMAT_2 = 5  # Reads compressed translog records, and tuple rows that hold objects.
 
 
 #: The protocol level of this node.

@@ -21,6 +21,7 @@ import trio
 
 from cratepy import limits
 from cratepy.errors import Condition, CrateError
+from cratepy.protocols.node.capabilities import Capability
 from cratepy.shards.lifecycle.workers import Workers
 from cratepy.shards.replication.group import ReplicationGroup
 from cratepy.shards.replication.recovery_throttle import RecoveryThrottle
@@ -144,6 +145,7 @@ class ReplicaLink:
         async with self._retain_history() as manifest:
             reached = await self._start_recovery(manifest)
             reader = self.group.shard.replication.log_reader(after=reached)
+            reader.needs_format_1 = self._transport.message_version(self.node_id) < Capability.TRANSLOG_FORMAT_2
             complete_at: int | None = None
             pauses = 0
             while complete_at is None or self.group.get_local_checkpoint(self.allocation_id) < complete_at:

@@ -44,6 +44,7 @@ from cratepy.shards.replication.replica_messages import (
 from cratepy.storage.replica.follower import Diverged, OutOfOrder, PrimaryHistory
 from cratepy.storage.replica.incoming import INCOMING_SUFFIX, IncomingCopy
 from cratepy.storage.translog.log_batches import LogBatch
+from cratepy.storage.translog.records import uncompressed_record_size
 
 if TYPE_CHECKING:
     from cratepy.errors import CrateError
@@ -424,7 +425,7 @@ def _acknowledge(
 
 def _is_small(frame: LogBatch | None) -> bool:
     """Return True if the batch is small enough to be logged on the event loop."""
-    return frame is None or sum(map(len, frame.records)) <= limits.REPLICA_INLINE_BYTES
+    return frame is None or sum(map(uncompressed_record_size, frame.records)) <= limits.REPLICA_INLINE_BYTES
 
 
 def _log_operations(copy: Shard, request: ReplicateOperations) -> int:

@@ -63,7 +63,7 @@ class ShardMaintainer:
         core = self._core
         urgency = 1 if rows >= _MAINTENANCE_BATCH_ROWS else 2
         is_big = core.state.active.buffered_bytes > self.buffer_bytes_max * urgency
-        is_long = core.log.size_bytes > self.flush_bytes * urgency
+        is_long = core.log.uncompressed_bytes > self.flush_bytes * urgency
         if (is_big or is_long) and not core.health.is_maintenance_deferred:
             try:
                 if is_big:

@@ -19,6 +19,7 @@ from cratepy.storage.maintenance.maintainer import ShardMaintainer
 from cratepy.storage.term_history import TermHistory
 from cratepy.storage.translog.log_batches import LogBatch, LogBatchDecoder, LoggedOperation
 from cratepy.storage.translog.log_reader import LogCursor
+from cratepy.storage.translog.records import uncompressed_size
 from cratepy.storage.write.writer import ShardWriter
 
 _READ_BYTES = 1 << 20
@@ -165,7 +166,7 @@ class ShardFollower:
         while self._unapplied and self._unapplied[0].last_seq_no <= seq_no:
             operation = self._unapplied.popleft()
             ids, rows = operation.decode()
-            self._writer.apply_logged(operation.header, ids, rows, len(operation.body))
+            self._writer.apply_logged(operation.header, ids, rows, uncompressed_size(operation.body))
 
     def promote(self, primary_term: int) -> int:
         """Promote this replica to primary, apply all logged operations, and return the last known global checkpoint.

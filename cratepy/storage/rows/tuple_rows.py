@@ -17,7 +17,7 @@ import pyarrow as pa
 from cratepy.records import dataclass
 from cratepy.storage.rows.cells import CellReader, read_null
 from cratepy.types.arrow import MS_PER_DAY
-from cratepy.types.data_types import DataType
+from cratepy.types.data_types import DataType, TypeKind
 
 #: The estimated memory overhead of a value, in addition to its size in the translog.
 VALUE_BYTES: Final = 60
@@ -30,7 +30,7 @@ _decode = msgspec.msgpack.Decoder(list[Any]).decode
 class TupleRow:
     """One row as a SQL value for each field of the storage schema ``schema``.
 
-    Objects and arrays of dates or numerics are not allowed.
+    An object is the UTF-8 bytes of its JSON text. Arrays of objects, dates or numerics are not allowed.
     """
 
     schema: pa.Schema
@@ -43,6 +43,11 @@ class TupleRow:
     @property
     def num_columns(self) -> int:
         return len(self.values)
+
+    @property
+    def has_objects(self) -> bool:
+        """True if the row holds an object, which nodes without ``Capability.TRANSLOG_FORMAT_2`` would misread."""
+        return bytes in map(type, self.values)
 
     def batch(self) -> pa.RecordBatch:
         return tuples_to_batch(self.schema, [self.values])
@@ -67,6 +72,10 @@ def tuples_to_batch(schema: pa.Schema, rows: Sequence[Sequence[Any]]) -> pa.Reco
         for column, field in zip(columns, schema, strict=True)
     ]
     return pa.RecordBatch.from_arrays(arrays, schema=schema)
+
+
+def _decode_object(text: bytes | None) -> Any:
+    return None if text is None else msgspec.json.decode(text)
 
 
 def _to_storage_values(values: Sequence[Any], stored: pa.DataType) -> Sequence[Any]:
@@ -107,6 +116,11 @@ class TupleBlock:
         reader = self.readers.get(source)
         if reader is None:
             rows, index = self.rows, self._column_indexes.get(source)
-            reader = read_null if index is None else lambda row: rows[row][index]
+            if index is None:
+                reader = read_null
+            elif data_type.kind == TypeKind.OBJECT:
+                reader = lambda row: _decode_object(rows[row][index])  # noqa: E731
+            else:
+                reader = lambda row: rows[row][index]  # noqa: E731
             self.readers[source] = reader
         return reader

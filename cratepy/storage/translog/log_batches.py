@@ -20,7 +20,17 @@ from cratepy import limits
 from cratepy.records import dataclass
 from cratepy.storage.io.schema_cache import SchemaCache
 from cratepy.storage.rows.tuple_rows import TupleRow, decode_tuple_row
-from cratepy.storage.translog.records import RecordHeader, decode_record, decode_rows, encode_schema, split_ids
+from cratepy.storage.translog.records import (
+    RecordHeader,
+    decode_record,
+    decode_rows,
+    encode_record,
+    encode_schema,
+    expand_body,
+    is_compressed,
+    split_ids,
+    uncompressed_record_size,
+)
 
 
 class LogBatch(msgspec.Struct, frozen=True, array_like=True):
@@ -80,6 +90,18 @@ class LogBatchDecoder:
         return found
 
 
+def convert_to_format_1(batch: LogBatch) -> LogBatch:
+    """Return the same operations in the records that a node without ``Capability.TRANSLOG_FORMAT_2`` reads."""
+    records = list(batch.records)
+    for index, operation in enumerate(LogBatchDecoder().parse(batch)):
+        if is_compressed(operation.body):
+            records[index] = encode_record(operation.header, expand_body(operation.body))
+        elif operation.header.kind == "row" and isinstance(row := operation.decode()[1], TupleRow) and row.has_objects:
+            header = msgspec.structs.replace(operation.header, kind="index")
+            records[index] = encode_record(header, row.batch().serialize())
+    return msgspec.structs.replace(batch, records=records)
+
+
 class LogFeed:
     """A thread-safe buffer of recent translog records.
 
@@ -135,7 +157,7 @@ class LogFeed:
                     break  # Schema ordinals restart in each translog generation.
                 if schema is not None and ordinal not in schemas:
                     schemas[ordinal] = self._schema_record(ordinal, schema)
-                size += len(record)
+                size += uncompressed_record_size(record)
                 end += 1
             if end == first:
                 return None

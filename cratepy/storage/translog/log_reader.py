@@ -8,8 +8,14 @@ from __future__ import annotations
 from pathlib import Path
 
 from cratepy.storage.io.filesystem import FileSystem
-from cratepy.storage.translog.log_batches import HistoryTrimmed, LogBatch, LogFeed
-from cratepy.storage.translog.records import RecordHeader, decode_record, decode_rows, decode_schema
+from cratepy.storage.translog.log_batches import HistoryTrimmed, LogBatch, LogFeed, convert_to_format_1
+from cratepy.storage.translog.records import (
+    RecordHeader,
+    decode_record,
+    decode_rows,
+    decode_schema,
+    uncompressed_record_size,
+)
 from cratepy.storage.translog.shard_log import ShardLog
 from cratepy.storage.translog.translog_file import HEADER_BYTES, PREFIX, TranslogReader, translog_name
 
@@ -74,7 +80,7 @@ class LogCursor:
                     used[header.schema] = self._schemas[header.schema]
                 ends.append(last)
                 records.append(bytes(payload))
-                size += len(payload)
+                size += uncompressed_record_size(payload)
                 self._after = last
         else:
             self._offset = reader.end
@@ -103,6 +109,8 @@ class LogReader:
         self._cursor: LogCursor | None = None
         #: The seq_no of the last operation that was read.
         self.after = after
+        #: Set if the replica runs a version that reads only format 1 of the translog.
+        self.needs_format_1 = False
 
     def read_nowait(self, bytes_max: int) -> LogBatch | None:
         """Return the next operations from memory, or None if there are none.
@@ -112,8 +120,7 @@ class LogReader:
         frame = self._feed.read(self.after, bytes_max)
         if frame is not None:
             self._cursor = None
-            self.after = frame.last_seq_no
-        return frame
+        return self._advance(frame)
 
     def read(self, bytes_max: int) -> LogBatch | None:
         """Return the next operations from the translog files, or None if there are none.
@@ -126,6 +133,11 @@ class LogReader:
         if frame is None:
             self._log.sync()
             frame = self._cursor.read(bytes_max)
-        if frame is not None:
-            self.after = frame.last_seq_no
-        return frame
+        return self._advance(frame)
+
+    def _advance(self, frame: LogBatch | None) -> LogBatch | None:
+        """Move past a batch, and return it in the format that the replica reads."""
+        if frame is None:
+            return None
+        self.after = frame.last_seq_no
+        return convert_to_format_1(frame) if self.needs_format_1 else frame

@@ -8,6 +8,9 @@ order reproduces the shard.
 
 A large batch stores its ids as the last column of the body instead of in the header (kind ``rows``). The body of a
 single row may be a msgpack array of its SQL values (kind ``row``, see :mod:`cratepy.storage.rows.tuple_rows`).
+
+An IPC message of wide rows is compressed: ``LZ4B`` | uncompressed length (u32) | LZ4 block. No other body starts with
+these bytes. Compressed bodies, and objects in a ``row``, came with format 2 of the translog.
 """
 
 from __future__ import annotations
@@ -26,6 +29,16 @@ _ID: Final = "_id"
 _LENGTH: Final = struct.Struct("<I")
 #: The schema ordinal of a record without rows.
 NO_SCHEMA: Final = -1
+_COMPRESSED_MAGIC: Final = b"LZ4B"
+_COMPRESSED: Final = struct.Struct("<4sI")
+#: LZ4 takes 2 ns a byte and leaves a quarter of typical metrics and logs. Zstandard leaves a sixth in twice the time.
+_LZ4: Final = pa.Codec("lz4_raw")
+#: Narrower rows are mostly numbers, and are loaded so fast that compressing them would cost more than writing them.
+_COMPRESSED_ROW_BYTES_MIN: Final = 128
+#: A smaller body takes one disk block anyway.
+_COMPRESSED_BYTES_MIN: Final = 4096
+#: A body is stored compressed only if that saves a quarter of its size.
+_COMPRESSED_WORTH: Final = 3 / 4
 
 
 class RecordHeader(msgspec.Struct, frozen=True, array_like=True):
@@ -122,12 +135,48 @@ def decode_record(payload: bytes | memoryview) -> tuple[RecordHeader, bytes | me
     return _decode_header(payload[_LENGTH.size : end]), payload[end:]
 
 
-def decode_rows(body: bytes | memoryview, schema: pa.Schema) -> pa.RecordBatch:
-    """Decode a record body into a batch.
+def compress_body(body: pa.Buffer, rows: int) -> pa.Buffer | bytes:
+    """Return the IPC message of ``rows`` rows as a record stores it, which is compressed if that pays."""
+    if len(body) < max(_COMPRESSED_BYTES_MIN, rows * _COMPRESSED_ROW_BYTES_MIN):
+        return body
+    block = _LZ4.compress(body)
+    if len(block) > len(body) * _COMPRESSED_WORTH:
+        return body
+    return b"".join((_COMPRESSED.pack(_COMPRESSED_MAGIC, len(body)), block))
 
-    The bytes are copied, because records in the file are not aligned for Arrow.
+
+def is_compressed(body: bytes | memoryview) -> bool:
+    return body[: len(_COMPRESSED_MAGIC)] == _COMPRESSED_MAGIC
+
+
+def uncompressed_size(body: bytes | memoryview) -> int:
+    """Return the size that a record's body has without compression, which is about the memory that its rows take."""
+    size: int = _COMPRESSED.unpack_from(body)[1] if is_compressed(body) else len(body)
+    return size
+
+
+def uncompressed_record_size(payload: bytes | memoryview) -> int:
+    """Return the size that a whole record has without compression."""
+    end: int = _LENGTH.size + _LENGTH.unpack_from(payload)[0]
+    return end + uncompressed_size(memoryview(payload)[end:])
+
+
+def expand_body(body: bytes | memoryview) -> pa.Buffer:
+    """Return the IPC message in a record's body. Raises ArrowInvalid if it cannot be decompressed.
+
+    The bytes are always copied, because records in the file are not aligned for Arrow.
     """
-    return pa.ipc.read_record_batch(pa.py_buffer(bytes(body)), schema)
+    if not is_compressed(body):
+        return pa.py_buffer(bytes(body))
+    try:
+        return _LZ4.decompress(body[_COMPRESSED.size :], uncompressed_size(body))
+    except OSError as error:
+        raise pa.ArrowInvalid(str(error)) from error
+
+
+def decode_rows(body: bytes | memoryview, schema: pa.Schema) -> pa.RecordBatch:
+    """Decode a record body into a batch."""
+    return pa.ipc.read_record_batch(expand_body(body), schema)
 
 
 def schema_with_ids(schema: pa.Schema) -> pa.Schema:

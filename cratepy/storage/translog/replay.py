@@ -26,6 +26,7 @@ from cratepy.storage.translog.records import (
     decode_rows,
     decode_schema,
     split_ids,
+    uncompressed_size,
 )
 from cratepy.types.utf8 import escape_invalid_utf8, find_invalid_utf8, is_utf8
 
@@ -111,7 +112,7 @@ class Replay:
                     if rows is not None and header.kind == "rows":
                         rows, ids = split_ids(rows)
                     self.operation_count += len(ids)
-                    yield header, ids, rows, len(body)
+                    yield header, ids, rows, uncompressed_size(body)
             except (msgspec.MsgspecError, struct.error, pa.ArrowException, IndexError) as error:
                 raise ShardFailed(f"{path} is damaged: record at byte {reader.end}: {error}") from error
 
@@ -121,13 +122,13 @@ class Replay:
         If the file was torn, writing continues in a new generation. Valid but unacknowledged records may follow a torn
         one. They are truncated, but a disk that restores old sector contents could expose them again after new records
         in the same file. The new file's name is made durable before the truncation, so that a crash in between is
-        detected.
+        detected. A file of an earlier format is not continued either, so that its header stays true.
         """
         last = self._last
         assert last is not None
         newest = self._generations[-1]
         was_interrupted = newest != self._last_generation
-        if last.is_torn and not was_interrupted:
+        if (last.is_torn or last.format < translogs.FORMAT) and not was_interrupted:
             newest += 1
             self._files.create(self._directory / translogs.translog_name(newest)).close()
             self._files.sync_directory(self._directory)

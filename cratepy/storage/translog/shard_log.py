@@ -29,11 +29,13 @@ from cratepy.storage.translog.records import (
     MARK,
     NO_SCHEMA,
     batch_with_ids,
+    compress_body,
     encode_operation,
     encode_record,
     encode_row,
     encode_schema,
     schema_with_ids,
+    uncompressed_size,
 )
 from cratepy.storage.translog.replay import Replay
 from cratepy.storage.translog.translog_file import create_translog
@@ -54,6 +56,8 @@ class ShardLog:
         self._last_schema: pa.Schema | None = None
         self._last_with_ids: pa.Schema | None = None
         self._older_bytes = replay.translog_bytes - self._writer.end
+        #: The bytes that compression has saved in the older generations and in the current one.
+        self._older_saved_bytes = self._saved_bytes = 0
         self._mark_end = self._writer.end
         self._lock = threading.Lock()
         #: True while an fsync runs, and permanently if it fails.
@@ -91,6 +95,11 @@ class ShardLog:
         """Return the total size of the generations that the next flush will remove."""
         return self._older_bytes + self._writer.end
 
+    @property
+    def uncompressed_bytes(self) -> int:
+        """Return what :attr:`size_bytes` would be without compression, which determines how long a replay takes."""
+        return self._older_bytes + self._writer.end + self._older_saved_bytes + self._saved_bytes
+
     def append(
         self,
         ids: Sequence[str],
@@ -120,6 +129,8 @@ class ShardLog:
             kind, schema, body, ids = "rows", self._schema_ordinal(with_ids.schema), with_ids.serialize(), ()
         else:
             kind, schema, body = "index", self._schema_ordinal(rows.schema), rows.serialize()
+        stored = compress_body(body, count) if isinstance(body, pa.Buffer) else body
+        saved = len(body) - len(stored)
         payload = encode_operation(
             kind,
             first_seq_no=first_seq_no,
@@ -127,13 +138,14 @@ class ShardLog:
             ids=ids,
             versions=versions,
             schema=schema,
-            body=body,
+            body=stored,
             operation=operation,
             refused=refused,
         )
-        if len(payload) > limits.TRANSLOG_RECORD_BYTES_MAX:
-            raise _record_too_large_error(payload)
+        if len(payload) + saved > limits.TRANSLOG_RECORD_BYTES_MAX:
+            raise _record_too_large_error(len(payload) + saved)
         end = self._writer.append(payload, is_awaited=is_awaited)
+        self._saved_bytes += saved
         self._after_append(end, first_seq_no, count, schema, payload)
         return len(body)
 
@@ -143,6 +155,7 @@ class ShardLog:
         ordinal = NO_SCHEMA if schema is None else self._schema_ordinal(schema)
         payload = encode_record(msgspec.structs.replace(header, schema=ordinal), operation.body)
         end = self._writer.append(payload, is_awaited=is_awaited)
+        self._saved_bytes += uncompressed_size(operation.body) - len(operation.body)
         count = operation.last_seq_no - header.first_seq_no + 1
         self._after_append(end, header.first_seq_no, count, ordinal, payload)
 
@@ -177,7 +190,7 @@ class ShardLog:
             id, body, schema=ordinal, seq_no=seq_no, primary_term=primary_term, version=version, operation=operation
         )
         if len(payload) > limits.TRANSLOG_RECORD_BYTES_MAX:
-            raise _record_too_large_error(payload)
+            raise _record_too_large_error(len(payload))
         self._after_append(self._writer.append(payload, is_awaited=is_awaited), seq_no, 1, ordinal, payload)
         return len(body)
 
@@ -236,6 +249,7 @@ class ShardLog:
             self._writer = new
             self.synced = self.tail = (self._base + new.end, self.tail[1])
             self._older_bytes += old.end
+            self._older_saved_bytes, self._saved_bytes = self._older_saved_bytes + self._saved_bytes, 0
             self._schemas = []
             self._mark_end = new.end
             self._is_dead = False
@@ -245,7 +259,7 @@ class ShardLog:
     def trim(self, operations: int) -> None:
         """Update the counters after a flush has removed the older generations, which held ``operations`` operations."""
         self.operations -= operations
-        self._older_bytes = 0
+        self._older_bytes = self._older_saved_bytes = 0
 
     def close(self, *, is_healthy: bool) -> None:
         """Close the file. If ``is_healthy``, first make everything durable and append a closing mark."""
@@ -261,5 +275,5 @@ class ShardLog:
                 self._writer.close()
 
 
-def _record_too_large_error(payload: bytes) -> BadRequest:
-    return BadRequest(f"rows of {len(payload)} bytes are above the limit of {limits.TRANSLOG_RECORD_BYTES_MAX}")
+def _record_too_large_error(size: int) -> BadRequest:
+    return BadRequest(f"rows of {size} bytes are above the limit of {limits.TRANSLOG_RECORD_BYTES_MAX}")

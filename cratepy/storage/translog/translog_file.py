@@ -36,7 +36,7 @@ from cratepy import limits
 from cratepy.errors import ShardFailed
 from cratepy.storage.io.filesystem import AppendFile, FileSystem, SyncFailed, is_disk_full
 
-FORMAT: Final = 1
+FORMAT: Final = 2
 PREFIX: Final = "translog-"
 
 _FILE_MAGIC: Final = b"CRPYTLOG"
@@ -231,6 +231,7 @@ class TranslogReader:
         #: After iteration, the highest offset that any record reports as durable, or 0.
         self.known_durable = 0
         self.file_id = b""
+        self.format = FORMAT
         self._read_header(generation)
 
     def _read_header(self, generation: int) -> None:
@@ -251,6 +252,7 @@ class TranslogReader:
             raise ShardFailed(f"{self._path} is damaged: it is not generation {generation} of a translog")
         if format_number > FORMAT:
             raise ShardFailed(f"{self._path} has format {format_number}; this version reads formats up to {FORMAT}")
+        self.format = format_number
         self._seed: int = google_crc32c.value(self.file_id)
         self.end = HEADER_BYTES
 

@@ -77,7 +77,8 @@ class WriteRequestBuilder:
         writes, schema = shard_batch.writes, None
         rows = writes.rows
         if isinstance(rows, TupleRow):
-            if self._cluster.transport.message_version(target.node_id) >= Capability.TUPLE_ROWS:
+            needed = Capability.TRANSLOG_FORMAT_2 if rows.has_objects else Capability.TUPLE_ROWS
+            if self._cluster.transport.message_version(target.node_id) >= needed:
                 schema, encoded = self._schemas.encode(rows.schema), rows.serialize()
             else:
                 encoded = encode_rows(rows.batch())
