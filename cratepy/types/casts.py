@@ -292,10 +292,12 @@ def _to_document(value: Any, source: DataType, target: DataType, *, is_implicit:
         return shapes.validate_shape(document)
     known = {field.name: field.type for field in target.fields}
     old = {field.name: field.type for field in source.fields}
-    return {
-        name: _cast_object_field(part, old.get(name), known[name], is_implicit=is_implicit) if name in known else part
-        for name, part in document.items()
-    }
+    converted = dict(document)
+    for name, part in document.items():
+        wanted = known.get(name)
+        if wanted is not None and (name in old or _JSON_SCALAR_TYPES.get(type(part)) != wanted):
+            converted[name] = _cast_object_field(part, old.get(name), wanted, is_implicit=is_implicit)
+    return converted
 
 
 def _cast_object_field(part: Any, source: DataType | None, target: DataType, *, is_implicit: bool) -> Any:
@@ -381,16 +383,18 @@ def cast_json_value(value: Any, target: DataType, *, is_implicit: bool = False) 
     return convert(value, source, target, is_implicit=is_implicit)
 
 
+_JSON_SCALAR_TYPES: Final[dict[type, DataType]] = {
+    bool: DataType(TypeKind.BOOLEAN),
+    int: DataType(TypeKind.BIGINT),
+    float: DataType(TypeKind.DOUBLE),
+    str: TEXT,
+}
+
+
 def _json_type(value: Any) -> DataType:
     """Return the SQL type that corresponds to a decoded JSON value."""
-    if isinstance(value, bool):
-        return DataType(TypeKind.BOOLEAN)
-    if isinstance(value, int):
-        return DataType(TypeKind.BIGINT)
-    if isinstance(value, float):
-        return DataType(TypeKind.DOUBLE)
-    if isinstance(value, str):
-        return TEXT
+    if (scalar := _JSON_SCALAR_TYPES.get(type(value))) is not None:
+        return scalar
     if isinstance(value, list):
         return DataType(TypeKind.ARRAY, element=JSON)
     return DataType(TypeKind.OBJECT)

@@ -22,6 +22,7 @@ from cratepy import limits
 from cratepy.errors import CrateError
 from cratepy.execution.engine import failures
 from cratepy.execution.engine.batch_sizes import BatchTooLarge, limit_batch_rows
+from cratepy.execution.engine.direct_kernels import evaluate_with_kernels
 from cratepy.execution.engine.input_tables import register_inputs
 from cratepy.execution.engine.inputs import FragmentInput, Series, bind
 from cratepy.execution.engine.kernels import FragmentStatus, collect_within_limit, encode_values
@@ -296,6 +297,8 @@ class Engine:
         simple = [_column_array(item.expression, batch) for item in items]
         if all(array is not None for array in simple):
             arrays = simple
+        elif (computed := evaluate_with_kernels(items, batch, context)) is not None:
+            arrays = computed
         elif batch.num_rows <= PYTHON_ROWS_MAX:
             try:
                 arrays = _evaluate_in_python(items, batch, context)

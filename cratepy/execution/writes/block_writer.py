@@ -38,6 +38,7 @@ from cratepy.model.catalog.schema import NEW_COLUMN_IDS
 from cratepy.model.cluster.partitions import resolve_shard_key
 from cratepy.model.cluster.routing import IdGenerator
 from cratepy.model.plan.plans import StatementContext
+from cratepy.model.settings.access_paths import AccessPath, is_open
 from cratepy.records import dataclass
 from cratepy.storage.rows.ids import ids_at
 from cratepy.types.arrow import stored_type
@@ -177,6 +178,7 @@ class BlockWriter:
             block = RowBlock(
                 layout, count, {}, dict(errors or {}), unnamed, has_older_nodes=has_older_nodes(self._cluster)
             )
+            block.recognizes_objects = is_open(AccessPath.KNOWN_OBJECTS, context.settings)
             fill = partial(self._fill, block, program, read, numbers, context, is_raw=is_raw)
             started: StartedWrite | None = None
             try:

@@ -15,8 +15,8 @@ import pyarrow as pa
 from cratepy.errors import CrateError, SQLParseError
 from cratepy.execution.engine.engine import Engine
 from cratepy.execution.writes.rows.inferred_types import raw_targets, raw_values
+from cratepy.execution.writes.rows.known_objects import KnownObjects, holds_objects
 from cratepy.execution.writes.rows.layout import TableLayout
-from cratepy.execution.writes.rows.objects import holds_objects
 from cratepy.execution.writes.rows.row_block import TargetValues
 from cratepy.execution.writes.rows.row_expressions import evaluate, parameter_column_id, with_columns_for_parameters
 from cratepy.execution.writes.rows.values import (
@@ -33,6 +33,7 @@ from cratepy.model.plan.parameter_columns import ParameterColumn, columns_of_row
 from cratepy.model.plan.plans import InsertPlan, StatementContext
 from cratepy.model.plan.relations import Item
 from cratepy.model.plan.walk import subexpressions
+from cratepy.model.settings.access_paths import AccessPath, is_open
 from cratepy.records import dataclass
 from cratepy.types.arrow import from_arrow
 from cratepy.types.data_types import UNDEFINED, DataType, TypeKind, innermost
@@ -60,14 +61,17 @@ def bulk_columns(
     width = len(plan.rows)
     bulk = _BulkEvaluator(given, items, engine, context, {}, {})
     raw = raw_targets(plan, layout)
+    known = layout.known_objects if is_open(AccessPath.KNOWN_OBJECTS, context.settings) else {}
+
+    def read(name: str, expression: Expression) -> TargetValues:
+        if name in raw:
+            return bulk.raw_column(expression)
+        if name in known and (parameter := known[name].parameter_of(expression)) is not None:
+            return bulk.object_column(expression, parameter, known[name])
+        return bulk.column(expression, layout.column(name).type)
+
     # Objects and the values of inferred columns stay as lists, and are fitted to their types later.
-    rows = [
-        [
-            bulk.raw_column(expression) if name in raw else bulk.column(expression, layout.column(name).type)
-            for name, expression in zip(plan.targets, row, strict=True)
-        ]
-        for row in plan.rows
-    ]
+    rows = [[read(*target) for target in zip(plan.targets, row, strict=True)] for row in plan.rows]
     refused.update({item * width: error for item, error in bulk.refused.items()})
     errors = {item * width: error for item, error in bulk.errors.items()}
     if width == 1:
@@ -157,6 +161,20 @@ class _BulkEvaluator:
                     if holds_objects(data_type)
                     else to_storage_array(array, data_type)
                 )
+
+    def object_column(self, expression: Expression, parameter: Parameter, known: KnownObjects) -> list[Any]:
+        """Evaluate an object parameter, or its cast. Only the objects that ``known`` does not recognize are cast."""
+        values, others = known.convert_parameters(values_of_column(self.given[parameter.index]))
+        if others and expression is not parameter:
+            given = list(self.given)
+            given[parameter.index] = [values[row] for row in others]
+            some = _BulkEvaluator(given, len(others), self.engine, self.context, {}, {})
+            for row, value in zip(others, some.column(expression, expression.type), strict=True):
+                values[row] = value
+            for found, errors in ((some.errors, self.errors), (some.refused, self.refused)):
+                for index, error in found.items():
+                    errors.setdefault(others[index], error)
+        return values
 
     def raw_column(self, expression: Expression) -> TargetValues:
         """Evaluate an expression for all parameter rows, as raw values for a column of inferred type.

@@ -222,6 +222,14 @@ class InsertExecutor:
             return []
         if plan.query is not None:
             return await execute_one_by_one(self.insert, plan, context, parameter_rows, stops_at_error=stops_at_error)
+        if len(parameter_rows) == 1:
+            single = context.with_parameters(parameter_rows[0])
+            try:
+                written = await try_single_row_write(lambda: self.insert_nowait(plan, single))
+            except CrateError as error:
+                return [BulkItem(0, error)]
+            if written is not None:
+                return [BulkItem(written)]
         width = len(plan.columns_data[0]) if plan.columns_data is not None else len(plan.rows or ())
         count = width * len(parameter_rows)
         program = insert_program(plan)

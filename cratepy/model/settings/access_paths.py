@@ -77,6 +77,10 @@ class AccessPath(StrEnum):
     REPLICA_READS = "replica_reads"
     #: A single row is written as a tuple, without Arrow.
     SINGLE_WRITES = "single_writes"
+    #: Objects that fit their column as it is are stored without a cast. If closed: every key is cast and fitted.
+    KNOWN_OBJECTS = "known_objects"
+    #: The expressions of a write call their functions' Arrow kernels directly. If closed: Python or the engine.
+    DIRECT_KERNELS = "direct_kernels"
     #: A long VALUES list of literals is read without a syntax tree.
     LITERAL_ROWS = "literal_rows"
 

@@ -164,6 +164,8 @@ def column_type(values: Sequence[Any], *, depth: int = 0) -> DataType | None:
         return INTEGER if smallest == largest == INTEGER else common_type(smallest, largest)
     if kinds == {bool}:
         return BOOLEAN
+    if kinds == {dict}:
+        return OBJECT
     if kinds == {int, float} and has_large_integer(list(values)):
         return NUMERIC  # A double would round the integer.
     if kinds in ({float}, {int, float}):

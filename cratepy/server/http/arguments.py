@@ -37,6 +37,8 @@ from cratepy.types.float_format import double_text
 #: The non-array kinds whose values may be JSON arrays, and the kinds whose values are JSON objects.
 _KINDS_OF_LISTS: Final = frozenset({TypeKind.GEO_POINT, TypeKind.FLOAT_VECTOR, TypeKind.OIDVECTOR})
 _KINDS_OF_OBJECTS: Final = frozenset({TypeKind.OBJECT, TypeKind.GEO_SHAPE})
+#: Shorter bulk columns stay tuples, because making an array takes microseconds.
+_ARRAY_ROWS_MIN: Final = 4
 
 
 def argument_types(arguments: Sequence[Any]) -> tuple[DataType | None, ...]:
@@ -86,7 +88,8 @@ class BulkArguments:
         if any(len(row) != width for row in rows):
             raise SQLParseError("mixed number of arguments inside bulk arguments")
         self._count = len(rows)
-        read = [_build_column(values) for values in zip(*rows, strict=True)]
+        build = _build_column if len(rows) >= _ARRAY_ROWS_MIN else _build_generic_column
+        read = [build(values) for values in zip(*rows, strict=True)]
         self._columns = [values for values, _ in read]
         self.types: tuple[DataType | None, ...] = tuple(data_type for _, data_type in read)
 

@@ -53,6 +53,10 @@ _WIDE: Final = 64
 _SPARSE: Final = 0.2
 #: The number of rows of a block that are sampled to measure that fraction.
 _SAMPLE_ROWS: Final = 16
+#: In a block of this many rows, with at most this share of distinct texts, each text is parsed once. Tags and labels
+#: repeat, and finding the repetitions takes a thirtieth of the time of parsing.
+_DISTINCT_ROWS_MIN: Final = 64
+_DISTINCT_SHARE_MAX: Final = 0.75
 #: Matches a JSON integer that a double may not represent exactly.
 _LONG_INTEGER: Final = r"[:,\[]-?\d{16,}[,\]}]"
 #: The key under which each object is wrapped for Arrow's reader.
@@ -150,6 +154,15 @@ def shred(objects: pa.Array, subcolumns: Sequence[Subcolumn]) -> list[pa.Array]:
         return []
     if objects.null_count == len(objects):
         return [pa.nulls(len(objects), stored_type(subcolumn.type)) for subcolumn in subcolumns]
+    if len(objects) >= _DISTINCT_ROWS_MIN and pa.types.is_string(objects.type):
+        encoded = objects.dictionary_encode()
+        if len(encoded.dictionary) <= len(objects) * _DISTINCT_SHARE_MAX:
+            return [array.take(encoded.indices) for array in _shred_each(encoded.dictionary, subcolumns)]
+    return _shred_each(objects, subcolumns)
+
+
+def _shred_each(objects: pa.Array, subcolumns: Sequence[Subcolumn]) -> list[pa.Array]:
+    """Extract the sub-columns by parsing every object, with the fastest implementation that is exact for them."""
     if len(subcolumns) > _WIDE and pa.types.is_string(objects.type) and _is_sparse(objects, subcolumns):
         return _shred_sparse(objects, subcolumns)
     if all(_is_arrow_parsable(subcolumn.type) for subcolumn in subcolumns):

@@ -18,8 +18,8 @@ from cratepy.execution.engine.engine import Engine
 from cratepy.execution.writes.column_changes import reject_truncated_fractions
 from cratepy.execution.writes.rows.coercion import coerce_column
 from cratepy.execution.writes.rows.inferred_types import target_values
+from cratepy.execution.writes.rows.known_objects import holds_objects
 from cratepy.execution.writes.rows.layout import TableLayout
-from cratepy.execution.writes.rows.objects import holds_objects
 from cratepy.execution.writes.rows.program import Changes
 from cratepy.execution.writes.rows.row_block import RowBlock, TargetValues
 from cratepy.execution.writes.rows.row_expressions import evaluate
@@ -30,6 +30,7 @@ from cratepy.model.catalog.guessed_types import is_guessed_at, takes_raw_values,
 from cratepy.model.plan.expressions import Cast, Column, Expression, Literal, Parameter, SubqueryValue
 from cratepy.model.plan.plans import StatementContext
 from cratepy.model.plan.relations import Item
+from cratepy.model.settings.access_paths import AccessPath, is_open
 from cratepy.records import dataclass
 from cratepy.types.arrow import from_arrow
 from cratepy.types.data_types import DataType, TypeKind, is_undetermined
@@ -87,6 +88,7 @@ def apply_changes(
     subquery results. ``assigned`` has the assignments' values if the caller has already computed them.
     """
     block = RowBlock(layout, count, dict(image), has_older_nodes=has_older_nodes)
+    block.recognizes_objects = is_open(AccessPath.KNOWN_OBJECTS, context.settings)
     columns = {**image, **(others or {})}
     values: Sequence[pa.Array | list[Any]] | None = assigned
     are_raw = [is_raw_target(item.name, layout) for item in changes.assignments]

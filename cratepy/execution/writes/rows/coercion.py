@@ -14,11 +14,12 @@ import pyarrow as pa
 
 from cratepy.errors import ColumnUnknown, InvalidColumnName
 from cratepy.execution.writes.rows.inferred_types import InferredTypeTracker, convert_inferred_column, raw_values
-from cratepy.execution.writes.rows.objects import fit_objects, guess_type, holds_objects
+from cratepy.execution.writes.rows.known_objects import FittedObjects, holds_objects
+from cratepy.execution.writes.rows.objects import fit_objects, guess_type
 from cratepy.execution.writes.rows.row_block import RowBlock, TargetValues, encode_json_column
 from cratepy.execution.writes.rows.values import column_of_raw_values, column_of_values, to_storage_array
 from cratepy.model.catalog.names import check_column_name
-from cratepy.model.catalog.schema import SYSTEM_COLUMNS, too_many_columns
+from cratepy.model.catalog.schema import SYSTEM_COLUMNS, ColumnDefinition, too_many_columns
 from cratepy.types.arrow import from_arrow
 from cratepy.types.data_types import UNDEFINED, DataType, TypeKind, innermost, is_undetermined
 
@@ -42,17 +43,7 @@ def coerce_column(
     """
     column = block.layout.find(name)
     if column is not None and holds_objects(column.type):
-        objects = values if isinstance(values, list) else from_arrow(values, source_type or column.type)
-        fitted, data_type = fit_objects(
-            objects,
-            name=name,
-            data_type=column.type,
-            errors=block.errors,
-            guesses=InferredTypeTracker(name, block),
-            block=block,
-        )
-        is_text = column.type.kind == TypeKind.OBJECT
-        block.columns[column.oid] = encode_json_column(fitted) if is_text else column_of_values(fitted, column.type)
+        data_type = _coerce_objects(block, column, values, source_type)
     elif column is None or is_undetermined(column.type):
         values = raw_values(values, source_type, UNDEFINED)
         found = _infer_new_column_type(block, name, values, source_type or UNDEFINED)
@@ -71,6 +62,27 @@ def coerce_column(
         return
     if data_type is not column.type or any(owner == name for owner, _ in block.large_integers):
         grown[name] = data_type
+
+
+def _coerce_objects(
+    block: RowBlock, column: ColumnDefinition, values: TargetValues, source_type: DataType | None
+) -> DataType:
+    """Fit objects to their column and store them in the block. Return the type that the column needs for them."""
+    if isinstance(values, FittedObjects) and values.column is column and not block.errors:
+        fitted, data_type = list(values), column.type
+    else:
+        fitted, data_type = fit_objects(
+            values if isinstance(values, list) else from_arrow(values, source_type or column.type),
+            name=column.name,
+            data_type=column.type,
+            errors=block.errors,
+            guesses=InferredTypeTracker(column.name, block),
+            block=block,
+            known=block.layout.known_objects[column.name] if block.recognizes_objects else None,
+        )
+    is_text = column.type.kind == TypeKind.OBJECT
+    block.columns[column.oid] = encode_json_column(fitted) if is_text else column_of_values(fitted, column.type)
+    return data_type
 
 
 def _cast_column(

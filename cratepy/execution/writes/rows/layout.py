@@ -9,6 +9,7 @@ from typing import Final
 import pyarrow as pa
 
 from cratepy import limits
+from cratepy.execution.writes.rows.known_objects import KnownObjects, holds_objects
 from cratepy.model.catalog.schema import ColumnDefinition, TableDefinition
 from cratepy.model.catalog.subcolumns import KeyColumn, Subcolumn, get_key_column
 from cratepy.model.cluster.partitions import partition_columns
@@ -48,6 +49,8 @@ class TableLayout:
     #: True if an analyzer of the table may reject a string.
     has_costly_analyzers: bool
     shard_of: Callable[[str], int]
+    #: The check for each column that holds objects, by name.
+    known_objects: dict[str, KnownObjects]
 
     def column(self, name: str) -> ColumnDefinition:
         return self.columns[self.position_by_name[name]]
@@ -102,4 +105,5 @@ def make_layout(definition: TableDefinition) -> TableLayout:
         required=tuple(c for c in columns if not c.is_nullable and c.name not in definition.primary_key),
         has_costly_analyzers=bool(costly_fields(definition)),
         shard_of=shard_router(definition),
+        known_objects={column.name: KnownObjects(column) for column in columns if holds_objects(column.type)},
     )

@@ -13,7 +13,6 @@ CrateDB's ``ObjectIndexer`` and ``DynamicIndexer``, and its docs, "Data types / 
 
 from __future__ import annotations
 
-from dataclasses import field
 from decimal import Decimal
 from typing import Any, Final
 
@@ -22,9 +21,10 @@ import msgspec
 from cratepy import limits
 from cratepy.errors import BadRequest, ConversionError, CrateError, InvalidColumnName, SQLParseError
 from cratepy.execution.writes.rows.inferred_types import InferredTypeTracker
+from cratepy.execution.writes.rows.known_objects import KnownObjects, holds_objects
 from cratepy.execution.writes.rows.row_block import RowBlock
 from cratepy.execution.writes.rows.values import convert_raw
-from cratepy.functions.exact_values import EXACT_INTEGER_MAX, ValueChanged, changed_value_error, keep_value
+from cratepy.functions.exact_values import ValueChanged, changed_value_error, keep_value
 from cratepy.functions.scalar.operators import array_depth
 from cratepy.functions.stored_keys import read_stored_value
 from cratepy.model.catalog.kept_conflicts import keeps_conflicts
@@ -49,7 +49,6 @@ from cratepy.types.data_types import (
     numeric,
     stored_common_type,
 )
-from cratepy.types.values import INTEGER_RANGES
 
 _NEW_TYPES: Final[dict[type, DataType]] = {int: BIGINT, float: DOUBLE, Decimal: DOUBLE, str: TEXT, bool: BOOLEAN}
 #: The precision of an inferred numeric, and its scale unless a value needs more.
@@ -58,16 +57,6 @@ _NUMERIC_SCALE: Final = 18
 _BIGINT_LIMIT: Final = 2**63
 #: Segments read strings or numbers of these kinds without validation, so an invalid value cannot be kept as a conflict.
 _UNCHECKED_KINDS: Final = frozenset({TypeKind.IP, TypeKind.UUID, TypeKind.REAL})
-_EXACT: Final[dict[TypeKind, tuple[type, int]]] = {
-    **{
-        kind: (int, high + 1)
-        for kind, (_, high) in INTEGER_RANGES.items()
-        if kind not in (TypeKind.DATE, TypeKind.REGCLASS)
-    },
-    TypeKind.DOUBLE: (float, 0),
-    TypeKind.TEXT: (str, 0),
-    TypeKind.BOOLEAN: (bool, 0),
-}
 
 
 @dataclass(slots=True)
@@ -76,9 +65,6 @@ class _Object:
 
     policy: str
     parts: dict[str, _Shape]
-    #: The keys whose values need no conversion if they have exactly this Python type (and, for integers, are below this
-    #: bound). Most objects consist only of such keys.
-    exact: dict[str, tuple[type, int]] = field(default_factory=dict)
     #: The object's path within the column.
     keys: Keys = ()
 
@@ -107,14 +93,6 @@ class _ColumnLimitReached(Exception):
     """A table that keeps conflicts has reached its column limit."""
 
 
-def holds_objects(data_type: DataType) -> bool:
-    """Return True if the type is an object or a (nested) array of objects."""
-    while data_type.kind == TypeKind.ARRAY:
-        assert data_type.element is not None
-        data_type = data_type.element
-    return data_type.kind == TypeKind.OBJECT
-
-
 def fit_objects(
     values: list[Any],
     *,
@@ -123,22 +101,27 @@ def fit_objects(
     errors: dict[int, CrateError],
     guesses: InferredTypeTracker | None = None,
     block: RowBlock | None = None,
+    known: KnownObjects | None = None,
 ) -> tuple[list[Any], DataType]:
     """Fit objects to a column's type. Return the fitted values, and the type extended by their new and widened keys.
 
     The returned type is the same object if nothing changed. Without ``guesses`` the column is new and all its keys are
-    inferred. ``block`` supplies the table's column limit and its setting for conflicts.
+    inferred. ``block`` supplies the table's column limit and its setting for conflicts. The objects that ``known``
+    recognizes are not walked again.
     """
+    fitted, others = (list(values), range(len(values))) if known is None else known.convert_all(values)
+    for row in errors:
+        fitted[row] = None
+    if not others:
+        return fitted, data_type
     guesses = guesses or InferredTypeTracker(name)
     shape = _type_to_shape(data_type, (), guesses)
     fitter = _Fitter(name, guesses, block)
-    fitted: list[Any] = []
-    for row, value in enumerate(values):
-        if value is None or row in errors:
-            fitted.append(None)
+    for row in others:
+        if (value := fitted[row]) is None:
             continue
         try:
-            fitted.append(fitter.fit_column(value, shape))
+            fitted[row] = fitter.fit_column(value, shape)
         except (CrateError, _Mismatch) as error:
             if isinstance(error, _Mismatch):
                 errors[row] = ConversionError(
@@ -146,7 +129,7 @@ def fit_objects(
                 )
             else:
                 errors[row] = error
-            fitted.append(None)
+            fitted[row] = None
             fitter.undo()
         if fitter.new_keys or fitter.conflicts:
             fitter.finish_row(row)
@@ -262,8 +245,6 @@ class _Fitter:
         """Fit one whole, non-null value of the column to its shape and return it. Raises CrateError or _Mismatch."""
         match shape:
             case _Object():
-                if type(value) is dict and _fits_unchanged(value, shape):
-                    return value
                 return self._fit_object(_as_object(value), shape, self._name, depth=1)
             case _Array(element):
                 if not isinstance(value, list):
@@ -281,12 +262,9 @@ class _Fitter:
 
     def _fit_or_keep(self, key: str, part: Any, shape: _Object, path: str, *, depth: int) -> Any:
         """Return the fitted value of one key. If it does not fit, return it unchanged and record a conflict."""
-        single = {key: part}
-        if _fits_unchanged(single, shape):
-            return part
         before = len(self.new_keys), len(self.conflicts)
         try:
-            return self._fit_keys(single, shape, path, depth=depth)[key]
+            return self._fit_keys({key: part}, shape, path, depth=depth)[key]
         except _ColumnLimitReached:
             self.undo(*before)
             self.conflicts.append((shape.keys, "field limit"))
@@ -311,7 +289,7 @@ class _Fitter:
             elif type(known) is DataType and is_undetermined(known):
                 fitted[key] = self._fit_new(key, part, shape, path, depth=depth)
             elif type(known) is _InferredKey:
-                fitted[key] = self._fit_inferred(part, known, shape)
+                fitted[key] = self._fit_inferred(part, known)
             elif type(known) is not DataType and self._guesses.is_guessed((*shape.keys, key)):
                 fitted[key] = self._fit_inferred_objects(
                     part, known, (*shape.keys, key), f"{path}['{key}']", depth=depth
@@ -357,18 +335,17 @@ class _Fitter:
             fitted = self._fit_inferred_objects(part, found, keys, f"{path}['{key}']", depth=depth)
         elif not is_undetermined(inferred):
             found = _InferredKey(inferred, keys)
-            fitted = self._fit_inferred(part, found, shape)
+            fitted = self._fit_inferred(part, found)
         if found != shape.parts.get(key):
             shape.parts[key] = found
             self.has_new_parts = True
         return fitted
 
-    def _fit_inferred(self, value: Any, guessed: _InferredKey, owner: _Object) -> Any:
+    def _fit_inferred(self, value: Any, guessed: _InferredKey) -> Any:
         """Convert the value of a key with an inferred type to its JSON form, widening the type if necessary."""
         kept, data_type = self._guesses.convert_or_widen(value, guessed.type, guessed.keys)
         if data_type is not guessed.type:
             guessed.type = data_type
-            owner.exact.pop(guessed.keys[-1], None)
             self.has_new_parts = True
         if innermost(data_type) == LONG_INTEGER:
             return _as_integers(kept)  # JSON has integers of any size.
@@ -476,31 +453,6 @@ def _exceeds_bigint(value: int) -> bool:
     return not -_BIGINT_LIMIT <= value < _BIGINT_LIMIT
 
 
-def _fits_unchanged(value: dict[str, Any], shape: _Object) -> bool:
-    """Return True if every key of an object is known and already has its exact type, so that no conversion is needed.
-
-    This takes 0.1 µs per key, a tenth of the cost of fitting it.
-    """
-    exact = shape.exact
-    for key, part in value.items():
-        kind = type(part)
-        wanted = exact.get(key)
-        if wanted is not None and kind is wanted[0]:
-            if kind is int:
-                if not -wanted[1] <= part < wanted[1]:
-                    return False
-            elif kind is float and part - part != 0.0:
-                return False
-        elif part is None:
-            if key not in shape.parts:
-                return False
-        else:
-            known = shape.parts.get(key)
-            if kind is not dict or type(known) is not _Object or not _fits_unchanged(part, known):
-                return False
-    return True
-
-
 def _merge_element_shapes(left: _Shape, right: _Shape) -> _Shape:
     """Return the common shape of two elements of one array. Raises _Mismatch if they are incompatible."""
     if isinstance(left, DataType) and isinstance(right, DataType):
@@ -531,15 +483,8 @@ def _as_object(value: Any) -> dict[str, Any]:
 def _type_to_shape(data_type: DataType, keys: Keys, guesses: InferredTypeTracker) -> _Shape:
     """Build the mutable shape that fitting uses from the type at the path ``keys``."""
     if data_type.kind == TypeKind.OBJECT:
-        shape = _Object(data_type.policy or "dynamic", {}, {}, keys)
-        for part in data_type.fields:
-            inner = (*keys, part.name)
-            known = shape.parts[part.name] = _type_to_shape(part.type, inner, guesses)
-            if part.type.kind == TypeKind.BIGINT and type(known) is _InferredKey and not guesses.may_be_large(inner):
-                shape.exact[part.name] = (int, EXACT_INTEGER_MAX)
-            elif part.type.kind in _EXACT and part.type.length is None:
-                shape.exact[part.name] = _EXACT[part.type.kind]
-        return shape
+        parts = {part.name: _type_to_shape(part.type, (*keys, part.name), guesses) for part in data_type.fields}
+        return _Object(data_type.policy or "dynamic", parts, keys)
     if data_type.kind == TypeKind.ARRAY and holds_objects(data_type):
         assert data_type.element is not None
         return _Array(_type_to_shape(data_type.element, keys, guesses))

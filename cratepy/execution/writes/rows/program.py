@@ -30,7 +30,7 @@ from cratepy.execution.writes.rows.identity import (
 )
 from cratepy.execution.writes.rows.inferred_types import column_value_converter
 from cratepy.execution.writes.rows.layout import TableLayout
-from cratepy.execution.writes.rows.row_block import RowBlock
+from cratepy.execution.writes.rows.row_block import RowBlock, encode_json
 from cratepy.execution.writes.rows.steps import (
     RowStep,
     add_defaults,
@@ -50,10 +50,12 @@ from cratepy.functions.exact_values import raw_value
 from cratepy.model.catalog.names import RelationName
 from cratepy.model.catalog.schema import ColumnDefinition
 from cratepy.model.catalog.sequences import SequenceDefinition
+from cratepy.model.catalog.subcolumns import split_path
 from cratepy.model.cluster.state import ClusterState
 from cratepy.model.plan.expressions import Expression, Literal, Parameter
 from cratepy.model.plan.plans import InsertPlan, StatementContext, UpdatePlan
 from cratepy.model.plan.relations import Item
+from cratepy.model.settings.access_paths import AccessPath, is_open
 from cratepy.records import dataclass
 from cratepy.storage.rows.tuple_rows import TupleRow
 from cratepy.types.data_types import UNDEFINED, DataType, Field, TypeKind, innermost
@@ -239,6 +241,8 @@ class RowInsert:
     computed: tuple[tuple[int, Expression, ValueConverter], ...]
     #: Generated columns, then checks.
     steps: tuple[RowStep, ...]
+    #: The indexes of the objects in the row, which are encoded after the steps have read them.
+    objects: tuple[int, ...]
     required: tuple[int, ...]
     id_of: Callable[[Sequence[Any], TakeIds], str]
     #: Computes the row's shard key from its id and values.
@@ -252,6 +256,8 @@ class RowInsert:
 
         Return its id and the row, or None if it must take the columnar path.
         """
+        if self.objects and not is_open(AccessPath.KNOWN_OBJECTS, context.settings):
+            return None
         row = list(self.literals)
         given = context.parameters
         try:
@@ -265,6 +271,11 @@ class RowInsert:
                     row[position] = None if value is None else fit(value)
             for step in self.steps:
                 step(row, context)
+            for position in self.objects:
+                if row[position] is not None:
+                    row[position] = encode_json(row[position])
+                    if len(row[position]) > limits.WRITE_INLINE_BYTES:
+                        return None
         except _FALLBACK_ERRORS:
             return None
         for position in self.required:
@@ -300,19 +311,26 @@ def compile_row_insert(plan: InsertPlan, layout: TableLayout) -> RowInsert | Non
         return None
     values = dict(zip(plan.targets, plan.rows[0], strict=True))
     for item in plan.defaults:
-        # Defaults of sub-columns apply to objects, which take the columnar path.
         if item.name in layout.position_by_name:
             values.setdefault(item.name, item.expression)
+    # Only the columnar path fills in the defaults of sub-columns.
+    if any(item.name not in values and split_path(item.name)[0] in values for item in plan.defaults):
+        return None
     literals: list[Any] = [None] * len(layout.columns)
     parameters = []
     computed = []
+    objects = []
     for name, expression in values.items():
         position = layout.position_by_name[name]
         column = layout.columns[position]
-        fit = column_value_converter(column)
+        fit, is_raw = column_value_converter(column), column.is_guessed
+        if column.type.kind == TypeKind.OBJECT:
+            known = layout.known_objects[name]
+            fit, is_raw, expression = known.convert, True, known.parameter_of(expression) or expression
+            objects.append(position)
         if fit is None:
             return None
-        if column.is_guessed:
+        if is_raw:
             fit = _on_raw_value(fit, expression.type)
         match expression:
             case Literal():
@@ -321,7 +339,7 @@ def compile_row_insert(plan: InsertPlan, layout: TableLayout) -> RowInsert | Non
                 except _FALLBACK_ERRORS:
                     return None
             case Parameter(index, data_type):
-                exact = _RAW_TYPES if column.is_guessed else exact_types(data_type.kind)
+                exact = _RAW_TYPES if is_raw else exact_types(data_type.kind)
                 parameters.append((position, index, data_type, exact, fit))
             case _:
                 computed.append((position, expression, fit))
@@ -339,6 +357,7 @@ def compile_row_insert(plan: InsertPlan, layout: TableLayout) -> RowInsert | Non
         parameters=tuple(parameters),
         computed=tuple(computed),
         steps=steps,
+        objects=tuple(objects),
         required=required_positions(layout),
         id_of=make_row_id_function(layout),
         shard_key_of=make_row_router(layout),

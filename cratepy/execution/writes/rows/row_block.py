@@ -7,7 +7,7 @@ from __future__ import annotations
 
 from collections.abc import Sequence
 from dataclasses import field
-from typing import Any, TypeAlias
+from typing import Any, Final, TypeAlias
 
 import msgspec
 import numpy as np
@@ -21,6 +21,9 @@ from cratepy.records import dataclass
 
 #: The values of one target column: a list of SQL values, or an array in the execution or storage representation.
 TargetValues: TypeAlias = list[Any] | pa.Array
+
+#: Encodes an object as the UTF-8 bytes of the JSON text that a column stores.
+encode_json: Final = msgspec.json.Encoder().encode
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)
@@ -55,6 +58,8 @@ class RowBlock:
     partitioned: PartitionedRows | None = None
     #: True if some node of the cluster can neither widen types nor record large integers.
     has_older_nodes: bool = False
+    #: False if every object must take the general path; see :mod:`~cratepy.execution.writes.rows.known_objects`.
+    recognizes_objects: bool = True
     #: The inferred integer columns and keys that get their first value beyond 2**53 from these rows.
     large_integers: set[tuple[str, Keys]] = field(default_factory=set)
     #: The rows with a value that was kept without a sub-column, by column name, keys and reason.
@@ -98,5 +103,8 @@ class RowBlock:
 
 def encode_json_column(values: Sequence[Any]) -> pa.Array:
     """Encode objects as an array of JSON strings, which is their storage representation."""
-    encode = msgspec.json.encode
-    return pa.array([None if value is None else encode(value).decode() for value in values], type=pa.string())
+    if None in values:
+        texts = [None if value is None else encode_json(value) for value in values]
+    else:
+        texts = list(map(encode_json, values))
+    return pa.array(texts, type=pa.binary()).view(pa.string())

@@ -1,0 +1,84 @@
+"""Evaluates expressions over one batch by calling their functions' Arrow kernels, without starting DataFusion.
+
+A write computes its generated columns for every batch, and ``date_trunc('day', ts)`` takes a twentieth of the time that
+the engine needs to plan it. Only values of a fixed width are computed here, so no result needs a check of its size.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Sequence
+from typing import Final
+
+import numpy as np
+import pyarrow as pa
+
+from cratepy.functions.kernel_utils import PartialResult
+from cratepy.functions.registry import declaration_of
+from cratepy.model.plan.expressions import Call, Cast, Column, Expression, Literal
+from cratepy.model.plan.plans import StatementContext
+from cratepy.model.plan.relations import Item
+from cratepy.model.settings.access_paths import AccessPath, is_open
+from cratepy.types.arrow import arrow_type, to_arrow
+
+#: Fewer rows are evaluated faster one by one.
+_ROWS_MIN: Final = 12
+
+
+def evaluate_with_kernels(
+    items: Sequence[Item], batch: pa.RecordBatch, context: StatementContext
+) -> list[pa.Array] | None:
+    """Evaluate the items over a batch with columns ``c<id>``. Return None if one of them needs the general path.
+
+    Kernels leave the rows that would fail to the row functions, so this never raises an error for a row.
+    """
+    if batch.num_rows < _ROWS_MIN or not is_open(AccessPath.DIRECT_KERNELS, context.settings):
+        return None
+    arrays = [_evaluate(item.expression, batch) for item in items]
+    return None if any(array is None for array in arrays) else arrays
+
+
+def _evaluate(expression: Expression, batch: pa.RecordBatch) -> pa.Array | None:
+    if not pa.types.is_primitive(arrow_type(expression.type)):
+        return None
+    match expression:
+        case Column():
+            return batch.column(f"c{expression.id}")
+        case Cast(argument) if argument.type.is_timestamp and expression.type.is_timestamp:
+            return _evaluate(argument, batch)
+        case Call():
+            return _call_kernel(expression, batch)
+        case _:
+            return None
+
+
+def _call_kernel(call: Call, batch: pa.RecordBatch) -> pa.Array | None:
+    """Call a function's kernel, if it is one that the engine would call too, and if it computes every row."""
+    declaration, types = declaration_of(call.function), tuple(argument.type for argument in call.arguments)
+    if declaration.arrow is None or declaration.is_costly or not declaration.is_immutable or not types:
+        return None
+    template = declaration.sql if isinstance(declaration.sql, str | None) else declaration.sql(types, call.type)
+    kernel = declaration.arrow(types, call.type) if template is None else None
+    if kernel is None:
+        return None
+    arrays = []
+    for argument in call.arguments:
+        array = _repeat(argument, batch.num_rows) if type(argument) is Literal else _evaluate(argument, batch)
+        if array is None:
+            return None
+        arrays.append(array)
+    found = kernel(*arrays)
+    if isinstance(found, PartialResult):
+        found = None if found.needs_fallback.any() else found.values
+    wanted = arrow_type(call.type)
+    return found if found is None or found.type == wanted else found.cast(wanted)
+
+
+def _repeat(literal: Literal, count: int) -> pa.Array | None:
+    """Return an array that repeats a scalar literal, or None for any other. The rows of a string share its bytes."""
+    one = None if literal.value is None else to_arrow([literal.value], literal.type)
+    if one is None or not (one.type == pa.string_view() or pa.types.is_primitive(one.type)):
+        return None
+    if one.type != pa.string_view():
+        return one.take(pa.array(np.zeros(count, dtype=np.int8)))
+    _, view, *characters = one.buffers()
+    return pa.Array.from_buffers(one.type, count, [None, pa.py_buffer(view.to_pybytes()[:16] * count), *characters])

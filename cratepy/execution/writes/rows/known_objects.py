@@ -1,0 +1,223 @@
+"""Recognizes the objects that fit their column as it is: they bring no new key, widen no type and cause no error.
+
+Nearly all objects of a running system are of this kind. They need neither the plan's cast nor
+:mod:`~cratepy.execution.writes.rows.objects`, which together take 60 µs for ten keys. This module produces no error
+messages. An object that it does not recognize takes the general path, and one that it recognizes gets the value that
+the general path would store.
+"""
+
+from __future__ import annotations
+
+import contextlib
+import functools
+import sys
+from collections.abc import Sequence
+from typing import Annotated, Any, Final
+
+import msgspec
+
+from cratepy import limits
+from cratepy.errors import CrateError
+from cratepy.execution.writes.rows.values import ValueConverter, convert_raw
+from cratepy.functions.exact_values import EXACT_INTEGER_MAX
+from cratepy.model.catalog.guessed_types import declared_type, types_by_keys
+from cratepy.model.catalog.schema import ColumnDefinition, Keys
+from cratepy.model.plan.expressions import Cast, Expression, Parameter
+from cratepy.types.data_types import DataType, TypeKind, innermost
+from cratepy.types.values import INTEGER_RANGES
+
+#: msgspec's cost per object grows with the number of possible keys, so wider objects are checked in Python.
+_VALIDATED_KEYS_MAX: Final = 128
+_FLOAT_MAX: Final = sys.float_info.max
+#: A finite float. The empty range keeps msgspec from taking an integer for a float.
+_FINITE_FLOAT: Final[Any] = (
+    Annotated[float, msgspec.Meta(ge=-_FLOAT_MAX, le=_FLOAT_MAX)] | Annotated[int, msgspec.Meta(ge=1, le=0)]
+)
+#: The declared kinds that JSON spells as strings. Casting such a value twice gives the same as casting it once.
+_PARSED_KINDS: Final = frozenset({TypeKind.TIMESTAMP, TypeKind.TIMESTAMPTZ, TypeKind.IP, TypeKind.UUID})
+
+
+def holds_objects(data_type: DataType) -> bool:
+    """Return True if the type is an object or a (nested) array of objects."""
+    while data_type.kind == TypeKind.ARRAY:
+        assert data_type.element is not None
+        data_type = data_type.element
+    return data_type.kind == TypeKind.OBJECT
+
+
+class FittedObjects(list[Any]):
+    """A list of objects that all fit ``column``, so that they need not be checked again."""
+
+    column: ColumnDefinition
+
+
+class KnownObjects:
+    """The check of objects for one version of a column that holds objects or arrays of them."""
+
+    def __init__(self, column: ColumnDefinition) -> None:
+        self._column = column
+        self._guessed = frozenset(column.guessed_keys)
+        self._declared = declared_type(column, column.type)
+        #: Returns the value to store for one non-null value. Raises ValueError if that needs the general path.
+        self.convert = self._make_converter(column.type, ())
+
+    def parameter_of(self, expression: Expression) -> Parameter | None:
+        """Return the parameter if the expression is one, or is a cast of it that converts only declared keys."""
+        if type(expression) is Cast and not expression.is_try:
+            types = expression.type, expression.argument.type
+            if all(one == self._declared or (holds_objects(one) and not innermost(one).fields) for one in types):
+                expression = expression.argument
+        return expression if type(expression) is Parameter else None
+
+    def convert_all(self, values: Sequence[Any]) -> tuple[list[Any], list[int]]:
+        """Convert the values that fit. Return all values, and the indexes of those that need the general path."""
+        convert, converted, others = self.convert, list(values), []
+        for row, value in enumerate(values):
+            if value is not None:
+                try:
+                    converted[row] = convert(value)
+                except ValueError:
+                    others.append(row)
+        return converted, others
+
+    def convert_parameters(self, values: Sequence[Any]) -> tuple[list[Any], list[int]]:
+        """Do the same as `convert_all` for decoded JSON, in one call of msgspec if no value has to change.
+
+        That is three times as fast. It is not suitable for values from files: msgspec takes a Decimal for a float.
+        """
+        others: list[int] = []
+        try:
+            msgspec.convert(values, self._schema)
+        except (msgspec.ValidationError, UnicodeError):
+            values, others = self.convert_all(values)
+        if others:
+            return list(values), others
+        fitted = FittedObjects(values)
+        fitted.column = self._column
+        return fitted, others
+
+    def _integer_range(self, data_type: DataType, keys: Keys) -> tuple[int, int] | None:
+        """Return the smallest and largest integer that a key stores unchanged, or None if it stores no integers."""
+        if not (data_type.is_integer or data_type.is_timestamp):
+            return None
+        if data_type.kind == TypeKind.BIGINT and keys in self._guessed and keys not in self._column.large_integers:
+            return -EXACT_INTEGER_MAX, EXACT_INTEGER_MAX - 1  # The master must first be told of a larger one.
+        return INTEGER_RANGES[data_type.kind]
+
+    # --- one object, in Python ---
+
+    def _make_converter(self, data_type: DataType, keys: Keys, *, may_change: bool = True) -> ValueConverter:
+        """Return the converter for the non-null values at a path. Without ``may_change``, scalars must fit as given."""
+        kind = data_type.kind
+        if kind == TypeKind.OBJECT:
+            return self._make_object_converter(data_type, keys)
+        if kind == TypeKind.ARRAY:
+            assert data_type.element is not None
+            return functools.partial(_convert_list, self._make_converter(data_type.element, keys, may_change=False))
+        otherwise: ValueConverter = _refuse
+        if may_change and kind == TypeKind.DOUBLE:
+            otherwise = _integer_to_double
+        elif may_change and keys not in self._guessed and (kind in _PARSED_KINDS or kind == TypeKind.REAL):
+            otherwise = functools.partial(_cast_scalar, data_type)
+        if (bounds := self._integer_range(data_type, keys)) is not None:
+            low, high = bounds
+            return lambda value: value if type(value) is int and low <= value <= high else otherwise(value)
+        if kind == TypeKind.DOUBLE:
+            return lambda value: value if type(value) is float and value - value == 0.0 else otherwise(value)
+        if kind == TypeKind.TEXT:
+            length = sys.maxsize if data_type.length is None else data_type.length
+            return lambda value: value if type(value) is str and len(value) <= length else otherwise(value)
+        if kind == TypeKind.BOOLEAN:
+            return lambda value: value if type(value) is bool else otherwise(value)
+        return otherwise
+
+    def _make_object_converter(self, data_type: DataType, keys: Keys) -> ValueConverter:
+        converters = {field.name: self._make_converter(field.type, (*keys, field.name)) for field in data_type.fields}
+        texts = {field.name for field in data_type.fields if field.type == DataType(TypeKind.TEXT)}
+        is_ignored = data_type.policy == "ignored"
+        unknown = functools.partial(_check_untyped, len(keys) + 1) if is_ignored else _refuse
+
+        def convert(value: Any) -> Any:
+            if type(value) is not dict:
+                raise ValueError
+            result = value
+            for key, part in value.items():
+                if (type(part) is str and key in texts) or (part is None and key in converters):
+                    continue
+                converted = converters.get(key, unknown)(part)
+                if converted is not part:
+                    # The caller's object stays as it is, because a retry may need it.
+                    result = dict(value) if result is value else result
+                    result[key] = converted
+            return result
+
+        return convert
+
+    # --- many objects, in msgspec ---
+
+    @functools.cached_property
+    def _schema(self) -> Any:
+        """The msgspec type of a sequence of values that `convert` would all return unchanged."""
+        if sum(1 for _ in types_by_keys(self._column.type)) <= _VALIDATED_KEYS_MAX:
+            with contextlib.suppress(ValueError):  # msgspec refuses keys that need escaping.
+                return Sequence[self._make_schema(self._column.type, ())]  # type: ignore[misc]
+        return Sequence[None]
+
+    def _make_schema(self, data_type: DataType, keys: Keys) -> Any:
+        """Return the msgspec type of NULL and the values that are stored unchanged at a path."""
+        kind = data_type.kind
+        if kind == TypeKind.OBJECT:
+            names = {f"f{index}": field.name for index, field in enumerate(data_type.fields)}
+            types = [self._make_schema(field.type, (*keys, field.name)) for field in data_type.fields]
+            fields = [(name, schema, None) for name, schema in zip(names, types, strict=True)]
+            return msgspec.defstruct("Object", fields, rename=names, forbid_unknown_fields=True, gc=False) | None
+        if kind == TypeKind.ARRAY:
+            assert data_type.element is not None
+            return list[self._make_schema(data_type.element, keys)] | None  # type: ignore[misc]
+        if (bounds := self._integer_range(data_type, keys)) is not None:
+            return Annotated[int, msgspec.Meta(ge=bounds[0], le=bounds[1])] | None
+        if kind == TypeKind.TEXT:
+            return Annotated[str, msgspec.Meta(max_length=data_type.length)] | None
+        if kind == TypeKind.DOUBLE:
+            return _FINITE_FLOAT | None
+        return bool | None if kind == TypeKind.BOOLEAN else None
+
+
+def _refuse(_value: Any) -> Any:
+    raise ValueError
+
+
+def _convert_list(each: ValueConverter, value: Any) -> list[Any]:
+    if type(value) is not list:
+        raise ValueError
+    return [None if item is None else each(item) for item in value]
+
+
+def _integer_to_double(value: Any) -> float:
+    """Convert an integer that a double holds exactly. JavaScript writes 12.0 as 12."""
+    if type(value) is not int or abs(value) >= EXACT_INTEGER_MAX:
+        raise ValueError
+    return float(value)
+
+
+def _cast_scalar(data_type: DataType, value: Any) -> Any:
+    """Cast a number to a real, or a string to one of the ``_PARSED_KINDS``."""
+    if type(value) not in ((int, float) if data_type.kind == TypeKind.REAL else (str,)):
+        raise ValueError
+    try:
+        return _check_untyped(0, convert_raw(value, data_type))
+    except CrateError:
+        raise ValueError from None
+
+
+def _check_untyped(depth: int, value: Any) -> Any:
+    """Return a value of an IGNORED object if JSON can hold it as it is, and raise ValueError otherwise."""
+    kind = type(value)
+    if kind is dict or kind is list:
+        if depth >= limits.OBJECT_DEPTH_MAX:
+            raise ValueError
+        for part in value.values() if kind is dict else value:
+            _check_untyped(depth + 1, part)
+    elif not (kind is str or kind is int or kind is bool or value is None or (kind is float and value - value == 0.0)):
+        raise ValueError
+    return value

@@ -1,0 +1,193 @@
+"""Tests that the fast paths of ingest give the same rows, types, errors and warnings as the general path.
+
+Two sessions write the same seeded values into twin tables. One of them has closed the paths.
+"""
+
+from __future__ import annotations
+
+import contextlib
+import http.client
+import json
+import random
+from collections.abc import Iterator
+from typing import Any, Final
+
+import psycopg
+import pytest
+
+from harness.processes import Cluster, Node
+
+CLOSED: Final = "SET closed_access_paths = 'known_objects, direct_kernels, single_writes'"
+#: For each declared type, values that its key stores without an error.
+FITTING: Final[dict[str, list[Any]]] = {
+    "TEXT": ["", "a", 'ü"\\\n', "null", "NaN"],
+    "VARCHAR(3)": ["abc", "äöü", "ab   "],
+    "BOOLEAN": [True, False],
+    "SMALLINT": [0, -(2**15), 2**15 - 1],
+    "BIGINT": [1, 2**53 + 1, -(2**63), 2**63 - 1],
+    "DOUBLE PRECISION": [1.5, -0.0, 12, 1e300, 5e-324, 2**53 - 1],
+    "REAL": [0.1, 3, 16777217, 1e-50],
+    "TIMESTAMP WITH TIME ZONE": [0, 1_772_323_200_000, "2020-01-01T10:00:00+02:00"],
+    "TIMESTAMP WITHOUT TIME ZONE": [-1, "2020-01-01 10:00:00", "2020-01-01T10:00:00+02:00"],
+    "IP": ["1.2.3.4", "::ffff:1.2.3.4"],
+    "NUMERIC(6, 2)": [1, 7.005],
+    "ARRAY(TEXT)": [[], ["a", None]],
+    "ARRAY(INTEGER)": [[None], [1, 2]],
+    "ARRAY(DOUBLE PRECISION)": [[1.5], [1, 2.5], [1]],
+    "OBJECT(IGNORED)": [{}, {"x": [1, {"y": None}], "z": 2**70}],
+}
+HOSTILE: Final[list[Any]] = [
+    None, True, 0, 7, 2.0, 2.5, 2**15, 2**31, 2**53, 2**53 + 1, -(2**53), 2**63, 2**64, 10**40, 1e39, "", "7", "abcd",
+    "Infinity", '{"a": 1}', [], [None], [[]], [1, "a"], [2**53 + 1], [0.5], {}, {"a": 1}, [{"a": 1.5}],
+]  # fmt: skip
+#: The values of the keys that no table declares.
+UNDECLARED: Final[dict[str, list[Any]]] = {
+    "n": [1, 2],
+    "f": [0.5, 3],
+    "s": ["x"],
+    "l": [[], [1]],
+    "u": [None],
+    "o": [{"a": 1}, {}],
+    'q"': [True],
+}
+#: The declared keys of an object, each with its type's name or with the keys of a nested object or array of objects.
+Shape = dict[str, Any]
+
+
+@pytest.fixture(scope="module")
+def node(tmp_path_factory: pytest.TempPathFactory) -> Iterator[Node]:
+    with Cluster(tmp_path_factory.mktemp("ingest"), size=1) as running:
+        yield running.nodes[0]
+
+
+class _Twins:
+    """Two sessions of each protocol. The second has closed the paths, and has the table ``t`` in another schema."""
+
+    def __init__(self, node: Node, stack: contextlib.ExitStack, name: str) -> None:
+        self._schemas = f"{name}_fast", f"{name}_slow"
+        self._http = [http.client.HTTPConnection(node.host, node.http_port, timeout=120) for _ in self._schemas]
+        self._postgres = [stack.enter_context(psycopg.connect(node.dsn, autocommit=True)) for _ in self._schemas]
+        for side, schema in enumerate(self._schemas):
+            stack.callback(self._http[side].close)
+            for statement in (f"SET search_path = {schema}", CLOSED)[: side + 1]:
+                assert "error" not in self._post(side, json.dumps({"stmt": statement}))
+                self._postgres[side].execute(statement.encode())
+
+    def _post(self, side: int, body: str) -> str:
+        self._http[side].request("POST", "/_sql", body, {"Content-Type": "application/json"})
+        reply = json.loads(self._http[side].getresponse().read())
+        reply.pop("duration", None)
+        return json.dumps(reply).replace(self._schemas[side], "schema")
+
+    def ask(self, statement: str, **arguments: Any) -> Any:
+        """Send a statement in both sessions, and return the reply after checking that the two are the same."""
+        # The key ``twice`` stands for a second key ``k0`` of the same object.
+        body = json.dumps({"stmt": statement, **arguments}).replace('"twice":', '"k0":')
+        fast, slow = self._post(0, body), self._post(1, body)
+        assert fast == slow, body
+        return json.loads(fast)
+
+    def execute_many(self, statement: str, rows: list[list[Any]]) -> None:
+        errors = []
+        for connection, schema in zip(self._postgres, self._schemas, strict=True):
+            try:
+                connection.cursor().executemany(statement.encode(), rows)
+                errors.append("")
+            except psycopg.Error as error:
+                errors.append(f"{error.sqlstate} {error}".replace(schema, "schema"))
+        assert errors[0] == errors[1], rows
+
+
+def _make_shape(chance: random.Random, depth: int = 0) -> Shape:
+    shape: Shape = {f"k{number}": chance.choice(list(FITTING)) for number in range(chance.randrange(1, 5))}
+    if depth < 2 and chance.random() < 0.6:
+        inner = _make_shape(chance, depth + 1)
+        shape["inner"] = [inner] if chance.random() < 0.3 else inner
+    return shape
+
+
+def _format_type(chance: random.Random, shape: Any) -> str:
+    if isinstance(shape, str):
+        return shape
+    if isinstance(shape, list):
+        return f"ARRAY({_format_type(chance, shape[0])})"
+    keys = ", ".join(f'"{key}" {_format_type(chance, part)}' for key, part in shape.items())
+    return f"OBJECT({chance.choice(('DYNAMIC', 'DYNAMIC', 'STRICT', 'IGNORED'))}) AS ({keys})"
+
+
+def _make_value(chance: random.Random, shape: Any, hostility: float) -> Any:
+    """Return a value of a shape, in which each part is replaced by a hostile one with the given probability."""
+    if chance.random() < hostility:
+        return chance.choice(HOSTILE)
+    if isinstance(shape, str):
+        return chance.choice(FITTING[shape])
+    if isinstance(shape, list):
+        return [_make_value(chance, shape[0], hostility) for _ in range(chance.randrange(3))]
+    items = [(key, _make_value(chance, part, hostility)) for key, part in shape.items() if chance.random() < 0.8]
+    if chance.random() < 0.3:
+        key = chance.choice(list(UNDECLARED))
+        items.append((key, chance.choice(HOSTILE if chance.random() < 2 * hostility else UNDECLARED[key])))
+    if chance.random() < hostility:
+        items.append(("twice", _make_value(chance, shape["k0"], hostility)))
+    chance.shuffle(items)
+    return dict(items)
+
+
+@pytest.mark.parametrize("seed", range(12))
+def test_objects_are_stored_and_refused_as_on_the_general_path(node: Node, seed: int) -> None:
+    chance = random.Random(seed)
+    shape = _make_shape(chance)
+    with contextlib.ExitStack() as stack:
+        twins = _Twins(node, stack, f"objects{seed}")
+        settings = f'refresh_interval = 0, "mapping.keep_conflicts" = {seed % 4 == 3}'
+        columns = f"id INTEGER PRIMARY KEY, o {_format_type(chance, shape)}"
+        assert "error" not in twins.ask(f"CREATE TABLE t ({columns}) CLUSTERED INTO 1 SHARDS WITH ({settings})")
+        insert, first = "INSERT INTO t (id, o) ", 0
+        for form in chance.choices(("bulk", "one", "args", "values", "unnest", "postgres"), (4, 4, 4, 1, 1, 2), k=40):
+            count = {"bulk": chance.choice((5, 40, 300)), "one": 1, "args": 1}.get(form, 3)
+            hostility = chance.choice((0, 0.02, 0.2))
+            rows = [[first + number, _make_value(chance, shape, hostility)] for number in range(count)]
+            first += count
+            if form == "bulk":  # A value that is no object would fail the whole request.
+                rows = [row for row in rows if row[1] is None or isinstance(row[1], dict)]
+            if form in ("bulk", "one"):
+                twins.ask(insert + "VALUES (?, ?)", bulk_args=rows)
+            elif form == "unnest":
+                twins.ask(insert + "SELECT * FROM unnest(?, ?)", args=list(zip(*rows, strict=True)))
+            elif form == "postgres":
+                twins.execute_many(insert + "VALUES (%s, %s)", [[key, json.dumps(value)] for key, value in rows])
+            else:
+                values = ", ".join(["(?, ?)"] * count)
+                twins.ask(f"{insert}VALUES {values}", args=[value for row in rows for value in row])
+        # Reads by key come from the write buffer, and the scan from a segment.
+        buffered = twins.ask("SELECT id, o, o['k0'] FROM t WHERE id = ANY(?) ORDER BY id", args=[list(range(first))])
+        twins.ask("REFRESH TABLE t")
+        assert twins.ask("SELECT id, o, o['k0'] FROM t ORDER BY id")["rows"] == buffered["rows"] != []
+        assert "error" not in twins.ask("SELECT _raw, o::TEXT FROM t ORDER BY id")
+        assert "error" not in twins.ask("SHOW CREATE TABLE t")
+        twins.ask("DROP TABLE t")
+
+
+@pytest.mark.parametrize(
+    "expression",
+    [
+        "date_trunc('day', ts)",
+        "date_trunc('month', ts)",
+        "date_trunc('week', 'Europe/Vienna', ts)",
+        "date_bin('15 minutes'::INTERVAL, ts, 0)",
+        "extract(year FROM date_trunc('hour', ts))",
+    ],
+)
+def test_generated_columns_have_the_values_of_the_general_path(node: Node, expression: str) -> None:
+    chance = random.Random(expression)
+    edges = [None, 0, -1, 1_774_746_000_000, -62_135_596_800_001, 253_402_300_800_000, 2**55, 2**63 - 1, -(2**63)]
+    with contextlib.ExitStack() as stack:
+        twins = _Twins(node, stack, f"generated{chance.randrange(10**9)}")
+        columns = f"id INTEGER PRIMARY KEY, ts TIMESTAMP WITH TIME ZONE, g GENERATED ALWAYS AS {expression}"
+        assert "error" not in twins.ask(f"CREATE TABLE t ({columns}) CLUSTERED INTO 1 SHARDS")
+        for batch, edge in enumerate(edges):
+            rows = [[batch * 100 + number, chance.randrange(-(10**12), 10**13)] for number in range(20)]
+            twins.ask("INSERT INTO t (id, ts) VALUES (?, ?)", bulk_args=[*rows, [batch * 100 + 99, edge]])
+        twins.ask("REFRESH TABLE t")
+        assert len(twins.ask("SELECT id, g::BIGINT FROM t ORDER BY id")["rows"]) >= 20 * len(edges)
+        twins.ask("DROP TABLE t")
