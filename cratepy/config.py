@@ -229,7 +229,8 @@ def _build_config(given: Mapping[str, Any]) -> NodeConfig:
         else:
             raise ConfigError(f"unknown setting [{name}]{suggest_name(name, NODE_SETTINGS)}")
     _validate_coordination(mappings["coordination"])
-    return NodeConfig(**(values | mappings), without_effect=tuple(sorted(unused)))
+    values |= mappings
+    return NodeConfig(**values, without_effect=tuple(sorted(unused)))
 
 
 def _validate_coordination(given: Mapping[str, float]) -> None:

@@ -11,8 +11,10 @@ from cratepy.cluster.allocation.gateway import GatewayOptions
 from cratepy.cluster.coordination.settings import CoordinationSettings
 from cratepy.config import NODE_SETTINGS, load_config
 from cratepy.errors import SQLParseError
+from cratepy.execution.scan.block_rows import forces_optimizations
 from cratepy.execution.system.information_schema import table_settings
 from cratepy.model.cluster.watermarks import LEVELS
+from cratepy.model.plan.plans import StatementContext
 from cratepy.model.settings.cluster_settings import CLUSTER_SETTINGS
 from cratepy.model.settings.no_effect import find_no_effect_warnings
 from cratepy.model.settings.table_settings import TABLE_SETTINGS
@@ -65,6 +67,24 @@ def test_a_session_accepts_the_stated_default_and_keeps_its_value(setting: Setti
         session.statement_timeout_s,
         session.is_read_only,
     ) == before
+
+
+@pytest.mark.parametrize(
+    ("name", "value", "is_forced"),
+    [
+        ("force_optimizations", "on", True),
+        ("force_optimizations", "off", False),
+        ("closed_access_paths", "short_fragments", True),
+        ("closed_access_paths", "few_rows", False),
+    ],
+)
+def test_optimizations_are_forced_by_their_setting_and_by_the_older_switch(
+    name: str, value: str, is_forced: bool
+) -> None:
+    session = SessionSettings()
+    session.set(name, value)
+    context = StatementContext(job_id="j", handler_id="n", user="u", text="", now_ms=0, settings=session.changed_values)
+    assert forces_optimizations(context) is is_forced
 
 
 def test_a_session_refuses_a_keyword_that_is_not_declared() -> None:

@@ -14,6 +14,7 @@ from cratepy.model.catalog.guessed_types import find_widened
 from cratepy.model.plan.plans import StatementContext
 from cratepy.model.plan.relations import MATCH_SOURCE_PREFIX, Scan, ScanColumn, output_columns
 from cratepy.model.settings.access_paths import AccessPath, is_open
+from cratepy.model.settings.session_settings import FORCE_OPTIMIZATIONS
 from cratepy.records import dataclass
 from cratepy.storage.operations import ColumnRange
 from cratepy.storage.read.column_index import IndexSearch
@@ -173,9 +174,10 @@ def _read_column(blocks: Sequence[BlockRows], column: ScanColumn, kind: pa.DataT
 def forces_optimizations(context: StatementContext) -> bool:
     """Return True if scan optimizations apply whatever the input size.
 
-    Tests use this to reach them with small tables.
+    Tests use this to reach them with small tables. Closing ``short_fragments`` implies it, as it always has.
     """
-    return not is_open(AccessPath.SHORT_FRAGMENTS, context.settings)
+    settings = context.settings
+    return settings.get(FORCE_OPTIMIZATIONS) == "on" or not is_open(AccessPath.SHORT_FRAGMENTS, settings)
 
 
 def list_block_rows(scan: Scan, shards: Sequence[Shard], ranges: Sequence[ColumnRange]) -> list[BlockRows]:
