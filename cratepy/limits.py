@@ -85,7 +85,7 @@ PRIMARY_KEY_GETS_MAX: Final = 10_000
 #: Keys that are read on the event loop, at some 5 µs each; more are read on a worker thread.
 GET_INLINE_KEYS: Final = 128
 
-#: Edge checks for one comparison of two shapes: about a second, and far more than the borders of two countries need.
+#: Pairs of edges that may cross in one comparison of shapes: about a second, and far more than two countries need.
 SHAPE_CHECKS_MAX: Final = 300_000
 
 # --- client connections ----------------------------------------------------------------------------------------------

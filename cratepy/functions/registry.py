@@ -8,6 +8,7 @@ that is imported here; nothing registers itself.
 from __future__ import annotations
 
 import functools
+import importlib
 from collections.abc import Iterable, Sequence
 from typing import Final
 
@@ -37,6 +38,7 @@ from cratepy.functions.scalar.geo import functions
 from cratepy.functions.scalar.text import date_format, patterns, strings, urls
 from cratepy.functions.signatures import CONSTRUCTED, Binding, Declaration, Signature, TableFunctionDeclaration, bind
 from cratepy.functions.user_functions import USER_FUNCTION, user_declaration
+from cratepy.model.plan.compile_budget import leave_event_loop
 from cratepy.types.cast_rules import can_cast
 from cratepy.types.data_types import DataType, TypeKind, array_of
 from cratepy.types.numeric_bounds import bounded_result
@@ -212,6 +214,9 @@ def resolve(name: str, argument_types: Sequence[DataType], *, shown: str | None 
         if table is not None:
             return _resolve_set(table, argument_types, shown)
         raise _unknown_function_error(name, argument_types, shown)
+    if declaration.library and declaration.needs_import:
+        leave_event_loop()
+        importlib.import_module(declaration.library)
     binding = _bind_or_raise(declaration.name, declaration.signatures, tuple(argument_types), shown)
     result = bounded_result(declaration.name, binding.parameters, binding.result)
     return Resolution(declaration.name, binding.parameters, result)

@@ -17,6 +17,7 @@ from __future__ import annotations
 
 import enum
 import functools
+import sys
 from collections.abc import Callable, Iterator, Sequence
 from typing import Any, Final
 
@@ -127,7 +128,14 @@ class Declaration:
     #: One call may take over a millisecond, so it is not constant-folded. Unlike compilation, execution can be
     #: cancelled.
     is_costly: bool = False
+    #: A package that the implementation imports on first use. The event loop never waits for that import.
+    library: str | None = None
     doc: str = ""
+
+    @property
+    def needs_import(self) -> bool:
+        """True if the next call would have to import the function's library first."""
+        return self.library is not None and self.library not in sys.modules
 
     @property
     def is_immutable(self) -> bool:

@@ -2,11 +2,15 @@
 
 A shape is a dict such as ``{"coordinates": …, "type": …}``. The structure and range of coordinates are checked, but not
 the topology of polygons. Sources: RFC 7946, OGC's WKT and CrateDB's GeoJSONUtils.
+
+Shapely's parser is not used: casts run on the event loop, which must not wait for its import, and it accepts other
+texts than this one.
 """
 
 from __future__ import annotations
 
 import re
+from collections.abc import Iterator
 from typing import Any, Final
 
 from cratepy import limits
@@ -160,3 +164,16 @@ def _expect(tokens: list[str], position: int, wanted: str, text: str) -> int:
     if position >= len(tokens) or tokens[position] != wanted:
         raise Unparsable(text)
     return position + 1
+
+
+def simple_shapes(shape: dict[str, Any]) -> Iterator[tuple[str, Any]]:
+    """Yield (kind, coordinates) for each point, linestring and polygon in a GeoJSON shape."""
+    kind = shape["type"].lower()
+    if kind == "geometrycollection":
+        for part in shape["geometries"]:
+            yield from simple_shapes(part)
+    elif kind.startswith("multi"):
+        for part in shape["coordinates"]:
+            yield kind.removeprefix("multi"), part
+    else:
+        yield kind, shape["coordinates"]

@@ -9,6 +9,7 @@ import sys
 #: than a second.
 HEAVY = {
     "asyncio": "streams of the engine",
+    "blake3": "the function blake3",
     "cryptography": "cluster.secret",
     "datafusion": "queries that the engine runs",
     "dns": "discovery by SRV records",
@@ -18,6 +19,7 @@ HEAVY = {
     "pyarrow.csv": "COPY FROM",
     "pyarrow.json": "objects",
     "pyarrow.parquet": "COPY FROM",
+    "shapely": "within and intersects",
     "sqlglot.parser": "nothing",
     "yaml": "crate.yml",
 }
@@ -55,6 +57,23 @@ compile("SHOW TABLES")
 print(*(set(sys.modules) - before))
 """
     assert output_of(script).split() == []
+
+
+def test_the_library_of_a_function_is_imported_off_the_event_loop() -> None:
+    script = """
+import sys
+from cratepy.functions.registry import resolve
+from cratepy.model.plan.compile_budget import CompileBudget, NeedsWorkerThread
+from cratepy.types.data_types import GEO_SHAPE
+
+for is_inline in (True, False, True):
+    try:
+        CompileBudget(is_inline=is_inline).run(lambda: resolve("intersects", (GEO_SHAPE, GEO_SHAPE)))
+    except NeedsWorkerThread:
+        print("deferred")
+    print("shapely" in sys.modules)
+"""
+    assert output_of(script).split() == ["deferred", "False", "True", "True"]
 
 
 def test_a_prepared_engine_loads_nothing_for_its_first_fragment() -> None:

@@ -164,13 +164,18 @@ def _expression_cost(expressions: Sequence[Expression], rows: int) -> float:
 
 
 def _needs_engine(expression: Expression) -> bool:
-    """Return True if the expression has an outer column, an aggregate, a window or a non-deterministic call."""
+    """Return True if the expression has an outer column, an aggregate, a window or a non-deterministic call.
+
+    The engine's threads also make the call that has to import a library.
+    """
     for part in subexpressions(expression):
         match part:
             case OuterColumn() | Aggregate() | Window():
                 return True
-            case Call() if not declaration_of(part.function).is_immutable:
-                return True
+            case Call():
+                declaration = declaration_of(part.function)
+                if not declaration.is_immutable or declaration.needs_import:
+                    return True
     return False
 
 

@@ -8,18 +8,21 @@ from __future__ import annotations
 
 import math
 from collections.abc import Callable
-from typing import Any, Final
+from typing import TYPE_CHECKING, Any, Final
 
 import numpy as np
 import pyarrow as pa
 
 from cratepy.errors import SQLParseError
-from cratepy.functions.scalar.geo import shape_relations
+from cratepy.functions.scalar.geo.area import area
 from cratepy.functions.scalar.geo.shape_kernels import points_within
 from cratepy.functions.signatures import Declaration, signatures
 from cratepy.types import lazy_compute as pc
 from cratepy.types.data_types import DataType, TypeKind
 from cratepy.types.values import float32
+
+if TYPE_CHECKING:
+    from cratepy.functions.scalar.geo.shape_relations import Planar
 
 #: Lucene's SloppyMath uses the mean radius of WGS 84.
 _EARTH_RADIUS_M: Final = 6_371_008.7714
@@ -53,21 +56,21 @@ def _geohash(point: list[float]) -> str:
     return digits
 
 
-def _make_cached_preparer() -> Callable[[Any], shape_relations.Planar]:
+def _make_cached_preparer() -> Callable[[Any], Planar]:
     """Return a function that converts a shape or point to planar form and caches its last result.
 
     A constant argument is therefore converted only once.
     """
-    last: tuple[Any, shape_relations.Planar] | None = None
+    last: tuple[Any, Planar] | None = None
 
-    def prepare(value: Any) -> shape_relations.Planar:
+    def prepare(value: Any) -> Planar:
         nonlocal last
         known = last  # read once, because several threads share this function
-        if known is not None and known[0] == value:
-            return known[1]
-        shape = {"type": "Point", "coordinates": value} if isinstance(value, list) else value
-        last = value, shape_relations.to_planar(shape)
-        return last[1]
+        if known is None or known[0] != value:
+            from cratepy.functions.scalar.geo.shape_relations import Planar
+
+            last = known = value, Planar({"type": "Point", "coordinates": value} if isinstance(value, list) else value)
+        return known[1]
 
     return prepare
 
@@ -78,12 +81,12 @@ def _within_arrow(arguments: tuple[DataType, ...], _result: DataType) -> Callabl
 
 def _within_row(_arguments: tuple[DataType, ...], _result: DataType) -> Callable[..., Any]:
     inner_of, outer_of = _make_cached_preparer(), _make_cached_preparer()
-    return lambda inner, outer: shape_relations.covers(outer_of(outer), inner_of(inner))
+    return lambda inner, outer: outer_of(outer).covers(inner_of(inner))
 
 
 def _intersects_row(_arguments: tuple[DataType, ...], _result: DataType) -> Callable[..., Any]:
     left_of, right_of = _make_cached_preparer(), _make_cached_preparer()
-    return lambda left, right: shape_relations.intersects(left_of(left), right_of(right))
+    return lambda left, right: left_of(left).intersects(right_of(right))
 
 
 def _vector_similarity(left: list[float], right: list[float]) -> float:
@@ -126,6 +129,7 @@ DECLARATIONS: Final[tuple[Declaration, ...]] = (
         row_of=_within_row,
         arrow=_within_arrow,
         is_costly=True,
+        library="shapely",
         doc="whether the second shape covers the first",
     ),
     Declaration(
@@ -133,12 +137,13 @@ DECLARATIONS: Final[tuple[Declaration, ...]] = (
         signatures=signatures("geo_shape,geo_shape -> boolean"),
         row_of=_intersects_row,
         is_costly=True,
+        library="shapely",
         doc="whether two shapes share a point",
     ),
     Declaration(
         name="area",
         signatures=signatures("geo_shape -> double"),
-        row=shape_relations.area,
+        row=area,
         doc="square degrees on the sphere",
     ),
     Declaration(name="geohash", signatures=signatures("geo_point -> text"), row=_geohash),

@@ -15,7 +15,6 @@ from typing import Any, Final
 
 from cratepy import limits
 from cratepy.errors import SQLParseError
-from cratepy.functions.scalar.text import blake3
 from cratepy.functions.scalar.text.java_format import java_format
 from cratepy.functions.scalar.text.pattern_kernels import regex_substring_kernel
 from cratepy.functions.scalar.text.patterns import regexp_matches
@@ -339,6 +338,12 @@ def _concat_sql(arguments: tuple[DataType, ...], result: DataType) -> str | None
     return _as_view(parts[0])
 
 
+def _blake3(text: str) -> str:
+    import blake3
+
+    return blake3.blake3(text.encode()).hexdigest()
+
+
 def _substring_can_raise(call: Call) -> bool:
     """Return True if the call may have a negative length or a malformed pattern."""
     last = call.arguments[-1]
@@ -474,7 +479,8 @@ DECLARATIONS: Final[tuple[Declaration, ...]] = (
     Declaration(
         name="blake3",
         signatures=signatures("text -> text"),
-        row=lambda text: blake3.digest(text.encode()),
+        row=_blake3,
+        library="blake3",
         sql=_as_view("encode(digest({0}, 'blake3'), 'hex')"),
         is_costly=True,
     ),

@@ -5,6 +5,7 @@ from __future__ import annotations
 import itertools
 import math
 import random
+from fractions import Fraction
 from typing import Any
 
 import numpy
@@ -13,8 +14,9 @@ import pytest
 
 from cratepy import limits
 from cratepy.errors import SQLParseError
+from cratepy.functions.scalar.geo.area import area
 from cratepy.functions.scalar.geo.shape_kernels import points_within
-from cratepy.functions.scalar.geo.shape_relations import Budget, area, covered_points, covers, intersects, to_planar
+from cratepy.functions.scalar.geo.shape_relations import Planar
 from cratepy.types.shapes import parse_wkt
 
 SQUARE = "POLYGON ((0 0, 4 0, 4 4, 0 4, 0 0))"
@@ -58,6 +60,12 @@ RELATIONS: list[tuple[str, str, bool, bool]] = [
     ("POLYGON ((1 1, 3 1, 3 5, 1 1))", HALVES, True, False),
     ("LINESTRING (1 1, 3 2)", HALVES, True, True),
     ("LINESTRING (2 1, 2 3)", HALVES, True, True),
+    (SQUARE, f"GEOMETRYCOLLECTION (POINT (9 9), LINESTRING (7 7, 8 8), {SQUARE})", True, True),
+    ("LINESTRING (0 0, 5 2)", "MULTILINESTRING ((2 4, 5 1), (0 0, 5 2))", True, True),
+    ("LINESTRING (9 9)", SQUARE, False, False),
+    ("POLYGON ((1 1, 1 1, 1 1, 1 1))", SQUARE, True, True),
+    ("LINESTRING (0 1, 1 2)", "POLYGON ((0 0, 4 4, 4 0, 0 4, 0 0))", True, True),
+    ("LINESTRING (2 0, 2 1)", "POLYGON ((0 0, 4 4, 4 0, 0 4, 0 0))", False, False),
 ]
 
 
@@ -69,15 +77,15 @@ def shape(text: str) -> dict[str, Any]:
 def test_intersects_and_covers_give_the_expected_results(
     inner: str, outer: str, do_meet: bool, is_covered: bool
 ) -> None:
-    left, right = to_planar(shape(inner)), to_planar(shape(outer))
-    assert intersects(left, right) is do_meet
-    assert intersects(right, left) is do_meet
-    assert covers(right, left) is is_covered
+    left, right = Planar(shape(inner)), Planar(shape(outer))
+    assert left.intersects(right) is do_meet
+    assert right.intersects(left) is do_meet
+    assert right.covers(left) is is_covered
 
 
 def test_polygons_with_a_gap_do_not_cover_a_shape_that_spans_it() -> None:
     apart = "MULTIPOLYGON (((0 0, 2 0, 2 4, 0 4, 0 0)), ((2.0000001 0, 4 0, 4 4, 2.0000001 4, 2.0000001 0)))"
-    assert not covers(to_planar(shape(apart)), to_planar(shape("POLYGON ((1 1, 3 1, 3 3, 1 3, 1 1))")))
+    assert not Planar(shape(apart)).covers(Planar(shape("POLYGON ((1 1, 3 1, 3 3, 1 3, 1 1))")))
 
 
 def rectangle(left: int, low: int, right: int, high: int) -> str:
@@ -96,11 +104,11 @@ def test_unions_of_rectangles_agree_with_a_raster_model() -> None:
                 boxes.append((x, y, x + chance.randint(1, 4), y + chance.randint(1, 4)))
             cells = {(x, y) for a, b, c, d in boxes for x in range(a, c) for y in range(b, d)}
             text = f"GEOMETRYCOLLECTION ({', '.join('POLYGON ' + rectangle(*box) for box in boxes)})"
-            unions.append((to_planar(shape(text)), cells))
+            unions.append((Planar(shape(text)), cells))
         (left, left_cells), (right, right_cells) = unions
         near = {(x + i, y + j) for x, y in left_cells for i in (-1, 0, 1) for j in (-1, 0, 1)}
-        assert intersects(left, right) is bool(near & right_cells)
-        assert covers(right, left) is (left_cells <= right_cells)
+        assert left.intersects(right) is bool(near & right_cells)
+        assert right.covers(left) is (left_cells <= right_cells)
 
 
 def circle(count: int, radius: float) -> dict[str, Any]:
@@ -110,18 +118,14 @@ def circle(count: int, radius: float) -> dict[str, Any]:
 
 
 def test_large_shapes_are_compared_within_the_budget() -> None:
-    assert covers(to_planar(circle(5_000, 20.0)), to_planar(circle(5_000, 19.9)))
-    assert not covers(to_planar(circle(5_000, 19.9)), to_planar(circle(5_000, 20.0)))
+    assert Planar(circle(5_000, 20.0)).covers(Planar(circle(5_000, 19.9)))
+    assert not Planar(circle(5_000, 19.9)).covers(Planar(circle(5_000, 20.0)))
 
 
 def test_a_comparison_that_exceeds_the_budget_is_rejected() -> None:
     fan = {"type": "LineString", "coordinates": [[(x % 2) * 80.0, (x % 2) * 80.0 - x / 100] for x in range(3_000)]}
-    with pytest.raises(SQLParseError, match="too large to be compared"):
-        covers(to_planar(fan), to_planar(fan))
-    budget = Budget()
-    budget.spend(limits.SHAPE_CHECKS_MAX)
-    with pytest.raises(SQLParseError, match=f"more than {limits.SHAPE_CHECKS_MAX} checks"):
-        budget.spend(1)
+    with pytest.raises(SQLParseError, match=f"too large to be compared: more than {limits.SHAPE_CHECKS_MAX} checks"):
+        Planar(fan).covers(Planar(fan))
 
 
 def test_area_is_the_filled_fraction_of_the_bounding_box_on_the_sphere() -> None:
@@ -148,11 +152,23 @@ def test_points_on_and_next_to_a_slanted_edge_are_classified_exactly() -> None:
     for _ in range(200):
         a, b = ([float(chance.randint(-90, 90)), float(chance.randint(-90, 90))] for _ in range(2))
         x, y = (a[0] + 3 * b[0]) / 4, (a[1] + 3 * b[1]) / 4
-        line = to_planar({"type": "LineString", "coordinates": [a, b]})
-        assert covers(line, to_planar({"type": "Point", "coordinates": [x, y]}))
-        assert intersects(line, to_planar({"type": "MultiPoint", "coordinates": [[x, y], [99.0, 0.0]]}))
+        line = Planar({"type": "LineString", "coordinates": [a, b]})
+        assert line.covers(Planar({"type": "Point", "coordinates": [x, y]}))
+        assert line.intersects(Planar({"type": "MultiPoint", "coordinates": [[x, y], [99.0, 0.0]]}))
         beside = [x, y + 2.0**-40] if a[0] != b[0] else [x + 2.0**-40, y]
-        assert not intersects(line, to_planar({"type": "Point", "coordinates": beside}))
+        assert not line.intersects(Planar({"type": "Point", "coordinates": beside}))
+
+
+def is_covered_exactly(ring: list[list[float]], point: list[float]) -> bool:
+    """Return True if the point is on the ring, or inside it by the even-odd rule, in exact arithmetic."""
+    x, y = map(Fraction, point)
+    is_inside = False
+    for (ax, ay), (bx, by) in itertools.pairwise([int(x), int(y)] for x, y in ring):
+        turn = (bx - ax) * (y - ay) - (by - ay) * (x - ax)
+        if turn == 0 and min(ax, bx) <= x <= max(ax, bx) and min(ay, by) <= y <= max(ay, by):
+            return True
+        is_inside ^= (ay > y) != (by > y) and (turn > 0) == (by > ay)
+    return is_inside
 
 
 def test_the_vectorized_point_test_matches_the_exact_one() -> None:
@@ -161,7 +177,7 @@ def test_the_vectorized_point_test_matches_the_exact_one() -> None:
     for _ in range(60):
         corners = [[float(chance.randint(-5, 5)), float(chance.randint(-5, 5))] for _ in range(chance.randint(3, 25))]
         ring = [*corners, corners[0]]
-        outer = to_planar({"type": "Polygon", "coordinates": [ring]})
+        outer = Planar({"type": "Polygon", "coordinates": [ring]})
         points = [
             [a + (c - a) * part, b + (d - b) * part]
             for (a, b), (c, d) in itertools.pairwise(ring)
@@ -170,14 +186,18 @@ def test_the_vectorized_point_test_matches_the_exact_one() -> None:
         points += [[chance.uniform(-6, 6), chance.uniform(-6, 6)] for _ in range(50)]
         points += [[x + shift, y] for x, y in points[:20] for shift in (1e-16, -1e-16, 1e-300)]
         xs, ys = (numpy.array([point[axis] for point in points]) for axis in (0, 1))
-        at_once = covered_points(outer, xs, ys)
-        assert at_once.tolist() == [covers(outer, to_planar({"type": "Point", "coordinates": p})) for p in points]
+        at_once = outer.covered_points(xs, ys)
+        assert at_once.tolist() == [is_covered_exactly(ring, point) for point in points]
 
 
-def test_the_within_kernel_falls_back_for_unsupported_shapes() -> None:
+def test_the_within_kernel_falls_back_unless_the_shape_is_constant() -> None:
     points = pa.array([[1.0, 1.0], None, [9.0, 9.0]], pa.list_(pa.float64()))
     square = '{"coordinates":[[[0.0,0.0],[4.0,0.0],[4.0,4.0],[0.0,4.0],[0.0,0.0]]],"type":"Polygon"}'
     assert points_within(points, pa.array([square] * 3)).to_pylist() == [True, None, False]
     assert points_within(points, pa.array([square, square, square.replace("4.0", "3.0")])) is None
-    assert points_within(points, pa.array(['{"coordinates":[1.0,1.0],"type":"Point"}'] * 3)) is None
+    assert points_within(points, pa.array(['{"coordinates":[1.0,1.0],"type":"Point"}'] * 3)).to_pylist() == [
+        True,
+        None,
+        False,
+    ]
     assert points_within(pa.array([], pa.list_(pa.float64())), pa.array([], pa.string())) is None
