@@ -22,6 +22,7 @@ from cratepy.functions.registry import declaration_of
 from cratepy.functions.scalar.arrays import flatten_array
 from cratepy.functions.scalar.datetimes import offset_change_ms
 from cratepy.functions.scalar.operators import array_depth
+from cratepy.functions.time_buckets import as_time_bucket
 from cratepy.functions.volatility import is_foldable, is_volatile
 from cratepy.model.catalog.schema import ColumnDefinition, TableDefinition
 from cratepy.model.catalog.table_blocks import check_blocks
@@ -204,7 +205,18 @@ class _PrunerBuilder:
                 return self._build_by_evaluation(Call("op_not", (expression,), BOOLEAN))
 
     def _build_comparison(self, function: str, one: Expression, other: Expression) -> Pruner | None:
-        """Return a pruner for ``column <function> constant``, or None if the operands are not of that form."""
+        """Return a pruner for ``column <function> constant``, or None if the operands are not of that form.
+
+        A time bucket may stand for a column from which a partition column is generated.
+        """
+        if (bucket := as_time_bucket(one)) is not None and bucket.column.id not in self._places:
+            known = self._constant_value(other) if other.type.kind == one.type.kind else None
+            if known is None or known[0] is None:
+                return None
+            bounds = zip(("op_>=", "op_<="), bucket.column_bounds(function, known[0]), strict=True)
+            return _combine_and(
+                self._build_implied(f, bucket.column, bound) for f, bound in bounds if bound is not None
+            )
         column = _unwrap_column(one)
         known = (
             None if column is None or not _is_directly_comparable(column, one, other) else self._constant_value(other)

@@ -80,6 +80,11 @@ TERMS = (
         for month, day in (("03", "01"), ("09", "17"))
     ),
     *(f"n {op} {value}" for op in ("=", "<", "<=", ">", ">=") for value in (-10, -5, 0, 9, 10, 35)),
+    *(
+        f"{bucket} {op} '1970-05-01'"
+        for op in ("=", "<", "<=", ">", ">=")
+        for bucket in ("date_trunc('week', ts)", "date_trunc('quarter', ts)", "ts::date")
+    ),
     *(f"month {op} '1970-05-01'" for op in ("=", "<", ">=", "<>")),
     *(
         "tens = 1",
@@ -124,6 +129,12 @@ def test_a_pruned_partition_has_no_matching_row() -> None:
         ("ts >= '1970-05-17' AND ts < '1970-05-18'", "month = '1970-05-01'"),
         ("ts = '1970-05-17' AND kind = 'a'", "month = '1970-05-01' AND kind = 'a'"),
         ("n IN (5, 7, 31)", "tens IN (0, 3)"),
+        ("date_trunc('day', ts) = '1970-05-31'", "month = '1970-05-01'"),
+        ("date_trunc('hour', ts) < '1970-06-01' AND ts::date > '1970-05-02'", "month = '1970-05-01'"),
+        ("date_trunc('day', 'Asia/Tokyo', ts) >= $1", "month >= '1971-01-01'"),
+        ("ts > now() - interval '1 day'", "month >= '1971-02-01'"),
+        ("ts >= 11750400000 AND ts < 11836800.0", "month = '1970-05-01'"),
+        ("ts::timestamptz BETWEEN '1970-05-02' AND '1970-05-03'::date", "month = '1970-05-01'"),
         ("n > 20", "tens >= 2"),
         ("ts > $1", "month >= '1971-01-01'"),
         ("kind = $2 OR kind IS NULL", "kind = 'b' OR kind IS NULL"),

@@ -7,8 +7,8 @@ statistics. (Zone maps: Moerkotte, "Small Materialized Aggregates", 1998.)
 
 It understands comparisons of a column with a value that is constant for the statement (parameters, ``now()``, evaluated
 subqueries), BETWEEN, IN, ``= ANY`` of an array, IS [NOT] NULL, boolean columns, LIKE with a fixed prefix, AND, OR (as
-the enclosing range) and NOT. The column may be inside a cast that preserves order and value. Any other expression
-constrains nothing.
+the enclosing range) and NOT. The column may be inside a cast that preserves order and value, or in a time bucket.
+Any other expression constrains nothing.
 
 The engine orders NaN above all numbers and treats it as equal to itself. Blocks that contain NaN have no min/max, and a
 comparison with NaN gives no bounds here. −0.0 and 0.0 are equal when Python compares bounds, so neither hides the
@@ -27,6 +27,7 @@ from typing import Any, Final
 
 from cratepy.errors import CrateError
 from cratepy.execution.writes.rows.values import evaluate_constants
+from cratepy.functions.time_buckets import as_time_bucket
 from cratepy.functions.volatility import is_volatile
 from cratepy.model.plan.expressions import Call, Cast, Column, Expression, InList, Literal, Parameter, operands
 from cratepy.model.plan.plans import StatementContext
@@ -229,9 +230,14 @@ class _ConstraintBuilder:
 
     def _from_comparison(self, operator: str, one: Expression, other: Expression) -> _Constraints:
         """Return the constraints implied by comparing a column with a constant, on either side."""
+        if not has_columns(one):
+            one, other, operator = other, one, _MIRRORED[operator]
+        if (bucket := as_time_bucket(one)) is not None and bucket.column.id in self._sources:
+            values = self._try_evaluate([other]) if other.type.kind == one.type.kind else None
+            if values is None or values[0] is None:
+                return {}
+            return {self._sources[bucket.column.id]: _Interval(*bucket.column_bounds(operator, values[0]))}
         operand = self._operand(one)
-        if operand is None:
-            operand, other, operator = self._operand(other), one, _MIRRORED[operator]
         if operand is None:
             return {}
         values = self._try_evaluate([other])

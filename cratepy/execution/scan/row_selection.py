@@ -33,8 +33,10 @@ from cratepy.types import lazy_compute as pc
 _CODES_PER_NUMBER: Final = 16
 #: Up to this many values of an IN list are compared one by one, which is faster than a table lookup.
 _COMPARED_VALUES_MAX: Final = 16
-#: From this block on, the rows that have passed so far are taken to predict the total.
-_SAMPLE_BLOCKS: Final = 3
+#: Up to this many rows are tested however many pass. That covers the blocks at both ends of a time range.
+_ALWAYS_TESTED_ROWS: Final = 12 * limits.SEGMENT_BLOCK_ROWS
+#: After this many rows, those that have passed are taken to predict the total.
+_SAMPLE_ROWS: Final = 2 * limits.SEGMENT_BLOCK_ROWS
 
 
 @dataclass(frozen=True, slots=True)
@@ -52,26 +54,23 @@ class RowSelection:
 
         The blocks after the first ``limit`` such rows are left out.
         """
-        total = row_count(blocks)
+        undecided = [[one for wanted in self.ranges if (one := _undecided(block, wanted))] for block in blocks]
+        total = sum(block.row_count for block, ranges in zip(blocks, undecided, strict=True) if ranges)
         if total > limits.ROW_SELECTION_ROWS_MAX * (_CODES_PER_NUMBER if self.uses_codes else 1):
             return None
-        found, tested, passed = [], 0, 0
-        for number, block in enumerate(blocks, 1):
-            positions = block.positions
-            for wanted in self.ranges:
-                if (flags := _test_rows(block.block, positions, wanted)) is not None:
-                    positions = flags.nonzero()[0] if positions is None else positions[flags]
-                    if not len(positions):
-                        break
-            if positions is None or len(positions):
-                found.append(block if positions is block.positions else block.with_positions(positions))
-                passed += found[-1].row_count
-            tested += block.row_count
-            if limit is not None and passed >= limit:
+        found, kept, tested, passed = [], 0, 0, 0
+        for block, ranges in zip(blocks, undecided, strict=True):
+            selected = _select(block, ranges)
+            kept += selected.row_count
+            if selected.row_count:
+                found.append(selected)
+            if limit is not None and kept >= limit:
                 break
-            expected = passed if number < _SAMPLE_BLOCKS else max(passed, passed * total // (2 * tested))
-            if expected > limits.SMALL_FRAGMENT_ROWS_MAX:
-                return None
+            if ranges and total > _ALWAYS_TESTED_ROWS:
+                tested, passed = tested + block.row_count, passed + selected.row_count
+                expected = passed if tested < _SAMPLE_ROWS else max(passed, passed * total // (2 * tested))
+                if expected > limits.SMALL_FRAGMENT_ROWS_MAX:
+                    return None
         return found
 
 
@@ -117,20 +116,32 @@ def _has_dictionary(block: LiveBlock, source: str) -> bool:
     )
 
 
-def _test_rows(block: LiveBlock, positions: np.ndarray | None, wanted: ColumnRange) -> np.ndarray | None:
-    """Return a mask of the rows at ``positions`` (or of all rows) that are in the range, or None if all are."""
-    if _is_text(wanted):
-        return _test_strings(block, positions, wanted)
+def _undecided(block: BlockRows, wanted: ColumnRange) -> ColumnRange | None:
+    """Return the range without the bounds that the block's statistics satisfy, or None if all its rows are in it."""
+    chunk: Any = None if wanted.values else block.statistics(wanted.source)
+    # A chunk with NaN has no maximum.
+    if chunk is None or chunk.null_count or chunk.minimum is None or not isinstance(chunk.maximum, int | float):
+        return wanted
+    low = None if wanted.minimum is None or wanted.minimum <= chunk.minimum else wanted.minimum
+    high = None if wanted.maximum is None or wanted.maximum >= chunk.maximum else wanted.maximum  # type: ignore[operator]
+    return None if low is None and high is None else ColumnRange(wanted.source, low, high, is_null=False)
+
+
+def _select(block: BlockRows, ranges: Sequence[ColumnRange]) -> BlockRows:
+    """Return the rows of the block that are in all ranges."""
+    positions = block.positions
+    for wanted in ranges:
+        flags = (_test_strings if _is_text(wanted) else _test_numbers)(block.block, positions, wanted)
+        positions = flags.nonzero()[0] if positions is None else positions[flags]
+        if not len(positions):
+            break
+    return block if positions is None else block.with_positions(positions)
+
+
+def _test_numbers(block: LiveBlock, positions: np.ndarray | None, wanted: ColumnRange) -> np.ndarray:
+    """Return a mask of the rows at ``positions`` (or of all rows) whose number is in the range."""
     low: Any = wanted.minimum
     high: Any = wanted.maximum
-    chunk = block.stored.chunk_metadata(wanted.source)
-    if chunk is not None and not wanted.values and not chunk.null_count:
-        # A chunk with NaN has no maximum.
-        if isinstance(chunk.minimum, int | float) and isinstance(chunk.maximum, int | float):
-            low = None if low is None or low <= chunk.minimum else low
-            high = None if high is None or high >= chunk.maximum else high
-            if low is None and high is None:
-                return None
     numbers, is_valid = block.numbers(wanted.source, positions)
     # Without a type of its own, a bound would be rounded to the column's single precision.
     typed = np.float64 if numbers.dtype.kind == "f" else int
