@@ -49,7 +49,8 @@ def sees(page, text, picture=None):
         size = page.viewport_size
         for name, checked in {"desktop": DESKTOP, "phone": PHONE}.items():
             page.set_viewport_size(checked)
-            found = Axe().run(page)
+            # Loading the library costs more than its checks, so each page loads it once.
+            found = (Axe(axe_script="null") if page.evaluate("'axe' in window") else Axe()).run(page)
             assert not found.violations_count, found.generate_report()
             assert page.evaluate("document.documentElement.scrollWidth <= innerWidth")
             page.screenshot(path=f".demo/screenshots/{picture}-{name}.png", full_page=True)
@@ -273,6 +274,10 @@ def test_a_user_sees_only_permitted_views_and_tables(page, node):
     expect(page.locator("nav a")).to_have_text(["SQL", "Tables", "Import"])
     press(page, "Tables", "link")
     expect(page.locator("tbody a")).to_have_text(["doc.hers"])
+    press(page, "Import", "link")
+    for name in ("hers.csv", "new.csv"):
+        page.get_by_label("Drop a CSV").set_input_files({"name": name, "mimeType": "text/csv", "buffer": b"a\n1\n"})
+        expect(page.get_by_role("alert")).to_contain_text("DML" if name == "hers.csv" else "DDL")
     assert "sésame" not in page.evaluate("JSON.stringify([localStorage, sessionStorage, document.cookie])")
 
 
