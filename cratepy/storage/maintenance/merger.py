@@ -25,15 +25,13 @@ from cratepy.storage.core.health import DEFERRABLE_ERRORS
 from cratepy.storage.core.shard_core import ShardCore
 from cratepy.storage.maintenance import segment_files
 from cratepy.storage.maintenance.merge_policy import (
-    MergePlan,
     SegmentSize,
     choose_compaction,
     choose_expunge,
     choose_merge,
     choose_optimize,
-    map_rows_to_merged,
-    plan_merge,
 )
+from cratepy.storage.maintenance.merged_rows import MergePlan, map_rows_to_merged, plan_merge
 from cratepy.storage.read.lookup import ShardState
 from cratepy.storage.read.vectors import add_vector_indexes, indexed_sources, missing_indexes
 from cratepy.storage.segment.blocks import BEST_COMPRESSION, Layout

@@ -18,7 +18,7 @@ from pyroaring import BitMap
 from cratepy.storage.buffer.write_buffer import WriteBuffer
 from cratepy.storage.io.filesystem import FileSystem
 from cratepy.storage.io.hashing import stored_hashes
-from cratepy.storage.maintenance.merge_policy import (
+from cratepy.storage.maintenance.merged_rows import (
     MergePlan,
     map_rows_to_merged,
     merged_batches,

@@ -141,6 +141,15 @@ def read_dictionary(chunk: ColumnChunk, data: pa.Buffer, rows: int, storage_type
     return read_indices_and_values(chunk, parts, rows, storage_type)[1]
 
 
+def read_dictionary_array(chunk: ColumnChunk, data: pa.Buffer, rows: int, storage_type: pa.DataType) -> pa.Array:
+    """Return a DICTIONARY chunk as an Arrow dictionary array."""
+    parts = SectionReader(data)
+    validity = parts.validity(chunk, rows)
+    indices, values = read_indices_and_values(chunk, parts, rows, storage_type)
+    codes = pa.Array.from_buffers(pa.int32(), rows, [validity, pa.py_buffer(indices.astype(np.int32))])
+    return pa.DictionaryArray.from_arrays(codes, values, safe=False)
+
+
 def read_indices_and_values(
     chunk: ColumnChunk, parts: SectionReader, rows: int, storage_type: pa.DataType
 ) -> tuple[np.ndarray, pa.Array]:

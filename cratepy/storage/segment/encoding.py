@@ -27,6 +27,7 @@ import pyarrow as pa
 
 from cratepy.storage.io.integer_strings import parse_canonical_integers
 from cratepy.storage.operations import Scalar
+from cratepy.storage.segment.dictionary_arrays import expand, expanded_bytes, is_dictionary
 from cratepy.types import lazy_compute as pc
 
 #: The number of rows that share a base (integers) or an anchor (string offsets).
@@ -38,7 +39,11 @@ TAIL_CHARS: Final = 8
 _SIZE_RATIO_MAX: Final = 0.75
 _SAMPLE_ROWS: Final = 1_024
 _DICTIONARY_VALUES_MAX: Final = 65_536
+#: A dictionary is tried if the block is estimated to have this many rows for each value.
+_ROWS_PER_VALUE_MIN: Final = 4
 ALPHABET: Final = b"ABCDEFGHIJKLMNOPQRSTUVWXYZabcdefghijklmnopqrstuvwxyz0123456789-_"
+#: The value of each base64url character, and 255 for any other byte.
+_DIGITS: Final = bytes(ALPHABET.find(byte) % 256 for byte in range(256))
 _UNSIGNED: Final[dict[int, Any]] = {1: np.uint8, 2: np.uint16, 4: np.uint32, 8: np.uint64}
 _SIGNED: Final[dict[int, Any]] = {1: np.int8, 2: np.int16, 4: np.int32, 8: np.int64}
 
@@ -152,6 +157,8 @@ def encode(
     head = ColumnChunk(Encoding.NULL, nulls, minimum, maximum)
     if nulls == rows:
         return head, b""
+    if is_dictionary(array):
+        return _encode_dictionary_array(array, head) or encode(expand(array), minimum, maximum)
     if is_fixed_width(arrow_type):
         return _encode_fixed(array, head)
     if arrow_type == pa.string():
@@ -223,11 +230,7 @@ def _encode_fixed(array: pa.Array, head: ColumnChunk) -> tuple[ColumnChunk, byte
     if size >= 4 * rows >= 4 * GROUP_ROWS and not (rows > 2 * _SAMPLE_ROWS and all(map(_is_diverse, _samples(values)))):
         found = _build_dictionary(pa.Array.from_buffers(_integer_type(width), rows, [None, pa.py_buffer(values)]))
         if found is not None and rows * found[2] + found[1].nbytes <= size * _SIZE_RATIO_MAX:
-            indices, distinct, index_width = found
-            if index_width:
-                body.add(indices.astype(_UNSIGNED[index_width]))
-            body.add(distinct.to_numpy())
-            return _replace(head, encoding=Encoding.DICTIONARY, width=index_width, count=len(distinct)), body.bytes()
+            return _add_dictionary(body, head, *found)
     if chunk.encoding is Encoding.PLAIN:
         body.add(values)
     else:
@@ -292,6 +295,34 @@ def _add_frame(body: SectionWriter, values: np.ndarray, chunk: ColumnChunk, base
     body.add(differences.astype(_UNSIGNED[chunk.width]))
 
 
+def _encode_dictionary_array(array: pa.DictionaryArray, head: ColumnChunk) -> tuple[ColumnChunk, bytes] | None:
+    """Encode a dictionary array with its own dictionary, or return None if that may not be the smallest encoding."""
+    distinct, rows = array.dictionary, len(array)
+    index_width = _width_of(len(distinct) - 1)
+    # Strings of equal length are stored without their offsets.
+    plain_size = expanded_bytes(array) - (4 * rows if distinct.type == pa.string() else 0)
+    if rows * index_width + distinct.nbytes > plain_size * _SIZE_RATIO_MAX:
+        return None
+    body = SectionWriter()
+    _add_validity(body, array.indices)
+    indices = array.indices.fill_null(0) if array.null_count else array.indices
+    return _add_dictionary(body, head, indices.to_numpy(), distinct, index_width)
+
+
+def _add_dictionary(
+    body: SectionWriter, head: ColumnChunk, indices: np.ndarray, distinct: pa.Array, index_width: int
+) -> tuple[ColumnChunk, bytes]:
+    """Append the rows' indices and the distinct values to ``body``, and return the finished DICTIONARY chunk."""
+    if index_width:
+        body.add(indices.astype(_UNSIGNED[index_width]))
+    if distinct.type == pa.string():
+        body.add(_offsets(distinct))
+        body.add(_string_bytes(distinct))
+    else:
+        body.add(distinct.to_numpy())
+    return _replace(head, encoding=Encoding.DICTIONARY, width=index_width, count=len(distinct)), body.bytes()
+
+
 def _build_dictionary(array: pa.Array) -> tuple[np.ndarray, pa.Array, int] | None:
     """Return the index of each row (0 for NULL), the distinct values and the index width, or None if there are too many
     values.
@@ -311,12 +342,23 @@ def _build_dictionary_if_repetitive(array: pa.Array) -> tuple[np.ndarray, pa.Arr
     if len(array) > 2 * _SAMPLE_ROWS:
         step = len(array) // _SAMPLE_ROWS
         spread = array.take(pa.array(np.arange(0, len(array), step)))
-        if all(
-            pc.count_distinct(sample).as_py() > len(sample) * _SIZE_RATIO_MAX
-            for sample in (spread, array.slice(len(array) // 2, _SAMPLE_ROWS))
-        ):
-            return None
+        if not _suggests_repeats(spread, len(array)):
+            neighbours = array.slice(len(array) // 2, _SAMPLE_ROWS)
+            if pc.count_distinct(neighbours).as_py() > _SAMPLE_ROWS * _SIZE_RATIO_MAX:
+                return None
     return _build_dictionary(array)
+
+
+def _suggests_repeats(sample: pa.Array, rows: int) -> bool:
+    """Return True if a sample repeats many values, or suggests that all ``rows`` hold each value several times.
+
+    The names of thousands of series seldom repeat in a sample. Their number is estimated from the values that occur
+    once and twice (Chao, "Nonparametric Estimation of the Number of Classes in a Population", 1984).
+    """
+    counts = sample.value_counts().field(1).to_numpy()
+    once, twice = int(np.count_nonzero(counts == 1)), int(np.count_nonzero(counts == 2))
+    estimate = len(counts) + once * (once - 1) / (2 * (twice + 1))
+    return len(counts) <= len(sample) * _SIZE_RATIO_MAX or estimate * _ROWS_PER_VALUE_MIN <= rows
 
 
 def _samples(values: np.ndarray) -> tuple[np.ndarray, np.ndarray]:
@@ -364,19 +406,9 @@ def _encode_text(array: pa.Array, head: ColumnChunk) -> tuple[ColumnChunk, bytes
     else:
         width = 2 if longest * GROUP_ROWS < 1 << 16 or _max_group_span(offsets) < 1 << 16 else 4
         size = rows * width + len(data)
-    if rows >= 2:
-        found = _build_dictionary_if_repetitive(array)
-        if found is not None:
-            indices, distinct, index_width = found
-            values, value_offsets = _string_bytes(distinct), _offsets(distinct)
-            if rows * index_width + value_offsets.nbytes + len(values) <= size * _SIZE_RATIO_MAX:
-                if index_width:
-                    body.add(indices.astype(_UNSIGNED[index_width]))
-                body.add(value_offsets)
-                body.add(values)
-                return _replace(
-                    head, encoding=Encoding.DICTIONARY, width=index_width, count=len(distinct)
-                ), body.bytes()
+    if rows >= 2 and (found := _build_dictionary_if_repetitive(array)) is not None:
+        if rows * found[2] + found[1].nbytes <= size * _SIZE_RATIO_MAX:
+            return _add_dictionary(body, head, *found)
     if width == 2:
         anchors: np.ndarray = offsets[::GROUP_ROWS]
         body.add(anchors.astype(np.uint32))
@@ -414,10 +446,9 @@ def _encode_keys(array: pa.Array, head: ColumnChunk) -> tuple[ColumnChunk, bytes
         return None
     data = _string_bytes(array)
     chars = data.reshape(-1, KEY_CHARS)
-    digits = _DIGITS[chars[:, -TAIL_CHARS:]]
-    if int(digits.max()) > 63:
+    tails = _parse_tails(np.ndarray(len(array), np.uint64, data, KEY_CHARS - TAIL_CHARS, (KEY_CHARS,)))
+    if tails is None:
         return None
-    tails = (digits.astype(np.int64) << _SHIFTS).sum(axis=1)
     head_chars = KEY_CHARS - TAIL_CHARS
     heads = pa.Array.from_buffers(
         pa.binary(head_chars), len(array), [None, pa.py_buffer(np.ascontiguousarray(chars[:, :head_chars]))]
@@ -439,6 +470,13 @@ def _encode_keys(array: pa.Array, head: ColumnChunk) -> tuple[ColumnChunk, bytes
     return _replace(head, encoding=Encoding.KEYS, width=index_width, step=width, count=len(distinct)), body.bytes()
 
 
-_DIGITS: Final[np.ndarray] = np.full(256, 255, dtype=np.uint8)
-_DIGITS[np.frombuffer(ALPHABET, np.uint8)] = np.arange(64, dtype=np.uint8)
-_SHIFTS: Final[np.ndarray] = np.arange(TAIL_CHARS - 1, -1, -1, dtype=np.int64) * 6
+def _parse_tails(words: np.ndarray) -> np.ndarray | None:
+    """Return the number that the eight characters of each word spell in base64url, or None if one is not a digit."""
+    digits = words.tobytes().translate(_DIGITS)
+    if b"\xff" in digits:
+        return None
+    numbers: np.ndarray = np.frombuffer(digits, ">i8").astype(np.int64)
+    # Close the gaps between neighbouring digits, then between pairs, then between fours.
+    for gap, low in ((2, 0x003F003F003F003F), (4, 0x00000FFF00000FFF), (8, 0x0000000000FFFFFF)):
+        numbers = numbers & low | (numbers & ~low) >> gap
+    return numbers

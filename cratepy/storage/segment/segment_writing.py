@@ -20,6 +20,7 @@ from cratepy.storage.io.filesystem import AppendFile, FileSystem
 from cratepy.storage.io.hashing import checksum_of
 from cratepy.storage.manifest import FileEntry, SegmentEntry
 from cratepy.storage.segment.blocks import BEST_COMPRESSION, ID, SYSTEM_TYPES, Layout
+from cratepy.storage.segment.dictionary_arrays import drop_unused_values, expand, is_dictionary, listed_values
 from cratepy.storage.segment.encoding import ColumnChunk, Encoding, encode
 from cratepy.storage.segment.segment import (
     COLUMNS,
@@ -96,8 +97,8 @@ def write_segment(
 ) -> SegmentEntry:
     """Write a segment's files without syncing them, and return its manifest entry.
 
-    Each batch has ``schema`` and at most one block of rows. It may omit ``_id`` if that is the table's numeric key as a
-    string.
+    Each batch has ``schema`` and at most one block of rows. Its strings and floats may be dictionary arrays, and it may
+    omit ``_id`` if that is the table's numeric key as a string.
     """
     target = directory / segment_name(number)
     files.remove_tree(target)  # Remove leftovers of a failed attempt with the same number.
@@ -149,9 +150,11 @@ def _write_block(file: _ChecksummedFile, batch: pa.RecordBatch, schema: pa.Schem
             chunks.append(_write_chunk(file, ColumnChunk(Encoding.SAME, 0, None, None, source=key), b""))
             continue
         array = batch.column(name)
+        if is_dictionary(array):
+            array = expand(array) if name in (ID, key) else drop_unused_values(array)
         # Ids are looked up by hash. Their min/max would take a seventh of a merge's time and rarely skip a block.
-        minimum, maximum = (None, None) if name == ID else value_bounds(array)
-        of_key = (key, batch.column(key)) if name == ID and key is not None else None
+        minimum, maximum = (None, None) if name == ID else value_bounds(listed_values(array))
+        of_key = (key, expand(batch.column(key))) if name == ID and key is not None else None
         chunk, data = encode(array, minimum, maximum, is_id=name == ID, key=of_key)
         sketch = b"" if name in SYSTEM_TYPES else build_sketch(array, chunk, data)
         raw_size = 0

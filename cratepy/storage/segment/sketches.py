@@ -17,6 +17,7 @@ import pyarrow as pa
 
 from cratepy.storage.io.hashing import splitmix64
 from cratepy.storage.segment.decoding import read_dictionary
+from cratepy.storage.segment.dictionary_arrays import is_dictionary, listed_values
 from cratepy.storage.segment.dictionary_codes import has_codes, read_codes
 from cratepy.storage.segment.encoding import ColumnChunk, Encoding, is_fixed_width
 
@@ -37,13 +38,10 @@ def build_sketch(array: pa.Array, chunk: ColumnChunk, data: bytes) -> bytes:
     256 values.
     """
     is_narrow = chunk.encoding is Encoding.FRAME and chunk.width <= 1 and not chunk.step
-    if (
-        len(array) - array.null_count < _ROWS_MIN
-        or is_narrow
-        or not (is_fixed_width(array.type) or array.type == pa.string())
-    ):
+    kind = listed_values(array).type
+    if len(array) - array.null_count < _ROWS_MIN or is_narrow or not (is_fixed_width(kind) or kind == pa.string()):
         return b""
-    values = _values_to_hash(array, chunk, pa.py_buffer(data))
+    values = array.dictionary if is_dictionary(array) else _values_to_hash(array, chunk, pa.py_buffer(data))
     hashes = splitmix64(_ODD + (_text_words(values) if values.type == pa.string() else _number_words(values)))
     # One hash in 32 starts with five zeros. With many values these fill every register, so the other hashes cannot
     # matter.

@@ -20,7 +20,7 @@ from cratepy.records import dataclass
 from cratepy.storage.io.hashing import checksum_of
 from cratepy.storage.rows.cells import CellReader, cast_stored_column, cell_reader, read_null
 from cratepy.storage.segment.column_cache import VIEW_BYTES, ColumnCache, take_string_views
-from cratepy.storage.segment.decoding import chunk_reader, decode, decode_views
+from cratepy.storage.segment.decoding import chunk_reader, decode, decode_views, read_dictionary_array
 from cratepy.storage.segment.dictionary_codes import Codes, has_codes, read_codes
 from cratepy.storage.segment.encoding import ColumnChunk, Encoding
 from cratepy.types.arrow import arrow_type, stored_type
@@ -131,6 +131,18 @@ class StoredBlock:
         """Decode the columns of ``schema`` in storage representation, without caching."""
         arrays = [self._decode_column(self._columns.column_indexes[name]) for name in schema.names]
         return pa.RecordBatch.from_arrays(arrays, schema=schema)
+
+    def batch_with_dictionaries(self, sources: Sequence[str]) -> pa.RecordBatch:
+        """Decode columns like :meth:`batch_of`, but leave dictionaries of strings and floats as dictionary arrays."""
+        arrays = []
+        for column_index in map(self._columns.column_indexes.__getitem__, sources):
+            chunk, storage_type = self._verified_chunk(column_index), self.schema.field(column_index).type
+            is_kept = storage_type == pa.string() or pa.types.is_floating(storage_type)
+            if chunk.encoding is Encoding.DICTIONARY and is_kept and self._is_valid_utf8(column_index):
+                arrays.append(read_dictionary_array(chunk, self._bytes(chunk), self.row_count, storage_type))
+            else:
+                arrays.append(self._decode_column(column_index))
+        return pa.RecordBatch.from_arrays(arrays, names=sources)
 
     def has(self, source: str) -> bool:
         return source in self._columns.column_indexes

@@ -80,6 +80,16 @@ def test_tiny_refreshes_do_not_pile_up() -> None:
         assert len(segments) < 2 * limits.MERGE_SEGMENTS
 
 
+def test_a_trickle_of_rows_does_not_rewrite_the_lowest_level_again_and_again() -> None:
+    segments: list[SegmentSize] = []
+    work = most = 0
+    for _ in range(5_000):
+        segments, more = settled([*segments, size(20)])
+        work, most = work + more, max(most, len(segments))
+    assert most < 2 * limits.MERGE_SEGMENTS
+    assert work < 15 * size(5_000 * 20).size_bytes
+
+
 def test_repeated_updates_keep_segment_count_and_write_amplification_bounded() -> None:
     """Each refresh replaces 2,000 of 200,000 rows, whose old versions are deleted in place."""
     chance = random.Random(2)
