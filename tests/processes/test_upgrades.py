@@ -16,13 +16,13 @@ All fixtures were made by killing the nodes.
 from __future__ import annotations
 
 import hashlib
-import tarfile
 from pathlib import Path
 
 import pytest
 
 from cratepy.storage.manifest import decode_manifest
 from harness.processes import Cluster, Node, SqlError
+from tests.archives import unpack
 from tests.processes.waiting import wait_until_green
 from tests.processes.web import request
 
@@ -31,8 +31,7 @@ FIXTURES = Path(__file__).parent / "fixtures"
 
 def _cluster_of(archive: Path, directory: Path) -> tuple[Cluster, int]:
     """Return a three-node cluster whose first nodes have the archive's data, and the number of those nodes."""
-    with tarfile.open(archive) as files:
-        files.extractall(directory, filter="data")
+    unpack(archive, directory)
     old = len(list(directory.iterdir()))
     (state,) = (directory / "node-1/nodes/0/_state").glob("state-*")
     name = next(part for part in state.read_bytes().split(b"cluster_name")[1:])[1:].partition(b"\xa7")[0].decode()

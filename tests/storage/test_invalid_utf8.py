@@ -4,7 +4,6 @@ all rows.
 
 from __future__ import annotations
 
-import tarfile
 from pathlib import Path
 
 import pyarrow as pa
@@ -15,6 +14,7 @@ from cratepy.storage.operations import WriteBatch
 from cratepy.storage.rows.tuple_rows import TupleRow
 from cratepy.types.arrow import stored_type
 from cratepy.types.data_types import TEXT, array_of
+from tests.archives import unpack
 from tests.storage.shards import COLUMNS, insert, open_shard, rows, scanned, table
 
 #: Written by the last version that did not validate strings. For each codec there is a shard with two segments and a
@@ -43,8 +43,7 @@ def undecoded(*texts: bytes) -> pa.StringArray:
 
 @pytest.mark.parametrize("codec", ["default", "best_compression"])
 def test_a_shard_with_invalid_utf8_opens_with_all_its_rows(tmp_path: Path, codec: str) -> None:
-    with tarfile.open(_DAMAGED) as archive:
-        archive.extractall(tmp_path, filter="data")
+    unpack(_DAMAGED, tmp_path)
     shard = open_shard(tmp_path / codec, definition=table(settings={"codec": codec}), create=False)
     for _ in range(2):
         found = {number: text for _, number, text in scanned(shard)}

@@ -4,7 +4,6 @@ from __future__ import annotations
 
 import os
 import random
-import tarfile
 from collections.abc import Iterator
 from pathlib import Path
 
@@ -18,6 +17,7 @@ from cratepy.model.catalog.passwords import parse_verifier, verify_password
 from cratepy.model.catalog.roles import Access, JwtIdentity
 from cratepy.model.cluster.partitions import full_definition, partitions_of
 from cratepy.model.cluster.state import AppliedChange, ClusterState, Coordination
+from tests.archives import unpack
 from tests.cluster.states import THREE, created, next_version, started
 from tests.storage.simulated_disk import PowerCut, SimulatedDisk
 
@@ -318,8 +318,7 @@ def test_a_power_cut_at_any_call_loses_nothing_that_was_saved(
 
 def test_a_state_without_done_changes_is_read_and_can_be_extended(tmp_path: Path) -> None:
     """``state_1`` was written in the first format."""
-    with tarfile.open(Path(__file__).parent / "fixtures" / "state_1.tar.gz") as archive:
-        archive.extractall(tmp_path, filter="data")
+    unpack(Path(__file__).parent / "fixtures" / "state_1.tar.gz", tmp_path)
     log = StateLog(tmp_path / "_state", cluster_name=None)
     state = log.state
     assert state.done == ()
@@ -334,8 +333,7 @@ def test_a_state_without_done_changes_is_read_and_can_be_extended(tmp_path: Path
 
 def test_a_state_with_a_relocating_copy_is_read(tmp_path: Path) -> None:
     """``state_2`` was written by the first version that relocates shards, and includes full disks and a relocation."""
-    with tarfile.open(Path(__file__).parent / "fixtures" / "state_2.tar.gz") as archive:
-        archive.extractall(tmp_path, filter="data")
+    unpack(Path(__file__).parent / "fixtures" / "state_2.tar.gz", tmp_path)
     log = StateLog(tmp_path / "_state", cluster_name=None)
     state = log.state
     log.close()
@@ -348,8 +346,7 @@ def test_a_state_with_a_relocating_copy_is_read(tmp_path: Path) -> None:
 
 def test_a_state_with_users_is_read(tmp_path: Path) -> None:
     """``state_3`` was written by the first version that has users."""
-    with tarfile.open(Path(__file__).parent / "fixtures" / "state_3.tar.gz") as archive:
-        archive.extractall(tmp_path, filter="data")
+    unpack(Path(__file__).parent / "fixtures" / "state_3.tar.gz", tmp_path)
     log = StateLog(tmp_path / "_state", cluster_name=None)
     state = log.state
     log.close()
@@ -366,8 +363,7 @@ def test_a_state_with_users_is_read(tmp_path: Path) -> None:
 
 def test_a_state_with_partitions_is_read(tmp_path: Path) -> None:
     """``state_4`` was written by the first version that has partitions, as diffs against a state without any."""
-    with tarfile.open(Path(__file__).parent / "fixtures" / "state_4.tar.gz") as archive:
-        archive.extractall(tmp_path, filter="data")
+    unpack(Path(__file__).parent / "fixtures" / "state_4.tar.gz", tmp_path)
     log = StateLog(tmp_path / "_state", cluster_name=None)
     state = log.state
     log.close()
