@@ -18,9 +18,9 @@ from msgspec.structs import replace
 
 from cratepy import limits
 from cratepy.errors import OutcomeUnknown, PeerUnavailable, RequestTimeout
+from cratepy.execution.column_values import evaluate_constants
 from cratepy.execution.distributed.messages import KILL, Killed, KillJobs
 from cratepy.execution.results import Result
-from cratepy.execution.writes.rows.values import evaluate_constants
 from cratepy.model.plan.plans import CompiledStatement, CopyFromPlan, StatementContext
 
 if TYPE_CHECKING:

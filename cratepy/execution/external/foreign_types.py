@@ -15,7 +15,7 @@ from typing import Any, Final
 import pyarrow as pa
 
 from cratepy.errors import CrateError
-from cratepy.execution.writes.rows.values import column_of_raw_values
+from cratepy.execution.column_values import column_of_raw_values
 from cratepy.model.catalog.names import quoted_name
 from cratepy.model.plan.external import ForeignQuery
 from cratepy.protocols.postgres.binary import binary_encoder

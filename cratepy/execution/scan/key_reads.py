@@ -14,11 +14,11 @@ from typing import Any, Final
 from cratepy import limits
 from cratepy.cluster.service import ClusterService
 from cratepy.errors import CrateError, RelationUnknown
+from cratepy.execution.column_values import all_exact, evaluate_constants
 from cratepy.execution.engine.engine import Engine
 from cratepy.execution.local_operators import run_operators
 from cratepy.execution.rows.executor import RowInput, try_run_in_python
 from cratepy.execution.scan.row_reader import Row, RowReader
-from cratepy.execution.writes.rows.values import all_exact, evaluate_constants
 from cratepy.future import Future
 from cratepy.model.catalog.schema import TableDefinition
 from cratepy.model.catalog.subcolumns import get_key_column

@@ -26,7 +26,7 @@ from itertools import pairwise
 from typing import Any, Final
 
 from cratepy.errors import CrateError
-from cratepy.execution.writes.rows.values import evaluate_constants
+from cratepy.execution.column_values import evaluate_constants
 from cratepy.functions.time_buckets import as_time_bucket
 from cratepy.functions.volatility import is_volatile
 from cratepy.model.plan.expressions import Call, Cast, Column, Expression, InList, Literal, Parameter, operands

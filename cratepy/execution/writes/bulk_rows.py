@@ -13,19 +13,19 @@ import numpy as np
 import pyarrow as pa
 
 from cratepy.errors import CrateError, SQLParseError
-from cratepy.execution.engine.engine import Engine
-from cratepy.execution.writes.rows.inferred_types import raw_targets, raw_values
-from cratepy.execution.writes.rows.known_objects import KnownObjects, holds_objects
-from cratepy.execution.writes.rows.layout import TableLayout
-from cratepy.execution.writes.rows.row_block import TargetValues
-from cratepy.execution.writes.rows.row_expressions import evaluate, parameter_column_id, with_columns_for_parameters
-from cratepy.execution.writes.rows.values import (
+from cratepy.execution.column_values import (
     all_exact,
     column_of_raw_values,
     column_of_values,
     evaluate_constants,
     to_storage_array,
 )
+from cratepy.execution.engine.engine import Engine
+from cratepy.execution.writes.rows.inferred_types import raw_targets, raw_values
+from cratepy.execution.writes.rows.known_objects import KnownObjects, holds_objects
+from cratepy.execution.writes.rows.layout import TableLayout
+from cratepy.execution.writes.rows.row_block import TargetValues
+from cratepy.execution.writes.rows.row_expressions import evaluate, parameter_column_id, with_columns_for_parameters
 from cratepy.functions.exact_values import raw_value
 from cratepy.functions.volatility import is_volatile
 from cratepy.model.plan.expressions import Cast, Expression, Literal, Parameter

@@ -10,9 +10,9 @@ from dataclasses import field
 import pyarrow as pa
 
 from cratepy import limits
+from cratepy.execution.column_values import to_storage_array
 from cratepy.execution.writes.returning import WrittenRows
 from cratepy.execution.writes.rows.layout import TableLayout
-from cratepy.execution.writes.rows.values import to_storage_array
 from cratepy.execution.writes.updater import ReadRows
 from cratepy.model.catalog.schema import ColumnDefinition
 from cratepy.model.plan.relations import OutputColumn

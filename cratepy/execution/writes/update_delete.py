@@ -17,6 +17,7 @@ import pyarrow as pa
 from cratepy import limits
 from cratepy.cluster.service import ClusterService
 from cratepy.errors import CrateError, DocumentMissing, UnsupportedFeature, VersionConflict
+from cratepy.execution.column_values import evaluate_constants, to_storage_array
 from cratepy.execution.engine.engine import Engine
 from cratepy.execution.results import UNKNOWN_ROWS, BulkItem, Result
 from cratepy.execution.scan.key_reads import KeyReads
@@ -40,7 +41,6 @@ from cratepy.execution.writes.rows.assignments import is_constant, is_raw_target
 from cratepy.execution.writes.rows.layout import LayoutCache, TableLayout
 from cratepy.execution.writes.rows.program import update_changes
 from cratepy.execution.writes.rows.row_expressions import compute_inline_or_in_thread
-from cratepy.execution.writes.rows.values import evaluate_constants, to_storage_array
 from cratepy.execution.writes.schema_evolution import definition_of
 from cratepy.execution.writes.single_changes import SingleRowChanges, is_by_one_key
 from cratepy.execution.writes.updater import Candidates, ReadRows, UpdateOutcome, Updater

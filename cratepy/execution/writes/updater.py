@@ -29,6 +29,7 @@ import pyarrow as pa
 from cratepy import limits
 from cratepy.cluster.service import ClusterService
 from cratepy.errors import CrateError, OutcomeUnknown, ShardUnavailable, StaleRouting, VersionConflict
+from cratepy.execution.column_values import column_of_values
 from cratepy.execution.engine.engine import Engine
 from cratepy.execution.scan.row_reader import Row, RowReader
 from cratepy.execution.writes.column_changes import column_conflict
@@ -41,7 +42,6 @@ from cratepy.execution.writes.rows.layout import LayoutCache, TableLayout
 from cratepy.execution.writes.rows.program import Changes
 from cratepy.execution.writes.rows.row_block import TargetValues
 from cratepy.execution.writes.rows.row_expressions import compute_inline_or_in_thread, evaluate, referenced_columns
-from cratepy.execution.writes.rows.values import column_of_values
 from cratepy.execution.writes.schema_evolution import SchemaEvolution, definition_of, has_older_nodes
 from cratepy.model.catalog.schema import TableDefinition
 from cratepy.model.catalog.subcolumns import subcolumns_of

@@ -7,7 +7,7 @@ import pyarrow as pa
 import pytest
 
 from cratepy.errors import CrateError
-from cratepy.execution.writes.rows.values import column_of_raw_values
+from cratepy.execution.column_values import column_of_raw_values
 from cratepy.model.plan.parameter_columns import (
     ParameterColumns,
     columns_of_rows,

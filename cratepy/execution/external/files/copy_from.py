@@ -22,6 +22,7 @@ import trio
 from cratepy import limits
 from cratepy.cluster.service import ClusterService
 from cratepy.errors import BadRequest, CrateError, JobKilled
+from cratepy.execution.column_values import evaluate_constants
 from cratepy.execution.external.files.chunks import read_chunks
 from cratepy.execution.external.files.formats.csv_header import match_table_columns
 from cratepy.execution.external.files.formats.csv_rows import CsvParseState, parse_csv
@@ -39,7 +40,6 @@ from cratepy.execution.results import Result
 from cratepy.execution.writes.block_writer import BlockOutcome, BlockWriter
 from cratepy.execution.writes.rows.layout import TableLayout, make_layout
 from cratepy.execution.writes.rows.program import insert_program
-from cratepy.execution.writes.rows.values import evaluate_constants
 from cratepy.execution.writes.schema_evolution import definition_of, submit_inferred_columns
 from cratepy.model.catalog.schema import TableDefinition
 from cratepy.model.plan.plans import CopyFromPlan, StatementContext

@@ -17,6 +17,7 @@ import pyarrow as pa
 from cratepy import limits
 from cratepy.errors import ColumnUnknown, CrateError
 from cratepy.execution.batches import batch_of
+from cratepy.execution.column_values import column_of_raw_values, column_of_values, convert_raw
 from cratepy.execution.engine.inputs import FileChunks, ParquetFiles
 from cratepy.execution.engine.parquet import decoded_type
 from cratepy.execution.external.files.chunks import open_parquet, open_source_file, read_chunks
@@ -35,7 +36,6 @@ from cratepy.execution.external.files.values.guessed_columns import fit_to_infer
 from cratepy.execution.file_reports import FileReport
 from cratepy.execution.scan.pruning import column_ranges
 from cratepy.execution.writes.rows.layout import TableLayout, make_layout
-from cratepy.execution.writes.rows.values import column_of_raw_values, column_of_values, convert_raw
 from cratepy.model.catalog.guessed_types import mark_as_guessed
 from cratepy.model.catalog.names import RelationName, quoted_name
 from cratepy.model.catalog.schema import ColumnDefinition, TableDefinition

@@ -14,6 +14,7 @@ from typing import Any, Final
 import pyarrow as pa
 
 from cratepy.errors import BadRequest, CrateError
+from cratepy.execution.column_values import column_of_values
 from cratepy.execution.engine.engine import Engine
 from cratepy.execution.writes.column_changes import reject_truncated_fractions
 from cratepy.execution.writes.rows.coercion import coerce_column
@@ -24,7 +25,6 @@ from cratepy.execution.writes.rows.program import Changes
 from cratepy.execution.writes.rows.row_block import RowBlock, TargetValues
 from cratepy.execution.writes.rows.row_expressions import evaluate
 from cratepy.execution.writes.rows.steps import add_generated, check_columns, run_checks
-from cratepy.execution.writes.rows.values import column_of_values
 from cratepy.functions.exact_values import raw_value
 from cratepy.model.catalog.guessed_types import is_guessed_at, takes_raw_values, types_by_keys
 from cratepy.model.plan.expressions import Cast, Column, Expression, Literal, Parameter, SubqueryValue

@@ -13,11 +13,11 @@ from typing import Any
 import pyarrow as pa
 
 from cratepy.errors import ColumnUnknown, InvalidColumnName
+from cratepy.execution.column_values import column_of_raw_values, column_of_values, to_storage_array
 from cratepy.execution.writes.rows.inferred_types import InferredTypeTracker, convert_inferred_column, raw_values
 from cratepy.execution.writes.rows.known_objects import FittedObjects, holds_objects
 from cratepy.execution.writes.rows.objects import fit_objects, guess_type
 from cratepy.execution.writes.rows.row_block import RowBlock, TargetValues, encode_json_column
-from cratepy.execution.writes.rows.values import column_of_raw_values, column_of_values, to_storage_array
 from cratepy.model.catalog.names import check_column_name
 from cratepy.model.catalog.schema import SYSTEM_COLUMNS, ColumnDefinition, too_many_columns
 from cratepy.types.arrow import from_arrow

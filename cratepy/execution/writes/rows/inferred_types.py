@@ -14,15 +14,15 @@ from typing import Any, Final
 import pyarrow as pa
 
 from cratepy.errors import ConversionError, CrateError
-from cratepy.execution.writes.rows.layout import TableLayout
-from cratepy.execution.writes.rows.row_block import RowBlock, TargetValues
-from cratepy.execution.writes.rows.values import (
+from cratepy.execution.column_values import (
     ValueConverter,
     all_exact,
     column_of_values,
     evaluate_constants,
     value_converter,
 )
+from cratepy.execution.writes.rows.layout import TableLayout
+from cratepy.execution.writes.rows.row_block import RowBlock, TargetValues
 from cratepy.functions.exact_values import (
     EXACT_INTEGER_MAX,
     NeedsDouble,

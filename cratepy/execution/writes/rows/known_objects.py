@@ -18,7 +18,7 @@ import msgspec
 
 from cratepy import limits
 from cratepy.errors import CrateError
-from cratepy.execution.writes.rows.values import ValueConverter, convert_raw
+from cratepy.execution.column_values import ValueConverter, convert_raw
 from cratepy.functions.exact_values import EXACT_INTEGER_MAX
 from cratepy.model.catalog.guessed_types import declared_type, types_by_keys
 from cratepy.model.catalog.schema import ColumnDefinition, Keys

@@ -20,10 +20,10 @@ import msgspec
 
 from cratepy import limits
 from cratepy.errors import BadRequest, ConversionError, CrateError, InvalidColumnName, SQLParseError
+from cratepy.execution.column_values import convert_raw
 from cratepy.execution.writes.rows.inferred_types import InferredTypeTracker
 from cratepy.execution.writes.rows.known_objects import KnownObjects, holds_objects
 from cratepy.execution.writes.rows.row_block import RowBlock
-from cratepy.execution.writes.rows.values import convert_raw
 from cratepy.functions.exact_values import ValueChanged, changed_value_error, keep_value
 from cratepy.functions.scalar.operators import array_depth
 from cratepy.functions.stored_keys import read_stored_value

@@ -18,6 +18,7 @@ import pyarrow as pa
 
 from cratepy import limits
 from cratepy.errors import CrateError, VersionConflict
+from cratepy.execution.column_values import ValueConverter, convert_raw, exact_types
 from cratepy.execution.engine.constants import compute_constants
 from cratepy.execution.engine.engine import Engine
 from cratepy.execution.writes.column_changes import find_column_conflict, has_widened, reject_truncated_fractions
@@ -44,7 +45,6 @@ from cratepy.execution.writes.rows.steps import (
     required_positions,
     run_checks,
 )
-from cratepy.execution.writes.rows.values import ValueConverter, convert_raw, exact_types
 from cratepy.functions.evaluate import evaluate_expression
 from cratepy.functions.exact_values import raw_value
 from cratepy.model.catalog.names import RelationName

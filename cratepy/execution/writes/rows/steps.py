@@ -5,7 +5,7 @@
 The single-row form of a step either does the same as the columnar form or raises, which sends the row to the columnar
 path. Only the columnar form produces error messages. Single-row forms are compiled once per plan and table version, and
 None means that the step needs the columnar path. Ids are computed in :mod:`~cratepy.execution.writes.rows.identity`,
-and lengths are checked in :mod:`~cratepy.execution.writes.rows.lengths`.
+and lengths are checked in :mod:`~cratepy.execution.value_lengths`.
 """
 
 from __future__ import annotations
@@ -17,19 +17,19 @@ import numpy as np
 import pyarrow as pa
 
 from cratepy.errors import CheckViolation, CrateError, NotNullViolation, NotUtf8, SQLParseError
-from cratepy.execution.engine.engine import Engine
-from cratepy.execution.writes.rows.identity import key_column
-from cratepy.execution.writes.rows.layout import TableLayout
-from cratepy.execution.writes.rows.lengths import enforce_length, has_length_limit
-from cratepy.execution.writes.rows.row_block import RowBlock, encode_json_column
-from cratepy.execution.writes.rows.row_expressions import evaluate, is_deterministic
-from cratepy.execution.writes.rows.values import (
+from cratepy.execution.column_values import (
     column_of_raw_values,
     column_of_values,
     evaluate_constants,
     to_storage_array,
     value_converter,
 )
+from cratepy.execution.engine.engine import Engine
+from cratepy.execution.value_lengths import enforce_length, has_length_limit
+from cratepy.execution.writes.rows.identity import key_column
+from cratepy.execution.writes.rows.layout import TableLayout
+from cratepy.execution.writes.rows.row_block import RowBlock, encode_json_column
+from cratepy.execution.writes.rows.row_expressions import evaluate, is_deterministic
 from cratepy.functions.evaluate import evaluate_expression
 from cratepy.functions.scalar.json_documents import to_document
 from cratepy.model.catalog.schema import ColumnDefinition

@@ -7,7 +7,7 @@ import pytest
 
 from cratepy import limits
 from cratepy.errors import BadRequest, CrateError
-from cratepy.execution.writes.rows.lengths import enforce_length
+from cratepy.execution.value_lengths import enforce_length
 from cratepy.model.catalog.schema import ColumnDefinition
 from cratepy.types.data_types import TEXT
 

@@ -10,12 +10,12 @@ import pyarrow as pa
 import pytest
 
 from cratepy.errors import CrateError
+from cratepy.execution.column_values import column_of_raw_values, convert_raw, exact_types, value_converter
+from cratepy.execution.value_lengths import enforce_length, has_length_limit
 from cratepy.execution.writes.rows.identity import make_row_id_function, set_ids
 from cratepy.execution.writes.rows.layout import make_layout
-from cratepy.execution.writes.rows.lengths import enforce_length, has_length_limit
 from cratepy.execution.writes.rows.objects import fit_objects
 from cratepy.execution.writes.rows.row_block import RowBlock
-from cratepy.execution.writes.rows.values import column_of_raw_values, convert_raw, exact_types, value_converter
 from cratepy.limits import WRITE_ARRAY_IDS_ROWS
 from cratepy.types.arrow import from_arrow, to_arrow
 from cratepy.types.data_types import (

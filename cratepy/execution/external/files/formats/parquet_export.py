@@ -15,7 +15,7 @@ from uuid import UUID
 import pyarrow as pa
 
 from cratepy.errors import ConversionError, UnsupportedFeature
-from cratepy.execution.writes.rows.values import convert_raw
+from cratepy.execution.column_values import convert_raw
 from cratepy.model.plan.relations import OutputColumn
 from cratepy.types.arrow import JSON_KINDS, from_arrow, is_text, stored_type
 from cratepy.types.canonical_strings import bytea_bytes, document_text, time_micros

@@ -16,10 +16,10 @@ from typing import Any, Final
 import pyarrow as pa
 
 from cratepy.errors import ConversionError, CrateError, InvalidColumnName
+from cratepy.execution.column_values import to_storage_array
 from cratepy.execution.external.files.formats.parquet_values import CONTROL_CHARACTER, ParquetValueStats, is_binary
 from cratepy.execution.external.files.formats.parsed_block import ParsedBlock, UnknownNames, check_new_columns
 from cratepy.execution.writes.rows.layout import TableLayout
-from cratepy.execution.writes.rows.values import to_storage_array
 from cratepy.model.catalog.guessed_types import is_guessed_at
 from cratepy.model.catalog.names import check_key_name
 from cratepy.model.catalog.schema import ColumnDefinition, Keys

@@ -15,6 +15,7 @@ import msgspec
 import pyarrow as pa
 
 from cratepy.errors import ConversionError, CrateError
+from cratepy.execution.column_values import cast_string_array, convert_raw
 from cratepy.execution.external.files.formats.parsed_block import ParsedBlock
 from cratepy.execution.external.files.options import CopyOptions
 from cratepy.execution.external.files.values.dates import (
@@ -28,7 +29,6 @@ from cratepy.execution.external.files.values.dates import (
 from cratepy.execution.external.files.values.guessed_columns import cast_losslessly, convert_cell_losslessly
 from cratepy.execution.external.files.values.numbers import make_number_normalizer, number_hint
 from cratepy.execution.writes.rows.layout import TableLayout
-from cratepy.execution.writes.rows.values import cast_string_array, convert_raw
 from cratepy.functions.exact_values import ValueChanged, changed_value_error
 from cratepy.model.catalog.schema import ColumnDefinition
 from cratepy.types import lazy_compute as pc

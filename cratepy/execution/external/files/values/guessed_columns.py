@@ -17,13 +17,13 @@ import numpy as np
 import pyarrow as pa
 
 from cratepy.errors import ConversionError
+from cratepy.execution.column_values import cast_string_array, convert_raw
 from cratepy.execution.external.files.formats.long_numbers import EXACT_JSON, loses_digits, text_buffers
 from cratepy.execution.external.files.formats.parquet_rows import column_type
 from cratepy.execution.external.files.formats.parsed_block import ParsedBlock
 from cratepy.execution.external.files.values.dates import first_is_integer
 from cratepy.execution.external.files.values.json_types import group_by_key
 from cratepy.execution.writes.rows.layout import TableLayout
-from cratepy.execution.writes.rows.values import cast_string_array, convert_raw
 from cratepy.functions.exact_values import (
     EXACT_INTEGER_MAX,
     NeedsDouble,

@@ -9,9 +9,9 @@ from decimal import Decimal
 from typing import Any, Final
 
 from cratepy import limits
+from cratepy.execution.column_values import raw_type
 from cratepy.execution.external.files.formats.long_numbers import UNBOUNDED, Digits
 from cratepy.execution.external.files.formats.parquet_rows import is_valid_key_name
-from cratepy.execution.writes.rows.values import raw_type
 from cratepy.functions.exact_values import EXACT_INTEGER_MAX
 from cratepy.model.catalog.schema import Keys
 from cratepy.types.cast_rules import stored_common_type

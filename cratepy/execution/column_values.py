@@ -21,7 +21,7 @@ import pyarrow as pa
 
 from cratepy.errors import ConversionError, CrateError, ValueConversionError
 from cratepy.execution.engine.constants import compute_constants
-from cratepy.execution.writes.rows.lengths import make_character_padder, make_text_checker
+from cratepy.execution.value_lengths import make_character_padder, make_text_checker
 from cratepy.model.catalog.oids import SYSTEM_RELATIONS
 from cratepy.model.plan.expressions import Expression, Parameter
 from cratepy.model.plan.parameter_columns import ParameterColumn
@@ -114,7 +114,7 @@ def all_exact(values: Sequence[Any], kind: TypeKind) -> bool:
 def convert_raw(value: Any, data_type: DataType) -> Any:
     """Convert a raw value (from a parameter, a file or an object) to a SQL value of the type. Raises ConversionError.
 
-    The lengths of string types are not checked here; see :mod:`~cratepy.execution.writes.rows.lengths`.
+    The lengths of string types are not checked here; see :mod:`~cratepy.execution.value_lengths`.
     """
     if value is None:
         return None

@@ -7,7 +7,7 @@ import pytest
 from hypothesis import example, given, settings
 from hypothesis import strategies as st
 
-from cratepy.execution.writes.rows.values import cast_string_array
+from cratepy.execution.column_values import cast_string_array
 from cratepy.types.data_types import TIMESTAMP, TIMESTAMPTZ, DataType
 from cratepy.types.parsing import Unparsable, parse_timestamp
 from tests.types.samples import LOOK_ALIKES, WRITTEN
