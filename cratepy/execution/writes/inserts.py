@@ -31,11 +31,11 @@ from cratepy.execution.writes.block_writer import (
     first_error,
 )
 from cratepy.execution.writes.bulk_rows import bulk_columns
-from cratepy.execution.writes.column_changes import restart_if_widened
 from cratepy.execution.writes.in_order import skip_rows_after_failure
 from cratepy.execution.writes.returning import WrittenRows, returning_result
 from cratepy.execution.writes.routing.pending import PendingWrite, try_single_row_write
 from cratepy.execution.writes.routing.router import WriteRouter
+from cratepy.execution.writes.rows.column_changes import restart_if_widened
 from cratepy.execution.writes.rows.inferred_types import raw_targets, target_values
 from cratepy.execution.writes.rows.layout import LayoutCache, TableLayout
 from cratepy.execution.writes.rows.program import RowProgramCache, compile_row_insert, insert_program

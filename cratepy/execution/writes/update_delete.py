@@ -24,7 +24,6 @@ from cratepy.execution.scan.key_reads import KeyReads
 from cratepy.execution.scan.row_reader import RowReader
 from cratepy.execution.writes.block_writer import first_error
 from cratepy.execution.writes.bulk_rows import bulk_values
-from cratepy.execution.writes.column_changes import restart_if_widened
 from cratepy.execution.writes.found_rows import (
     BatchSizer,
     FoundRows,
@@ -38,6 +37,7 @@ from cratepy.execution.writes.routing.pending import PendingWrite, try_single_ro
 from cratepy.execution.writes.routing.router import WriteRouter
 from cratepy.execution.writes.routing.shard_batches import RowWrites
 from cratepy.execution.writes.rows.assignments import is_constant, is_raw_target
+from cratepy.execution.writes.rows.column_changes import restart_if_widened
 from cratepy.execution.writes.rows.layout import LayoutCache, TableLayout
 from cratepy.execution.writes.rows.program import update_changes
 from cratepy.execution.writes.rows.row_expressions import compute_inline_or_in_thread

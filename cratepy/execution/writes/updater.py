@@ -32,12 +32,12 @@ from cratepy.errors import CrateError, OutcomeUnknown, ShardUnavailable, StaleRo
 from cratepy.execution.column_values import column_of_values
 from cratepy.execution.engine.engine import Engine
 from cratepy.execution.scan.row_reader import Row, RowReader
-from cratepy.execution.writes.column_changes import column_conflict
 from cratepy.execution.writes.object_conflicts import ConflictCounts
 from cratepy.execution.writes.returning import WrittenRows
 from cratepy.execution.writes.routing.router import WriteRouter
 from cratepy.execution.writes.routing.shard_batches import RowWrites
 from cratepy.execution.writes.rows.assignments import apply_changes
+from cratepy.execution.writes.rows.column_changes import column_conflict
 from cratepy.execution.writes.rows.layout import LayoutCache, TableLayout
 from cratepy.execution.writes.rows.program import Changes
 from cratepy.execution.writes.rows.row_block import TargetValues

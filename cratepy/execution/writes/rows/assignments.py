@@ -16,8 +16,8 @@ import pyarrow as pa
 from cratepy.errors import BadRequest, CrateError
 from cratepy.execution.column_values import column_of_values
 from cratepy.execution.engine.engine import Engine
-from cratepy.execution.writes.column_changes import reject_truncated_fractions
 from cratepy.execution.writes.rows.coercion import coerce_column
+from cratepy.execution.writes.rows.column_changes import reject_truncated_fractions
 from cratepy.execution.writes.rows.inferred_types import target_values
 from cratepy.execution.writes.rows.known_objects import holds_objects
 from cratepy.execution.writes.rows.layout import TableLayout

@@ -21,7 +21,7 @@ from cratepy.errors import CrateError, VersionConflict
 from cratepy.execution.column_values import ValueConverter, convert_raw, exact_types
 from cratepy.execution.engine.constants import compute_constants
 from cratepy.execution.engine.engine import Engine
-from cratepy.execution.writes.column_changes import find_column_conflict, has_widened, reject_truncated_fractions
+from cratepy.execution.writes.rows.column_changes import find_column_conflict, has_widened, reject_truncated_fractions
 from cratepy.execution.writes.rows.identity import (
     TakeIds,
     make_row_id_function,
