@@ -16,14 +16,10 @@ from typing import Any, Final, Protocol
 import pyarrow as pa
 
 from cratepy.errors import NumericOverflow
-from cratepy.types import canonical_strings
 from cratepy.types.data_types import DataType, TypeKind, decimal_digits
 from cratepy.types.definition import JSON_STRING
 from cratepy.types.registry import DEFINITIONS
 from cratepy.types.sortable_numbers import decode_sortable, encode_sortable
-from cratepy.types.temporal import (
-    TICKS_PER_DAY,
-)
 
 #: Wider decimals take 256 bits.
 DECIMAL128_DIGITS_MAX: Final = 38
@@ -185,8 +181,3 @@ def decimal_text(value: decimal.Decimal, data_type: DataType) -> str:
     if data_type.precision is None and "." in text:
         text = text.rstrip("0").rstrip(".")
     return "0" if text in ("-0", "") else text
-
-
-MS_PER_DAY = TICKS_PER_DAY  # The former name, until its last importers are changed.
-
-json_text, spell_non_finite = canonical_strings.json_text, canonical_strings.spell_non_finite  # Former names too.

@@ -24,9 +24,8 @@ object:
 from __future__ import annotations
 
 import enum
-import importlib
 from collections.abc import Iterable
-from typing import Any, Final
+from typing import Final
 
 import msgspec
 
@@ -327,12 +326,3 @@ def varchar(length: int) -> DataType:
 
 def object_of(fields: tuple[Field, ...], policy: str = "dynamic") -> DataType:
     return DataType(TypeKind.OBJECT, fields=fields, policy=policy)
-
-
-def __getattr__(name: str) -> Any:
-    """Forward the names that have moved, until their last importers are changed."""
-    if name in ("common_type", "stored_common_type"):
-        return getattr(importlib.import_module("cratepy.types.cast_rules"), name)
-    if name in ("TYPE_NAMES", "ORDERED_AS_TEXT", "type_oid", "http_type_id", "TYPE_FACTS"):
-        return getattr(importlib.import_module("cratepy.types.registry"), name.replace("TYPE_FACTS", "DEFINITIONS"))
-    raise AttributeError(name)

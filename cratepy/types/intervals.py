@@ -83,6 +83,3 @@ def age(left: int, right: int) -> Interval:
         months -= 1
     rest = left - add_to_timestamp(right, [months, 0, 0])
     return make_interval(months, 0, rest)
-
-
-DAY_MS = TICKS_PER_DAY  # The former name, until its last importers are changed.

@@ -7,7 +7,6 @@ from __future__ import annotations
 
 import decimal
 import functools
-import importlib
 import math
 import struct
 from collections.abc import Iterable
@@ -121,13 +120,3 @@ def json_sort_key(value: Any) -> Any:
     if isinstance(value, int | decimal.Decimal):
         return ("number", value)
     return ("null", 0) if value is None else ("text", value)
-
-
-DAY_MS = TICKS_PER_DAY  # The former name, until its last importers are changed.
-
-
-def __getattr__(name: str) -> Any:
-    """Forward the name that has moved, until its last importers are changed."""
-    if name == "order_key":
-        return importlib.import_module("cratepy.types.ordering").order_key
-    raise AttributeError(name)

@@ -18,6 +18,7 @@ from cratepy.errors import RequestError, SQLParseError
 from cratepy.functions.exact_values import has_large_integer
 from cratepy.protocols.http import json_numbers
 from cratepy.records import dataclass
+from cratepy.types.cast_rules import common_type
 from cratepy.types.data_types import (
     BIGINT,
     BOOLEAN,
@@ -30,7 +31,6 @@ from cratepy.types.data_types import (
     DataType,
     array_of,
     bounded_numeric,
-    common_type,
 )
 from cratepy.types.memory_checks import nested_too_deeply, reserve_for_parsing
 

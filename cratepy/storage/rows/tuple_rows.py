@@ -16,8 +16,8 @@ import pyarrow as pa
 
 from cratepy.records import dataclass
 from cratepy.storage.rows.cells import CellReader, read_null
-from cratepy.types.arrow import MS_PER_DAY
 from cratepy.types.data_types import DataType, TypeKind
+from cratepy.types.temporal import TICKS_PER_DAY
 
 #: The estimated memory overhead of a value, in addition to its size in the translog.
 VALUE_BYTES: Final = 60
@@ -81,7 +81,7 @@ def _decode_object(text: bytes | None) -> Any:
 def _to_storage_values(values: Sequence[Any], stored: pa.DataType) -> Sequence[Any]:
     """Convert SQL values to what Arrow's constructor expects for the storage type. See :mod:`cratepy.types.arrow`."""
     if pa.types.is_date32(stored):
-        return [None if value is None else value // MS_PER_DAY for value in values]
+        return [None if value is None else value // TICKS_PER_DAY for value in values]
     if pa.types.is_decimal(stored):
         return [None if value is None else decimal.Decimal(value) for value in values]
     return values

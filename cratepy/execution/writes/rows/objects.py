@@ -31,7 +31,8 @@ from cratepy.model.catalog.kept_conflicts import keeps_conflicts
 from cratepy.model.catalog.names import check_key_name
 from cratepy.model.catalog.schema import Keys, too_many_columns
 from cratepy.records import dataclass
-from cratepy.types.arrow import spell_non_finite
+from cratepy.types.canonical_strings import spell_non_finite
+from cratepy.types.cast_rules import stored_common_type
 from cratepy.types.casts import cast_json_value, format_for_message
 from cratepy.types.data_types import (
     BIGINT,
@@ -47,7 +48,6 @@ from cratepy.types.data_types import (
     innermost,
     is_undetermined,
     numeric,
-    stored_common_type,
 )
 
 _NEW_TYPES: Final[dict[type, DataType]] = {int: BIGINT, float: DOUBLE, Decimal: DOUBLE, str: TEXT, bool: BOOLEAN}

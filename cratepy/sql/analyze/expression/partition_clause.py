@@ -18,24 +18,11 @@ from cratepy.sql.analyze.expression.coercion import cast_to
 from cratepy.sql.analyze.expression.expressions import ExpressionAnalyzer
 from cratepy.sql.analyze.query.scope import Scope
 from cratepy.sql.parse import statement_tree, tree
-from cratepy.types.data_types import DataType
+from cratepy.types.data_types import CHARACTER_KINDS, DATETIME_KINDS, NUMERIC_KINDS, DataType, TypeKind
 from cratepy.types.registry import ORDERED_AS_TEXT
 
 #: The types that a partition column may have: those whose values have exactly one string form.
-_PARTITION_KINDS = frozenset(
-    {
-        *("boolean", "byte", "smallint", "integer", "bigint", "real", "double precision", "numeric"),
-        *(
-            "text",
-            "character",
-            "ip",
-            *ORDERED_AS_TEXT,
-            "timestamp with time zone",
-            "timestamp without time zone",
-            "date",
-        ),
-    }
-)
+_PARTITION_KINDS = NUMERIC_KINDS | CHARACTER_KINDS | DATETIME_KINDS | ORDERED_AS_TEXT | {TypeKind.BOOLEAN, TypeKind.IP}
 
 
 def check_partition_column(definition: TableDefinition, name: str, kind: DataType) -> None:

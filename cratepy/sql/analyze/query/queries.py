@@ -32,10 +32,26 @@ from cratepy.sql.analyze.query.from_clause import empty_row, with_applies
 from cratepy.sql.analyze.query.materialization import WithReaders
 from cratepy.sql.analyze.query.scope import Scope, WithBinding
 from cratepy.sql.parse import tree
-from cratepy.types.data_types import BIGINT, DataType, TypeKind, unbounded
+from cratepy.types.data_types import (
+    BIGINT,
+    DataType,
+    TypeKind,
+    unbounded,
+)
 
 #: Types that have no order.
-UNORDERED_KINDS = frozenset({"array", "object", "geo_point", "geo_shape", "float_vector", "json", "jsonb", "record"})
+UNORDERED_KINDS = frozenset(
+    {
+        TypeKind.ARRAY,
+        TypeKind.OBJECT,
+        TypeKind.GEO_POINT,
+        TypeKind.GEO_SHAPE,
+        TypeKind.FLOAT_VECTOR,
+        TypeKind.JSON,
+        TypeKind.JSONB,
+        TypeKind.RECORD,
+    }
+)
 
 
 @dataclass(frozen=True, slots=True)
