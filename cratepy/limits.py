@@ -327,6 +327,9 @@ EXCHANGE_FILE_BYTES_MAX: Final = 64 * 1024 * MIB
 PHASE_VALUES_HERE_MAX: Final = 32
 #: A fragment that can touch at most this many rows is run in one go on a worker thread instead of as a stream.
 SMALL_FRAGMENT_ROWS_MAX: Final = 131_072
+#: Up to this many rows are grouped with NumPy, and up to the second number are sorted, faster than the engine starts.
+ARRAY_EXECUTOR_ROWS_MAX: Final = 65_536
+ARRAY_EXECUTOR_SORTED_ROWS_MAX: Final = 8_192
 
 #: Segments with fewer rows have no vector index and are searched by brute force.
 VECTOR_INDEX_ROWS_MIN: Final = 16_384

@@ -136,6 +136,20 @@ def batch_of(schema: pa.Schema, columns: Sequence[pa.Array], rows: int) -> pa.Re
     return pa.RecordBatch.from_struct_array(pa.StructArray.from_buffers(pa.struct([]), rows, [None]))
 
 
+def distinct_values(values: pa.Array) -> tuple[pa.Array, np.ndarray]:
+    """Return the distinct values, including NULL, and each input value's index among them.
+
+    Floats are equal if their bits are equal.
+    """
+    kind = values.type
+    plain = values.cast(pa.large_string()) if kind == pa.string_view() else values
+    if pa.types.is_floating(kind):
+        plain = values.view(pa.int64() if kind == pa.float64() else pa.int32())
+    encoded = plain.dictionary_encode(null_encoding="encode")
+    distinct = encoded.dictionary.view(kind) if pa.types.is_floating(kind) else encoded.dictionary.cast(kind)
+    return distinct, encoded.indices.to_numpy()
+
+
 def batch_of_rows(rows: Sequence[Sequence[Any]], columns: tuple[OutputColumn, ...]) -> pa.RecordBatch:
     """Build a batch from rows of SQL values. Meant for few rows: it takes about a microsecond per value."""
     arrays = [to_arrow([row[i] for row in rows], column.type) for i, column in enumerate(columns)]

@@ -1,9 +1,10 @@
 """Runs operators over local rows, choosing the executor by the number of rows.
 
-A few rows are computed in Python, in microseconds. More rows use a single engine call, and unbounded work uses an
-engine stream. A stream costs half a millisecond more than a call, but a call (DataFusion's ``collect``) cannot be
-cancelled midway, so it is used only when the number of rows has a small upper bound. The bound is derived from the
-operators: joins multiply their inputs, and operators that generate rows (table functions, recursion) are unbounded.
+A few rows are computed in Python, in microseconds, and plain groups and sorts of a small batch with NumPy. More rows
+use a single engine call, and unbounded work uses an engine stream. A stream costs half a millisecond more than a call,
+but a call (DataFusion's ``collect``) cannot be cancelled midway, so it is used only when the number of rows has a small
+upper bound. The bound is derived from the operators: joins multiply their inputs, and operators that generate rows
+(table functions, recursion) are unbounded.
 """
 
 from __future__ import annotations
@@ -17,6 +18,7 @@ import pyarrow as pa
 from cratepy import limits
 from cratepy.execution.batches import reserve_for_rows
 from cratepy.execution.engine.inputs import FragmentInput, with_remaining_scans
+from cratepy.execution.rows.array_executor import can_run_on_arrays, try_run_on_arrays
 from cratepy.execution.rows.executor import VALUES_MAX, Input, RowInput, Rows, rows_of_batch, try_run_in_python
 from cratepy.execution.rows.unnested_arrays import as_unnested_arrays
 from cratepy.model.plan.plans import StatementContext
@@ -97,27 +99,36 @@ async def run_operators(
         if batches is not None:
             return OperatorResult(batches=batches)
     if callable(inputs):
-        relation, given, rows = await workers.compute(_read_and_run, relation, inputs, context)
-    else:
-        rows = try_run_in_python(relation, inputs, context, values_max=inline_values_max)
-        given = [] if rows is not None else _to_engine_inputs(inputs)
-    if rows is not None:
+        relation, result = await workers.compute(_read_and_run, relation, inputs, context)
+    elif (rows := try_run_in_python(relation, inputs, context, values_max=inline_values_max)) is not None:
         return OperatorResult(rows=rows)
-    if may_stream and not fits_single_engine_call(relation, [of_leaf.row_count for of_leaf in given], context):
-        return OperatorResult(inputs=given)
-    return OperatorResult(batches=await engine.run_small(relation, given, context))
+    else:
+        result = OperatorResult(inputs=_to_engine_inputs(inputs))
+        if can_run_on_arrays(relation, result.inputs, context):
+            result = await workers.compute(_run_on_arrays, relation, result.inputs, context)
+    if result.rows is not None or result.batches is not None:
+        return result
+    if may_stream and not fits_single_engine_call(relation, [of_leaf.row_count for of_leaf in result.inputs], context):
+        return result
+    return OperatorResult(batches=await engine.run_small(relation, result.inputs, context))
 
 
 def _read_and_run(
     relation: Relation, read: Callable[[], Sequence[Input]], context: StatementContext
-) -> tuple[Relation, list[FragmentInput], Rows | None]:
-    """Read the inputs and return the operators that remain to be done, with their inputs for the engine or with the
-    result if the inputs are small enough for Python.
-    """
+) -> tuple[Relation, OperatorResult]:
+    """Read the inputs. Return the operators that remain to be done, and their result unless it needs the engine."""
     inputs = read()
     relation = with_remaining_scans(relation, [given for given in inputs if isinstance(given, FragmentInput)])
-    rows = try_run_in_python(relation, inputs, context)
-    return relation, [] if rows is not None else _to_engine_inputs(inputs), rows
+    if (rows := try_run_in_python(relation, inputs, context)) is not None:
+        return relation, OperatorResult(rows=rows)
+    given = _to_engine_inputs(inputs)
+    is_suitable = can_run_on_arrays(relation, given, context)
+    return relation, _run_on_arrays(relation, given, context) if is_suitable else OperatorResult(inputs=given)
+
+
+def _run_on_arrays(relation: Relation, inputs: Sequence[FragmentInput], context: StatementContext) -> OperatorResult:
+    batches = try_run_on_arrays(relation, inputs[0], context)
+    return OperatorResult(inputs=inputs) if batches is None else OperatorResult(batches=batches)
 
 
 def _to_engine_inputs(inputs: Sequence[Input]) -> list[FragmentInput]:

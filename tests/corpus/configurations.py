@@ -33,6 +33,7 @@ READ_STEPS: Final[tuple[Closed, ...]] = (
         AccessPath.ROW_COUNTS,
         AccessPath.CONSTANT_ROWS,
         AccessPath.OBJECT_PARTS,
+        AccessPath.SMALL_BATCHES,
     ),
     (AccessPath.KEY_READS, AccessPath.FEW_ROWS, AccessPath.TOP_K, AccessPath.TABLE_SIZES),
     (
@@ -41,6 +42,7 @@ READ_STEPS: Final[tuple[Closed, ...]] = (
         AccessPath.FEW_ROWS,
         AccessPath.SHORT_FRAGMENTS,
         AccessPath.ROW_SELECTION,
+        AccessPath.SMALL_BATCHES,
         AccessPath.TEXT_INDEX,
     ),
     _ALL,

@@ -86,7 +86,7 @@ class RowInput:
 Input = FragmentInput | RowInput
 
 
-class _Declined(Exception):
+class Declined(Exception):
     """The row executor cannot handle this case. The engine must run it or report the error."""
 
 
@@ -117,7 +117,7 @@ def try_run_in_python(
         return None
     try:
         return call_on_event_loop(_execute, relation, given, context)
-    except (_Declined, BatchTooLarge, TooLargeForEventLoop):
+    except (Declined, BatchTooLarge, TooLargeForEventLoop):
         return None
 
 
@@ -212,7 +212,7 @@ def _needs_rows(relation: Relation) -> bool:
 
 
 def _execute(relation: Relation, given: Input, context: StatementContext) -> Rows:
-    """Execute the relation over the input's rows. Raise _Declined if it needs the engine."""
+    """Execute the relation over the input's rows. Raise Declined if it needs the engine."""
     match relation:
         case Scan() | KeyRead() | SystemScan():
             rows = _rows_of(given)
@@ -228,11 +228,11 @@ def _execute(relation: Relation, given: Input, context: StatementContext) -> Row
         case Sort():
             return _sort_rows(_execute(relation.child, given, context), relation)
         case Limit():
-            return _execute(relation.child, given, context)[_limit_slice(relation, context)]
+            return _execute(relation.child, given, context)[limit_slice(relation, context)]
         case Aggregation():
             return [_aggregate_rows(relation, given, context)]
         case _:
-            raise _Declined
+            raise Declined
 
 
 def _rows_of(given: Input) -> Rows:
@@ -293,19 +293,19 @@ def _sort_rows(rows: Rows, sort: Sort) -> Rows:
     return rows
 
 
-def _limit_slice(limit: Limit, context: StatementContext) -> slice:
-    """Evaluate LIMIT and OFFSET as a slice. Raise _Declined if one is negative."""
+def limit_slice(limit: Limit, context: StatementContext) -> slice:
+    """Evaluate LIMIT and OFFSET as a slice. Raise Declined if one is negative."""
     given = [expression for expression in (limit.offset, limit.count) if expression is not None]
     values = iter(compute_constants(given, context))
     first = 0 if limit.offset is None else next(values) or 0
     count = None if limit.count is None else next(values)
     if first < 0 or (count is not None and count < 0):
-        raise _Declined
+        raise Declined
     return slice(first, None if count is None else first + count)
 
 
 def _aggregate_rows(aggregation: Aggregation, given: Input, context: StatementContext) -> Row:
-    """Compute the single row of an ungrouped aggregation of counts and sums. Raise _Declined if a sum overflows."""
+    """Compute the single row of an ungrouped aggregation of counts and sums. Raise Declined if a sum overflows."""
     if isinstance(given, FragmentInput) and not _needs_rows(aggregation):
         return tuple([given.row_count] * len(aggregation.aggregates))
     rows = _execute(aggregation.child, given, context)
@@ -317,7 +317,7 @@ def _aggregate_rows(aggregation: Aggregation, given: Input, context: StatementCo
                 present = [row[indexes[column.id]] for row in rows if row[indexes[column.id]] is not None]
                 total = sum(present)
                 if not -(2**63) <= total < 2**63:
-                    raise _Declined
+                    raise Declined
                 totals.append(total if present else None)
             case _:
                 totals.append(len(rows))

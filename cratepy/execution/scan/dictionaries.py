@@ -11,6 +11,7 @@ import numpy as np
 import pyarrow as pa
 
 from cratepy import limits
+from cratepy.execution.batches import distinct_values
 from cratepy.execution.scan.block_rows import BlockRows, row_count
 from cratepy.records import dataclass
 from cratepy.storage.segment.dictionary_codes import Codes
@@ -71,20 +72,6 @@ def build_scan_dictionary(
         for codes, end in zip(all_codes, ends, strict=True)
     ]
     return ScanDictionary(pa.concat_arrays(values), all_codes, places)
-
-
-def distinct_values(values: pa.Array) -> tuple[pa.Array, np.ndarray]:
-    """Return the distinct values, including NULL, and each input value's index among them.
-
-    Floats are equal if their bits are equal.
-    """
-    kind = values.type
-    plain = values.cast(pa.large_string()) if kind == pa.string_view() else values
-    if pa.types.is_floating(kind):
-        plain = values.view(pa.int64() if kind == pa.float64() else pa.int32())
-    encoded = plain.dictionary_encode(null_encoding="encode")
-    distinct = encoded.dictionary.view(kind) if pa.types.is_floating(kind) else encoded.dictionary.cast(kind)
-    return distinct, encoded.indices.to_numpy()
 
 
 def _identity_codes(column: pa.Array) -> Codes:

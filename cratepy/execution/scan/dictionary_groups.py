@@ -17,10 +17,10 @@ import msgspec
 import numpy as np
 import pyarrow as pa
 
-from cratepy.execution.batches import batch_bytes, batch_of
+from cratepy.execution.batches import batch_bytes, batch_of, distinct_values
 from cratepy.execution.engine.inputs import FragmentInput
 from cratepy.execution.scan.block_rows import BlockRows
-from cratepy.execution.scan.dictionaries import ScanDictionary, build_scan_dictionary, distinct_values
+from cratepy.execution.scan.dictionaries import ScanDictionary, build_scan_dictionary
 from cratepy.execution.scan.dictionary_filters import may_have_dictionary
 from cratepy.execution.scan.pre_execution import PreExecution, only_column
 from cratepy.model.plan.expressions import Call, Column

@@ -36,6 +36,8 @@ class AccessPath(StrEnum):
     UNNESTED_ARRAYS = "unnested_arrays"
     #: Small inputs are filtered, projected and counted in Python.
     FEW_ROWS = "few_rows"
+    #: Plain groups and sorts of a few thousand rows are computed with NumPy. If closed: by the engine.
+    SMALL_BATCHES = "small_batches"
     #: The engine runs a fragment with a small input in one call. If closed: small inputs take the paths meant for large
     #: ones.
     SHORT_FRAGMENTS = "short_fragments"

@@ -110,6 +110,16 @@ def live_rows(segment: Segment, index: int, deletes: BitMap) -> np.ndarray | Non
     return np.flatnonzero(alive)
 
 
+def to_numpy(array: pa.Array) -> tuple[np.ndarray, np.ndarray | None]:
+    """Return a fixed-width array's values without copying, and a mask of those that are not NULL (None if all are)."""
+    width = array.type.byte_width
+    dtype = f"{'f' if pa.types.is_floating(array.type) else 'i'}{width}"
+    numbers = (
+        np.frombuffer(array.buffers()[1], dtype, len(array), array.offset * width) if array else np.empty(0, dtype)
+    )
+    return numbers, array.is_valid().to_numpy(zero_copy_only=False) if array.null_count else None
+
+
 def take_rows(array: pa.Array, positions: np.ndarray) -> pa.Array:
     """Return the rows at ``positions`` of an array in execution representation."""
     kind = array.type

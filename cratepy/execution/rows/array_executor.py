@@ -1,0 +1,215 @@
+"""Groups, sorts and cuts one small batch with NumPy and Arrow, without starting the engine.
+
+The engine needs about three milliseconds to plan a grouped and sorted query, whatever the number of rows. The few
+thousand rows behind a dashboard's chart take a tenth of that here.
+
+Only the plain cases are computed: ``count``, ``min``, ``max``, ``sum`` and ``avg`` of finite numbers, and keys that are
+numbers, times or strings. Everything else is left to the engine, including every error. The corpus compares both.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Sequence
+from typing import Final
+
+import numpy as np
+import pyarrow as pa
+
+from cratepy import limits
+from cratepy.errors import CrateError
+from cratepy.execution.batches import batch_of, batch_of_rows, distinct_values
+from cratepy.execution.engine.direct_kernels import evaluate_with_kernels
+from cratepy.execution.engine.inputs import FragmentInput
+from cratepy.execution.rows.executor import Declined, limit_slice, try_run_in_python
+from cratepy.model.plan.expressions import Aggregate, Column, Expression, SortKey
+from cratepy.model.plan.plans import StatementContext
+from cratepy.model.plan.relations import (
+    Aggregation,
+    ExchangeInput,
+    Filter,
+    Item,
+    Limit,
+    OutputColumn,
+    Project,
+    Relation,
+    Scan,
+    Sort,
+    output_columns,
+)
+from cratepy.model.settings.access_paths import AccessPath, is_open
+from cratepy.storage.segment.column_cache import take_rows, to_numpy
+from cratepy.types import lazy_compute as pc
+from cratepy.types.arrow import arrow_schema, arrow_type
+from cratepy.types.data_types import INTEGER_KINDS, TypeKind
+
+#: Kinds whose values are equal and ordered exactly as the integers that represent them.
+_WHOLE: Final = INTEGER_KINDS | {TypeKind.TIMESTAMP, TypeKind.TIMESTAMPTZ, TypeKind.DATE}
+_NUMBERS: Final = _WHOLE | {TypeKind.REAL, TypeKind.DOUBLE}
+_GROUPED_KINDS: Final = _WHOLE | {TypeKind.TEXT, TypeKind.BOOLEAN}
+_SORTED_KINDS: Final = _NUMBERS | {TypeKind.TEXT}
+#: Integers are summed as doubles, which is exact up to here.
+_EXACT_SUM_MAX: Final = 2**53
+
+
+def can_run_on_arrays(relation: Relation, inputs: Sequence[FragmentInput], context: StatementContext) -> bool:
+    """Return True if the operators and the size of their input suit this executor. It may still decline the values."""
+    if len(inputs) != 1 or not is_open(AccessPath.SMALL_BATCHES, context.settings):
+        return False
+    if context.is_profiled or not is_open(AccessPath.IN_MEMORY, context.settings):
+        return False  # Only the engine measures its operators, and only the engine spills.
+    (given,) = inputs
+    if given.unread or given.files or not given.columns or given.row_count > limits.ARRAY_EXECUTOR_ROWS_MAX:
+        return False
+    return _is_supported(relation)
+
+
+def _is_supported(relation: Relation) -> bool:
+    match relation:
+        case Scan() | ExchangeInput():
+            return isinstance(relation, ExchangeInput) or relation.filter is None
+        case Aggregation():
+            is_plain = all(key.expression.type.kind in _GROUPED_KINDS for key in relation.keys) and all(
+                _is_plain_aggregate(item.expression) for item in relation.aggregates
+            )
+        case Sort():
+            is_plain = all(key.expression.type.kind in _SORTED_KINDS for key in relation.keys)
+        case Filter() | Project() | Limit():
+            is_plain = True
+        case _:
+            return False
+    return is_plain and _is_supported(relation.child)
+
+
+def _is_plain_aggregate(aggregate: Expression) -> bool:
+    match aggregate:
+        case Aggregate(function, arguments, is_distinct=False, filter=None, order_by=()) if len(arguments) < 2:
+            kinds = (*(argument.type.kind for argument in arguments), aggregate.type.kind)
+        case _:
+            return False
+    if function in ("min", "max"):
+        return kinds[0] in _NUMBERS and kinds[0] == kinds[1]
+    if function in ("sum", "avg"):
+        of_integers = TypeKind.BIGINT if function == "sum" else TypeKind.DOUBLE
+        return kinds == (TypeKind.DOUBLE, TypeKind.DOUBLE) or (kinds[0] in INTEGER_KINDS and kinds[1] == of_integers)
+    return function == "count" and not any(kind in (TypeKind.UNDEFINED, TypeKind.COMPOSITE) for kind in kinds)
+
+
+def try_run_on_arrays(
+    relation: Relation, given: FragmentInput, context: StatementContext
+) -> list[pa.RecordBatch] | None:
+    """Return the result of operators that :func:`can_run_on_arrays` accepts, or None if the engine must run them."""
+    batches = [batch for partition in given.partitions for batch in partition if batch.num_rows]
+    batch = pa.concat_batches(batches) if len(batches) > 1 else (batches or [batch_of_rows([], given.columns)])[0]
+    try:
+        found = _execute(relation, batch, context)
+    except (Declined, CrateError):
+        return None
+    return [found] if found.num_rows else []
+
+
+def _execute(relation: Relation, given: pa.RecordBatch, context: StatementContext) -> pa.RecordBatch:
+    """Return the operator's rows as a batch with columns ``c<id>``. Raise Declined if it needs the engine."""
+    if not isinstance(relation, Aggregation | Sort | Filter | Project | Limit):
+        return given
+    batch = _execute(relation.child, given, context)
+
+    def evaluate(expression: Expression) -> pa.Array:
+        return _evaluate(expression, batch, relation.child, context)
+
+    match relation:
+        case Limit():
+            return batch[limit_slice(relation, context)]
+        case Filter():
+            passing = evaluate(relation.predicate).fill_null(False).to_numpy(zero_copy_only=False)
+            return _take(batch, passing.nonzero()[0])
+        case Sort():
+            if batch.num_rows > limits.ARRAY_EXECUTOR_SORTED_ROWS_MAX:
+                raise Declined
+            keys = [part for key in relation.keys for part in _sort_keys(evaluate(key.expression), key)]
+            return _take(batch, np.lexsort(keys[::-1]))
+        case Project():
+            arrays, rows = [evaluate(item.expression) for item in relation.items], batch.num_rows
+        case Aggregation():
+            keys = [evaluate(item.expression) for item in relation.keys]
+            groups, rows = _number_groups(keys, batch.num_rows)
+            members = np.zeros(rows, np.intp)
+            members[groups] = np.arange(len(groups))
+            arrays = [take_rows(key, members) for key in keys]
+            for item in relation.aggregates:
+                assert isinstance(item.expression, Aggregate)
+                argument = next(map(evaluate, item.expression.arguments), None)
+                arrays.append(_aggregate(item.expression, argument, groups, rows))
+    return batch_of(arrow_schema(output_columns(relation)), arrays, rows)
+
+
+def _evaluate(expression: Expression, batch: pa.RecordBatch, source: Relation, context: StatementContext) -> pa.Array:
+    """Evaluate an expression over the rows of ``source``: by its kernels, or for a few rows in Python."""
+    if isinstance(expression, Column):
+        return batch.column(f"c{expression.id}")
+    item = Item(0, "", expression)
+    if (arrays := evaluate_with_kernels([item], batch, context)) is not None:
+        return arrays[0]
+    columns = output_columns(source)
+    rows = try_run_in_python(Project(ExchangeInput(0, columns), (item,)), [FragmentInput(columns, [[batch]])], context)
+    if rows is None:
+        raise Declined
+    return batch_of_rows(rows, (OutputColumn(0, "", expression.type),)).column(0)
+
+
+def _take(batch: pa.RecordBatch, rows: np.ndarray) -> pa.RecordBatch:
+    return batch_of(batch.schema, [take_rows(column, rows) for column in batch.columns], len(rows))
+
+
+def _sort_keys(values: pa.Array, key: SortKey) -> list[np.ndarray]:
+    """Return arrays, the most significant first, whose ascending order is the order of the key."""
+    is_valid = values.is_valid().to_numpy(zero_copy_only=False) if values.null_count else None
+    if values.type == pa.string_view():
+        numbers = pc.rank(values.cast(pa.large_string()), tiebreaker="dense").to_numpy()
+    else:
+        numbers = to_numpy(values)[0]
+    if is_valid is not None:
+        numbers = np.where(is_valid, numbers, 0)
+    if numbers.dtype.kind == "f" and np.isnan(numbers).any():
+        raise Declined
+    if key.is_descending:
+        numbers = -numbers if numbers.dtype.kind == "f" else ~numbers
+    return [numbers] if is_valid is None else [is_valid if key.nulls_first else ~is_valid, numbers]
+
+
+def _number_groups(keys: Sequence[pa.Array], rows: int) -> tuple[np.ndarray, int]:
+    """Return the number of each row's group, and the number of groups. Without keys there is one, even of no rows."""
+    groups, count = np.zeros(rows, np.intp), 1
+    for key in keys:
+        distinct, codes = distinct_values(key)
+        if count > 1:
+            distinct, codes = distinct_values(pa.array(groups * len(distinct) + codes))
+        groups, count = codes.astype(np.intp), len(distinct)
+    return groups, count
+
+
+def _aggregate(aggregate: Aggregate, argument: pa.Array | None, groups: np.ndarray, count: int) -> pa.Array:
+    """Compute an aggregate for each of ``count`` groups. Raise Declined for values that need special care."""
+    is_valid = None
+    if argument is not None and argument.null_count:
+        is_valid = argument.is_valid().to_numpy(zero_copy_only=False)
+        groups = groups[is_valid]
+    sizes = np.bincount(groups, minlength=count)
+    if argument is None or aggregate.function == "count":
+        return pa.array(sizes)
+    numbers = to_numpy(argument)[0] if is_valid is None else to_numpy(argument)[0][is_valid]
+    if numbers.dtype.kind == "f" and (not np.isfinite(numbers).all() or np.signbit(numbers[numbers == 0]).any()):
+        raise Declined
+    if aggregate.function in ("min", "max"):
+        found = np.zeros(count, numbers.dtype)
+        found[groups] = numbers
+        (np.minimum if aggregate.function == "min" else np.maximum).at(found, groups, numbers)
+    else:
+        largest = max(-numbers.min(initial=0).item(), numbers.max(initial=0).item())
+        if largest * len(numbers) >= (np.inf if numbers.dtype.kind == "f" else _EXACT_SUM_MAX):
+            raise Declined
+        found = np.bincount(groups, numbers, count)
+        if aggregate.function == "avg":
+            found = found / np.maximum(sizes, 1)
+        found = found.astype(np.int64 if aggregate.type.is_integer else np.float64)
+    validity = None if sizes.all() else pa.py_buffer(np.packbits(sizes > 0, bitorder="little"))
+    return pa.Array.from_buffers(arrow_type(aggregate.type), count, [validity, pa.py_buffer(found)])
