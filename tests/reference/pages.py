@@ -7,9 +7,10 @@ from pathlib import Path
 from cratepy.functions.registry import _AGGREGATES, _TABLES, _WINDOWS, SCALARS
 from cratepy.server.cli.commands.settings_list import all_settings, format_setting
 from cratepy.types.registry import TYPE_NAMES
+from tests.reference import system_tables
+from tests.reference.markdown import GENERATED_NOTICE, format_table
 
 DIRECTORY = Path(__file__).parents[2] / "docs/reference"
-MADE = "<!-- Written by `make reference`. -->\n"
 ROWS = "FROM (VALUES (1, 'a'), (2, 'b'), (6, 'b')) t (x, s)"
 SCOPES = {
     "node": (
@@ -53,12 +54,12 @@ TYPES = {
 
 
 def pages(node):
-    return {"functions.md": functions(node), "types.md": types(node), "settings.md": settings()}
-
-
-def table(names, rows):
-    lines = (names, ["---"] * len(names), *rows)
-    return "".join("| " + " | ".join(cell.replace("|", "\\|") for cell in line) + " |\n" for line in lines)
+    return {
+        "functions.md": functions(node),
+        "types.md": types(node),
+        "settings.md": settings(),
+        "system-tables.md": system_tables.build_page(),
+    }
 
 
 def example(node, expression, source=""):
@@ -72,7 +73,8 @@ def example(node, expression, source=""):
 def functions(node):
     examples = {line.split("(")[0]: line for line in Path(__file__).with_name("examples.txt").read_text().splitlines()}
     text = (
-        f"{MADE}# Functions\n\nResults are shown as HTTP gives them. Examples of aggregates and window functions read "
+        f"{GENERATED_NOTICE}# Functions\n\nResults are shown as HTTP gives them. "
+        "Examples of aggregates and window functions read "
         f"`{ROWS}`.\n"
     )
     groups = {
@@ -105,7 +107,7 @@ def functions(node):
                 )
             else:
                 others.append(names)
-        text += f"\n## {title}\n\n" + table(("name", "arguments", "gives"), rows)
+        text += f"\n## {title}\n\n" + format_table(("name", "arguments", "gives"), rows)
     return (
         f"{text}\n## Others\n\nMost of these tell of the session or the catalog, for PostgreSQL's tools: "
         f"{', '.join(others)}.\n"
@@ -118,12 +120,15 @@ def types(node):
         name = written.split("(")[0]
         aliases = [other for other, kind in TYPE_NAMES.items() if other != name and kind == TYPE_NAMES.get(name)]
         rows.append((f"`{written}`", ", ".join(aliases), example(node, f"CAST({value} AS {written})"), remark))
-    return f"{MADE}# Types\n\n" + table(("type", "also called", "example, as HTTP gives it", "remarks"), rows)
+    return f"{GENERATED_NOTICE}# Types\n\n" + format_table(
+        ("type", "also called", "example, as HTTP gives it", "remarks"), rows
+    )
 
 
 def settings():
     text = (
-        f"{MADE}# Settings\n\n`cratepy config` prints the same, and also those of CrateDB that are accepted without "
+        f"{GENERATED_NOTICE}# Settings\n\n`cratepy config` prints the same, "
+        "and also those of CrateDB that are accepted without "
         "effect.\n"
     )
     for scope, how in SCOPES.items():
@@ -132,5 +137,7 @@ def settings():
             for one in all_settings()
             if one.scope == scope and one.has_effect
         ]
-        text += f"\n## Of a {scope}\n\n{how}\n\n" + table(("name", "type", "default", "unit", "description"), rows)
+        text += f"\n## Of a {scope}\n\n{how}\n\n" + format_table(
+            ("name", "type", "default", "unit", "description"), rows
+        )
     return text
