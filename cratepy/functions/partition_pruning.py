@@ -28,7 +28,7 @@ from cratepy.model.catalog.schema import ColumnDefinition, TableDefinition
 from cratepy.model.catalog.table_blocks import check_blocks
 from cratepy.model.cluster.partitions import parse_key_string, partitions_of
 from cratepy.model.cluster.state import ClusterState
-from cratepy.model.plan.expressions import Call, Cast, Column, Expression, InList, Literal, Parameter, SubqueryValue
+from cratepy.model.plan.expressions import Call, Cast, Column, Expression, InList, Literal
 from cratepy.model.plan.plans import NO_STATEMENT, StatementContext
 from cratepy.model.plan.relations import PartitionColumn, Scan
 from cratepy.model.plan.walk import column_ids, has_columns, subexpressions
@@ -419,11 +419,4 @@ def depends_on_statement(scan: Scan) -> bool:
     """Return True if pruning at run time may remove more partitions, because the filter has values unknown at compile
     time.
     """
-    return (
-        bool(scan.partition_columns)
-        and scan.filter is not None
-        and any(
-            isinstance(part, Parameter | SubqueryValue) or (isinstance(part, Call) and not is_foldable(part))
-            for part in subexpressions(scan.filter)
-        )
-    )
+    return bool(scan.partition_columns) and scan.filter is not None and not is_foldable(scan.filter)

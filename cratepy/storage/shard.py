@@ -302,9 +302,10 @@ class Shard:
         block.
         """
         self._core.raise_if_unusable()
-        self._core.check_sizes()
         self.prepare_for_search()
-        return self._live_blocks(self._core.state.segments, ranges)
+        blocks = self._live_blocks(self._core.state.segments, ranges)
+        self._core.check_sizes_of({block.live.segment for block in blocks})
+        return blocks
 
     def search(self, request: SearchRequest) -> list[pa.RecordBatch]:
         """Return the rows that match full-text queries, as of the last refresh. See :class:`SearchRequest`.

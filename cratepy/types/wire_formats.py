@@ -276,13 +276,24 @@ def encode_array(values: list[Any], encode: Callable[[Any], bytes], element_oid:
 # --- JSON of HTTP replies --------------------------------------------------------------------------------------------
 
 
+#: Java writes a double in this range without an exponent.
+_PLAIN_DOUBLE_MIN: Final = 1e-3
+_PLAIN_DOUBLE_END: Final = 1e7
+
+
 def double_to_json(value: float) -> Any:
     """Prepare a double for orjson so that it is written in Java's style, with NaN and infinities as strings."""
     magnitude = -value if value < 0 else value
-    if 1e-3 <= magnitude < 1e7 or magnitude == 0:
+    if _PLAIN_DOUBLE_MIN <= magnitude < _PLAIN_DOUBLE_END or magnitude == 0:
         return value
     text = double_text(value)
     return text if text[-1] in "Ny" else orjson.Fragment(text)
+
+
+def are_plain_doubles(values: Any) -> bool:
+    """Return True if :func:`double_to_json` would return each value of a NumPy array unchanged."""
+    magnitudes = abs(values)
+    return bool((((magnitudes >= _PLAIN_DOUBLE_MIN) | (magnitudes == 0)) & (magnitudes < _PLAIN_DOUBLE_END)).all())
 
 
 def real_to_json(value: float) -> Any:

@@ -20,7 +20,7 @@ from cratepy.model.plan.relations import OutputColumn
 from cratepy.model.plan.walk import has_columns
 from cratepy.types.data_types import DataType
 
-_SLEEPERS: Final = frozenset({"pg_sleep"})
+_SLEEP: Final = "pg_sleep"
 #: The types that make up most of a plan and cannot contain a call.
 _WITHOUT_CALLS: Final = frozenset({str, int, bool, NoneType, DataType, OutputColumn, Column, Literal})
 
@@ -40,7 +40,9 @@ class Sleeps:
         if known is None or known[0] is not plan:
             if len(self._known) >= limits.PLAN_CACHE_ENTRIES_MAX:
                 self._known.clear()
-            known = self._known[id(plan)] = (plan, tuple(_sleep_arguments(plan.phases)))
+            # Encoding a plan takes a twentieth of the time of walking it.
+            may_sleep = _SLEEP.encode() in msgspec.msgpack.encode(plan.phases)
+            known = self._known[id(plan)] = (plan, tuple(_sleep_arguments(plan.phases)) if may_sleep else ())
         if not known[1]:
             return 0.0
         return sum(max(value, 0.0) for value in compute_constants(known[1], context) if value is not None)
@@ -52,6 +54,6 @@ def _sleep_arguments(node: Any) -> list[Expression]:
         return [found for part in node for found in _sleep_arguments(part)]
     if type(node) in _WITHOUT_CALLS or not isinstance(node, msgspec.Struct):
         return []
-    if isinstance(node, Call) and node.function in _SLEEPERS and not has_columns(node.arguments[0]):
+    if isinstance(node, Call) and node.function == _SLEEP and not has_columns(node.arguments[0]):
         return [node.arguments[0]]
     return [found for name in node.__struct_fields__ for found in _sleep_arguments(getattr(node, name))]

@@ -328,7 +328,7 @@ def _range_of(operand: _Operand, operator: str, values: Sequence[Any]) -> Column
     if operator in ("op_>", "op_<"):
         step = 1 if is_lower else -1
         bound = math.nextafter(bound, step * math.inf) if operand.kind in _EXACT_BELOW else bound + step
-    return ColumnRange(operand.source, *((bound, None) if is_lower else (None, bound)), is_null=False)
+    return ColumnRange(operand.source, bound if is_lower else None, None if is_lower else bound, is_null=False)
 
 
 def _is_constant(expression: Expression) -> bool:

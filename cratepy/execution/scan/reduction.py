@@ -156,7 +156,7 @@ class _ScanReducer:
                 )
         return await self.number_inputs(plain, iter(inputs))
 
-    def prune_columns(self, relation: Relation, used: set[int]) -> Relation:
+    def prune_columns(self, relation: Relation, used: frozenset[int]) -> Relation:
         """Remove scan columns that are not in ``used``, such as those needed only by conditions that were already
         applied.
         """

@@ -20,6 +20,7 @@ from cratepy.types.arrow import from_arrow
 from cratepy.types.data_types import DataType, TypeKind
 from cratepy.types.float_format import double_text
 from cratepy.types.registry import definition_of, http_type_id
+from cratepy.types.wire_formats import are_plain_doubles, double_to_json
 
 Convert = Callable[[Any], Any]
 
@@ -137,7 +138,7 @@ def _replace_surrogates(value: Any) -> Any:
 
 def escape_astral(data: bytes) -> bytes:
     """Replace each four-byte UTF-8 sequence by an escaped surrogate pair, as CrateDB's JSON library does."""
-    if _ASTRAL.search(data) is None:
+    if data.isascii() or _ASTRAL.search(data) is None:
         return data
     return _ASTRAL.sub(_to_surrogate_pair, data)
 
@@ -225,7 +226,7 @@ def _json_column(array: pa.Array, data_type: DataType, convert: Convert | None) 
         # Already JSON text, which orjson copies.
         return [None if text is None else orjson.Fragment(text) for text in array.cast(pa.string()).to_pylist()]
     values = from_arrow(array, data_type)
-    if convert is None:
+    if convert is None or (convert is double_to_json and are_plain_doubles(array.to_numpy(zero_copy_only=False))):
         return values
     return [None if value is None else convert(value) for value in values]
 

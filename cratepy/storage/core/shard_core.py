@@ -8,6 +8,7 @@ on file pins (to remove files that readers may hold). Readers take no lock, beca
 from __future__ import annotations
 
 import threading
+from collections.abc import Iterable
 from contextlib import AbstractContextManager, nullcontext
 from pathlib import Path
 
@@ -27,6 +28,7 @@ from cratepy.storage.manifest import Manifest
 from cratepy.storage.read.lookup import ShardState
 from cratepy.storage.segment.blocks import Layout
 from cratepy.storage.segment.column_cache import ColumnCache
+from cratepy.storage.segment.segment import Segment
 from cratepy.storage.segment.stored_blocks import SegmentDamaged
 from cratepy.storage.text.shard_text import ShardText
 from cratepy.storage.tombstones import Tombstones
@@ -190,8 +192,12 @@ class ShardCore:
         Reading its memory map past the end would kill the process (SIGBUS).
         """
         self._sizes_checked_at = self.clock.monotonic()
+        self.check_sizes_of(live.segment for live in self.state.segments)
+
+    def check_sizes_of(self, segments: Iterable[Segment]) -> None:
+        """Do what :meth:`check_sizes` does, for the segments that a scan is going to read."""
         try:
-            for live in self.state.segments:
-                live.segment.check_sizes(self.files)
+            for segment in segments:
+                segment.check_sizes(self.files)
         except SegmentDamaged as error:
             raise self.health.fail_with(error) from error
