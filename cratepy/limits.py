@@ -400,10 +400,21 @@ WRITE_INLINE_ROWS: Final = 16
 WRITE_INLINE_BYTES: Final = 256 * KIB
 #: Parameter values of a bulk request that are read on the event loop, at a µs each or less; more on a worker thread.
 BULK_INLINE_VALUES: Final = 512
+#: Reads of 64 kB whose Bind/Execute pairs are located together.
+PG_BATCH_READS_MAX: Final = 6
 #: Parameter values of pipelined Bind messages that are decoded on the event loop while the client sends more.
 PG_EAGER_VALUES: Final = 4_096
 #: From this many rows on, ids are sent to the shards as an Arrow array instead of as Python strings.
 WRITE_ARRAY_IDS_ROWS: Final = 128
+#: The first batches of a table are spread over its shards: this many for each shard. Later ones stay together.
+ID_POOL_SPREAD_BATCHES: Final = 4
+#: A batch stays on one shard if its rows times the table's shards are at most this. The pool then has about as many
+#: ids.
+ID_POOL_IDS_MAX: Final = 32_768
+#: Ids that are generated and hashed at a time for a pool.
+ID_POOL_REFILL_IDS: Final = 8_192
+#: Tables with a pool of ids, of 40 bytes each.
+ID_POOLS_MAX: Final = 32
 #: Array elements that are unnested on the event loop, at about 10 ns each. More go to a worker thread.
 UNNESTED_INLINE_VALUES: Final = 8_192
 #: Threads that write batches or convert files, all statements together.
@@ -463,6 +474,9 @@ CLIENT_EVENTS_PER_TURN: Final = 16
 #: The interpreter's thread switch interval: how long the event loop waits for the GIL during a refresh or a large
 #: write. Python's default is ten times as long. Below this value the switching itself becomes expensive.
 THREAD_SWITCH_S: Final = 0.0005
+#: New containers that start a garbage collection. At Python's 700, the rows of each bulk request are traversed and
+#: promoted although they die with it.
+GC_YOUNG_OBJECTS: Final = 10_000
 #: The first and the longest delay of a thread that waits for a free file descriptor. Each delay doubles, 8 s in all.
 DESCRIPTOR_WAIT_FIRST_S: Final = 0.004
 DESCRIPTOR_WAIT_MAX_S: Final = 4.1

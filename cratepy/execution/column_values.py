@@ -323,7 +323,7 @@ def _from_numpy(values: np.ndarray, data_type: DataType) -> pa.Array | None:
     ):
         return None
     try:
-        return pa.array(values).cast(stored_type(data_type))
+        return to_storage_array(pa.array(values), data_type)
     except _ARROW_ERRORS:
         return None
 

@@ -42,6 +42,8 @@ class WriteBatch:
     is_mirrored: bool = False
     #: For mirrored rows, the ``_version`` of each in the source table.
     versions: Sequence[int] | None = None
+    #: True if the ids were generated for this first attempt to insert the rows, so that they need no lookup.
+    has_new_ids: bool = False
 
     def __post_init__(self) -> None:
         assert len(self.ids) > 0, "an empty batch is the caller's to skip"

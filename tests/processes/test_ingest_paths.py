@@ -191,3 +191,20 @@ def test_generated_columns_have_the_values_of_the_general_path(node: Node, expre
         twins.ask("REFRESH TABLE t")
         assert len(twins.ask("SELECT id, g::BIGINT FROM t ORDER BY id")["rows"]) >= 20 * len(edges)
         twins.ask("DROP TABLE t")
+
+
+def test_batches_without_a_key_reach_every_shard_and_are_found_by_their_ids(node: Node) -> None:
+    node.sql(
+        "CREATE TABLE pooled (n INTEGER, o OBJECT AS (s TEXT, z TEXT), p GENERATED ALWAYS AS n % 2)"
+        " CLUSTERED INTO 3 SHARDS PARTITIONED BY (p) WITH (refresh_interval = 0)"
+    )
+    rows = [[number, {"s": f"s{number % 5}"} if number % 7 else None] for number in range(3000)]
+    for first in range(0, len(rows), 50):
+        node.sql("INSERT INTO pooled (n, o) VALUES (?, ?)", bulk_args=rows[first : first + 50])
+    node.sql("REFRESH TABLE pooled")
+    found = node.sql("SELECT n, o, o['s'], o['z'], _id FROM pooled ORDER BY n")["rows"]
+    assert [row[:4] for row in found] == [[number, value, value and value["s"], None] for number, value in rows]
+    for number, *_, row_id in found[::100]:
+        assert node.sql("SELECT n FROM pooled WHERE _id = ?", [row_id])["rows"] == [[number]]
+    counts = node.sql("SELECT num_docs FROM sys.shards WHERE table_name = 'pooled'")["rows"]
+    assert [350 < count < 650 for (count,) in counts] == [True] * 6

@@ -27,6 +27,7 @@ from cratepy.execution.writes.returning import WrittenRows
 from cratepy.execution.writes.routing.router import StartedWrite, WriteReport, WriteRouter
 from cratepy.execution.writes.routing.shard_batches import RowWrites
 from cratepy.execution.writes.rows.coercion import coerce_column
+from cratepy.execution.writes.rows.id_pools import IdPools
 from cratepy.execution.writes.rows.identity import assign_partition_shards
 from cratepy.execution.writes.rows.layout import LayoutCache, TableLayout
 from cratepy.execution.writes.rows.program import WriteProgram
@@ -92,6 +93,7 @@ class BlockWriter:
         self._conflicts = conflicts
         self._sequences = sequences
         self.ids = IdGenerator(clock)
+        self._id_pools = IdPools(self.ids)
         self._threads = trio.CapacityLimiter(limits.WRITE_THREADS_MAX)
 
     # --- building ----------------------------------------------------------------------------------------------------
@@ -225,8 +227,15 @@ class BlockWriter:
             coerce_column(block, name, values, planned_types.get(name), grown, is_raw=is_raw)
         if not grown:
             add_sequence_values(block, dict(program.numbered), numbers)
+            self._choose_ids(block, context)
             program.complete(block, self._engine, context, self.ids.take)
         return grown
+
+    def _choose_ids(self, block: RowBlock, context: StatementContext) -> None:
+        """Give the rows ids that keep them on one shard, if they are routed by generated ids and that pays."""
+        layout = block.layout
+        if not layout.key and layout.routing is None and is_open(AccessPath.ID_POOLS, context.settings):
+            block.ids, block.routing_hashes = self._id_pools.take(block.count, layout.definition) or ((), None)
 
     def _fill_and_start_write(
         self, fill: Callable[[], dict[str, DataType]], program: WriteProgram, block: RowBlock, *, only_if_new: bool
@@ -238,7 +247,9 @@ class BlockWriter:
         if grown or block.errors or assign_partition_shards(block, self._cluster.state):
             return grown, None
         writes = _make_row_writes(program, block, block.batch(), block.ids, block.shards)
-        return grown, self._router.start_local_write(writes, only_if_new=only_if_new)
+        return grown, self._router.start_local_write(
+            writes, only_if_new=only_if_new, has_new_ids=block.routing_hashes is not None
+        )
 
     # --- writing -----------------------------------------------------------------------------------------------------
 

@@ -205,8 +205,14 @@ def shards_of(
     count = len(routings)
     if definition.shards == 1:
         return np.zeros(count, dtype=np.int64)
-    factor = definition.routing_shards // definition.shards
-    return routing_hashes(routings) % definition.routing_shards // factor
+    return shards_of_hashes(routing_hashes(routings), definition)
+
+
+def shards_of_hashes(
+    hashes: np.ndarray[Any, np.dtype[np.int64]], definition: TableDefinition
+) -> np.ndarray[Any, np.dtype[np.int64]]:
+    """Return the shard number for each routing hash."""
+    return hashes % definition.routing_shards // (definition.routing_shards // definition.shards)
 
 
 def routing_column(definition: TableDefinition) -> KeyColumn | None:

@@ -83,6 +83,8 @@ class AccessPath(StrEnum):
     KNOWN_OBJECTS = "known_objects"
     #: The expressions of a write call their functions' Arrow kernels directly. If closed: Python or the engine.
     DIRECT_KERNELS = "direct_kernels"
+    #: Generated ids keep a batch on one shard, and are not looked up. If closed: its rows are spread over all shards.
+    ID_POOLS = "id_pools"
     #: A long VALUES list of literals is read without a syntax tree.
     LITERAL_ROWS = "literal_rows"
 

@@ -130,6 +130,8 @@ def _items_decoder(
             return lambda column: read(column) or [None if item is None else one(item) for item in column]
         if data_type.kind == TypeKind.TEXT and declared_oid not in (BYTEA_OID, JSONB_OID):
             return lambda column: _text_column(column, one)
+        if data_type.kind == TypeKind.OBJECT:
+            return lambda column: _decode_distinct(column, one)
         return lambda column: [None if item is None else one(item) for item in column]
     width = struct.calcsize(f">{code}")
 
@@ -157,6 +159,12 @@ _COLUMN_DTYPES: Final = {
     TypeKind.TIMESTAMP: ">i8",
 }
 _INFINITIES: Final = (2**63 - 1, -(2**63))
+
+
+def _decode_distinct(column: Sequence[bytes | None], one: Decoder) -> list[Any]:
+    """Decode each distinct item once. Equal items share their value, which no reader of parameters changes."""
+    values = {item: None if item is None else one(item) for item in dict.fromkeys(column)}
+    return list(map(values.__getitem__, column))
 
 
 def _text_column(column: Sequence[bytes | None], one: Decoder) -> list[Any]:

@@ -149,6 +149,7 @@ def _start(parsed: argparse.Namespace) -> int:
 
     NODE_MEMORY.limit_bytes = machine.memory_bytes(limit=config.memory_limit)
     gc.freeze()
+    gc.set_threshold(limits.GC_YOUNG_OBJECTS)
     gc.enable()
     try:
         run_node(config, node_name=node_name, clock=clock)

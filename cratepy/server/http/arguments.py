@@ -7,6 +7,7 @@ converted here, once for all rows.
 
 from __future__ import annotations
 
+import struct
 from collections.abc import Sequence
 from decimal import Decimal
 from typing import Any, Final
@@ -84,8 +85,7 @@ class BulkArguments:
     """
 
     def __init__(self, rows: Sequence[Sequence[Any]]) -> None:
-        width = max(map(len, rows))
-        if any(len(row) != width for row in rows):
+        if len(set(map(len, rows))) > 1:
             raise SQLParseError("mixed number of arguments inside bulk arguments")
         self._count = len(rows)
         build = _build_column if len(rows) >= _ARRAY_ROWS_MIN else _build_generic_column
@@ -122,7 +122,7 @@ def _build_column(values: Sequence[Any]) -> tuple[ParameterColumn, DataType | No
     if len(kinds) == 1:
         (kind,) = kinds
         if kind is float:
-            return np.fromiter(values, np.float64, len(values)), DOUBLE
+            return np.frombuffer(struct.pack(f"{len(values)}d", *values), np.float64), DOUBLE
         if kind is bool:
             return np.fromiter(values, np.bool_, len(values)), BOOLEAN
         if kind is int:

@@ -11,6 +11,7 @@ without waking the connection's task (:mod:`cratepy.server.postgres.fast_path`).
 
 from __future__ import annotations
 
+import contextlib
 import logging
 from collections.abc import Sequence
 from typing import assert_never
@@ -128,8 +129,7 @@ class PostgresConnection:
                     if self._open_connections.is_stopping:
                         await self._fast_path.wait_for_answer()
                         return
-                    data = await self._client.receive()
-                    self._decoder.feed(data)
+                    self._decoder.feed(await self._receive())
                     continue
                 self._is_handling = True
                 await self._fast_path.wait_for_answer()
@@ -146,6 +146,18 @@ class PostgresConnection:
             await self._client.flush()
             self._is_handling = False
             await self._client.linger()
+
+    async def _receive(self) -> bytes:
+        """Wait for more bytes. In a batch, also take what else has arrived, because each piece has a fixed cost."""
+        client = self._client
+        pieces = [await client.receive()]
+        # A client that has gone is noticed at the next call, after these bytes have been handled.
+        with contextlib.suppress(ClientGone):
+            while self._batch is not None and client.may_have_more and len(pieces) < limits.PG_BATCH_READS_MAX:
+                if (data := client.receive_nowait()) is None:
+                    break
+                pieces.append(data)
+        return b"".join(pieces)
 
     async def send_shutdown_error(self) -> None:
         """Send a FATAL error that says the node is stopping, so that the client reconnects to another node."""

@@ -94,13 +94,18 @@ def with_subcolumn_fields(schema: pa.Schema, layout: Layout) -> pa.Schema:
 
 
 def shred_batches(batches: Iterable[pa.RecordBatch], schema: pa.Schema, layout: Layout) -> Iterator[pa.RecordBatch]:
-    """Yield the batches with any missing sub-columns of ``schema`` added. Existing columns are unchanged."""
+    """Yield the batches with any missing sub-columns of ``schema`` added, for writing them to a segment.
+
+    Repeated objects and their strings are dictionary arrays, so that the writer need not hash them again.
+    """
     wanted = [layout.subcolumns[name] for name in schema.names if is_subcolumn_source(name)]
     for batch in batches:
-        yield with_subcolumns(batch, wanted) if wanted else batch
+        yield with_subcolumns(batch, wanted, as_dictionaries=True) if wanted else batch
 
 
-def with_subcolumns(batch: pa.RecordBatch, wanted: Sequence[Subcolumn]) -> pa.RecordBatch:
+def with_subcolumns(
+    batch: pa.RecordBatch, wanted: Sequence[Subcolumn], *, as_dictionaries: bool = False
+) -> pa.RecordBatch:
     """Return the batch with the ``wanted`` sub-columns added, keeping the system columns last."""
     missing: dict[str, list[Subcolumn]] = {}
     present = {field.name: field.type for field in batch.schema}
@@ -112,9 +117,13 @@ def with_subcolumns(batch: pa.RecordBatch, wanted: Sequence[Subcolumn]) -> pa.Re
     columns = dict(zip(batch.schema.names, batch.columns, strict=True))
     system = {name: columns.pop(name) for name in list(columns) if name.startswith("_")}
     for base, subcolumns in missing.items():
-        columns.update(
-            zip((subcolumn.source for subcolumn in subcolumns), shred(columns[base], subcolumns), strict=True)
-        )
+        repeated = _encode_if_repeated(columns[base]) if as_dictionaries else None
+        if repeated is None:
+            arrays = (_shred_each if as_dictionaries else shred)(columns[base], subcolumns)
+        else:
+            columns[base] = repeated
+            arrays = [_repeat(array, repeated.indices) for array in _shred_each(repeated.dictionary, subcolumns)]
+        columns.update(zip((subcolumn.source for subcolumn in subcolumns), arrays, strict=True))
     columns.update(system)
     return pa.RecordBatch.from_arrays(list(columns.values()), names=list(columns))
 
@@ -152,17 +161,32 @@ def shred(objects: pa.Array, subcolumns: Sequence[Subcolumn]) -> list[pa.Array]:
     """
     if not subcolumns:
         return []
-    if objects.null_count == len(objects):
-        return [pa.nulls(len(objects), stored_type(subcolumn.type)) for subcolumn in subcolumns]
-    if len(objects) >= _DISTINCT_ROWS_MIN and pa.types.is_string(objects.type):
-        encoded = objects.dictionary_encode()
-        if len(encoded.dictionary) <= len(objects) * _DISTINCT_SHARE_MAX:
-            return [array.take(encoded.indices) for array in _shred_each(encoded.dictionary, subcolumns)]
-    return _shred_each(objects, subcolumns)
+    repeated = _encode_if_repeated(objects)
+    if repeated is None:
+        return _shred_each(objects, subcolumns)
+    return [array.take(repeated.indices) for array in _shred_each(repeated.dictionary, subcolumns)]
+
+
+def _encode_if_repeated(objects: pa.Array) -> pa.DictionaryArray | None:
+    """Return JSON strings as a dictionary array if so many of them repeat that this saves time, and otherwise None."""
+    if len(objects) - objects.null_count < _DISTINCT_ROWS_MIN or not pa.types.is_string(objects.type):
+        return None
+    encoded = objects.dictionary_encode()
+    return encoded if len(encoded.dictionary) <= len(objects) * _DISTINCT_SHARE_MAX else None
+
+
+def _repeat(values: pa.Array, indices: pa.Array) -> pa.Array:
+    """Return the values at ``indices``, as a dictionary array if they are strings."""
+    if not pa.types.is_string(values.type) or values.null_count == len(values):
+        return values.take(indices)
+    encoded = values.dictionary_encode()
+    return pa.DictionaryArray.from_arrays(encoded.indices.take(indices), encoded.dictionary, safe=False)
 
 
 def _shred_each(objects: pa.Array, subcolumns: Sequence[Subcolumn]) -> list[pa.Array]:
     """Extract the sub-columns by parsing every object, with the fastest implementation that is exact for them."""
+    if objects.null_count == len(objects):
+        return [pa.nulls(len(objects), stored_type(subcolumn.type)) for subcolumn in subcolumns]
     if len(subcolumns) > _WIDE and pa.types.is_string(objects.type) and _is_sparse(objects, subcolumns):
         return _shred_sparse(objects, subcolumns)
     if all(_is_arrow_parsable(subcolumn.type) for subcolumn in subcolumns):

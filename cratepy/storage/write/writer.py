@@ -215,6 +215,8 @@ class ShardWriter:
     def _decide(self, batch: WriteBatch, first_seq_no: int, hashes: np.ndarray | None = None) -> Decision:
         """Look up the batch's ids and decide which rows to accept, with which versions."""
         ids, state = batch.ids, self._core.state
+        if batch.has_new_ids:
+            return decide_all_new(len(ids))
         if isinstance(ids, IdArray):
             return self._decide_many(batch, ids, first_seq_no)
         can_be_plain = batch.expected is None and batch.kind != "delete"

@@ -101,12 +101,14 @@ class WriteRouter:
         self._clock = clock
         self._requests = WriteRequestBuilder(cluster)
 
-    def start_local_write(self, writes: RowWrites, *, only_if_new: bool = False) -> StartedWrite | None:
+    def start_local_write(
+        self, writes: RowWrites, *, only_if_new: bool = False, has_new_ids: bool = False
+    ) -> StartedWrite | None:
         """Write all rows on the calling worker thread, if all their primaries are local and the buffer has capacity.
 
         The caller must then pass the result to `write`; this saves one thread switch. Return None if nothing was
         written, in which case `write` does everything. With ``only_if_new``, nothing is written if one of the ids may
-        exist.
+        exist. ``has_new_ids`` promises that the ids were generated for this call, so that none exists.
         """
         if not self._primary.has_capacity:
             return None
@@ -116,9 +118,10 @@ class WriteRouter:
             return None
         if remote or (only_if_new and not all(one.copy.are_all_new(one.shard_batch.writes.ids) for one in local)):
             return None
-        return StartedWrite(
-            writes, local, self._primary.write_on_current_thread([(one.copy, one.batch) for one in local])
-        )
+        batches = [
+            (one.copy, one.shard_batch.batch(one.primary_term, one.op_id, has_new_ids=has_new_ids)) for one in local
+        ]
+        return StartedWrite(writes, local, self._primary.write_on_current_thread(batches))
 
     async def write(
         self, writes: RowWrites, *, wants_versions: bool = False, started: StartedWrite | None = None

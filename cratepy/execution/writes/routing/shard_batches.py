@@ -52,7 +52,7 @@ class ShardBatch:
     positions: list[int] | None
     writes: RowWrites
 
-    def batch(self, primary_term: int, operation: str) -> WriteBatch:
+    def batch(self, primary_term: int, operation: str, *, has_new_ids: bool = False) -> WriteBatch:
         """Build the `WriteBatch` for the shard. ``operation`` is the request id, needed if the write may be retried."""
         writes = self.writes
         return WriteBatch(
@@ -62,6 +62,7 @@ class ShardBatch:
             primary_term=primary_term,
             expected=writes.expected,
             operation=operation,
+            has_new_ids=has_new_ids,
         )
 
 

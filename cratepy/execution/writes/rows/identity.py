@@ -17,7 +17,15 @@ from cratepy.execution.writes.rows.layout import TableLayout
 from cratepy.execution.writes.rows.row_block import PartitionedRows, RowBlock
 from cratepy.model.catalog.subcolumns import Subcolumn
 from cratepy.model.cluster.partitions import NO_SHARD, PartitionValues, make_shard_key, partitions_of, shard_key_of_row
-from cratepy.model.cluster.routing import composite_id, key_array, key_text, key_texts, routing_hashes, shards_of
+from cratepy.model.cluster.routing import (
+    composite_id,
+    key_array,
+    key_text,
+    key_texts,
+    routing_hashes,
+    shards_of,
+    shards_of_hashes,
+)
 from cratepy.model.cluster.state import ClusterState
 from cratepy.storage.rows.ids import IdArray
 from cratepy.storage.rows.tuple_rows import TupleRow
@@ -87,7 +95,7 @@ def set_ids(block: RowBlock, take_ids: TakeIds) -> None:
     layout, errors = block.layout, block.errors
     is_big = block.count >= limits.WRITE_ARRAY_IDS_ROWS
     if not layout.key:
-        block.ids = take_ids(block.count)
+        block.ids = block.ids or take_ids(block.count)
     elif len(layout.key) == 1 and is_big:
         array = key_column(block, layout.key[0], layout.key_leaves[0])
         block.ids = IdArray(_key_string_array(array, layout.key_types[0], block.count))
@@ -103,10 +111,15 @@ def set_ids(block: RowBlock, take_ids: TakeIds) -> None:
             block.ids = [composite_id(row, position) for row in zip(*texts, strict=True)]
     if is_big:
         block.ids = IdArray.of(block.ids)
+    hashes = block.routing_hashes
     if layout.partitioned_by:
-        block.partitioned = _group_by_partition(block, routing_hashes(_routing_values(block)))
-    else:
+        block.partitioned = _group_by_partition(
+            block, routing_hashes(_routing_values(block)) if hashes is None else hashes
+        )
+    elif hashes is None:
         block.shards = shards_of(_routing_values(block), layout.definition)
+    else:
+        block.shards = shards_of_hashes(hashes, layout.definition)
     assert len(block.ids) == block.count or errors
 
 
@@ -144,6 +157,9 @@ def _group_by_partition(block: RowBlock, hashes: np.ndarray[Any, np.dtype[np.int
             continue
         encoded = (array if good is None else array.take(pa.array(good))).dictionary_encode("encode")
         texts = _key_strings_or_nulls(encoded.dictionary, part.type)
+        if len(texts) == 1:
+            values = [(*known, texts[0]) for known in values]
+            continue
         # Number each combination of values that occurs.
         pairs = found * len(texts) + encoded.indices.to_numpy(zero_copy_only=False).astype(np.int64)
         occurring, found = np.unique(pairs, return_inverse=True)

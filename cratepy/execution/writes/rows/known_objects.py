@@ -45,6 +45,11 @@ def holds_objects(data_type: DataType) -> bool:
     return data_type.kind == TypeKind.OBJECT
 
 
+def distinct_objects(values: Sequence[Any]) -> dict[int, Any]:
+    """Return the values by their identity. Rows share one object if its literal or parameter text is the same."""
+    return dict(zip(map(id, values), values, strict=True))
+
+
 class FittedObjects(list[Any]):
     """A list of objects that all fit ``column``, so that they need not be checked again."""
 
@@ -87,7 +92,7 @@ class KnownObjects:
         """
         others: list[int] = []
         try:
-            msgspec.convert(values, self._schema)
+            msgspec.convert(list(distinct_objects(values).values()), self._schema)
         except (msgspec.ValidationError, UnicodeError):
             values, others = self.convert_all(values)
         if others:

@@ -14,6 +14,7 @@ import numpy as np
 import pyarrow as pa
 
 from cratepy.errors import CrateError
+from cratepy.execution.writes.rows.known_objects import distinct_objects
 from cratepy.execution.writes.rows.layout import TableLayout
 from cratepy.model.catalog.schema import Keys, allowed_columns, total_columns
 from cratepy.model.cluster.partitions import PartitionValues
@@ -52,6 +53,8 @@ class RowBlock:
     #: explicit.
     absent: dict[int, frozenset[int]] = field(default_factory=dict)
     ids: Sequence[str] = ()
+    #: The routing hash of each row, if the ids were chosen before the rows were completed.
+    routing_hashes: np.ndarray[Any, np.dtype[np.int64]] | None = None
     #: The shard key of each row; see :mod:`cratepy.model.cluster.partitions`.
     shards: np.ndarray[Any, np.dtype[np.int64]] = field(default_factory=lambda: np.zeros(0, dtype=np.int64))
     #: Set for a partitioned table. The shard keys are known once all of these partitions exist.
@@ -103,8 +106,10 @@ class RowBlock:
 
 def encode_json_column(values: Sequence[Any]) -> pa.Array:
     """Encode objects as an array of JSON strings, which is their storage representation."""
-    if None in values:
-        texts = [None if value is None else encode_json(value) for value in values]
+    distinct = distinct_objects(values)
+    if len(distinct) == len(values) and id(None) not in distinct:
+        texts: list[bytes | None] = list(map(encode_json, values))
     else:
-        texts = list(map(encode_json, values))
+        encoded = {key: None if value is None else encode_json(value) for key, value in distinct.items()}
+        texts = list(map(encoded.__getitem__, map(id, values)))
     return pa.array(texts, type=pa.binary()).view(pa.string())

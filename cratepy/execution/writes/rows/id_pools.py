@@ -1,0 +1,87 @@
+"""Chooses generated ids so that all rows of a small batch go to one shard, and the batches take turns.
+
+The ids of a table without a primary key are arbitrary, and so are the shards of its rows. A batch that stays together
+needs one translog record, one fsync and one message to each replica, instead of that many for every shard. Rows are
+still routed by the hash of their id, so nothing else knows about this choice. See decision 0041.
+"""
+
+from __future__ import annotations
+
+import threading
+from collections import OrderedDict
+from typing import Any, TypeAlias
+
+import numpy as np
+import pyarrow as pa
+
+from cratepy import limits
+from cratepy.model.catalog.schema import TableDefinition
+from cratepy.model.cluster.routing import IdGenerator, routing_hashes, shards_of_hashes
+from cratepy.storage.rows.ids import IdArray
+
+#: Unused ids, and the routing hash of each.
+RoutedIds: TypeAlias = tuple[IdArray, np.ndarray[Any, np.dtype[np.int64]]]
+
+
+class _TablePool:
+    """The unused ids of one table, by the shard that they route to."""
+
+    def __init__(self) -> None:
+        #: The rows of the table that have asked for ids.
+        self.rows = 0
+        self.by_shard: dict[int, RoutedIds] = {}
+
+    def take(self, count: int, definition: TableDefinition, generator: IdGenerator) -> RoutedIds:
+        """Take ids of the shard that has the most left, which is the one that has received the fewest rows."""
+        while not self.by_shard or max(len(hashes) for _, hashes in self.by_shard.values()) < count:
+            self._refill(definition, generator)
+        shard = max(self.by_shard, key=lambda shard: len(self.by_shard[shard][1]))
+        ids, hashes = self.by_shard[shard]
+        self.by_shard[shard] = ids[count:], hashes[count:]
+        # The copy keeps the write buffer from holding on to the rest of the pool.
+        return _concatenate((ids[:count], hashes[:count]))
+
+    def _refill(self, definition: TableDefinition, generator: IdGenerator) -> None:
+        ids = IdArray.of(generator.take(limits.ID_POOL_REFILL_IDS))
+        assert len(ids.hashes) == len(ids)  # They are computed once here, and each part carries its share.
+        hashes = routing_hashes(ids.array)
+        shards = shards_of_hashes(hashes, definition)
+        for shard in range(definition.shards):
+            rows = np.flatnonzero(shards == shard)
+            new = ids.take(rows), hashes[rows]
+            self.by_shard[shard] = _concatenate(self.by_shard[shard], new) if shard in self.by_shard else new
+
+
+def _concatenate(*parts: RoutedIds) -> RoutedIds:
+    ids = IdArray(
+        pa.concat_arrays([ids.array for ids, _ in parts]), hashes=np.concatenate([ids.hashes for ids, _ in parts])
+    )
+    return ids, np.concatenate([hashes for _, hashes in parts])
+
+
+class IdPools:
+    """The pools of the tables that this node has written most recently. Any thread may use them."""
+
+    def __init__(self, generator: IdGenerator) -> None:
+        self._generator = generator
+        self._lock = threading.Lock()
+        self._pools: OrderedDict[tuple[str, int, int], _TablePool] = OrderedDict()
+
+    def take(self, count: int, definition: TableDefinition) -> RoutedIds | None:
+        """Return ``count`` new ids that route to one shard of the table, or None if the rows should be spread.
+
+        A batch stays together only if it is a small share of what each shard has received, so shards stay even. A
+        refill takes milliseconds, so batches that may be completed on the event loop are spread too.
+        """
+        if count <= limits.WRITE_INLINE_ROWS or count * definition.shards > limits.ID_POOL_IDS_MAX:
+            return None
+        key = definition.uuid, definition.shards, definition.routing_shards
+        with self._lock:
+            pool = self._pools.setdefault(key, _TablePool())
+            self._pools.move_to_end(key)
+            if len(self._pools) > limits.ID_POOLS_MAX:
+                self._pools.popitem(last=False)
+            pool.rows += count
+            if pool.rows <= count * definition.shards * limits.ID_POOL_SPREAD_BATCHES:
+                return None
+            return pool.take(count, definition, self._generator)

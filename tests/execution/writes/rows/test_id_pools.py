@@ -1,0 +1,42 @@
+"""Tests that pooled ids are new, route to one shard for each batch, and keep the shards even."""
+
+from __future__ import annotations
+
+import random
+from collections import Counter
+
+import pytest
+
+from cratepy import limits
+from cratepy.clock import FakeClock
+from cratepy.execution.writes.rows.id_pools import IdPools
+from cratepy.model.cluster.routing import IdGenerator, routing_hash, shard_router
+from cratepy.storage.io.hashing import hash_id
+from tests.execution.writes.fakes import table
+
+
+@pytest.mark.parametrize("shards", [1, 4, 7])
+def test_batches_stay_together_and_the_shards_stay_even(shards: int) -> None:
+    chance, definition = random.Random(shards), table(key=(), shards=shards)
+    pools, shard_of = IdPools(IdGenerator(FakeClock())), shard_router(definition)
+    assert all(pools.take(300, definition) is None for _ in range(limits.ID_POOL_SPREAD_BATCHES * shards))
+    seen, rows = set[str](), Counter[int]()
+    for _ in range(200):
+        count = chance.randrange(17, 300)
+        taken = pools.take(count, definition)
+        assert taken is not None
+        ids, hashes = taken
+        assert hashes.tolist() == list(map(routing_hash, ids))
+        assert ids.hashes.tolist() == list(map(hash_id, ids))
+        (shard,) = set(map(shard_of, ids))
+        rows[shard] += count
+        seen.update(ids)
+    assert len(seen) == rows.total()
+    assert len(rows) == shards
+    assert max(rows.values()) < 1.2 * min(rows.values())
+
+
+def test_tiny_and_large_batches_are_spread() -> None:
+    definition, pools = table(key=(), shards=4), IdPools(IdGenerator(FakeClock()))
+    for count in (limits.WRITE_INLINE_ROWS, limits.ID_POOL_IDS_MAX // 4 + 1):
+        assert all(pools.take(count, definition) is None for _ in range(100))
