@@ -24,16 +24,16 @@ COMPARED_ANSWERS: Final = 5
 WRITTEN_ROWS_PER_S: Final = 5000
 
 
-def load_duckdb(hours: int) -> duckdb.DuckDBPyConnection:
+def load_duckdb(hours: range) -> duckdb.DuckDBPyConnection:
     connection = duckdb.connect()
-    connection.register("metrics", flat_metrics(hours * ROWS_PER_HOUR))
+    connection.register("metrics", flat_metrics(hours.start * ROWS_PER_HOUR, len(hours) * ROWS_PER_HOUR))
     columns = "* REPLACE (epoch_ms(ts) AS ts), date_trunc('day', epoch_ms(ts))::timestamp AS day"
     connection.execute(f"CREATE TABLE cpu AS SELECT {columns} FROM metrics")
     connection.unregister("metrics")
     return connection
 
 
-def compare_answers(node: Node, peer: duckdb.DuckDBPyConnection, query: Query, hours: int) -> None:
+def compare_answers(node: Node, peer: duckdb.DuckDBPyConnection, query: Query, hours: range) -> None:
     """Raise if the node and DuckDB answer some instances of the query differently."""
     chance = random.Random(0)
     for _ in range(COMPARED_ANSWERS):
@@ -62,18 +62,18 @@ class Latency:
     cpu_us: float
 
 
-def time_node(node: Node, query: Query, *, hours: int, runs: int) -> Latency:
+def time_node(node: Node, query: Query, *, hours: range, runs: int) -> Latency:
     with contextlib.closing(Client(node)) as client:
         texts = [ours for ours, _ in _instances(query, hours, runs)]
         return _time(client.rows, texts, functools.partial(cpu_seconds, node))
 
 
-def time_duckdb(peer: duckdb.DuckDBPyConnection, query: Query, *, hours: int, runs: int) -> Latency:
+def time_duckdb(peer: duckdb.DuckDBPyConnection, query: Query, *, hours: range, runs: int) -> Latency:
     texts = [theirs for _, theirs in _instances(query, hours, runs)]
     return _time(lambda text: peer.execute(text).fetchall(), texts, time.process_time)
 
 
-def _instances(query: Query, hours: int, runs: int) -> list[tuple[str, str]]:
+def _instances(query: Query, hours: range, runs: int) -> list[tuple[str, str]]:
     chance = random.Random(query.name)
     return [query.texts(chance, hours) for _ in range(runs)]
 
@@ -101,7 +101,7 @@ def run_mixed(node: Node, *, hours: int, connections: int, seconds: float, is_wr
         chance, count = random.Random(seed), 0
         with contextlib.closing(Client(node)) as client:
             while (sent := time.perf_counter()) < began + seconds:
-                client.rows(chance.choice(MIXED).texts(chance, hours)[0])
+                client.rows(chance.choice(MIXED).texts(chance, range(hours))[0])
                 spent.append(time.perf_counter() - sent)
                 count += 1
         return count
@@ -115,7 +115,7 @@ def run_mixed(node: Node, *, hours: int, connections: int, seconds: float, is_wr
                 client.post(body)
         return 0
 
-    cost = measure(node, [*(functools.partial(ask, seed) for seed in range(connections)), write])
+    cost = measure([node], [*(functools.partial(ask, seed) for seed in range(connections)), write])
     if is_writing:
         for statement in ("REFRESH TABLE cpu", f"DELETE FROM cpu WHERE ts >= {START_MS + hours * HOUR_MS}"):
             node.sql(statement, timeout_s=600)

@@ -6,7 +6,7 @@ import asyncio
 import contextlib
 import datetime
 import functools
-from collections.abc import Callable, Iterator
+from collections.abc import Callable, Iterator, Sequence
 from dataclasses import dataclass
 from typing import Final
 
@@ -15,7 +15,7 @@ import orjson
 
 from benchmarks.machine_data.servers import Client, Cost, measure
 from benchmarks.machine_data.workload import LOGS, METRICS, Stream
-from harness.processes import Node
+from harness.processes import START_TIMEOUT_S, Node, polls
 
 
 def bulk_body(stream: Stream, table: str, first: int, count: int) -> bytes:
@@ -78,21 +78,42 @@ LOADS: Final = (
 )
 
 
-def measure_load(node: Node, load: Load, *, share: float) -> Cost:
-    """Write a share of the load's rows into a new table. The processor time includes the final refresh."""
+def measure_load(nodes: Sequence[Node], load: Load, *, share: float) -> Cost:
+    """Write a share of the load's rows into a new table, through all nodes of a cluster.
+
+    The table has one replica if there are several nodes. The processor time includes the final refresh of all copies.
+    """
+    node = nodes[0]
     node.sql("DROP TABLE IF EXISTS written")
-    node.sql(load.stream.create.format("written"))
-    # The first request creates the partition and the dynamic columns.
-    warm_up = range(1000)
-    _http_sender(node, load.stream, "written", [warm_up])()
+    node.sql(f"{load.stream.create.format('written')} WITH (number_of_replicas = {int(len(nodes) > 1)})")
+    # The first request of each node loads its code, and creates the partition and the dynamic columns.
+    warm_up = range(1000 * len(nodes))
+    for one, own in zip(nodes, _split(warm_up, 1000), strict=True):
+        _http_sender(one, load.stream, "written", [own])()
+    _wait_for_replicas(node)
+    _show_rows(nodes)
     rows = range(warm_up.stop, warm_up.stop + max(int(load.rows * share), load.request_rows * load.connections))
     requests = list(_split(rows, load.request_rows))
-    turns = [requests[turn :: load.connections] for turn in range(load.connections)]
-    sent = measure(node, [load.sender(node, load.stream, "written", own) for own in turns])
-    refreshed = measure(node, [lambda: node.sql("REFRESH TABLE written", timeout_s=600)["rowcount"]])
-    assert node.sql("SELECT count(*) FROM written")["rows"] == [[rows.stop]]
+    turns = [(nodes[turn % len(nodes)], requests[turn :: load.connections]) for turn in range(load.connections)]
+    sent = measure(nodes, [load.sender(one, load.stream, "written", own) for one, own in turns])
+    refreshed = measure(nodes, [functools.partial(_show_rows, nodes)])
+    assert refreshed.count == rows.stop
     node.sql("DROP TABLE written")
     return Cost(sent.count, sent.wall_s, sent.cpu_s + refreshed.cpu_s)
+
+
+def _wait_for_replicas(node: Node) -> None:
+    for _ in polls(START_TIMEOUT_S, interval_s=0.1):
+        if node.sql("SELECT DISTINCT health FROM sys.health WHERE table_name = 'written'")["rows"] == [["GREEN"]]:
+            return
+    raise RuntimeError("the replicas did not start")
+
+
+def _show_rows(nodes: Sequence[Node]) -> int:
+    """Refresh the table and return its number of rows. A replica refreshes when a search reads it."""
+    nodes[0].sql("REFRESH TABLE written", timeout_s=600)
+    (count,) = {node.sql("SELECT count(ts) FROM written", timeout_s=600)["rows"][0][0] for node in nodes}
+    return count
 
 
 def fill(node: Node, rows: int) -> None:
@@ -108,7 +129,7 @@ def fill(node: Node, rows: int) -> None:
         with contextlib.closing(Client(node)) as client:
             return sum(len(client.post(bulk_body(METRICS, "cpu", one.start, len(one)))["results"]) for one in requests)
 
-    measure(node, [send] * 4)
+    measure([node], [send] * 4)
     node.sql("REFRESH TABLE cpu", timeout_s=600)
 
 

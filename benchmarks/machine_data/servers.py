@@ -61,7 +61,7 @@ class Client:
 
 @dataclass(frozen=True)
 class Cost:
-    """The wall time and the node's processor time of ``count`` rows or queries."""
+    """The wall time and the nodes' processor time of ``count`` rows or queries."""
 
     count: int
     wall_s: float
@@ -83,9 +83,9 @@ def cpu_seconds(node: Node) -> float:
     return sum(sum(one.cpu_times()[:4]) for one in (process, *process.children(recursive=True)))
 
 
-def measure(node: Node, workers: Sequence[Callable[[], int]]) -> Cost:
+def measure(nodes: Sequence[Node], workers: Sequence[Callable[[], int]]) -> Cost:
     """Run the workers concurrently. Each returns the number of rows or queries that it has sent."""
-    began, cpu_before = time.perf_counter(), cpu_seconds(node)
+    began, cpu_before = time.perf_counter(), sum(map(cpu_seconds, nodes))
     with ThreadPoolExecutor(len(workers)) as pool:
         count = sum(pool.map(lambda work: work(), workers))
-    return Cost(count, time.perf_counter() - began, cpu_seconds(node) - cpu_before)
+    return Cost(count, time.perf_counter() - began, sum(map(cpu_seconds, nodes)) - cpu_before)

@@ -72,9 +72,9 @@ def metric_rows(first: int, count: int) -> list[list[Any]]:
     return [[time, _HOST_TAGS[host], *values] for time, host, values in zip(times, hosts, fields, strict=True)]
 
 
-def flat_metrics(count: int) -> pa.Table:
-    """Return the first ``count`` metrics with a column for each tag, and times in milliseconds."""
-    times, hosts, fields = _metric_columns(0, count)
+def flat_metrics(first: int, count: int) -> pa.Table:
+    """Return ``count`` metrics with a column for each tag, and times in milliseconds."""
+    times, hosts, fields = _metric_columns(first, count)
     tags = pa.Table.from_pylist(_HOST_TAGS).take(hosts)
     return pa.table([times, *tags.columns, *fields.T], names=["ts", *TAGS, *FIELDS])
 
@@ -126,10 +126,10 @@ class Query:
     hosts: int = 1
     hours: int = 1
 
-    def texts(self, chance: random.Random, stored_hours: int) -> tuple[str, str]:
-        """Return the query with random hosts and a random time range, for cratepy and for DuckDB's flat table."""
-        span_ms = min(self.hours, stored_hours) * HOUR_MS
-        start = START_MS + chance.randrange(stored_hours * HOUR_MS - span_ms + 1)
+    def texts(self, chance: random.Random, hours: range) -> tuple[str, str]:
+        """Return the query with random hosts and a random time range within ``hours``, for cratepy and for DuckDB."""
+        span_ms = min(self.hours, len(hours)) * HOUR_MS
+        start = START_MS + hours.start * HOUR_MS + chance.randrange(len(hours) * HOUR_MS - span_ms + 1)
         hosts = ", ".join(f"'host_{host}'" for host in chance.sample(range(HOSTS), self.hosts))
         ours = self.template.format(host="tags['hostname']", hosts=hosts, start=start, end=start + span_ms)
         times = {"start": f"epoch_ms({start})", "end": f"epoch_ms({start + span_ms})"}
@@ -163,3 +163,4 @@ QUERIES: Final = (
 )
 #: The queries that concurrent dashboards send.
 MIXED: Final = QUERIES[:5]
+OF_ONE_HOST: Final = tuple(query for query in MIXED if query.hosts == 1)
