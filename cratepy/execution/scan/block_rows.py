@@ -196,11 +196,11 @@ def list_block_rows(scan: Scan, shards: Sequence[Shard], ranges: Sequence[Column
 def search_column_indexes(
     blocks: Sequence[BlockRows], ranges: Sequence[ColumnRange], context: StatementContext
 ) -> Sequence[BlockRows]:
-    """Return the rows of whole blocks that the column indexes leave for the ranges."""
+    """Return the rows that the column indexes leave for the ranges. Only whole blocks are searched."""
     if not ranges or not is_open(AccessPath.COLUMN_INDEX, context.settings):
         return blocks
     search = IndexSearch(ranges, is_forced=forces_optimizations(context))
-    found = ((block, search.candidate_rows(block.block)) for block in blocks)
+    found = ((block, search.candidate_rows(block.block) if block.positions is None else None) for block in blocks)
     return [block if rows is None else block.with_positions(rows) for block, rows in found if rows is None or len(rows)]
 
 

@@ -1,9 +1,9 @@
 """Applies a scan's simple conditions while its blocks are listed, so that a selective scan becomes a small input.
 
 ``host = 'a' AND ts >= 5 AND ts < 9`` takes a few NumPy calls for each block. A string is looked up in the block's
-dictionary and its code is compared; numbers are compared only in the rows that are left; and a block whose bounds lie
-inside a range is not tested at all. The conditions are exact (:func:`pruning.exact_ranges`), so they leave the filter,
-and columns that only they refer to are not read.
+posting lists or, until those are built, its dictionary code is compared; numbers are compared only in the rows that are
+left; and a block whose bounds lie inside a range is not tested at all. The conditions are exact
+(:func:`pruning.exact_ranges`), so they leave the filter, and columns that only they refer to are not read.
 
 If many rows pass, the engine filters faster because it uses all threads. The selection is then abandoned.
 """
@@ -17,14 +17,16 @@ import numpy as np
 import pyarrow as pa
 
 from cratepy import limits
-from cratepy.execution.scan.block_rows import BlockRows, row_count
+from cratepy.execution.scan.block_rows import BlockRows, forces_optimizations, row_count
 from cratepy.execution.scan.pruning import exact_ranges
 from cratepy.model.plan.expressions import Expression, conjuncts
 from cratepy.model.plan.plans import StatementContext
 from cratepy.model.plan.relations import Scan
 from cratepy.model.plan.walk import conjunction
+from cratepy.model.settings.access_paths import AccessPath, is_open
 from cratepy.records import dataclass
 from cratepy.storage.operations import ColumnRange
+from cratepy.storage.read.column_index import find_in_postings
 from cratepy.storage.read.scanning import LiveBlock
 from cratepy.storage.segment.encoding import Encoding
 from cratepy.types import lazy_compute as pc
@@ -48,19 +50,22 @@ class RowSelection:
     remaining_filter: Expression | None
     #: True if the first range is tested on dictionary codes, which is as fast as a column index.
     uses_codes: bool
+    #: True if posting lists may find the rows of the first range, and if they are built for that at once.
+    uses_postings: bool
+    is_forced: bool
 
     def apply(self, blocks: Sequence[BlockRows], limit: int | None) -> list[BlockRows] | None:
         """Return the rows of the blocks that are in all ranges, or None if testing them here does not pay.
 
         The blocks after the first ``limit`` such rows are left out.
         """
-        undecided = [[one for wanted in self.ranges if (one := _undecided(block, wanted))] for block in blocks]
+        undecided = [self._undecided_ranges(block) for block in blocks]
         total = sum(block.row_count for block, ranges in zip(blocks, undecided, strict=True) if ranges)
         if total > limits.ROW_SELECTION_ROWS_MAX * (_CODES_PER_NUMBER if self.uses_codes else 1):
             return None
         found, kept, tested, passed = [], 0, 0, 0
         for block, ranges in zip(blocks, undecided, strict=True):
-            selected = _select(block, ranges)
+            selected = self._select(block, ranges)
             kept += selected.row_count
             if selected.row_count:
                 found.append(selected)
@@ -72,6 +77,34 @@ class RowSelection:
                 if expected > limits.SMALL_FRAGMENT_ROWS_MAX:
                     return None
         return found
+
+    def select(self, block: BlockRows) -> BlockRows:
+        """Return the rows of one block that are in all ranges."""
+        return self._select(block, self._undecided_ranges(block))
+
+    def cost_rows(self, block: BlockRows) -> int:
+        """Return the cost of :meth:`select` as a number of rows whose values are compared."""
+        return block.row_count // (_CODES_PER_NUMBER if self.uses_codes else 1)
+
+    def _undecided_ranges(self, block: BlockRows) -> list[ColumnRange]:
+        return [one for wanted in self.ranges if (one := _undecided(block, wanted))]
+
+    def _select(self, block: BlockRows, ranges: Sequence[ColumnRange]) -> BlockRows:
+        positions = block.positions
+        for wanted in ranges:
+            if positions is None and (listed := self._find_in_postings(block.block, wanted)) is not None:
+                positions = listed
+            else:
+                flags = (_test_strings if _is_text(wanted) else _test_numbers)(block.block, positions, wanted)
+                positions = flags.nonzero()[0] if positions is None else positions[flags]
+            if not len(positions):
+                break
+        return block if positions is None else block.with_positions(positions)
+
+    def _find_in_postings(self, block: LiveBlock, wanted: ColumnRange) -> np.ndarray | None:
+        if self.uses_postings and _is_text(wanted) and _has_dictionary(block, wanted.source):
+            return find_in_postings(block, wanted.source, wanted.values, is_forced=self.is_forced)
+        return None
 
 
 def plan_row_selection(scan: Scan, blocks: Sequence[BlockRows], context: StatementContext) -> RowSelection | None:
@@ -93,7 +126,13 @@ def plan_row_selection(scan: Scan, blocks: Sequence[BlockRows], context: Stateme
         return None
     ordered = sorted(ranges.values(), key=lambda one: (not _is_text(one), not one.values))
     uses_codes = _is_text(ordered[0]) and _has_dictionary(largest, ordered[0].source)
-    return RowSelection(ordered, conjunction(remaining) if remaining else None, uses_codes)
+    return RowSelection(
+        ordered,
+        conjunction(remaining) if remaining else None,
+        uses_codes=uses_codes,
+        uses_postings=is_open(AccessPath.COLUMN_INDEX, context.settings),
+        is_forced=forces_optimizations(context),
+    )
 
 
 def _intersect(one: ColumnRange, other: ColumnRange) -> ColumnRange:
@@ -125,17 +164,6 @@ def _undecided(block: BlockRows, wanted: ColumnRange) -> ColumnRange | None:
     low = None if wanted.minimum is None or wanted.minimum <= chunk.minimum else wanted.minimum
     high = None if wanted.maximum is None or wanted.maximum >= chunk.maximum else wanted.maximum  # type: ignore[operator]
     return None if low is None and high is None else ColumnRange(wanted.source, low, high, is_null=False)
-
-
-def _select(block: BlockRows, ranges: Sequence[ColumnRange]) -> BlockRows:
-    """Return the rows of the block that are in all ranges."""
-    positions = block.positions
-    for wanted in ranges:
-        flags = (_test_strings if _is_text(wanted) else _test_numbers)(block.block, positions, wanted)
-        positions = flags.nonzero()[0] if positions is None else positions[flags]
-        if not len(positions):
-            break
-    return block if positions is None else block.with_positions(positions)
 
 
 def _test_numbers(block: LiveBlock, positions: np.ndarray | None, wanted: ColumnRange) -> np.ndarray:

@@ -4,12 +4,15 @@ bytes per row.
 An index is scheduled when a second scan applies a selective filter to the column. It is built in the background and
 lives in the node's cache, so it costs nothing on writes or on disk (Idreos, Kersten and Manegold, "Database Cracking",
 2007). A binary search reads about thirty cells in place.
+
+A column of strings with a dictionary, such as the names of series, gets *posting lists* in the same way: the positions
+of each string's rows, which a lookup finds without a search.
 """
 
 from __future__ import annotations
 
 import bisect
-from collections.abc import Sequence
+from collections.abc import Collection, Sequence
 from functools import partial
 from typing import Any, Final
 
@@ -24,7 +27,13 @@ from cratepy.types import lazy_compute as pc
 
 #: An index is used only if at most one in this many rows matches.
 _SELECTIVE: Final = 64
+#: The posting lists of several strings are joined only if at most one in this many rows is in them.
+_SORTED_SHARE: Final = 8
 _ENTRY_OVERHEAD_BYTES: Final = 256
+#: The memory of a string and its posting list's range as Python objects, beyond the characters.
+_POSTING_LIST_BYTES: Final = 224
+#: In a block with fewer rows, comparing all dictionary codes is as fast as a posting list.
+_POSTINGS_ROWS_MIN: Final = 4_096
 _NO_ROWS: Final[np.ndarray] = np.empty(0, np.uint16)
 assert limits.SEGMENT_BLOCK_ROWS <= 2**16
 
@@ -89,6 +98,49 @@ class IndexSearch:
         if sum(map(len, runs)) * _SELECTIVE > stored.row_count and not self._is_forced:
             return None
         return np.sort(np.concatenate(runs)) if runs else _NO_ROWS
+
+
+def find_in_postings(block: LiveBlock, source: str, values: Collection[Any], *, is_forced: bool) -> np.ndarray | None:
+    """Return the ascending positions of the live rows that have one of the strings, or None without posting lists.
+
+    The column must be stored with a dictionary. Its lists are scheduled when they are asked for the second time, or
+    built at once with ``is_forced``. None is also returned if so many rows match that comparing their codes is faster.
+    """
+    rows = block.stored.row_count
+    if source not in block.layout.indexed or (rows < _POSTINGS_ROWS_MIN and not is_forced):
+        return None
+    key, indexes = (block.live.segment.key, source, block.index, "postings"), block.cache.indexes
+    postings = indexes.get(key, partial(_build_postings, block, source)) if is_forced else indexes.find(key)
+    if postings is None:
+        this_scan = object()
+        if indexes.get((*key, "asked by"), lambda: (this_scan, _ENTRY_OVERHEAD_BYTES)) is not this_scan:
+            indexes.schedule_build(key, partial(_build_postings, block, source))
+        return None
+    order, spans = postings
+    if order is None:
+        return None
+    lists = [order[spans[value]] for value in values if value in spans] or [_NO_ROWS]
+    if len(lists) > 1 and sum(map(len, lists)) * _SORTED_SHARE > rows and not is_forced:
+        return None
+    found = lists[0] if len(lists) == 1 else np.sort(np.concatenate(lists))
+    return (found if block.selection is None else block.live_positions(found)).astype(np.intp)
+
+
+def _build_postings(block: LiveBlock, source: str) -> tuple[tuple[np.ndarray | None, dict[str, slice]], int]:
+    """Return the positions of a column's rows grouped by their string, the part of each string, and the size of both.
+
+    There are no positions if the dictionary cannot be used, as when its strings are not valid UTF-8.
+    """
+    try:
+        codes, _ = block.stored.codes(source, block.layout.type_of(source), None)
+    except SegmentDamaged as error:
+        raise block.fail_as_corrupt(error) from error
+    if codes is None or codes.dictionary is None:
+        return (None, {}), _ENTRY_OVERHEAD_BYTES
+    order = codes.numbers.argsort(kind="stable").astype(np.uint16)
+    ends = np.bincount(codes.numbers, minlength=codes.count).cumsum().tolist()
+    spans = dict(zip(codes.dictionary.to_pylist(), map(slice, [0, *ends], ends), strict=True))
+    return (order, spans), order.nbytes + codes.dictionary.nbytes + _POSTING_LIST_BYTES * codes.count
 
 
 def _binary_search(order: memoryview, read: CellReader, low: Any, high: Any) -> memoryview:

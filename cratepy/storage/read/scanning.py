@@ -163,12 +163,12 @@ class LiveBlock:
         positions = self.selection.searchsorted(stored).clip(max=len(self.selection) - 1)
         return positions[self.selection[positions] == stored].astype(np.uint16)
 
-    def compute_cached(self, source: str, name: str, make: Callable[[pa.Array], tuple[T, int]]) -> T:
+    def compute_cached(self, source: str, name: str, make: Callable[[], tuple[T, int]]) -> T:
         """Return a value computed from a column, cached under ``name`` in the node's column cache.
 
         ``make`` returns it and its size.
         """
-        found: T = self.cache.get(self._cache_key(source, name), lambda: make(self.column(source)))
+        found: T = self.cache.get(self._cache_key(source, name), make)
         return found
 
     def cells(self, source: str, positions: np.ndarray) -> list[Any] | None:

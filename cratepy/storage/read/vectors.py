@@ -109,7 +109,8 @@ def _search_exact(
     """Return the ``count`` nearest allowed rows of one block by exact search."""
     from usearch.index import MetricKind, search
 
-    def make(column: pa.Array) -> tuple[tuple[np.ndarray, np.ndarray], int]:
+    def make() -> tuple[tuple[np.ndarray, np.ndarray], int]:
+        column = block.column(source)
         positions, matrix = _to_matrix(column, len(target))
         is_map = block.selection is None and len(positions) == len(column) and not column.values.buffers()[1].is_mutable
         return (positions, matrix), positions.nbytes + (0 if is_map else matrix.nbytes)
