@@ -883,6 +883,10 @@ ROW_SELECTION_DICTIONARY_VALUES_MAX: Final = 4_096
 EARLY_ROWS_MAX: Final = 1_000_000
 #: The largest LIMIT for late materialization, which chooses the rows before it reads their other columns.
 TOP_ROWS_MAX: Final = 10_000
+#: The largest LIMIT for which a scan looks for its leading rows itself, and the most groups that a block may have if
+#: it looks for the first row of each.
+LEADING_ROWS_MAX: Final = 1_000
+LEADING_GROUPS_MAX: Final = 16_384
 #: A runtime filter is a byte table if its keys span at most this range, and a sorted list otherwise.
 JOIN_FILTER_SPAN_MAX: Final = 32 * MIB
 #: Dictionary entries, over all blocks of a column, up to which a condition or key is computed per entry instead of per

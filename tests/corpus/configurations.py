@@ -35,7 +35,7 @@ READ_STEPS: Final[tuple[Closed, ...]] = (
         AccessPath.OBJECT_PARTS,
         AccessPath.SMALL_BATCHES,
     ),
-    (AccessPath.KEY_READS, AccessPath.FEW_ROWS, AccessPath.TOP_K, AccessPath.TABLE_SIZES),
+    (AccessPath.KEY_READS, AccessPath.FEW_ROWS, AccessPath.TOP_K, AccessPath.LEADING_ROWS, AccessPath.TABLE_SIZES),
     (
         AccessPath.KEY_READS,
         AccessPath.CONSTANT_ROWS,

@@ -9,10 +9,15 @@ import math
 from collections.abc import Sequence
 from typing import Any
 
+import numpy as np
+
 from cratepy.execution.scan.block_rows import BlockRows
 from cratepy.model.plan.expressions import Aggregate, Column, SortKey
 from cratepy.model.plan.relations import Aggregation
+from cratepy.storage.operations import Bounds
+from cratepy.storage.segment.encoding import ColumnChunk
 from cratepy.types.data_types import TypeKind
+from cratepy.types.temporal import TICKS_PER_DAY
 
 
 def can_rank_blocks(key: SortKey) -> bool:
@@ -33,15 +38,24 @@ def rank(value: Any, key: SortKey) -> float:
 def best_rank(block: BlockRows, key: SortKey) -> float:
     """Return a lower bound on the rank of the block's rows. The key must satisfy :func:`can_rank_blocks`."""
     assert isinstance(key.expression, Column)
-    statistics = block.statistics(block.source_of(key.expression.id))
-    if (
-        statistics is None
-        or statistics.minimum is None
-        or statistics.maximum is None
-        or (statistics.null_count and key.nulls_first)
-    ):
+    return best_rank_within(block.statistics(block.source_of(key.expression.id)), key)
+
+
+def best_rank_within(bounds: Bounds | ColumnChunk | None, key: SortKey) -> float:
+    """Return a lower bound on the rank of the values that have these statistics."""
+    if bounds is None or bounds.minimum is None or bounds.maximum is None or (bounds.null_count and key.nulls_first):
         return -math.inf
-    return rank(statistics.maximum if key.is_descending else statistics.minimum, key)
+    return rank(bounds.maximum if key.is_descending else bounds.minimum, key)
+
+
+def row_ranks(block: BlockRows, source: str, key: SortKey) -> np.ndarray:
+    """Return the rank of each selected row as a float64, which may make large integers tie. NaN ranks as NaN."""
+    numbers, is_valid = block.block.numbers(source, block.positions)
+    factor = TICKS_PER_DAY if key.expression.type.kind == TypeKind.DATE else 1
+    ranks: np.ndarray = np.multiply(numbers, -factor if key.is_descending else factor, dtype=np.float64)
+    if is_valid is not None:
+        ranks[~is_valid] = rank(None, key)
+    return ranks
 
 
 def min_max_sort_keys(step: Aggregation) -> list[SortKey]:

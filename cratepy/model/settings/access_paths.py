@@ -55,6 +55,8 @@ class AccessPath(StrEnum):
     COLUMN_INDEX = "column_index"
     #: A scan applies comparisons with constants itself if few rows pass. If closed: the filter tests those rows.
     ROW_SELECTION = "row_selection"
+    #: A scan finds the first rows by one column, overall or of each group, from the bounds of shards and blocks.
+    LEADING_ROWS = "leading_rows"
     #: Predicates are evaluated on dictionary and frame-of-reference codes, before rows are decoded.
     CODE_FILTERS = "code_filters"
     #: Strings are grouped by their dictionary codes.
