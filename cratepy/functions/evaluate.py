@@ -126,6 +126,7 @@ def _evaluate_and_or(expression: Call, row: Row, context: StatementContext, *, s
 
 
 def _evaluate_in_list(expression: InList, row: Row, context: StatementContext) -> bool | None:
+    """Evaluate ``operand IN (…)`` in three-valued logic, where None is NULL."""
     operand = evaluate_expression(expression.operand, row, context)
     items = [evaluate_expression(item, row, context) for item in expression.items]
     return any_of(make_comparator("=", expression.operand.type), operand, items)

@@ -122,6 +122,7 @@ def read_text(text: str, data_type: DataType) -> Any:
 
 
 def _read_elements(item: Any, element: DataType) -> Any:
+    """Parse a string, or each string in nested lists, as a value of the element type."""
     if isinstance(item, list):
         return [_read_elements(inner, element) for inner in item]
     return None if item is None else read_text(item, element)
@@ -184,6 +185,7 @@ def _require(value: Any, *types: type) -> None:
 
 
 def _keep_integer(value: Any, kind: TypeKind) -> int:
+    """Return the number as an integer of the given kind. Raises NeedsDouble or ValueChanged if inexact."""
     _require(value, int, float, Decimal)
     if type(value) is float and not (value.is_integer() and abs(value) <= EXACT_INTEGER_MAX):
         raise NeedsDouble("the value needs double precision")
@@ -197,6 +199,7 @@ def _keep_integer(value: Any, kind: TypeKind) -> int:
 
 
 def _keep_float(value: Any, *, is_single: bool) -> float:
+    """Return the number as a double or a real. Raises ValueChanged if digits would be lost."""
     if type(value) is str and value in _NON_FINITE:
         # Objects are stored as JSON, which has no such numbers.
         return _NON_FINITE[value]
@@ -227,6 +230,7 @@ def _is_printed_double(value: Decimal, number: float) -> bool:
 
 
 def _keep_numeric(value: Any, data_type: DataType) -> str:
+    """Return the value as a NUMERIC of the given type. Raises ValueChanged if digits would be lost."""
     number = read_text(value, data_type) if type(value) is str else value
     _require(number, int, float, Decimal)
     exact = Decimal(repr(number)) if type(number) is float else Decimal(number)

@@ -358,6 +358,7 @@ def _combine_or(choices: Iterable[Pruner | None]) -> Pruner | None:
 
 
 def _keep_none(_entries: Sequence[PartitionEntry]) -> Sequence[PartitionEntry]:
+    """Prune every partition."""
     return ()
 
 

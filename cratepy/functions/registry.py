@@ -94,6 +94,7 @@ class Resolution(msgspec.Struct, frozen=True):
 
 
 def _index_by_name(declarations: Iterable[Declaration]) -> dict[str, Declaration]:
+    """Map each name and alias to its declaration."""
     found: dict[str, Declaration] = {}
     for declaration in declarations:
         for name in (declaration.name, *declaration.aliases):
@@ -118,6 +119,7 @@ def declaration_of(name: str) -> Declaration:
 
 
 def aggregate_of(name: str) -> Declaration:
+    """Return the declaration of the named aggregate function."""
     return _AGGREGATES[name]
 
 
@@ -127,6 +129,7 @@ def window_of(name: str) -> Declaration | None:
 
 
 def table_function_of(name: str) -> TableFunctionDeclaration:
+    """Return the declaration of the named table function."""
     return _TABLES[name]
 
 
@@ -277,6 +280,7 @@ def _resolve_set(
 def _table_binding(
     declaration: TableFunctionDeclaration, argument_types: Sequence[DataType], shown: str | None
 ) -> Binding:
+    """Match the argument types to a signature of a table function. Raises FunctionUnknown if none fits."""
     if declaration.takes_arrays:
         _require_arrays(declaration, argument_types, shown)
         return Binding(tuple(_null_as_array(t) for t in argument_types), DataType(TypeKind.RECORD))
@@ -286,6 +290,7 @@ def _table_binding(
 def _require_arrays(
     declaration: TableFunctionDeclaration, argument_types: Sequence[DataType], shown: str | None
 ) -> None:
+    """Raise FunctionUnknown unless every argument is an array or has an undefined type."""
     for argument in argument_types:
         if argument.kind not in (TypeKind.ARRAY, TypeKind.UNDEFINED):
             raise _invalid_arguments_error(declaration.name, declaration.signatures, argument_types, shown)
@@ -298,6 +303,7 @@ def _null_as_array(data_type: DataType) -> DataType:
 
 @functools.lru_cache(maxsize=4096)
 def _cached_bind(candidates: tuple[Signature, ...], argument_types: tuple[DataType, ...]) -> Binding | None:
+    """Match the argument types to one of the signatures, with caching. None means that none fits."""
     return bind(candidates, argument_types)
 
 
@@ -318,6 +324,7 @@ def _strip_system_schema(name: str) -> str:
 
 
 def _call_text(name: str, argument_types: Sequence[DataType], shown: str | None) -> str:
+    """Return the call for an error message: ``shown`` if given, or else the name with the argument types."""
     return shown if shown is not None else f"{name}({', '.join(t.name for t in argument_types)})"
 
 

@@ -143,6 +143,7 @@ def _configured_transport_host(config: NodeConfig) -> str:
 
 
 def _cluster_options(config: NodeConfig, node_name: str, ports: ClientPorts) -> ClusterOptions:
+    """Build the cluster service's options from the node's configuration and its bound client ports."""
     publish_host = config.network_publish_host or _configured_transport_host(config)
     if publish_host in ("0.0.0.0", "::"):
         publish_host = machine.find_external_address()
@@ -369,6 +370,7 @@ class _Node:
         self._log_exposure_warning()
 
     def _make_tls_getter(self, protocol: str, *, is_wanted: bool) -> Callable[[], ClientTls | None]:
+        """Return a function that gives the protocol's current TLS configuration, or None if TLS is off."""
         certificates = self._certificates
         if certificates is None or not is_wanted:
             return lambda: None

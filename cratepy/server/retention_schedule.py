@@ -56,6 +56,7 @@ class RetentionSchedule:
                 last = self._clock.monotonic()
 
     async def _apply_policy(self, uuid: str) -> None:
+        """Remove a table's expired rows and make its old partitions read-only. Errors are only logged."""
         entry = self._cluster.state.tables.get(uuid)
         policy = None if entry is None else retention_policy(entry.definition)
         if entry is None or policy is None or _is_exempt(entry.definition):
@@ -98,6 +99,7 @@ class RetentionSchedule:
                 )
 
     async def _delete_rows(self, table: TableDefinition, policy: RetentionPolicy, bound_ms: int) -> None:
+        """Delete the rows whose retention column is before ``bound_ms``, in milliseconds since 1970."""
         schema, name, column = map(quoted_name, (table.name.schema, table.name.name, policy.column.name))
         session = Session(self._services, user=SUPERUSER, aborts_transactions=False, protocol="retention")
         try:

@@ -190,6 +190,7 @@ class StatementServices:
     def _compile(
         self, text: str, view: SessionView, types: tuple[DataType, ...], state: ClusterState
     ) -> list[CompiledStatement]:
+        """Compile SQL text against the given cluster state, without the plan cache."""
         return compile_text(
             text,
             parameter_types=types,

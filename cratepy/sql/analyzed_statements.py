@@ -121,6 +121,8 @@ class AnalyzedSessionCalls(msgspec.Struct, frozen=True, kw_only=True):
 
 
 class AnalyzedCopyFrom(msgspec.Struct, frozen=True, kw_only=True):
+    """An analyzed COPY FROM: its plan, and its result columns, or None if it returns no rows."""
+
     plan: CopyFromPlan
     columns: tuple[OutputColumn, ...] | None
 

@@ -145,6 +145,7 @@ class Shard:
 
     @property
     def is_closed(self) -> bool:
+        """Return True if this shard copy object has been closed on this node."""
         return self._core.health.is_closed
 
     @property
@@ -330,6 +331,7 @@ class Shard:
         return self._live_blocks(matches.segments, ranges)
 
     def _live_blocks(self, segments: Sequence[LiveSegment], ranges: Sequence[ColumnRange]) -> list[LiveBlock]:
+        """Return the non-empty blocks of the segments whose statistics do not rule out ``ranges``."""
         core = self._core
         return live_blocks(segments, ranges, core.layout, core.cache, core.health.fail_with)
 
@@ -465,6 +467,7 @@ class Shard:
 
     @buffer_bytes_max.setter
     def buffer_bytes_max(self, value: int) -> None:
+        """Set the maximum size in bytes of the shard's write buffer."""
         self._maintainer.buffer_bytes_max = value
 
     def share_small_segment_lock(self, lock: threading.Lock) -> None:

@@ -108,6 +108,7 @@ class ShardStore:
         create: bool,
         following: PrimaryHistory | None,
     ) -> Shard:
+        """Close any open copy of the shard, then open or create the copy with this allocation id."""
         self._close_shard(definition.uuid, shard)
         directory = self._path / definition.uuid / str(shard) / allocation_id
         self._files.make_directory(self._path)
@@ -212,6 +213,7 @@ class ShardStore:
                 self._close_shard(copy.table_uuid, copy.shard)
 
     def _close_shard(self, table_uuid: str, shard: int) -> None:
+        """Unregister and close the shard's open copy, if there is one. Its files stay on disk."""
         with self._lock:
             found = self._shards.pop((table_uuid, shard), None)
             if found is not None:
@@ -298,6 +300,7 @@ class ShardStore:
         return self._files.names(self._path) if self._files.exists(self._path) else []
 
     def _remove(self, directory: Path) -> bool:
+        """Delete a directory tree durably. Return False if it did not exist."""
         if not self._files.exists(directory):
             return False
         self._files.remove_tree(directory)
@@ -318,10 +321,12 @@ class ShardStore:
 
     @property
     def column_indexes(self) -> ColumnCache:
+        """Return the node's cache of column indexes."""
         return self._cache.indexes
 
     @property
     def cached_bytes(self) -> int:
+        """Return the bytes held by the caches of decoded columns and of their indexes."""
         return self._cache.cached_bytes + self._cache.indexes.cached_bytes
 
     @property
@@ -335,6 +340,7 @@ class ShardStore:
 
     @property
     def buffered_bytes_max(self) -> int:
+        """Return the limit in bytes for the write buffers of all shards on this node."""
         return self._cap_to_memory_quota(limits.WRITE_BUFFER_BYTES_MAX)
 
     def _cap_to_memory_quota(self, size: int) -> int:

@@ -60,12 +60,14 @@ class Tombstones:
         return [(row_id, tombstone[0]) for row_id, tombstone in newer][::-1]
 
     def _trim(self) -> None:
+        """Drop the tombstones whose sequence number is below ``known_from``."""
         first = self.known_from
         assert first is not None
         if any(tombstone[0] < first for tombstone in self.by_id.values()):
             self.by_id = {row_id: tombstone for row_id, tombstone in self.by_id.items() if tombstone[0] >= first}
 
     def add(self, ids: Sequence[str], *, first_seq_no: int, primary_term: int, versions: Sequence[int] | int) -> None:
+        """Record deleted ids if tombstones are being kept, dropping the older half when there are too many."""
         if self.known_from is None:
             return
         for row, row_id in enumerate(ids):
@@ -83,6 +85,7 @@ class Tombstones:
                 self.by_id.pop(row_id, None)
 
     def entries(self) -> list[_Entry]:
+        """Return the id, sequence number, primary term and version of each tombstone."""
         return [(row_id, *tombstone) for row_id, tombstone in self.by_id.items()]
 
 

@@ -59,6 +59,7 @@ def _arrow_type(data_type: DataType, text: pa.DataType) -> pa.DataType:
 
 
 def decimal_type(digits: int, scale: int) -> pa.DataType:
+    """Return Arrow's decimal128 type if the digits fit, and decimal256 otherwise."""
     return pa.decimal128(digits, scale) if digits <= DECIMAL128_DIGITS_MAX else pa.decimal256(digits, scale)
 
 
@@ -106,6 +107,7 @@ def to_arrow(values: list[Any], data_type: DataType, *, for_storage: bool = Fals
 
 
 def _holds_decimals(data_type: DataType) -> bool:
+    """Return True if the type is NUMERIC or has NUMERIC elements at any depth."""
     return data_type.kind == TypeKind.NUMERIC or (data_type.element is not None and _holds_decimals(data_type.element))
 
 

@@ -63,6 +63,7 @@ def _cast_rule(source: TypeKind, target: TypeKind) -> CastRule:
 
 
 def _can_cast_array(source: DataType, target: DataType, *, explicit: bool) -> bool:
+    """Return True if the array type ``source`` can be cast to ``target``."""
     assert source.element is not None
     element = source.element
     if target.kind == TypeKind.ARRAY:

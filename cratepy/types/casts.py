@@ -223,6 +223,7 @@ def _lookup_procedure_oid(text: str) -> int:
 
 
 def _to_array(value: Any, source: DataType, target: DataType, is_implicit: bool, relations: RelationNames) -> list[Any]:
+    """Cast an array, an oidvector, or a string in JSON or PostgreSQL array syntax to an array type."""
     assert target.element is not None
     element = target.element
     if source.kind == TypeKind.ARRAY:

@@ -117,6 +117,7 @@ class DataType(msgspec.Struct, frozen=True, gc=False, omit_defaults=True):
 
     @property
     def attributes(self) -> tuple[Field, ...]:
+        """Return the attributes of a named type such as a composite type, or an empty tuple."""
         return () if self.named is None else self.named.attributes
 
     @property
@@ -158,6 +159,7 @@ class DataType(msgspec.Struct, frozen=True, gc=False, omit_defaults=True):
 
     @property
     def is_numeric(self) -> bool:
+        """Return True for any number type, not only NUMERIC."""
         return self.kind in NUMERIC_KINDS
 
     @property

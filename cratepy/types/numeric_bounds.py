@@ -35,6 +35,7 @@ def _product_digits(left: _Digits, right: _Digits) -> _Digits:
 
 
 def _same_digits(value: _Digits) -> _Digits:
+    """Return the operand's digits unchanged, for functions that keep the precision and scale."""
     return value
 
 

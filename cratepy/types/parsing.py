@@ -90,6 +90,7 @@ _UUID: Final = re.compile(r"[0-9a-fA-F]{8}(?:-[0-9a-fA-F]{4}){3}-[0-9a-fA-F]{12}
 
 
 def parse_uuid(text: str) -> str:
+    """Validate a UUID and return it in lower case. Raises Unparsable if it is invalid."""
     if not _UUID.fullmatch(text):
         raise Unparsable(text)
     return text.lower()
@@ -412,6 +413,7 @@ def _parse_array_items(text: str, position: int, depth: int, plain_item: re.Patt
 
 
 def _skip_spaces(text: str, position: int) -> int:
+    """Return the first offset from ``position`` that is not whitespace, or the length of the text."""
     while position < len(text) and text[position] in _ARRAY_PADDING:
         position += 1
     return position

@@ -102,10 +102,12 @@ def _number_codec(code: str, parse: Callable[[str], Any], to_bytes: Callable[[An
 
 
 def _integer_codec(kind: TypeKind, code: str, to_bytes: Callable[[Any], bytes] = b"%d".__mod__) -> Codec:
+    """Return the wire codec of an integer type, whose binary form has the ``struct`` format ``code``."""
     return _number_codec(code, lambda text: wire.check_range(int(text), kind), to_bytes)
 
 
 def _timestamp_codec(to_text: Callable[[int], str], *, keeps_zone: bool) -> Codec:
+    """Return the wire codec of a timestamp type that is formatted with ``to_text``."""
     return Codec(
         lambda text: parsing.parse_timestamp(text.strip(), keeps_zone=keeps_zone, is_lenient=True),
         _as_bytes(to_text),

@@ -35,6 +35,7 @@ from cratepy.types.values import DATE_DAYS_MAX, DECIMAL_CONTEXT, INTEGER_RANGES,
 
 
 def to_boolean(value: Any, source: DataType, _target: DataType) -> bool:
+    """Cast a string or a number to boolean. Only positive numbers are true."""
     if source.kind in CHARACTER_KINDS:
         return parsing.parse_boolean(value)
     if source.kind in NUMERIC_KINDS:
@@ -54,6 +55,7 @@ def _truncate_to_integer(value: Any, source: DataType) -> int:
 
 
 def to_integer(value: Any, source: DataType, target: DataType) -> int:
+    """Cast a value to an integer type, truncating fractions. Raises Unparsable if it is out of range."""
     if source.kind in CHARACTER_KINDS:
         number = parsing.parse_integer(value)
     elif source.kind in NUMERIC_KINDS or source.kind in DATETIME_KINDS or source.kind in CATALOG_ID_KINDS:
@@ -67,6 +69,7 @@ def to_integer(value: Any, source: DataType, target: DataType) -> int:
 
 
 def to_float(value: Any, source: DataType, target: DataType) -> float:
+    """Cast a value to double precision or real. Raises Unparsable if it overflows a real."""
     if source.kind in CHARACTER_KINDS:
         number = parsing.parse_float(value)
     elif source.kind in NUMERIC_KINDS or source.kind in DATETIME_KINDS:
@@ -82,6 +85,7 @@ def to_float(value: Any, source: DataType, target: DataType) -> float:
 
 
 def to_numeric(value: Any, source: DataType, target: DataType) -> str:
+    """Cast a string or a finite number to NUMERIC text with the target's precision and scale."""
     if source.kind in CHARACTER_KINDS:
         number = parsing.parse_decimal(value)
     elif source.kind in FLOAT_KINDS:
@@ -111,6 +115,7 @@ def fit_numeric(number: decimal.Decimal, target: DataType) -> str:
 
 
 def to_timestamp(value: Any, source: DataType, target: DataType) -> int:
+    """Cast a value to a timestamp in ticks since 1970. A float counts seconds, any other number ticks."""
     if source.kind in CHARACTER_KINDS:
         return parsing.parse_timestamp(value, keeps_zone=target.kind == TypeKind.TIMESTAMPTZ)
     if source.kind in FLOAT_KINDS:
@@ -123,6 +128,7 @@ def to_timestamp(value: Any, source: DataType, target: DataType) -> int:
 
 
 def to_date(value: Any, source: DataType, target: DataType) -> int:
+    """Cast a value to a date, represented as the timestamp of its midnight."""
     ticks = to_timestamp(value, source, target)
     days = ticks // TICKS_PER_DAY
     if abs(days) > DATE_DAYS_MAX:
@@ -131,6 +137,7 @@ def to_date(value: Any, source: DataType, target: DataType) -> int:
 
 
 def to_time(value: Any, source: DataType, _target: DataType) -> str:
+    """Cast a string, a timestamp or a time with time zone to the text of its time of day."""
     if source.kind in CHARACTER_KINDS:
         return parse_time_of_day(value)
     if source.is_timestamp:
@@ -141,6 +148,7 @@ def to_time(value: Any, source: DataType, _target: DataType) -> str:
 
 
 def to_ip(value: Any, source: DataType, _target: DataType) -> str:
+    """Cast a string, or a number that is read as an IPv4 address, to the text of an IP address."""
     if source.kind in NUMERIC_KINDS:
         number = _truncate_to_integer(value, source)
         if not 0 <= number < 2**32:
@@ -150,6 +158,7 @@ def to_ip(value: Any, source: DataType, _target: DataType) -> str:
 
 
 def to_bit(value: Any, source: DataType, target: DataType) -> str:
+    """Cast a value to a bit string, truncated or padded with zeros on the right to the target's length."""
     text = str(value)
     if source.kind != TypeKind.BIT:
         if not text or set(text) - {"0", "1"}:
@@ -161,12 +170,14 @@ def to_bit(value: Any, source: DataType, target: DataType) -> str:
 
 
 def to_point(value: Any, source: DataType, _target: DataType) -> list[float]:
+    """Cast a string or a pair of coordinates to a geo point."""
     if source.kind in CHARACTER_KINDS:
         return parsing.parse_point(value)
     return parsing.validate_point(value, value)
 
 
 def to_vector(value: Any, source: DataType, target: DataType) -> list[float]:
+    """Cast a list to a vector of single-precision floats, refusing NULLs and a wrong length."""
     if not isinstance(value, list):
         raise Unparsable(str(value))
     if any(item is None for item in value):

@@ -32,6 +32,7 @@ _TOKEN: Final = re.compile(r"\s*([A-Za-z]+|[(),]|[+-]?(?:\d+\.?\d*|\.\d+)(?:[eE]
 
 
 def parse_wkt(text: str) -> dict[str, Any]:
+    """Parse well-known text into a GeoJSON shape. Raises Unparsable if it is invalid."""
     tokens = _tokenize(text)
     shape, rest = _parse_shape(tokens, 0, text, 0)
     if rest != len(tokens):
@@ -60,6 +61,7 @@ def validate_shape(value: Any, depth: int = 0) -> dict[str, Any]:
 
 
 def _check_depth(depth: int) -> None:
+    """Raise StatementTooComplex if geometry collections are nested too deeply."""
     if depth > limits.OBJECT_DEPTH_MAX:
         raise StatementTooComplex(f"A shape has more than {limits.OBJECT_DEPTH_MAX} collections inside of each other")
 
@@ -77,6 +79,7 @@ def _check_coordinates(shape: dict[str, Any], name: str) -> dict[str, Any]:
 
 
 def _flatten_points(coordinates: Any) -> list[list[float]]:
+    """Return all points of arbitrarily nested GeoJSON coordinates as one list."""
     if coordinates and isinstance(coordinates[0], float):
         return [coordinates]
     return [point for part in coordinates for point in _flatten_points(part)]
@@ -106,6 +109,7 @@ def _tokenize(text: str) -> list[str]:
 
 
 def _parse_shape(tokens: list[str], position: int, text: str, collections: int) -> tuple[dict[str, Any], int]:
+    """Parse one shape, and return it as GeoJSON with the index of the next token."""
     _check_depth(collections)
     word = tokens[position].upper() if position < len(tokens) else ""
     if word == "GEOMETRYCOLLECTION":
@@ -122,6 +126,7 @@ def _parse_shape(tokens: list[str], position: int, text: str, collections: int) 
 
 
 def _parse_collection(tokens: list[str], position: int, text: str, collections: int) -> tuple[dict[str, Any], int]:
+    """Parse the shapes of a GEOMETRYCOLLECTION, and return it with the index of the next token."""
     position = _expect(tokens, position, "(", text)
     parts = []
     while True:
@@ -134,6 +139,7 @@ def _parse_collection(tokens: list[str], position: int, text: str, collections: 
 
 
 def _parse_coordinate_list(tokens: list[str], position: int, depth: int, text: str) -> tuple[list[Any], int]:
+    """Parse a list of points nested ``depth`` levels deep, and return it with the index of the next token."""
     position = _expect(tokens, position, "(", text)
     items: list[Any] = []
     while True:
@@ -153,6 +159,7 @@ def _parse_coordinate_list(tokens: list[str], position: int, depth: int, text: s
 
 
 def _parse_point(tokens: list[str], position: int, text: str) -> tuple[list[float], int]:
+    """Parse two coordinates, and return the point with the index of the next token."""
     try:
         return [float(tokens[position]), float(tokens[position + 1])], position + 2
     except (ValueError, IndexError) as error:

@@ -66,6 +66,7 @@ def _find_invalid_rows(array: pa.Array) -> dict[int, str]:
 
 
 def _as_binary(arrow_type: pa.DataType) -> pa.DataType:
+    """Return the type with ``large_binary`` in place of its innermost element type."""
     return pa.list_(_as_binary(arrow_type.value_type)) if pa.types.is_list(arrow_type) else pa.large_binary()
 
 

@@ -63,6 +63,7 @@ def checked_date(midnight: int) -> int:
 
 
 def decimal_of(value: str | int | float) -> decimal.Decimal:
+    """Convert a number or numeric text to a Decimal, using the shortest representation of a float."""
     return decimal.Decimal(value) if not isinstance(value, float) else decimal.Decimal(repr(value))
 
 

@@ -77,6 +77,7 @@ def parse_numeric(text: str) -> str:
 
 
 def parse_bit(text: str) -> str:
+    """Return the bits of ``101`` or ``B'101'``. Raises ValueError for other characters."""
     bits = text.strip().removeprefix("B'").removesuffix("'")
     if bits.strip("01"):
         raise ValueError(text)
@@ -84,10 +85,12 @@ def parse_bit(text: str) -> str:
 
 
 def parse_shape(text: str) -> Any:
+    """Decode the text if it is a GeoJSON object, and return any other text, such as WKT, unchanged."""
     return msgspec.json.decode(text) if text.lstrip()[:1] == "{" else text
 
 
 def parse_vector(text: str) -> list[float]:
+    """Parse comma-separated floats in braces or brackets."""
     return [float(item.strip(' "')) for item in text.strip().strip("{}[]").split(",") if item.strip(' "')]
 
 
@@ -117,6 +120,7 @@ def format_point(value: list[float]) -> bytes:
 
 
 def format_array(values: list[Any], encode: Callable[[Any], bytes]) -> bytes:
+    """Format values as a PostgreSQL array literal, quoting each non-NULL element."""
     items = [b"NULL" if value is None else _quote_array_item(encode(value)) for value in values]
     return b"{" + b",".join(items) + b"}"
 
@@ -139,10 +143,12 @@ def decode_byte(data: bytes) -> int:
 
 
 def decode_date(data: bytes) -> int:
+    """Decode a date from PostgreSQL's binary format to ticks since 1970."""
     return int(unpack_one(">i", data)) * TICKS_PER_DAY + POSTGRES_EPOCH
 
 
 def decode_numeric(data: bytes) -> str:
+    """Decode a numeric from PostgreSQL's binary format to decimal text. Raises ValueError if not finite."""
     count, weight, sign, scale = struct.unpack_from(">hhHH", data)
     if sign >= NUMERIC_NAN or sign not in (0, 0x4000) or count < 0:
         raise ValueError("numeric")
@@ -158,6 +164,7 @@ def decode_numeric(data: bytes) -> str:
 
 
 def decode_timestamp(data: bytes) -> int:
+    """Decode a timestamp from PostgreSQL's binary format to ticks since 1970, refusing infinity."""
     micros = unpack_one(">q", data)
     if micros in (2**63 - 1, -(2**63)):
         raise ValueError("infinity")
@@ -165,6 +172,7 @@ def decode_timestamp(data: bytes) -> int:
 
 
 def decode_interval(data: bytes) -> list[int]:
+    """Decode an interval from PostgreSQL's binary format to ``[months, days, ticks]``."""
     micros, days, months = struct.unpack(">qii", data)
     return [months, days, micros // MICROS_PER_TICK]
 
@@ -184,6 +192,7 @@ def decode_address(data: bytes) -> str:
 
 
 def decode_timetz(data: bytes) -> list[int]:
+    """Decode a binary time, with or without zone, to ``[microseconds, seconds east of UTC]``."""
     if len(data) == 8:
         return [unpack_one(">q", data), 0]
     micros, west = struct.unpack(">qi", data)
@@ -191,6 +200,7 @@ def decode_timetz(data: bytes) -> list[int]:
 
 
 def decode_bit(data: bytes) -> str:
+    """Decode a bit string from PostgreSQL's binary format to a string of 0s and 1s."""
     count = unpack_one(">i", data[:4])
     bits = "".join(f"{byte:08b}" for byte in data[4:])
     if not 0 <= count <= len(bits):
@@ -199,10 +209,12 @@ def decode_bit(data: bytes) -> str:
 
 
 def encode_date(value: int) -> bytes:
+    """Encode a date, given in ticks since 1970, in PostgreSQL's binary format."""
     return pack_int4((value - POSTGRES_EPOCH) // TICKS_PER_DAY)
 
 
 def encode_interval(value: list[int]) -> bytes:
+    """Encode ``[months, days, ticks]`` in PostgreSQL's binary format for intervals."""
     return _INTERVAL(value[2] * MICROS_PER_TICK, value[1], value[0])
 
 
@@ -212,12 +224,14 @@ def out_of_range(value: int) -> ConversionError:
 
 
 def encode_timestamp(value: int) -> bytes:
+    """Encode ticks since 1970 in PostgreSQL's binary timestamp format, refusing values out of range."""
     if not TIMESTAMP_MIN <= value <= TIMESTAMP_MAX:
         raise out_of_range(value)
     return pack_int8((value - POSTGRES_EPOCH) * MICROS_PER_TICK)
 
 
 def encode_timetz(value: list[int]) -> bytes:
+    """Encode ``[microseconds, seconds east of UTC]`` in PostgreSQL's binary format for timetz."""
     # The wire counts seconds west of Greenwich.
     return _TIMETZ(value[0], -value[1])
 
@@ -229,6 +243,7 @@ def encode_inet(value: str) -> bytes:
 
 
 def encode_bit(value: str) -> bytes:
+    """Encode a string of 0s and 1s in PostgreSQL's binary format for bit strings."""
     count = len(value)
     padded = value + "0" * (-count % 8)
     return pack_int4(count) + (int(padded, 2).to_bytes(len(padded) // 8, "big") if padded else b"")

@@ -117,6 +117,8 @@ class SnapshotStatements:
         return Result(rowcount=1, warnings=warnings)
 
     async def _wait_ended(self, snapshot_id: str) -> ClusterState:
+        """Wait until the snapshot is no longer running, and return the cluster state that shows it."""
+
         def has_ended(state: ClusterState) -> bool:
             snapshot = state.snapshots.get(snapshot_id)
             return snapshot is None or not snapshot.is_running
@@ -198,6 +200,8 @@ class SnapshotStatements:
         return max(found, key=lambda one: one[1].started_ms)
 
     async def _wait_restored(self, command: BeginRestore) -> None:
+        """Wait until the restore is no longer running. Raises RestoreFailed if it failed."""
+
         def has_ended(state: ClusterState) -> bool:
             restore = state.restores.get(command.restore.id)
             return restore is None or not restore.is_running
@@ -212,4 +216,5 @@ class SnapshotStatements:
             )
 
     async def _get_library(self, name: str) -> SnapshotLibrary:
+        """Return the snapshot library of the named repository, opening it on a worker thread if needed."""
         return await self._repositories.run_in_thread(self._repositories.get_library, name)

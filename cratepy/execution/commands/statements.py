@@ -187,6 +187,7 @@ async def _wait_active(command: SwapTables, cluster: ClusterService) -> None:
 
 
 def _warnings(command: Command, state: ClusterState) -> tuple[str, ...]:
+    """Return the warnings for a DDL command: settings without effect, and replica count problems."""
     match command:
         case SetClusterSettings(settings=given):
             return find_no_effect_warnings(given, of_cluster=True)
@@ -231,6 +232,8 @@ def table_required_empty(command: Command) -> str | None:
 
 
 async def _wait_started(table_uuid: str, cluster: ClusterService) -> None:
+    """Wait until all primaries of the table have started. A timeout is only logged."""
+
     def is_settled(state: ClusterState) -> bool:
         table = state.tables.get(table_uuid)
         return table is None or all(routing.primary is not None for routing in table.routing)
@@ -334,6 +337,7 @@ class KillExecutor:
         self._jobs = jobs
 
     def start(self) -> None:
+        """Register the request handler for KILL messages from other nodes."""
         self._cluster.transport.register(messages.KILL, KillJobs, self._on_kill)
 
     async def kill(self, plan: KillPlan, context: StatementContext) -> Result:
@@ -367,6 +371,7 @@ class KillExecutor:
         return Result(rowcount=sum(counts))
 
     def _on_kill(self, source: str, request: KillJobs) -> Killed:
+        """Kill the matching jobs on this node and reply with their number."""
         return Killed(self._jobs.kill(request.job_id, user=request.user, except_job_id=request.except_job_id))
 
 

@@ -30,11 +30,15 @@ _READ_SHARE: Final = "copy.read"
 
 
 class _Share(msgspec.Struct, frozen=True):
+    """A request that a node execute its portion of a COPY FROM."""
+
     statement: CompiledStatement
     context: StatementContext
 
 
 class _Report(msgspec.Struct, frozen=True):
+    """One node's result of a COPY FROM: its row count, RETURN SUMMARY rows and warnings."""
+
     rowcount: int
     summary: list[tuple[Any, ...]]
     warnings: tuple[str, ...]
@@ -56,6 +60,7 @@ class DistributedCopy:
         self._cluster, self._copy, self._execute = cluster, copy, execute
 
     def register(self) -> None:
+        """Register the request handler that executes this node's portion of another node's COPY FROM."""
         self._cluster.transport.register(_READ_SHARE, _Share, self._on_share)
 
     async def copy_from(self, plan: CopyFromPlan, compiled: CompiledStatement, context: StatementContext) -> Result:
@@ -110,8 +115,10 @@ class DistributedCopy:
             raise
 
     async def _on_share(self, _source: str, share: _Share) -> _Report:
+        """Execute this node's portion of a COPY FROM and return its result."""
         return _report(await self._execute(share.statement, share.context))
 
 
 def _report(result: Result) -> _Report:
+    """Convert the result of a local COPY FROM to the reply for the handler node."""
     return _Report(result.rowcount, result.rows or [], result.warnings)

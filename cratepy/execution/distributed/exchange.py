@@ -36,13 +36,15 @@ class Sender(Protocol):
 
     async def send(self, batch: Batch) -> None: ...
 
-    def finish_nowait(self, error: ErrorPair | None = None) -> None: ...
+    def finish_nowait(self, error: ErrorPair | None = None) -> None:
+        """End the stream without waiting, passing ``error`` to the receiver if one is given."""
 
 
 class Receiver(Protocol):
     """The receiving end of a stream, as implemented by ``cluster.transport.streams.StreamReceiver``."""
 
-    async def receive(self) -> pa.RecordBatch | None: ...
+    async def receive(self) -> pa.RecordBatch | None:
+        """Return the next batch, or None at the end of the stream."""
 
     def close(self) -> None: ...
 
@@ -50,9 +52,11 @@ class Receiver(Protocol):
 class Streams(Protocol):
     """The transport's interface for opening and accepting streams of rows."""
 
-    async def open_stream(self, node_id: str, key: str) -> Sender: ...
+    async def open_stream(self, node_id: str, key: str) -> Sender:
+        """Open a stream to the receiver for ``key`` on the node, and return its sending end."""
 
-    def accept_stream(self, key: str) -> Receiver: ...
+    def accept_stream(self, key: str) -> Receiver:
+        """Return the receiving end of the stream ``key``, whether or not the sender has opened it yet."""
 
 
 class ReceiversClosed(Exception):
@@ -130,6 +134,7 @@ class Outbox:
         return message
 
     async def _send(self, target: int, batch: Batch) -> None:
+        """Send a batch to one receiver unless it has closed. Raises ReceiversClosed when the last one has."""
         sender = self._senders[target]
         if sender is None:
             return

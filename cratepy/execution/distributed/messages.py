@@ -70,6 +70,8 @@ class RunFailed(msgspec.Struct, frozen=True, kw_only=True):
 
 
 class CancelRun(msgspec.Struct, frozen=True):
+    """A request to stop a node's phases of one query execution."""
+
     run_id: str
 
 
@@ -102,6 +104,8 @@ class KillJobs(msgspec.Struct, frozen=True, kw_only=True):
 
 
 class Killed(msgspec.Struct, frozen=True):
+    """The reply to a KILL request: the number of jobs that the node killed."""
+
     count: int
 
 

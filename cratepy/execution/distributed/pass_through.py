@@ -75,6 +75,7 @@ class PassThroughRunner:
 
     @property
     def wants_rows(self) -> bool:
+        """Return True if there is no LIMIT or it has not been reached yet."""
         return self._left is None or self._left > 0
 
     async def forward(self, batch: pa.RecordBatch) -> bool:

@@ -334,6 +334,7 @@ async def _collect_inputs(
 async def _read_external(
     leaf: ExternalScan, run: QueryContext, services: NodeServices, operation: Operation, stack: contextlib.ExitStack
 ) -> FragmentInput:
+    """Read the rows of a file or foreign table scan into a buffer, and return them as a fragment input."""
     buffer = _create_buffer(services, operation, stack)
     await services.external.read(leaf, run.plan.context, buffer.add)
     return await buffer.as_input(output_columns(leaf))

@@ -34,6 +34,7 @@ class Profiles:
         self._lines: dict[str, list[str]] = {}
 
     def register(self, cluster: ClusterService) -> None:
+        """Register the request handler that hands over and forgets this node's profile of a job."""
         cluster.transport.register(PROFILE, Profile, lambda _source, asked: self._take(asked.job_id))
 
     @contextlib.contextmanager

@@ -55,10 +55,12 @@ class QueryContext:
 
     @property
     def node_ids(self) -> frozenset[str]:
+        """Return the ids of all nodes that run a phase of the query."""
         return frozenset(node for phase in self.plan.phases for node in phase.nodes)
 
     @property
     def table_uuids(self) -> frozenset[str]:
+        """Return the uuids of the tables that the shards in ``shards`` belong to."""
         return frozenset(uuid for uuid, _ in self.shards)
 
     def phase(self, phase_id: int) -> Phase:
@@ -98,6 +100,7 @@ class QueryRegistry:
         self._runs[run.id] = run
 
     def end(self, run: QueryContext) -> None:
+        """Unregister a query execution, remember its id and any error, and wake the tasks that wait for an end."""
         self._runs.pop(run.id, None)
         _remember(self._tombstones, run.id, None)
         if run.error is not None:
@@ -106,6 +109,7 @@ class QueryRegistry:
         self._one_ended = trio.Event()
 
     def get(self, run_id: str) -> QueryContext | None:
+        """Return the query execution with this id, or None if it is not running on this node."""
         return self._runs.get(run_id)
 
     def has_ended(self, run_id: str) -> bool:

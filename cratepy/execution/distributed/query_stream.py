@@ -57,6 +57,7 @@ class QueryStream:
                 self._held.popleft()
 
     async def deliver(self, batch: pa.RecordBatch) -> bool:
+        """Pass a batch to the reader, waiting for capacity. Always returns True, which asks for more batches."""
         await self._send.send(batch)
         self.rows += batch.num_rows
         return True
@@ -69,6 +70,7 @@ class QueryStream:
         self._on_end(error, self.rows)
 
     async def receive(self) -> pa.RecordBatch | None:
+        """Return the next batch, or None at the end. Raises the query's error if it failed."""
         try:
             if self._error is not None:
                 raise self._error
@@ -82,6 +84,7 @@ class QueryStream:
             raise
 
     async def aclose(self) -> None:
+        """Cancel the query and wait a limited time for its task to end."""
         self.scope.cancel()
         with trio.move_on_after(limits.JOB_MESSAGE_TIMEOUT_S, shield=True):
             await self._ended.wait()

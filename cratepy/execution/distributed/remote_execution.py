@@ -105,9 +105,11 @@ class RemoteExecution:
                 )
 
     def _on_cancel(self, source: str, request: CancelRun) -> None:
+        """Stop this node's phases of the query execution that the request names."""
         self._runs.stop(request.run_id)
 
     def _on_disconnect(self, node_id: str) -> None:
+        """Notify the running queries that the connection to a node was lost."""
         self._runs.on_node_lost(node_id, own_id=self._services.node_id, name_of=self._services.name_of)
 
     def _on_stream_lost(self, node_id: str, key: str) -> None:
@@ -115,5 +117,6 @@ class RemoteExecution:
         self._runs.fail(run_id_of_stream(key), node_lost_error(self._services.name_of(node_id)))
 
     def _on_status(self, _: str, request: RunStatus) -> RunOutcome:
+        """Reply with the error that a query execution failed with on this node, if one is known."""
         error = self._runs.failure(request.run_id)
         return RunOutcome(None if error is None else error_to_wire(error))

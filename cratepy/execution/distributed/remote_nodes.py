@@ -116,10 +116,12 @@ class RemoteNodes:
             self._unsent.setdefault(node_id, deque(maxlen=limits.JOB_TOMBSTONES_MAX)).append(run_id)
 
     def _on_connect(self, node_id: str) -> None:
+        """Send the cancellations that could not be delivered while the node was disconnected."""
         for run_id in self._unsent.pop(node_id, ()):
             self.cancel(node_id, run_id)
 
     def _on_failed(self, source: str, request: RunFailed) -> None:
+        """Fail a running query with the error that another node reported."""
         run = self._runs.get(request.run_id)
         if run is not None:
             run.fail(error_from_wire(request.name, request.message))

@@ -89,6 +89,7 @@ class BatchBuffer:
             self._file = None
 
     def _write(self, batch: pa.RecordBatch) -> None:
+        """Append a batch to the spill file, creating the file on first use. Raises DiskFull on an I/O error."""
         try:
             if self._writer is None:
                 self._spill_path.mkdir(parents=True, exist_ok=True)
@@ -100,6 +101,7 @@ class BatchBuffer:
             raise DiskFull(f"cannot write the rows between two phases to {self._spill_path}: {error}") from error
 
     def _read(self) -> list[pa.RecordBatch]:
+        """Finish the spill file and return its batches, backed by a memory map."""
         assert self._file is not None
         assert self._writer is not None
         self._writer.close()

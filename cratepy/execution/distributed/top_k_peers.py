@@ -60,6 +60,7 @@ class RemoteTopKPeers:
         self._has_sent = False
 
     async def exchange_keys(self, keys: pa.RecordBatch) -> list[pa.RecordBatch]:
+        """Send this node's sort keys to the peer nodes, and return the keys received from them."""
         found: list[pa.RecordBatch] = []
 
         async def keep(batch: pa.RecordBatch) -> bool:

@@ -115,6 +115,7 @@ def check_repeated_row(columns: Sequence[pa.Array], batch_rows: int) -> None:
 
 
 def _is_large(size: int, rows: int | None) -> bool:
+    """Return True if ``size`` bytes are too many for a batch, in total or per row."""
     return size >= limits.LARGE_BATCH_BYTES or (rows is not None and size > rows * limits.WIDE_ROW_BYTES)
 
 
@@ -139,4 +140,5 @@ def _allowed_list_bytes(arrays: Sequence[pa.Array]) -> int:
 
 
 def _has_variable_size(arrow_type: Any) -> bool:
+    """Return True if the Arrow type is a string view or a list."""
     return bool(pa.types.is_string_view(arrow_type) or pa.types.is_list(arrow_type))

@@ -116,6 +116,7 @@ def _fold_expression(expression: Expression, large: _LargeValues) -> Expression:
 
 
 def _may_be_large(data_type: DataType) -> bool:
+    """Return True for array, numeric and string types, whose values have no fixed size."""
     return data_type.kind in (TypeKind.ARRAY, TypeKind.NUMERIC) or is_text(data_type)
 
 
@@ -139,6 +140,7 @@ def _try_fold(expression: Expression, large: _LargeValues) -> Expression:
 
 
 def _cast_literal(expression: Cast, argument: Literal) -> Any:
+    """Return the literal's value cast to the target type. A conversion error quotes the literal."""
     try:
         return convert(
             argument.value,

@@ -38,6 +38,7 @@ def evaluate_with_kernels(
 
 
 def _evaluate(expression: Expression, batch: pa.RecordBatch) -> pa.Array | None:
+    """Evaluate an expression over the batch with Arrow kernels, or return None if that is not possible."""
     if not pa.types.is_primitive(arrow_type(expression.type)):
         return None
     match expression:

@@ -152,6 +152,7 @@ class Engine:
         )
 
     def close(self) -> None:
+        """Close the engine's event loop thread, if it was started."""
         with self._lock:
             if self._loop is not None:
                 self._loop.close()

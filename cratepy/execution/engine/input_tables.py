@@ -91,6 +91,7 @@ def _split_evenly(batch: pa.RecordBatch, count: int) -> list[pa.RecordBatch]:
 
 
 def _slices(batch: pa.RecordBatch, size: int) -> list[pa.RecordBatch]:
+    """Split a batch into slices of at most ``size`` rows."""
     return [batch.slice(start, size) for start in range(0, batch.num_rows, size)]
 
 

@@ -116,6 +116,7 @@ class FragmentInput:
 
     @property
     def row_count(self) -> int:
+        """Return the total number of rows: in memory, not yet read, and in Parquet files."""
         here = sum(batch.num_rows for partition in self.partitions for batch in partition)
         return here + sum(part.row_count for part in self.unread) + (self.files.row_count if self.files else 0)
 
@@ -160,6 +161,8 @@ def unread_bytes(given: EngineInput) -> int:
 
 
 class _Binder:
+    """A rewriter that replaces the leaves of a relation with numbered inputs and collects those inputs."""
+
     def __init__(self, given: Sequence[FragmentInput], context: StatementContext) -> None:
         self._given = iter(given)
         self._context = context
@@ -255,6 +258,7 @@ def _streamed_series(relation: ProjectSet, context: StatementContext) -> Series 
 
 
 def _is_correlated(expression: Any) -> bool:
+    """Return True if the expression refers to a column of an outer query."""
     return any(isinstance(part, OuterColumn) for part in subexpressions(expression))
 
 
@@ -262,6 +266,7 @@ def _is_correlated(expression: Any) -> bool:
 
 
 def values_input(relation: Values, context: StatementContext) -> FragmentInput:
+    """Evaluate the rows of a VALUES relation and return them as a fragment input."""
     rows = ([evaluate_expression(expression, NO_COLUMNS, context) for expression in row] for row in relation.rows)
     return rows_input(relation.columns, rows)
 
@@ -283,6 +288,7 @@ def rows_input(columns: tuple[OutputColumn, ...], rows: Iterator[Sequence[Any]] 
 
 
 def _rows_to_batch(columns: tuple[OutputColumn, ...], rows: list[Sequence[Any]]) -> pa.RecordBatch:
+    """Encode rows of SQL values as a record batch, reserving memory for it if it is large."""
     if not columns:
         return pa.record_batch({ROW_MARKER: pa.array([None] * len(rows), pa.int8())})
     arrays = [encode_values([row[i] for row in rows], column.type) for i, column in enumerate(columns)]
@@ -308,6 +314,7 @@ def table_function_input(
 
 
 def _function_rows(relation: TableFunction, values: list[Any], context: StatementContext) -> Iterator[Sequence[Any]]:
+    """Return the rows of a function in FROM, given the values of its arguments."""
     types = tuple(argument.type for argument in relation.arguments)
     if is_table_function(relation.function):
         return table_function_of(relation.function).rows(values, types)

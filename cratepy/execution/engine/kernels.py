@@ -52,6 +52,7 @@ class FragmentStatus:
         return self._stop.is_set()
 
     def stop(self) -> None:
+        """Set the flag that marks the fragment as stopped."""
         self._stop.set()
 
     def call_checked(self, function: Callable[..., Any], *arguments: Any) -> Any:
@@ -106,6 +107,7 @@ def encode_values(values: list[Any], data_type: DataType, *, at_rest: bool = Fal
 
 
 def _has_numeric(data_type: DataType) -> bool:
+    """Return True if the type is NUMERIC or an array of NUMERIC at any depth."""
     return data_type.kind == TypeKind.NUMERIC or (
         data_type.kind == TypeKind.ARRAY and data_type.element is not None and _has_numeric(data_type.element)
     )

@@ -51,6 +51,7 @@ def register_parquet(session: Any, name: str, columns: tuple[OutputColumn, ...],
 
 
 def _sql_type(kind: pa.DataType) -> str:
+    """Return the engine's SQL name for an Arrow type."""
     return _SQL_TYPES.get(kind) or f"DECIMAL({kind.precision}, {kind.scale})"
 
 
@@ -80,4 +81,5 @@ def _time_bounds(files: ParquetFiles) -> Iterator[str]:
 
 
 def _quote(name: str) -> str:
+    """Quote a name as a SQL identifier."""
     return '"' + name.replace('"', '""') + '"'

@@ -55,6 +55,7 @@ def hash_rows(batch: pa.RecordBatch, keys: tuple[int, ...]) -> np.ndarray[Any, A
 
 
 def _hash_column(array: Any) -> np.ndarray[Any, Any]:
+    """Return a 64-bit hash for each value of an Arrow array. All NULLs get the same hash."""
     kind = array.type
     if pa.types.is_null(kind):
         return np.full(len(array), _NULL_HASH)
@@ -82,6 +83,7 @@ def _hash_integers(array: Any) -> np.ndarray[Any, Any]:
 
 
 def _hash_floats(array: Any) -> np.ndarray[Any, Any]:
+    """Return a 64-bit hash for each float, treating both zeros as equal and all NaNs as equal."""
     values = array.cast(pa.float64()).fill_null(0.0).to_numpy(zero_copy_only=False) + 0.0
     values = np.where(np.isnan(values), np.nan, values)
     return splitmix64(values.view(np.uint64))

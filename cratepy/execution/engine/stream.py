@@ -154,6 +154,7 @@ class FragmentStream:
     # --- on the loop thread ---
 
     def _signal_capacity(self) -> None:
+        """Wake the producer if it is waiting for capacity."""
         if self._has_capacity is not None:
             self._has_capacity.set()
 
@@ -181,10 +182,12 @@ class FragmentStream:
             self._notify()
 
     def _notify(self) -> None:
+        """Schedule a wake-up of the reading trio task from another thread, unless the stream is closed."""
         if not self._is_closed:
             self._token.run_sync_soon(self._wake, idempotent=True)
 
     def _wake(self) -> None:
+        """Wake the reading task. This runs on the trio thread."""
         self._wakeup.set()
 
 

@@ -79,10 +79,13 @@ class _Reader:
         return _Reader(self.batches if has_rows else list, wanted)
 
     def to_batches(self) -> Iterator[pa.RecordBatch]:
+        """Yield the batches with only the projected columns."""
         return (batch.select(self.projected_schema.names) for batch in self.batches())
 
 
 class _Dataset(pyarrow.dataset.Dataset):
+    """A stand-in for an Arrow dataset whose fragments are readers that the engine pulls batches from."""
+
     def __init__(self, fragments: list[_Reader]) -> None:
         self._fragments = fragments
 
@@ -91,7 +94,9 @@ class _Dataset(pyarrow.dataset.Dataset):
         return self._fragments[0].projected_schema
 
     def scanner(self, **options: Any) -> _Reader:
+        """Return the first fragment's scanner for the given options."""
         return self._fragments[0].scanner(**options)
 
     def get_fragments(self, filter: Any = None) -> list[_Reader]:
+        """Return all readers. ``filter`` is ignored."""
         return self._fragments

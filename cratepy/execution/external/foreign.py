@@ -177,10 +177,12 @@ def _pass_through(connection: Any, oid: int) -> None:
 
 
 def _encode_parameter(kind: DataType, value: Any) -> bytes:
+    """Encode a query parameter in PostgreSQL's binary or text format, depending on its type."""
     return (binary_encoder if is_read_in_binary(type_oid(kind)) else text_encoder)(kind)(value)
 
 
 def _result_oids(statement: Any) -> list[int]:
+    """Return the type oids of a prepared statement's result columns."""
     return [attribute.type.oid for attribute in statement.get_attributes()]
 
 

@@ -119,6 +119,7 @@ def _is_exact(declared: DataType, remote: DataType) -> bool:
 
 
 def is_read_in_binary(oid: int) -> bool:
+    """Return True if values of the remote type are transferred in PostgreSQL's binary format."""
     remote = PARAMETER_TYPES.get(oid)
     return remote is not None and remote.kind in _BINARY_KINDS and oid not in (CHAR_OID, OID_OID)
 

@@ -152,4 +152,5 @@ class ExternalData:
                 await ahead.acquire()
 
     async def _in_thread(self, function: Callable[..., Any], *arguments: Any) -> Any:
+        """Call the function on a worker thread, which is abandoned if the caller is cancelled."""
         return await trio.to_thread.run_sync(function, *arguments, limiter=self._threads, abandon_on_cancel=True)

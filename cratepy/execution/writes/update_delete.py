@@ -356,6 +356,7 @@ class UpdateDeleteExecutor:
         return shards
 
     def _layout(self, plan: UpdatePlan | DeletePlan) -> TableLayout:
+        """Return the layout of the current definition of the plan's table."""
         return self._layouts.of(definition_of(self._cluster, plan.table_uuid, plan.table))
 
     # --- bulk --------------------------------------------------------------------------------------------------------

@@ -318,6 +318,7 @@ class Updater:
         raise VersionConflict(f"Other writers changed the columns of {definition.name} again and again")
 
     def _newest_layout(self, definition: TableDefinition) -> TableLayout:
+        """Return the layout of the table's latest definition, keeping the uuid of ``definition``."""
         newest = definition_of(self._cluster, definition.uuid, definition.name)
         if newest.uuid != definition.uuid:
             # After a resize, the candidates' shards still belong to the old uuid.

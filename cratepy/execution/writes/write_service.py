@@ -368,6 +368,8 @@ class WriteService:
         return Counted(missing=missing)
 
     async def _on_optimize(self, _source: str, request: OptimizeShards) -> Counted:
+        """Optimize the requested local shards, and reply with those that are missing on this node."""
+
         def optimize(copy: Shard) -> None:
             copy.optimize(
                 max_num_segments=request.max_num_segments,

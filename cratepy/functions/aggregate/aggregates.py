@@ -141,10 +141,12 @@ def _declare_aggregate(
 
 
 def _geometric_mean_sql(arguments: tuple[DataType, ...], _result: DataType) -> str:
+    """Return the engine SQL template for ``geometric_mean``."""
     return f"exp(avg({{distinct}}{_logarithm_sql(arguments[0])}){{filter}})"
 
 
 def _sum_of_logarithms_sql(arguments: tuple[DataType, ...], _result: DataType) -> str:
+    """Return the engine SQL template for the sum of logarithms, the partial geometric mean."""
     return f"sum({_logarithm_sql(arguments[0])}){{filter}}"
 
 
@@ -158,10 +160,12 @@ def _logarithm_sql(argument: DataType) -> str:
 
 
 def _any_value_sql(arguments: tuple[DataType, ...], _result: DataType) -> str | None:
+    """Return the engine SQL template for ``any_value``, or None if the engine cannot compare the type."""
     return "min({0}){filter}" if arguments[0].kind in NATIVE_EQUALITY else None
 
 
 def _count_sql(arguments: tuple[DataType, ...], _result: DataType) -> str | None:
+    """Return the engine SQL template for ``count``."""
     if not arguments:
         return "count(*){filter}"
     return "count({distinct}{0}){filter}"

@@ -86,10 +86,12 @@ class _Groups:
 
     @property
     def count(self) -> int:
+        """Return the number of groups."""
         return len(self.bounds) - 1
 
     @property
     def sizes(self) -> Any:
+        """Return the number of values in each group, as a NumPy array."""
         return np.diff(self.bounds)
 
 
@@ -246,6 +248,7 @@ def drop_repeated_zeros(lists: Any) -> Any:
 
 
 def _make_collect_set(result: DataType) -> ArrayCollector:
+    """Return a collector that reduces each group to a list of its distinct non-NULL values."""
     wanted = arrow_type(result)
 
     def collect_set(lists: Any) -> Any:

@@ -37,6 +37,7 @@ def _drop_nulls(values: list[Any]) -> list[Any]:
 
 
 def _as_floats(values: list[Any]) -> list[float]:
+    """Return the non-NULL values as floats."""
     return [float(value) for value in values if value is not None]
 
 
@@ -56,6 +57,7 @@ def _group_equal_values(values: list[Any], data_type: DataType) -> dict[Any, lis
 
 
 def _any_value(_types: Types, _result: DataType) -> Collector:
+    """Return a collector that picks the first non-NULL value of a group."""
     return lambda values: next(iter(_drop_nulls(values)), None)
 
 
@@ -71,10 +73,12 @@ def _single_value(_types: Types, _result: DataType) -> Collector:
 
 
 def _array_agg(_types: Types, _result: DataType) -> Collector:
+    """Return a collector that keeps all values of a group, including NULLs."""
     return lambda values: values
 
 
 def _collect_set(types: Types, _result: DataType) -> Collector:
+    """Return a collector that lists the distinct non-NULL values of a group."""
     return lambda values: [group[0] for group in _group_equal_values(_drop_nulls(values), types[0]).values()]
 
 
@@ -87,6 +91,8 @@ def _merge_sets(types: Types, result: DataType) -> Collector:
 
 
 def _string_agg(_types: Types, _result: DataType) -> Collector:
+    """Return a collector that joins the non-NULL strings of a group with their separators."""
+
     def string_agg(values: list[Any], separators: list[Any]) -> str | None:
         parts: list[str] = []
         for value, separator in zip(values, separators, strict=True):
@@ -212,6 +218,8 @@ def _merge_dispersion(*, is_sample: bool, is_root: bool) -> Callable[[Types, Dat
 
 
 def _geometric_mean(_types: Types, _result: DataType) -> Collector:
+    """Return a collector that computes the geometric mean of a group's non-NULL values."""
+
     def geometric_mean(values: list[Any]) -> float | None:
         present = _as_floats(values)
         if not present:
@@ -232,6 +240,7 @@ def _logarithm(value: float) -> float:
 
 
 def check_fraction(fraction: float) -> None:
+    """Raise SQLParseError unless the percentile fraction is between 0 and 1."""
     if not 0 <= fraction <= 1:
         raise SQLParseError(f"q should be in [0,1], got {fraction}")
 
@@ -260,6 +269,7 @@ def _nan_last(number: float) -> tuple[bool, float]:
 
 
 def _percentile(types: Types, _result: DataType) -> Collector:
+    """Return a collector that computes one percentile, or a list of them, by sorting the group."""
     order = interval_length if types[0].kind == TypeKind.INTERVAL else _nan_last
     present: Callable[[list[Any]], list[Any]] = _as_floats if types[0].kind == TypeKind.NUMERIC else _drop_nulls
 
@@ -275,6 +285,7 @@ def _percentile(types: Types, _result: DataType) -> Collector:
 
 
 def _median(types: Types, _result: DataType) -> Collector:
+    """Return a collector that computes the median of a group's non-NULL values."""
     present: Callable[[list[Any]], list[Any]] = _as_floats if types[0].kind == TypeKind.NUMERIC else _drop_nulls
 
     def median(values: list[Any]) -> float | None:
@@ -309,6 +320,8 @@ def topk_limit(limit: int | None = _TOPK_DEFAULT, capacity: int | None = None) -
 
 
 def _topk(types: Types, _result: DataType) -> Collector:
+    """Return a collector that reports the most frequent values of a group with their exact counts."""
+
     def topk(values: list[Any], limits: list[Any] | None = None, capacities: list[Any] | None = None) -> Any:
         limit = topk_limit(*(_first_constant(given) for given in (limits, capacities) if given is not None))
         groups = _group_equal_values(_drop_nulls(values), types[0])

@@ -62,6 +62,7 @@ def aggregate_frames(
 def _aggregate_chunk(
     function: str, arguments: Sequence[pa.Array], starts: np.ndarray, ends: np.ndarray, check: Callable[[], None]
 ) -> pa.Array:
+    """Compute the aggregate over each row range from ``starts[i]`` up to, but excluding, ``ends[i]``."""
     nulls = null_mask(*arguments)
     is_present = np.ones(len(arguments[0]), bool) if nulls is None else ~nulls
     present_before: np.ndarray = np.append(0, is_present.cumsum())

@@ -75,10 +75,12 @@ def _partial(aggregate: Aggregate, function: str, arguments: tuple[Expression, .
 
 
 def _item(new_id: Callable[[], int], name: str, expression: Expression) -> Item:
+    """Return a named output item for the expression, with a new column id."""
     return Item(new_id(), name, expression)
 
 
 def _column(item: Item) -> Column:
+    """Return a column reference to the item's output."""
     return Column(item.id, item.name, item.expression.type)
 
 
@@ -92,6 +94,7 @@ def _split_simple(aggregate: Aggregate, merge: str, result: DataType, new_id: Ca
 
 
 def _split_count(aggregate: Aggregate, new_id: Callable[[], int]) -> SplitAggregate:
+    """Split ``count`` into partial counts and their sum."""
     partial = _item(new_id, "count", _partial(aggregate, "count", aggregate.arguments, BIGINT))
     merged = _item(new_id, "sum", Aggregate("sum", (_column(partial),), BIGINT))
     final = Call("coalesce", (_column(merged), Literal(0, BIGINT)), BIGINT)
@@ -99,6 +102,7 @@ def _split_count(aggregate: Aggregate, new_id: Callable[[], int]) -> SplitAggreg
 
 
 def _split_sum(aggregate: Aggregate, new_id: Callable[[], int]) -> SplitAggregate | None:
+    """Split ``sum`` into partial sums and their sum, or return None if the type does not allow it."""
     (argument,) = aggregate.arguments
     kind = argument.type.kind
     if kind in (TypeKind.BYTE, TypeKind.SMALLINT, TypeKind.INTEGER, TypeKind.REAL, TypeKind.DOUBLE, TypeKind.NUMERIC):
@@ -121,6 +125,7 @@ def _split_real_sum(aggregate: Aggregate, new_id: Callable[[], int]) -> SplitAgg
 
 
 def _split_average(aggregate: Aggregate, new_id: Callable[[], int]) -> SplitAggregate | None:
+    """Split ``avg`` into partial sums and counts and a final division. Returns None for intervals."""
     (argument,) = aggregate.arguments
     kind = argument.type.kind
     if kind == TypeKind.INTERVAL:
@@ -140,6 +145,7 @@ def _split_average(aggregate: Aggregate, new_id: Callable[[], int]) -> SplitAggr
 
 
 def _split_geometric_mean(aggregate: Aggregate, new_id: Callable[[], int]) -> SplitAggregate:
+    """Split ``geometric_mean`` into partial sums of logarithms and counts, and a final ``exp``."""
     total = _item(new_id, "sum", _partial(aggregate, "_sum_of_logarithms", aggregate.arguments, DOUBLE))
     count = _item(new_id, "count", _partial(aggregate, "count", aggregate.arguments, BIGINT))
     merged_total = _item(new_id, "sum", Aggregate("sum", (_column(total),), DOUBLE))

@@ -81,6 +81,7 @@ class PerTokenFilter:
 
 
 def _per_token(change: Callable[[str], str]) -> TokenFilter:
+    """Return a token filter that applies ``change`` to the text of each token."""
     return PerTokenFilter(change)
 
 
@@ -88,6 +89,7 @@ def _per_token(change: Callable[[str], str]) -> TokenFilter:
 
 
 def stop_filter(settings: Settings, default: str = "_english_") -> NativeFilter:
+    """Build the filter that removes stop words, given as a list or as a language such as ``_english_``."""
     language: list[str] = []
     words: list[str] = []
     for item in parse_list_setting(settings.get("stopwords", default)):
@@ -113,6 +115,7 @@ def stop_filter(settings: Settings, default: str = "_english_") -> NativeFilter:
 
 
 def stemmer_filter(settings: Settings) -> NativeFilter:
+    """Build the stemming filter for the configured language, English by default."""
     wanted = settings.get("language", settings.get("name", "english")).lower()
     language = STEMMERS.get(wanted)
     if language is None:
@@ -129,17 +132,20 @@ def _collect_tokens(tokens: Iterable[Token]) -> list[Token]:
 
 
 def _length_filter(settings: Settings) -> TokenFilter:
+    """Build a filter that keeps the tokens whose length is between the settings ``min`` and ``max``."""
     low = integer_setting(settings, "min", 0, low=0, high=1 << 30)
     high = integer_setting(settings, "max", 1 << 30, low=0, high=1 << 30)
     return lambda tokens: [token for token in tokens if low <= len(token.text) <= high]
 
 
 def _truncate_filter(settings: Settings) -> TokenFilter:
+    """Build a filter that cuts each token to ``length`` characters."""
     length = integer_setting(settings, "length", 10, low=1, high=1 << 20)
     return _per_token(lambda text: text[:length])
 
 
 def _unique_filter(settings: Settings) -> TokenFilter:
+    """Build a filter that drops repeated tokens, optionally only those at the same position."""
     only_same_position = boolean_setting(settings, "only_on_same_position", False)
 
     def apply(tokens: list[Token]) -> list[Token]:
@@ -156,16 +162,19 @@ def _unique_filter(settings: Settings) -> TokenFilter:
 
 
 def _limit_filter(settings: Settings) -> TokenFilter:
+    """Build a filter that keeps the first ``max_token_count`` tokens."""
     count = integer_setting(settings, "max_token_count", 1, low=1, high=1 << 30)
     return lambda tokens: tokens[:count]
 
 
 def _keep_filter(settings: Settings) -> TokenFilter:
+    """Build a filter that keeps only the tokens listed in ``keep_words``."""
     words = set(parse_list_setting(settings.get("keep_words", "")))
     return lambda tokens: [token for token in tokens if token.text in words]
 
 
 def _ngram_filter(settings: Settings, *, is_edge: bool) -> TokenFilter:
+    """Build a filter that replaces each token with its n-grams, or with its edge n-grams."""
     low, high = gram_sizes(settings, (1, 2))
     is_back = settings.get("side", "front") == "back"
 
@@ -182,6 +191,7 @@ def _ngram_filter(settings: Settings, *, is_edge: bool) -> TokenFilter:
 
 
 def _shingle_filter(settings: Settings) -> TokenFilter:
+    """Build a filter that joins adjacent tokens into shingles (word n-grams)."""
     low = integer_setting(settings, "min_shingle_size", 2, low=2, high=16)
     high = integer_setting(settings, "max_shingle_size", max(low, 2), low=low, high=16)
     has_unigrams = boolean_setting(settings, "output_unigrams", True)
@@ -233,12 +243,14 @@ def _synonym_filter(settings: Settings) -> TokenFilter:
 
 
 def _pattern_replace_filter(settings: Settings) -> CharFilter:
+    """Build a char filter that replaces the matches of a regular expression."""
     pattern = BoundedRegex(settings.get("pattern", ""), settings.get("flags", ""))
     replacement = pattern.compile_replacement(settings.get("replacement", ""))
     return lambda text: pattern.replace(text, replacement)
 
 
 def _elision_filter(settings: Settings) -> TokenFilter:
+    """Build a filter that strips elided articles, such as the ``l'`` of ``l'avion``."""
     articles = parse_list_setting(settings.get("articles", "l,m,t,qu,n,s,j,d,c,jusqu,quoiqu,lorsqu,puisqu"))
     return elide(articles)
 
@@ -268,14 +280,17 @@ def _classic(text: str) -> str:
 
 
 def _fold_digits(text: str) -> str:
+    """Replace the decimal digits of any script with ASCII digits."""
     return "".join(str(unicodedata.digit(char)) if char.isdecimal() else char for char in text)
 
 
 def _fold_scandinavian(text: str) -> str:
+    """Replace å, ä and æ with a, and ö and ø with o, keeping the case."""
     return text.translate(str.maketrans("åäæöøÅÄÆÖØ", "aaaooAAAOO"))
 
 
 def _normalize_german(text: str) -> str:
+    """Replace ß with ss, and reduce umlauts and their spellings ae, oe and ue to a, o and u."""
     return re.sub("ae|oe|(?<![aeq])ue", lambda m: m.group()[0], text.replace("ß", "ss")).translate(
         str.maketrans("äöü", "aou")
     )
@@ -361,6 +376,7 @@ def _fingerprint(tokens: list[Token]) -> list[Token]:
 
 
 def _mapping_filter(settings: Settings) -> CharFilter:
+    """Build a char filter that replaces strings by the ``from=>to`` rules in ``mappings``."""
     table: dict[str, str] = {}
     for rule in parse_list_setting(settings.get("mappings", "")):
         left, arrow, right = rule.partition("=>")

@@ -48,6 +48,8 @@ _MINIMUM: Final = re.compile(r"-?\d{1,9}%?")
 
 @dataclass(frozen=True, slots=True, kw_only=True)
 class MatchOptions:
+    """The validated match type and options of a MATCH predicate."""
+
     kind: str
     analyzer: str | None = None
     boost: float = 1.0
@@ -98,6 +100,7 @@ def check_option_names(kind: str | None, names: Sequence[str]) -> str:
 
 @functools.lru_cache(maxsize=1_024)
 def _match_options(kind: str | None, options: tuple[tuple[str, str], ...]) -> MatchOptions:
+    """Validate the match type and options of a MATCH predicate, and fill in the defaults."""
     kind = check_option_names(kind, [name for name, _ in options])
     given = {name.lower(): value for name, value in options}
     for name in ("rewrite", "fuzzy_rewrite"):
@@ -129,6 +132,7 @@ def _invalid_option_error(name: str, value: str) -> BadRequest:
 
 
 def _parse_number(given: dict[str, str], name: str, default: float, *, low: float, high: float) -> float:
+    """Return the numeric option ``name``, or its default. Raises BadRequest if invalid or out of range."""
     text = given.get(name)
     if text is None:
         return default
@@ -150,6 +154,7 @@ def _parse_choice(given: dict[str, str], name: str, values: tuple[str, str]) -> 
 
 
 def _parse_fuzziness(given: dict[str, str]) -> int | tuple[int, int] | None:
+    """Return the edit distance, or for AUTO the word lengths that allow 1 and 2 edits. None if not set."""
     text = given.get("fuzziness")
     if text is None:
         return None

@@ -27,6 +27,8 @@ _GRAM_SPAN_MAX: Final = 32
 
 
 class Token(NamedTuple):
+    """A term of an analyzed text, and its position counted in tokens."""
+
     text: str
     position: int
 
@@ -82,6 +84,7 @@ _URL_OR_EMAIL: Final = (
 
 
 def split_standard(text: str) -> list[str]:
+    """Split the text into words as the ``standard`` tokenizer does."""
     return split_long_tokens((_STANDARD_ASCII if text.isascii() else _compile_cached(_STANDARD)).findall(text))
 
 
@@ -92,6 +95,7 @@ def _compile_cached(pattern: str) -> re.Pattern[str]:
 
 
 def split_letters(text: str) -> list[str]:
+    """Split the text into sequences of letters."""
     return split_long_tokens(_LETTERS.findall(text))
 
 
@@ -107,6 +111,7 @@ def split_long_tokens(tokens: list[str], chars_max: int = TOKEN_CHARS_MAX) -> li
 
 
 def _keyword_tokenizer(settings: Settings) -> Tokenizer:
+    """Build a tokenizer that returns the whole text as one token."""
     return lambda text: [text] if text else []
 
 
@@ -116,14 +121,17 @@ def _standard_tokenizer(settings: Settings) -> Tokenizer:
 
 
 def _lowercase_tokenizer(settings: Settings) -> Tokenizer:
+    """Build a tokenizer that lowercases the text and splits it into sequences of letters."""
     return lambda text: split_letters(text.lower())
 
 
 def _url_email_tokenizer(settings: Settings) -> Tokenizer:
+    """Build a tokenizer that splits into words but keeps URLs and email addresses whole."""
     return lambda text: split_long_tokens(_compile_cached(_URL_OR_EMAIL).findall(text))
 
 
 def _pattern_tokenizer(settings: Settings) -> Tokenizer:
+    """Build a tokenizer that splits at a pattern, or returns a capture group of each match if one is set."""
     group = integer_setting(settings, "group", -1, low=-1, high=100)
     pattern = BoundedRegex(settings.get("pattern", r"\W+"), settings.get("flags", ""))
     if group > pattern.groups:
@@ -134,16 +142,19 @@ def _pattern_tokenizer(settings: Settings) -> Tokenizer:
 
 
 def _simple_pattern_tokenizer(settings: Settings) -> Tokenizer:
+    """Build a tokenizer whose tokens are the matches of a pattern."""
     pattern = BoundedRegex(settings.get("pattern", ""))
     return lambda text: [found.group() for found in pattern.matches(text) if found.group()]
 
 
 def _simple_pattern_split_tokenizer(settings: Settings) -> Tokenizer:
+    """Build a tokenizer that splits the text at the matches of a pattern."""
     pattern = BoundedRegex(settings.get("pattern", ""))
     return lambda text: [part for part in pattern.split(text) if part]
 
 
 def _char_group_tokenizer(settings: Settings) -> Tokenizer:
+    """Build a tokenizer that splits at the characters and character classes in ``tokenize_on_chars``."""
     classes = {
         "whitespace": r"\s",
         "letter": r"[^\W\d_]",
@@ -160,6 +171,7 @@ def _char_group_tokenizer(settings: Settings) -> Tokenizer:
 
 
 def _path_hierarchy_tokenizer(settings: Settings) -> Tokenizer:
+    """Build a tokenizer that returns each prefix of a path, or each suffix if ``reverse`` is set."""
     delimiter = settings.get("delimiter", "/")
     replacement = settings.get("replacement", delimiter)
     skip = integer_setting(settings, "skip", 0, low=0, high=1_000)
@@ -183,6 +195,7 @@ def _path_hierarchy_tokenizer(settings: Settings) -> Tokenizer:
 
 
 def _ngram_tokenizer(name: str, settings: Settings) -> Tokenizer:
+    """Build the ``ngram`` or ``edge_ngram`` tokenizer, as ``name`` says."""
     low, high = gram_sizes(settings, _GRAM_DEFAULTS[name])
     wanted = parse_list_setting(settings.get("token_chars", ""))
     classes = {

@@ -55,6 +55,7 @@ def _find_user_function(context: StatementContext, oid: int) -> UserFunction | N
 
 
 def _type_text(data_type: DeclaredType) -> str:
+    """Return the PostgreSQL name of a type as it appears in a function's description."""
     if isinstance(data_type, DataType) and data_type.kind == TypeKind.TEXT:
         return "text"  # as the documentation writes it; its oid is that of varchar
     if isinstance(data_type, DataType) and data_type.element is not None and data_type.element.kind == TypeKind.TEXT:
@@ -64,6 +65,7 @@ def _type_text(data_type: DeclaredType) -> str:
 
 
 def _get_function_result(context: StatementContext, oid: int) -> str | None:
+    """Return the result type of a function as SQL text, or None if the oid is unknown."""
     kind, signature = _find_signature(context, oid)
     if signature is None:
         return None
@@ -71,6 +73,7 @@ def _get_function_result(context: StatementContext, oid: int) -> str | None:
 
 
 def _get_function_arguments(context: StatementContext, oid: int) -> str | None:
+    """Return a function's argument types as a comma-separated list, or None if the oid is unknown."""
     _, signature = _find_signature(context, oid)
     if signature is None:
         return None
@@ -80,6 +83,7 @@ def _get_function_arguments(context: StatementContext, oid: int) -> str | None:
 
 
 def _is_visible(context: StatementContext, oid: int) -> bool:
+    """Return True if the function is built in or its schema is on the search path."""
     own = _find_user_function(context, oid)
     return oid in _builtins_by_oid() if own is None else own.name.schema in context.search_path
 

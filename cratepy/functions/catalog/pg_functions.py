@@ -43,6 +43,7 @@ def key_definition(definition: TableDefinition) -> str:
 
 
 def check_definition(check: CheckConstraint) -> str:
+    """Return the SQL text ``CHECK (…)`` of a constraint, without line comments."""
     return f"CHECK ({strip_line_comments(check.sql)})"
 
 
@@ -68,6 +69,7 @@ class _CatalogIndex:
     sequences: dict[int, SequenceDefinition] = field(default_factory=dict)
 
     def add(self, oid: int, name: RelationName) -> None:
+        """Index a relation by oid and by name. The first oid added for a name is kept."""
         self.names[oid] = name
         self.oids.setdefault(name, oid)
 
@@ -197,6 +199,7 @@ def _regclass(context: StatementContext, text: str) -> int:
 
 
 def _get_constraintdef(context: StatementContext, oid: int, _pretty: bool = False) -> str | None:
+    """Return the SQL definition of a constraint, or None if the oid is unknown."""
     return _get_catalog_index(context).constraints.get(oid)
 
 
@@ -213,11 +216,13 @@ def _get_indexdef(context: StatementContext, oid: int, column: int = 0, _pretty:
 
 
 def _get_viewdef(context: StatementContext, oid: int, _pretty: object = None) -> str | None:
+    """Return the SQL text of a view's query, or None if the oid is not that of a view."""
     view = _get_catalog_index(context).views.get(oid)
     return None if view is None else f" {show_view_query(view.sql)};"
 
 
 def _get_viewdef_by_name(context: StatementContext, name: str, _pretty: object = None) -> str | None:
+    """Return the SQL text of a view's query, given its name or its oid as a string, or None if unknown."""
     oid = _parse_oid(name) or _to_regclass(context, name)
     return None if oid is None else _get_viewdef(context, oid)
 
@@ -229,6 +234,7 @@ def _obj_description(context: StatementContext, oid: int, catalog: str = "pg_cla
 
 
 def _column_comment(context: StatementContext, oid: int, number: int) -> str | None:
+    """Return the comment on a table's column, counted from 1, or None if there is none."""
     table = _get_catalog_index(context).tables.get(oid)
     return table.columns[number - 1].comment or None if table and 1 <= number <= len(table.columns) else None
 
@@ -264,6 +270,7 @@ def _serial_sequence(context: StatementContext, table: str, column: str) -> str 
 
 
 def _to_regtype(context: StatementContext, text: str) -> int | None:
+    """Return the oid of the named built-in or user-defined type, or None if it is unknown."""
     *schema, name = split_qualified_name(text.removesuffix("[]"))
     types = (context.catalog or _EMPTY_CATALOG).types
     found = (
@@ -285,6 +292,7 @@ def _regtype(context: StatementContext, text: str) -> int:
 
 
 def _format_type(context: StatementContext, oid: int | None, modifier: int | None = None) -> str | None:
+    """Return the SQL name of a type oid, with the schema for a user-defined type that needs it."""
     for kind in (context.catalog or _EMPTY_CATALOG).types:
         if oid in (kind.oid, kind.oid + 1):
             name = quote_identifier(kind.name) + ("" if oid == kind.oid else "[]")
@@ -293,6 +301,7 @@ def _format_type(context: StatementContext, oid: int | None, modifier: int | Non
 
 
 def _is_type_visible(context: StatementContext, oid: int) -> bool:
+    """Return False only for a user-defined type that its unqualified name does not resolve to."""
     types = (kind for kind in (context.catalog or _EMPTY_CATALOG).types if oid in (kind.oid, kind.oid + 1))
     return all(_to_regtype(context, quote_identifier(kind.name)) == kind.oid for kind in types)
 
@@ -322,6 +331,7 @@ def _regnamespace(context: StatementContext, schema: int | str) -> int | str:
 
 
 def _schemas(context: StatementContext) -> set[str]:
+    """Return the names of the schemas that contain a relation, plus the default schema."""
     return {name.schema for name in _get_catalog_index(context).oids} | {DEFAULT_SCHEMA}
 
 

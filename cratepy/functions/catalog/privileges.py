@@ -143,6 +143,7 @@ def _regrole(context: StatementContext, role: int | str) -> int | str:
 
 
 def _user_by_id(context: StatementContext, oid: int) -> str:
+    """Return the name of the role with this oid, or ``unknown (OID=…)``."""
     if oid == 0:
         return SUPERUSER
     names = (SUPERUSER, *_roles(context))
@@ -162,6 +163,7 @@ _COLUMN_TYPES: Final = tuple(
 
 
 def _declare(name: str, types: tuple[str, ...], row: Callable[..., Any]) -> Declaration:
+    """Declare a stable function that takes the statement context and reads the catalog."""
     return Declaration(
         name=name,
         signatures=signatures(*types),

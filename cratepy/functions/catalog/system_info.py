@@ -51,6 +51,7 @@ def _acl_default(kind: str, _owner: int) -> list[str]:
 
 
 def _current_schemas(context: Any, with_implicit: bool) -> list[str]:
+    """Return the search path without temporary schemas. ``pg_catalog`` is included only on request."""
     path = [schema for schema in context.search_path if schema != "pg_catalog" and not is_temporary(schema)]
     return ["pg_catalog", *path] if with_implicit else path
 
@@ -60,6 +61,7 @@ def _current_schema(context: Any) -> str:
 
 
 def _current_setting(context: Any, name: str, missing_ok: bool = False) -> str | None:
+    """Return a session setting's value. An unknown name gives None if ``missing_ok``, or else an error."""
     name = name.lower()
     if name in context.settings:
         return str(context.settings[name])
@@ -75,11 +77,13 @@ def _current_setting(context: Any, name: str, missing_ok: bool = False) -> str |
 
 
 def _set_config(context: Any, name: str, value: str, is_local: bool) -> str:
+    """Record a change of a session setting in the statement context, and return the new value."""
     context.written_settings[name.lower()] = value, is_local
     return value
 
 
 def _pretty_size(size: int) -> str:
+    """Format a number of bytes with a unit, as ``pg_size_pretty`` does."""
     magnitude, unit = abs(size), 0
     while magnitude >= _SIZE_STEP and unit + 1 < len(_SIZES):
         magnitude = (magnitude + 512) // 1024
@@ -88,6 +92,7 @@ def _pretty_size(size: int) -> str:
 
 
 def _typeof_row(arguments: tuple[DataType, ...], _result: DataType) -> Callable[[Any], str]:
+    """Return the row function of ``pg_typeof``, which gives the name of its argument's type."""
     name = type_name(arguments[0])
     return lambda _value: name
 

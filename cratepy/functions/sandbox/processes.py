@@ -29,6 +29,8 @@ Check = Callable[[], None]
 
 
 class _Process:
+    """A worker process that runs one user-defined function, and the socket connected to it."""
+
     def __init__(self, definition: bytes) -> None:
         self.definition = definition
         self.used_until = time.monotonic() + limits.FUNCTION_PROCESS_LIFE_S
@@ -45,6 +47,7 @@ class _Process:
 
     @property
     def is_usable(self) -> bool:
+        """Return True if the process is still running and has not exceeded its lifetime."""
         return time.monotonic() < self.used_until and self._process.poll() is None
 
     def call(self, request: bytes, check: Check) -> bytes:

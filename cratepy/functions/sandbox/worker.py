@@ -120,6 +120,7 @@ def _describe_error(error: BaseException) -> str:
 
 
 def main() -> None:
+    """Load the function from the first request on stdin, then answer calls until idle or end of input."""
     source, sink = sys.stdin.buffer, os.fdopen(os.dup(1), "wb")
     os.dup2(2, 1)  # Discard whatever the function prints.
     waiting = select.poll()

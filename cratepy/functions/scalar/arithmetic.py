@@ -91,6 +91,7 @@ def float_division(left: float, right: float) -> float:
 
 
 def _float_remainder(left: float, right: float) -> float:
+    """Return the remainder with the dividend's sign, or NaN where IEEE 754 leaves it undefined."""
     if right == 0 or math.isinf(left) or math.isnan(left) or math.isnan(right):
         return math.nan
     return math.fmod(left, right)
@@ -249,6 +250,7 @@ def _decimal_sql(symbol: str, arguments: tuple[DataType, ...], result: DataType)
 
 
 def _negate_row(_arguments: tuple[DataType, ...], result: DataType) -> Callable[[Any], Any]:
+    """Return the row function of unary minus for the result type."""
     if result.kind == TypeKind.NUMERIC:
         return lambda value: numeric_text(decimal_of(value).copy_negate(), result)
     if result.kind in FLOAT_KINDS:
@@ -276,6 +278,7 @@ def _power(left: float, right: float) -> float:
 
 
 def _power_row(_arguments: tuple[DataType, ...], result: DataType) -> Callable[..., Any]:
+    """Return the row function of ``^`` for the result type."""
     if result.kind != TypeKind.NUMERIC:
         return _power
 

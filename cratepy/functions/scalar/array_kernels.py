@@ -129,6 +129,7 @@ def elements_at(lists: pa.Array, indexes: pa.Array) -> pa.Array:
 
 
 def lengths(lists: pa.Array) -> pa.Array:
+    """Return the number of elements of each list."""
     return pc.list_value_length(lists)
 
 

@@ -44,11 +44,13 @@ def element_of(data_type: DataType) -> DataType:
 
 
 def _unique_row(arguments: tuple[DataType, ...], _result: DataType) -> Callable[..., Any]:
+    """Return the row function that combines arrays into one without duplicates."""
     element = element_of(arguments[0])
     return lambda *arrays: None if all(a is None for a in arrays) else _unique(arrays, element)
 
 
 def _difference_row(arguments: tuple[DataType, ...], _result: DataType) -> Callable[..., Any]:
+    """Return the row function that keeps the elements of the first array that are not in the second."""
     element = element_of(arguments[0])
 
     def difference(left: list[Any] | None, right: list[Any] | None) -> list[Any] | None:
@@ -61,6 +63,7 @@ def _difference_row(arguments: tuple[DataType, ...], _result: DataType) -> Calla
 
 
 def _remove_row(arguments: tuple[DataType, ...], _result: DataType) -> Callable[..., Any]:
+    """Return the row function that removes all elements equal to a value from an array."""
     element = element_of(arguments[0])
 
     def remove(array: list[Any] | None, gone: Any) -> list[Any] | None:
@@ -71,6 +74,7 @@ def _remove_row(arguments: tuple[DataType, ...], _result: DataType) -> Callable[
 
 
 def _overlap_row(arguments: tuple[DataType, ...], _result: DataType) -> Callable[..., Any]:
+    """Return the row function that tests whether two arrays share a non-NULL element."""
     element = element_of(arguments[0])
 
     def overlap(left: list[Any], right: list[Any]) -> bool:
@@ -81,6 +85,7 @@ def _overlap_row(arguments: tuple[DataType, ...], _result: DataType) -> Callable
 
 
 def _position_row(arguments: tuple[DataType, ...], _result: DataType) -> Callable[..., Any]:
+    """Return the row function that finds the 1-based index of a value in an array, or None if absent."""
     element = element_of(arguments[0])
 
     def position(array: list[Any] | None, value: Any, start: int | None = None) -> int | None:
@@ -149,6 +154,8 @@ def _set_elements(array: list[Any], index: Any, value: Any) -> list[Any]:
 
 
 def _set_row(arguments: tuple[DataType, ...], _result: DataType) -> Callable[..., Any]:
+    """Return the row function of ``array_set``, which assigns elements by index."""
+
     def array_set(array: list[Any] | None, index: Any, value: Any) -> list[Any] | None:
         return None if array is None or index is None else _set_elements(array, index, value)
 
@@ -169,6 +176,8 @@ def _min_max_row(choose: Callable[..., Any]) -> Callable[[tuple[DataType, ...], 
 
 
 def _sum_row(_arguments: tuple[DataType, ...], result: DataType) -> Callable[..., Any]:
+    """Return the row function that sums the non-NULL elements of an array."""
+
     def array_sum(array: list[Any]) -> Any:
         items = _drop_nulls(array)
         if not items:
@@ -182,6 +191,8 @@ def _sum_row(_arguments: tuple[DataType, ...], result: DataType) -> Callable[...
 
 
 def _average_row(arguments: tuple[DataType, ...], result: DataType) -> Callable[..., Any]:
+    """Return the row function that averages the non-NULL elements of an array."""
+
     def array_avg(array: list[Any]) -> Any:
         items = _drop_nulls(array)
         if not items:

@@ -115,6 +115,7 @@ def _check_string_lengths(texts: pa.Array, length: int) -> PartialResult:
 
 
 def _truncate_strings(texts: pa.Array, length: int) -> pa.Array:
+    """Cut each string to at most ``length`` characters."""
     return pc.utf8_slice_codeunits(as_large_string(texts), 0, length)
 
 

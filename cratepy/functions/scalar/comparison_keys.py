@@ -138,14 +138,17 @@ def _key_of_json_number(text: str) -> str:
 
 
 def _key_kernel(_arguments: tuple[DataType, ...], result: DataType) -> Callable[[pa.Array], pa.Array]:
+    """Return the Arrow kernel that maps an array to its comparison keys."""
     return lambda array: comparison_keys_of_array(array, result)
 
 
 def _canonical_nan_sql(_arguments: tuple[DataType, ...], result: DataType) -> str:
+    """Return the engine SQL template that replaces every NaN with one canonical NaN."""
     return "nanvl({0}, " + arrow_cast("'NaN'", result) + ")"
 
 
 def _key_sql(arguments: tuple[DataType, ...], result: DataType) -> str | None:
+    """Return the engine SQL template for a float's comparison key, or None for other types."""
     if result.kind not in FLOAT_KINDS:
         return None
     return f"({_canonical_nan_sql(arguments, result)} + {arrow_cast('0', result)})"

@@ -21,6 +21,7 @@ def _coalesce(*values: Any) -> Any:
 
 
 def _nullif_row(arguments: tuple[DataType, ...], _result: DataType) -> Callable[[Any, Any], Any]:
+    """Return the row function of NULLIF for the argument type."""
     equal = make_comparator("=", arguments[0])
     return lambda left, right: None if left is not None and right is not None and equal(left, right) else left
 
@@ -43,6 +44,7 @@ def _if(condition: bool | None, value: Any, default: Any = None) -> Any:
 
 
 def _computed_by_evaluator(*_values: Any) -> Any:
+    """Fail if called. This is a placeholder for functions that the expression evaluator computes itself."""
     raise AssertionError("bound operands are computed by functions.evaluate")
 
 

@@ -86,6 +86,7 @@ _FROM_TIMESTAMP: Final[dict[str, Callable[[int], int]]] = {
 
 
 def _divide_truncating(value: int, by: int) -> int:
+    """Divide by a positive integer, rounding toward zero."""
     return value // by if value >= 0 else -(-value // by)
 
 
@@ -124,12 +125,14 @@ _ALIASES: Final = {
 
 
 def _extract_row(field: str) -> Callable[[tuple[DataType, ...], DataType], Callable[..., Any]]:
+    """Return a factory of the row function that extracts ``field`` from a timestamp or an interval."""
     return lambda arguments, _result: (
         _FROM_INTERVAL[field] if arguments[0].kind == TypeKind.INTERVAL else _FROM_TIMESTAMP[field]
     )
 
 
 def _extract_sql(field: str) -> Callable[[tuple[DataType, ...], DataType], str | None]:
+    """Return a factory of the engine SQL template that extracts ``field``, where the engine can do so."""
     part = _NATIVE_PARTS.get(field)
 
     def choose(arguments: tuple[DataType, ...], _result: DataType) -> str | None:
@@ -144,6 +147,7 @@ _NOT_OF_INTERVALS: Final = frozenset({"century", "week", "day_of_week", "day_of_
 
 
 def _epoch_row(arguments: tuple[DataType, ...], _result: DataType) -> Callable[..., Any]:
+    """Return the row function that gives a timestamp's seconds since 1970, or an interval's seconds."""
     if arguments[0].kind == TypeKind.INTERVAL:
         return lambda value: (
             _divide_truncating(value[0], 12) * _YEAR_S
@@ -155,6 +159,7 @@ def _epoch_row(arguments: tuple[DataType, ...], _result: DataType) -> Callable[.
 
 
 def _epoch_arrow(arguments: tuple[DataType, ...], result: DataType) -> Callable[..., Any] | None:
+    """Return the Arrow kernel that gives a timestamp's seconds since 1970, or an interval's seconds."""
     if arguments[0].kind == TypeKind.INTERVAL:
         return interval_seconds
     return time_kernel(lambda values: values / TICKS_PER_SECOND, 0)(arguments, result)
@@ -185,6 +190,7 @@ _SUB_DAY_UNITS: Final = frozenset({"second", "minute", "hour"})
 
 
 def _date_trunc(unit: str, *arguments: Any) -> int:
+    """Truncate a timestamp to ``unit``. The arguments are an optional time zone, then the timestamp."""
     truncate = _TRUNCATE.get(unit.lower())
     if truncate is None:
         raise SQLParseError(f"invalid interval '{unit}' for scalar 'date_trunc'")
@@ -202,6 +208,7 @@ def _date_trunc(unit: str, *arguments: Any) -> int:
 
 
 def _date_trunc_arrow(arguments: tuple[DataType, ...], result: DataType) -> Callable[..., Any] | None:
+    """Return the Arrow kernel of ``date_trunc``, with or without a time zone argument."""
     return truncate_timestamps if len(arguments) == 2 else time_kernel(_truncate_in_zone, -1)(arguments, result)
 
 
@@ -231,6 +238,7 @@ def _date_bins(values: Any, step: list[int], origin: int) -> Any:
 
 
 def _date_bin(step: list[int], timestamp: int, origin: int) -> int:
+    """Return the start of the bin that contains the timestamp, for bins of ``step`` aligned to ``origin``."""
     months, days, ticks = step
     if months:
         raise SQLParseError("Cannot use intervals containing months or years")
@@ -319,6 +327,7 @@ def _time_of_float(number: Any) -> Any:
 
 
 def _timezone_row(arguments: tuple[DataType, ...], _result: DataType) -> Callable[[str, int], int]:
+    """Return the row function of ``timezone``: to local time for a timestamptz, otherwise from local time."""
     message = 'time zone "{}" not recognized'
     if arguments[1].kind == TypeKind.TIMESTAMPTZ:
         return lambda zone, timestamp: to_local(timestamp, time_zone(zone, message))
@@ -326,6 +335,7 @@ def _timezone_row(arguments: tuple[DataType, ...], _result: DataType) -> Callabl
 
 
 def _timezone_arrow(arguments: tuple[DataType, ...], result: DataType) -> Callable[..., Any] | None:
+    """Return the Arrow kernel of ``timezone``, which shifts timestamps to or from local time."""
     row = _timezone_row(arguments, result)
     return time_kernel(lambda values, zone: shift_timestamps(values, functools.partial(row, zone)), 1)(
         arguments, result
@@ -347,6 +357,7 @@ def _now(context: Any, precision: int | None = None) -> int:
 
 
 def _current_time(context: Any, precision: int | None = None) -> list[int]:
+    """Return the statement's UTC time of day as ``[microseconds, 0]``, cut to ``precision`` digits."""
     if precision is not None and not 0 <= precision <= 6:
         raise SQLParseError("precision must be between [0..6]")
     micros = context.now_ms * TICKS_PER_MILLISECOND % TICKS_PER_DAY * MICROS_PER_TICK
@@ -355,6 +366,7 @@ def _current_time(context: Any, precision: int | None = None) -> list[int]:
 
 
 def _age(context: Any, left: int, right: int | None = None) -> list[int]:
+    """Return the interval ``left - right``, or from ``left`` to the start of today if ``right`` is None."""
     if right is None:
         today = context.now_ms * TICKS_PER_MILLISECOND // TICKS_PER_DAY * TICKS_PER_DAY
         return intervals.age(today, left)

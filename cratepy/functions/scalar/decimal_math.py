@@ -31,6 +31,7 @@ def pi() -> Decimal:
 
 
 def _machin() -> Decimal:
+    """Compute pi by Machin's formula."""
     return _WORK.multiply(Decimal(4), 4 * _arctan_inverse(5) - _arctan_inverse(239))
 
 
@@ -95,6 +96,7 @@ def _atan(value: Decimal) -> Decimal:
 
 
 def _check_unit_range(value: Decimal) -> None:
+    """Raise SQLParseError unless the value is between -1 and 1."""
     if abs(value) > 1:
         raise SQLParseError(f"input value {value} is out of range. Values must be in range of [-1.0, 1.0]")
 

@@ -42,6 +42,7 @@ def arrow_name(data_type: DataType) -> str:
 
 
 def _arrow_name(target: Any) -> str:
+    """Return the name of an Arrow type as the engine's ``arrow_cast`` expects it."""
     if pa.types.is_decimal(target):
         return decimal_name(target.precision, target.scale)
     if pa.types.is_list(target):

@@ -102,6 +102,7 @@ def contains(whole: Any, part: Any) -> bool:
 
 
 def _contains(whole: Any, part: Any) -> bool:
+    """Return True if ``whole`` contains ``part`` recursively, with matching JSON types at every level."""
     if type_of(whole) != type_of(part):
         return False
     if isinstance(part, dict):
@@ -206,6 +207,7 @@ def strip_nulls(document: Any) -> Any:
 
 
 def object_of_pairs(keys: Sequence[Any], values: Sequence[Any]) -> dict[str, Any]:
+    """Build a JSON object from parallel keys and values. Raises BadRequest if a key is NULL."""
     if None in keys:
         raise BadRequest("A key of a JSON object must not be NULL")
     return {key if isinstance(key, str) else document_text(key): value for key, value in zip(keys, values, strict=True)}

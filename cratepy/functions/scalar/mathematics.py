@@ -41,6 +41,7 @@ _ROUNDED: Final = (
 
 
 def _round_half_up(value: float) -> int:
+    """Round to the nearest integer, with ties toward positive infinity."""
     return math.floor(decimal.Decimal(value) + decimal.Decimal("0.5"))
 
 
@@ -91,6 +92,8 @@ def _rounding_sql(name: str) -> Callable[[tuple[DataType, ...], DataType], str |
 def _rounding_arrow(
     how: str,
 ) -> Callable[[tuple[DataType, ...], DataType], Callable[..., Any] | None]:
+    """Return a factory of the Arrow kernel that rounds floats to integers in the mode ``how``."""
+
     def make(arguments: tuple[DataType, ...], result: DataType) -> Callable[..., Any] | None:
         is_float = len(arguments) == 1 and arguments[0].kind in FLOAT_KINDS and result.is_integer
         return make_rounding_kernel(how, result) if is_float else None
@@ -99,6 +102,7 @@ def _rounding_arrow(
 
 
 def _round_numeric(value: str, digits: int, *, mode: str) -> str:
+    """Round a NUMERIC to ``digits`` decimal places, using a rounding mode of the ``decimal`` module."""
     # No numeric has more digits than this on either side of the decimal point.
     digits = max(-WHOLE_DIGITS_MAX - 1, min(digits, FRACTION_DIGITS_MAX))
     number = decimal_of(value)
@@ -124,6 +128,7 @@ def _trunc_digits(value: float, digits: int) -> float:
 
 
 def _abs_row(_arguments: tuple[DataType, ...], result: DataType) -> Callable[..., Any]:
+    """Return the row function of ``abs`` for the result type."""
     if result.kind == TypeKind.NUMERIC:
         return lambda value: numeric_text(decimal_of(value).copy_abs(), result)
     if result.kind in FLOAT_KINDS:
@@ -132,6 +137,7 @@ def _abs_row(_arguments: tuple[DataType, ...], result: DataType) -> Callable[...
 
 
 def _sign(value: float) -> float:
+    """Return 1.0 or -1.0 by the value's sign. Zero and NaN are returned unchanged."""
     return value if value == 0 or math.isnan(value) else math.copysign(1.0, value)
 
 
@@ -153,6 +159,7 @@ def _logarithm(value: float, base: float | None = None) -> float:
 
 
 def _logarithm_kernel(values: Any, bases: Any = None) -> Any:
+    """Return the logarithms of an Arrow array to the given bases, or to base 10 if ``bases`` is None."""
     if bases is None:
         return pc.log10(values)
     below = pc.ln(bases)
@@ -161,6 +168,7 @@ def _logarithm_kernel(values: Any, bases: Any = None) -> Any:
 
 
 def _natural_log(value: float) -> float:
+    """Return the natural logarithm, or a non-finite value instead of an error for invalid input."""
     return math.log(value) if value > 0 else _bad_logarithm(value)
 
 
@@ -175,6 +183,7 @@ def _format_non_finite(value: float) -> str:
 
 
 def _ln(value: float) -> float:
+    """Return the natural logarithm. Raises SQLParseError if the value is zero or negative."""
     result = _natural_log(value)
     if (math.isnan(result) and not math.isnan(value)) or (math.isinf(result) and not math.isinf(value)):
         raise SQLParseError(f"ln(x): given arguments would result in: '{_format_non_finite(result)}'")

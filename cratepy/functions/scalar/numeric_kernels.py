@@ -86,6 +86,7 @@ def make_rounding_kernel(how: str, result: DataType) -> Callable[[Any], Any]:
 
 
 def _round_half_up(values: Any) -> Any:
+    """Round each value of a NumPy array to an integer, with ties toward positive infinity."""
     floor = np.floor(values)
     return floor + (values - floor >= 0.5)
 

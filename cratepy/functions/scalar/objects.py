@@ -39,6 +39,7 @@ def _get_field(value: Any, name: str) -> Any:
 
 
 def _subscript_row(arguments: tuple[DataType, ...], result: DataType) -> Callable[..., Any]:
+    """Return the row function that reads an array element, a record field or an object key."""
     if len(arguments) == 3:
         depth = array_depth(arguments[0])
         return lambda value, name, _: read_stored_value(
@@ -55,6 +56,7 @@ def _subscript_row(arguments: tuple[DataType, ...], result: DataType) -> Callabl
 
 
 def _subscript_arrow(arguments: tuple[DataType, ...], result: DataType) -> Callable[..., Any] | None:
+    """Return the Arrow kernel that reads array elements by index, or None for any other subscript."""
     is_element = arguments[0].element == result and arguments[1].is_integer
     return (
         elements_at

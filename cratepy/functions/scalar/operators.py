@@ -87,10 +87,13 @@ def make_comparator(symbol: str, data_type: DataType) -> Callable[[Any, Any], bo
 
 
 def _comparison_row(symbol: str) -> Callable[[tuple[DataType, ...], DataType], Callable[..., Any]]:
+    """Return a factory of the row function for the comparison operator ``symbol``."""
     return lambda arguments, _result: make_comparator(symbol, arguments[0])
 
 
 def _comparison_sql(symbol: str) -> Callable[[tuple[DataType, ...], DataType], str | None]:
+    """Return a factory of the engine SQL template for a comparison, where the engine's own is correct."""
+
     def choose(arguments: tuple[DataType, ...], _result: DataType) -> str | None:
         if symbol not in ("=", "<>") and arguments[0].kind in (TypeKind.IP, *CONSTRUCTED_KINDS):
             return None  # The engine holds these as strings, whose order differs.
@@ -102,6 +105,7 @@ def _comparison_sql(symbol: str) -> Callable[[tuple[DataType, ...], DataType], s
 
 
 def _is_distinct_row(arguments: tuple[DataType, ...], _result: DataType) -> Callable[[Any, Any], bool]:
+    """Return the row function of IS DISTINCT FROM."""
     differs = make_comparator("<>", arguments[0])
     return lambda left, right: (
         (left is None) != (right is None) if left is None or right is None else differs(left, right)
@@ -113,6 +117,7 @@ def _negation(predicate: Callable[[Any, Any], bool]) -> Callable[[Any, Any], boo
 
 
 def _is_distinct_sql(arguments: tuple[DataType, ...], _result: DataType) -> str | None:
+    """Return the engine SQL template of IS DISTINCT FROM, or None if the engine cannot compare the types."""
     native = all(argument.kind in _NATIVE_COMPARISON for argument in arguments)
     return "({0} IS DISTINCT FROM {1})" if native else None
 
@@ -121,12 +126,14 @@ def _is_distinct_sql(arguments: tuple[DataType, ...], _result: DataType) -> str 
 
 
 def sql_and(left: bool | None, right: bool | None) -> bool | None:
+    """Return ``left AND right`` in three-valued logic, where None is NULL."""
     if left is False or right is False:
         return False
     return None if left is None or right is None else True
 
 
 def sql_or(left: bool | None, right: bool | None) -> bool | None:
+    """Return ``left OR right`` in three-valued logic, where None is NULL."""
     if left is True or right is True:
         return True
     return None if left is None or right is None else False
@@ -136,6 +143,7 @@ def sql_or(left: bool | None, right: bool | None) -> bool | None:
 
 
 def _concat_row(arguments: tuple[DataType, ...], result: DataType) -> Callable[[Any, Any], Any]:
+    """Return the row function of ``||`` for arrays, objects or strings."""
     if result.kind == TypeKind.ARRAY:
         left_is_array, right_is_array = (argument == result for argument in arguments)
         return lambda left, right: (
@@ -155,6 +163,7 @@ def _as_list(value: Any, *, is_array: bool) -> list[Any]:
 
 
 def _concat_sql(_arguments: tuple[DataType, ...], result: DataType) -> str | None:
+    """Return the engine SQL template of ``||`` for strings, or None for other types."""
     return "({0} || {1})" if result.kind == TypeKind.TEXT else None
 
 

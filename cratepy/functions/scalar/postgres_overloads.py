@@ -44,18 +44,21 @@ def _declare(name: str, types: str, compute: Callable[..., Any]) -> Declaration:
 
 
 def _substring(data: bytes, start: int, count: int | None = None) -> bytes:
+    """Return ``count`` bytes from the 1-based position ``start``, or all remaining bytes if it is None."""
     if count is not None and count < 0:
         raise BadRequest("negative substring length not allowed")
     return data[max(start - 1, 0) : None if count is None else max(start - 1 + count, 0)]
 
 
 def _get_byte(data: bytes, index: int) -> int:
+    """Return the byte at the 0-based index. Raises BadRequest if the index is out of range."""
     if not 0 <= index < len(data):
         raise BadRequest(f"index {index} out of valid range, 0..{len(data) - 1}")
     return data[index]
 
 
 def _encode_bytes(data: bytes, name: str) -> str:
+    """Encode bytes as a string in the named format: hex, base64 or escape."""
     if name.lower() not in ENCODERS:
         raise BadRequest(f"Encoding format '{name}' is not supported: hex, base64 and escape are")
     return ENCODERS[name.lower()](data)
@@ -87,6 +90,7 @@ def _time_minus(micros: int, other: list[int] | int) -> int | list[int]:
 
 
 def _contains_row(arguments: tuple[DataType, ...], _result: DataType) -> Callable[[Any, Any], bool]:
+    """Return the row function of ``@>``, which tests whether an array has all elements of another."""
     leaf, depth = innermost(arguments[0]), array_depth(arguments[0])
 
     def key(item: Any) -> Any:
@@ -104,6 +108,7 @@ def _contains_row(arguments: tuple[DataType, ...], _result: DataType) -> Callabl
 
 
 def _contained_row(arguments: tuple[DataType, ...], result: DataType) -> Callable[[Any, Any], bool]:
+    """Return the row function of ``<@``, which tests whether all elements of an array are in another."""
     contains = _contains_row(arguments, result)
     return lambda part, whole: contains(whole, part)
 

@@ -50,6 +50,7 @@ def _declare(name: str, types: str, compute: Callable[..., Any]) -> Declaration:
 
 
 def _element_kind(of: DataType) -> str:
+    """Return the type kind of a range type's bounds."""
     return of.attributes[0].type.kind
 
 
@@ -71,6 +72,7 @@ def _declare_predicate(operator: str, holds: Callable[[_Span, _Span], bool]) -> 
 
 
 def _contains(whole: _Span | None, part: _Span | None) -> bool:
+    """Return True if the range ``whole`` contains ``part``. None is the empty range."""
     return part is None or (whole is not None and whole.start <= part.start and part.end <= whole.end)
 
 
@@ -90,16 +92,19 @@ def _merge(*given: _Span | None) -> Bounds | None:
 
 
 def _union(a: _Span | None, b: _Span | None) -> Bounds | None:
+    """Return the union of two ranges, where None is empty. Raises BadRequest if there is a gap."""
     if a and b and (a.end < b.start or b.end < a.start):
         raise BadRequest("result of range union would not be contiguous")
     return _merge(a, b)
 
 
 def _intersection(a: _Span | None, b: _Span | None) -> Bounds | None:
+    """Return the intersection of two ranges. None is the empty range."""
     return _from_to(a if a.start > b.start else b, a if a.end < b.end else b) if a and b and _overlap(a, b) else None
 
 
 def _difference(a: _Span | None, b: _Span | None) -> Bounds | None:
+    """Return range ``a`` without ``b``, where None is empty. Raises BadRequest if that splits ``a``."""
     if a is None or _contains(b, a):
         return None
     if b is None or not _overlap(a, b):

@@ -128,10 +128,12 @@ class HttpConnection:
             await self._session.aclose()
 
     def _refuse(self, refusal: Refusal, *, is_head: bool = False) -> None:
+        """Write a plain-text error response that announces the end of the connection."""
         body, extra = refusal.text.encode(), "connection: close\r\n"
         self._client.write(replies.reply(refusal.status, body, content_type="text/plain", extra=extra, is_head=is_head))
 
     def _refuse_login(self, error: Unauthorized, headers: Mapping[str, str], *, is_head: bool = False) -> None:
+        """Write a 401 response, and record the refused login if the request had credentials."""
         if "authorization" in headers:  # a request without credentials is only a password prompt
             self._authenticator.refused_logins.add(self._client.peer_address, error.message)
         # With Basic, a browser would open its own dialog over the console's form.
@@ -198,6 +200,7 @@ class HttpConnection:
     # --- pages -------------------------------------------------------------------------------------------------------
 
     async def _handle_metrics(self, user: str, extra: str, *, is_head: bool) -> None:
+        """Answer ``/metrics`` with the node's metrics, or with 403 if the user lacks DQL on ``sys.nodes``."""
         status, body = 403, b"/metrics needs DQL on sys.nodes\n"
         if Access(self._services.cluster.state.roles, user).may("DQL", "sys", "nodes"):
             status, body = 200, await trio.to_thread.run_sync(self._settings.metrics)
@@ -208,6 +211,7 @@ class HttpConnection:
         )
 
     def _handle_page(self, request: Request, extra: str) -> None:
+        """Render the page that the request asks for and write the response."""
         is_head = request.method == "HEAD"
         status, content_type, body = self._render_page(request)
         if status == 405:
@@ -233,6 +237,7 @@ class HttpConnection:
         return 404, None, f"Requested file [{path.lstrip('/')}] was not found".encode()
 
     def _render_readiness(self, query: str) -> tuple[int, str | None, bytes]:
+        """Return the status, content type and body of the readiness check at the query string's ``level``."""
         level = dict(parse_qsl(query)).get("level", LEVELS[0])
         if level not in LEVELS:
             return 400, None, f"level must be one of {', '.join(LEVELS)}".encode()
@@ -344,6 +349,7 @@ def _parse_request(body: bytes) -> tuple[SqlRequest, BulkArguments | None]:
 
 
 async def _decompress_body(request: Request, bytes_max: int) -> bytes:
+    """Return the request body decoded by its Content-Encoding, inflating it to at most ``bytes_max``."""
     encoding = request.headers.get("content-encoding", "").strip().lower()
     if not encoding or encoding == "identity":
         return request.body
@@ -400,6 +406,7 @@ class _SqlReply:
         return is_kept
 
     async def _execute_bulk(self, text: str, arguments: BulkArguments | None) -> None:
+        """Execute the statement for each row of bulk arguments, and write the row counts as the response."""
         if arguments is None:
             self._reply(replies.bulk_body((), self._duration_ms()))
             return
@@ -419,9 +426,11 @@ class _SqlReply:
         self._reply(replies.bulk_body(runs, self._duration_ms(), compiled.notices))
 
     def _duration_ms(self) -> float:
+        """Return the milliseconds since the request started."""
         return (self.session.services.clock.monotonic() - self.started) * 1000
 
     def _reply(self, body: bytes) -> None:
+        """Write a complete 200 response with the given body."""
         extra = self.extra + state_header(self.session.services)
         self.client.write(replies.reply(200, body, extra=extra, is_head=self.is_head))
 
@@ -464,6 +473,7 @@ class _SqlReply:
         return self.is_chunked
 
     async def _stream(self, data: bytes) -> None:
+        """Send the next bytes of a streamed response, preceded by the headers on the first call."""
         if not self.is_streaming:
             self.is_streaming = True
             extra = (self.extra if self.is_chunked else "connection: close\r\n") + state_header(self.session.services)
@@ -479,6 +489,7 @@ def _collect_warnings(result: Result) -> tuple[str, ...]:
 
 
 async def _encode(encoder: replies.JsonRows, batch: pa.RecordBatch) -> bytes:
+    """Encode a batch as JSON rows, on a worker thread if it is large."""
     if batch.num_rows <= limits.ENCODE_INLINE_ROWS and batch.nbytes <= limits.RESULT_CHUNK_BYTES:
         return encoder.encode_batch(batch)
     return await trio.to_thread.run_sync(encoder.encode_batch, batch)

@@ -57,6 +57,7 @@ class HttpServer(ClientListener):
         self._authenticator = authenticator or default_authenticator(services)
 
     async def _serve_client(self, client: ClientSocket) -> None:
+        """Serve one connection, which counts toward the limit of unauthenticated ones until it logs in."""
         with trio.CancelScope() as scope:
             forget = self._unauthenticated.add(scope, at_most=limits.STRANGERS_MAX)
             try:

@@ -24,10 +24,12 @@ class ClusterFacts(Protocol):
     """The subset of the cluster service that the readiness check reads."""
 
     @property
-    def is_joined(self) -> bool: ...
+    def is_joined(self) -> bool:
+        """Return True once this node has applied a committed cluster state since it started."""
 
     @property
-    def refuses_reads(self) -> bool: ...
+    def refuses_reads(self) -> bool:
+        """Return True if there is no master and ``cluster.no_master_block`` is ``all``."""
 
     @property
     def state(self) -> ClusterState: ...

@@ -117,6 +117,7 @@ async def _match_columns(
 
 
 def _type_sql(kind: DataType) -> str:
+    """Return the type as SQL text for a column definition, without the object keys that have no type."""
     return type_text(_drop_untyped_keys(kind), 0, "", {}, {})
 
 

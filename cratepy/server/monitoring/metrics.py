@@ -23,6 +23,8 @@ from cratepy.storage.shard_stats import SHARD_METRICS
 
 
 class Metrics:
+    """The Prometheus collector for this node's statement, cluster, memory and shard metrics."""
+
     def __init__(self, cluster: ClusterService, services: StatementServices, *, memory_bytes: int) -> None:
         self._cluster, self._services, self._memory_bytes = cluster, services, memory_bytes
         self._delays = DurationHistogram()
@@ -46,6 +48,7 @@ class Metrics:
         return generate_latest(self)
 
     def collect(self) -> Iterator[Any]:
+        """Yield the node's current metrics as Prometheus metric families."""
         from prometheus_client.core import CounterMetricFamily, GaugeMetricFamily, HistogramMetricFamily
 
         statements = HistogramMetricFamily("cratepy_statement_seconds", "Durations of statements", labels=["kind"])
@@ -79,6 +82,7 @@ class Metrics:
             yield GaugeMetricFamily(f"cratepy_{name}", text, value)
 
     def _collect_cluster_gauges(self) -> Iterator[tuple[str, str, float]]:
+        """Yield the name, help text and value of each gauge about the cluster."""
         cluster, state = self._cluster, self._cluster.state
         if self._missing[0] != state.version:
             tables = [
@@ -101,6 +105,7 @@ class Metrics:
         yield "pending_changes", "Changes of the cluster state that wait on the master", cluster.pending_changes
 
     def _collect_memory_gauges(self) -> Iterator[tuple[str, str, float]]:
+        """Yield the name, help text and value of each gauge about running statements and memory."""
         engine = self._services.engine
         yield (
             "statements_running",
@@ -118,6 +123,7 @@ class Metrics:
         yield "column_cache_bytes", "Decoded columns and their indexes", self._services.store.cached_bytes
 
     def _collect_shard_gauges(self) -> Iterator[tuple[str, str, float]]:
+        """Yield the name, help text and value of each gauge about local shards, recoveries and the disk."""
         view = self._services.execution.local_view()
         figures = [shard.metrics() for shard in view.shards()]
         yield "shards", "Open copies of shards", len(figures)
@@ -136,4 +142,5 @@ class Metrics:
 
 
 def _buckets(durations: DurationHistogram) -> list[tuple[str, float]]:
+    """Return Prometheus histogram buckets: each upper bound with its cumulative count."""
     return list(zip((*map(str, DURATION_BOUNDS), "+Inf"), itertools.accumulate(durations.counts), strict=True))

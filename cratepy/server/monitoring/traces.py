@@ -39,12 +39,14 @@ class Traces:
         self._sender.shutdown()
 
     def export_statement(self, ended: CompletionEvent) -> None:
+        """Export a server span for a finished statement, if it is traced."""
         if trace := self._get_trace_ids(ended.context):
             text = ended.context.text[: limits.REPORTED_STATEMENT_CHARS_MAX]
             attributes = {"db.query.text": text, "user.name": ended.context.user}
             self._send(ended, *trace, _span_id(ended.context.job_id), SpanKind.SERVER, attributes)
 
     def export_phase(self, ended: CompletionEvent) -> None:
+        """Export a span for a finished phase as a child of its statement's span, if that is traced."""
         if trace := self._get_trace_ids(ended.context):
             self._send(
                 ended, trace[0], _span_id(ended.context.job_id), _span_id(self._clock.new_id()), SpanKind.INTERNAL, {}
@@ -66,6 +68,7 @@ class Traces:
         kind: SpanKind,
         attributes: dict[str, Any],
     ) -> None:
+        """Build a span from the event and pass it to the exporter. ``parent`` and ``own`` are span ids."""
         sampled, end_ns = TraceFlags(TraceFlags.SAMPLED), ended.ended_ms * 10**6
         span = ReadableSpan(
             ended.name,
@@ -82,4 +85,5 @@ class Traces:
 
 
 def _span_id(name: str) -> int:
+    """Derive a 64-bit span id by hashing the name, so that every node computes the same one."""
     return xxhash.xxh64_intdigest(name.encode())

@@ -35,6 +35,7 @@ class ClientPort:
 
     @property
     def number(self) -> int:
+        """Return the port number that the listeners are bound to."""
         return int(self.listeners[0].getsockname()[1])
 
     @property

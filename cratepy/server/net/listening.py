@@ -88,6 +88,7 @@ class ClientListener(ABC):
             listener.close()
 
     async def _accept(self, listener: socket.socket, nursery: trio.Nursery) -> None:
+        """Accept connections until cancelled, and serve each in its own task."""
         acceptor = Acceptor(listener)
         while True:
             client = open_client(await acceptor.accept(), self._poll)

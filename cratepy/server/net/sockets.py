@@ -48,6 +48,7 @@ def listen_on(host: str, ports: Iterable[int], *, is_shared: bool = False) -> so
 
 
 def _listen(host: str, port: int, *, is_shared: bool) -> socket.socket:
+    """Open a non-blocking listening socket, with SO_REUSEPORT if ``is_shared`` is set."""
     family, kind, protocol, _, address = socket.getaddrinfo(host, port, type=socket.SOCK_STREAM)[0]
     listener = socket.socket(family, kind, protocol)
     try:
@@ -155,6 +156,7 @@ class ClientSocket:
         self._reschedule()
 
     def _reschedule(self) -> None:
+        """Wake the task that is waiting on this socket, if there is one."""
         task, self._waiting = self._waiting, None
         if task is not None:
             trio.lowlevel.reschedule(task)
@@ -174,6 +176,7 @@ class ClientSocket:
         return data
 
     def _stop_waiting(self, _: object) -> trio.lowlevel.Abort:
+        """Forget the waiting task when trio cancels its wait."""
         self._waiting = None
         return trio.lowlevel.Abort.SUCCEEDED
 
@@ -244,6 +247,7 @@ class ClientSocket:
         self._encrypted += channel.take_pending_output()
 
     def write(self, data: bytes | memoryview) -> None:
+        """Append data to the write buffer. Nothing is sent until the buffer is flushed."""
         self._write_buffer.append(data)
         self.pending_bytes += len(data)
 

@@ -64,6 +64,7 @@ class ExecuteBatch:
         return not self.is_open and bind.head == self.bind.head and bind.tail == self.bind.tail
 
     def add(self, bind: Bind) -> None:
+        """Add the parameters of a Bind as a new item, which stays open until its Execute arrives."""
         last = self._groups[-1]
         if isinstance(last, RepeatedBinds) or len(self._decoded_groups) == len(self._groups):
             self._groups.append([bind.parameters])
@@ -86,6 +87,7 @@ class ExecuteBatch:
 
     @property
     def is_full(self) -> bool:
+        """Return True if the batch has reached its limit of items or of bytes."""
         return self.count >= limits.PG_BATCH_EXECUTES_MAX or self._bytes >= limits.PG_BATCH_BYTES_MAX
 
     def record_execute(self, decoder: FrontendDecoder) -> None:
@@ -172,6 +174,7 @@ class ExecuteBatch:
             raise failure
 
     def _decode(self) -> Sequence[Sequence[Any]]:
+        """Decode the parameters of all items, and return one row of values per item."""
         if not self.bind.parameters:
             return ParameterColumns((), self.count)
         if self.count == 1:
@@ -218,6 +221,7 @@ class ExecuteBatch:
         )
 
     def _rows(self) -> Iterator[list[bytes | None]]:
+        """Yield the undecoded parameter values of each item."""
         for part in self._groups:
             yield from part.rows() if isinstance(part, RepeatedBinds) else part
 
@@ -238,6 +242,7 @@ class ExecuteBatch:
         return encoder.BIND_COMPLETE + (encoder.NO_DATA if self.is_described else b"")
 
     def _reply(self, items: list[BulkItem], session: Session, client: ClientSocket) -> None:
+        """Write the reply to each item in order, and raise the error of the first item that failed."""
         before = self._reply_prefix
         replies: dict[int, bytes] = {}
         for item, count in run_length_encode(items):

@@ -173,6 +173,7 @@ class PostgresConnection:
         await self.session.aclose()
 
     async def _handle(self, message: FrontendMessage) -> None:
+        """Handle one message and report any error to the client, unless messages are being skipped until Sync."""
         if self._skips_until_sync and not isinstance(message, Sync | Terminate):
             return
         try:
@@ -213,6 +214,7 @@ class PostgresConnection:
             await self._client.flush()
 
     async def _dispatch(self, message: FrontendMessage) -> None:
+        """Run the pending batch if the message ends it, then call the handler for the message's type."""
         if isinstance(message, Describe) and self._try_describe_batch_item(message):
             return
         if self._batch is not None:
@@ -248,6 +250,7 @@ class PostgresConnection:
     # --- simple query ------------------------------------------------------------------------------------------------
 
     async def _run_simple_query(self, message: Query) -> None:
+        """Run each statement of a Query message, then send ReadyForQuery."""
         session = self.session
         self._statements.pop("", None)
         pieces = await session.split(message.text)
@@ -260,6 +263,7 @@ class PostgresConnection:
         await self._send_ready_for_query()
 
     async def _run_simple(self, compiled: CompiledStatement) -> None:
+        """Run one statement of a simple query, and write its rows and CommandComplete."""
         session = self.session
         status = session.transaction_status
         result = await self._run(compiled, ())
@@ -346,6 +350,7 @@ class PostgresConnection:
     # --- extended query ----------------------------------------------------------------------------------------------
 
     async def _parse(self, message: Parse) -> None:
+        """Handle a Parse message: compile its text and store it as a prepared statement."""
         if len(self._statements) >= limits.PG_STATEMENTS_MAX and message.name not in self._statements:
             raise TooManyRequests(f"A session has at most {limits.PG_STATEMENTS_MAX} prepared statements")
         pieces = await self.session.split(message.text)
@@ -367,6 +372,7 @@ class PostgresConnection:
         return found
 
     async def _bind(self, message: Bind) -> None:
+        """Handle a Bind message: add it to a write batch, run it on the fast path, or create a portal."""
         batch = self._batch
         if batch is not None:
             if batch.accepts(message):
@@ -391,6 +397,7 @@ class PostgresConnection:
     async def _make_portal(
         self, message: Bind, statement: PreparedStatement, compiled: CompiledStatement | None
     ) -> None:
+        """Decode the parameters of a Bind, store them in a new portal, and write BindComplete."""
         parameters: list[object] = []
         if message.parameters and compiled is not None:
             parameters = statement.decode_bind(message)
@@ -422,6 +429,7 @@ class PostgresConnection:
         return True
 
     async def _describe(self, message: Describe) -> None:
+        """Handle a Describe message: write the result columns, and for a statement its parameter types."""
         if message.kind == "S":
             statement = self._get_statement(message.name)
             compiled = await statement.prepare(self.session) if statement.text else None
@@ -441,6 +449,7 @@ class PostgresConnection:
             self._client.write(encoder.row_description(columns, formats))
 
     async def _execute(self, message: Execute) -> None:
+        """Handle an Execute message: record it in the pending batch, or run the portal and send its rows."""
         batch = self._batch
         if batch is not None:
             if (
@@ -475,6 +484,7 @@ class PostgresConnection:
             portal.result = await self._run(compiled, portal.parameters)
 
     async def _send_portal(self, portal: Portal, compiled: CompiledStatement, row_limit: int) -> None:
+        """Send a portal's rows, then CommandComplete or PortalSuspended. A ``row_limit`` of 0 means all rows."""
         result = portal.result
         assert result is not None
         count = result.rowcount
@@ -497,6 +507,7 @@ class PostgresConnection:
             await self._close_portals()
 
     async def _run_batch(self) -> None:
+        """Execute the pending write batch, and turn a final Bind that has no Execute yet into a portal."""
         batch = self._batch
         assert batch is not None
         self._batch = None
@@ -515,6 +526,7 @@ class PostgresConnection:
                 self._client.write(encoder.NO_DATA)
 
     async def _close(self, message: Close) -> None:
+        """Handle a Close message: drop the named prepared statement, portal or cursor."""
         if message.kind == "S":
             self._statements.pop(message.name, None)
         else:
@@ -524,6 +536,7 @@ class PostgresConnection:
         self._client.write(encoder.CLOSE_COMPLETE)
 
     async def _sync(self) -> None:
+        """Handle a Sync message: stop skipping messages after an error, and send ReadyForQuery."""
         self._skips_until_sync = False
         await self._send_ready_for_query()
 

@@ -47,6 +47,7 @@ async def copy_to_client(plan: CopyStreamPlan, session: Session, client: ClientS
 
 
 async def _send_rows(result: Result, output: BinaryOutput | LineOutput, client: ClientSocket) -> int:
+    """Write the result's rows as COPY data, and return their number."""
     if result.rows is not None:
         client.write(output.rows(result.rows))
         return len(result.rows)
@@ -128,6 +129,7 @@ class _CopyWriter:
         return f"COPY {self._plan.table}, {'row' if self._plan.format.name == 'binary' else 'line'} {row + header}"
 
     async def _write(self, read: Callable[[], list[Row]]) -> None:
+        """Call ``read`` on a worker thread and insert its rows. Raises BadCopyData at a malformed row."""
         try:
             rows = await trio.to_thread.run_sync(read)
         except BadCopyData as error:

@@ -37,6 +37,8 @@ from cratepy.server.session.session import SessionServices, default_authenticato
 
 @dataclass(slots=True)
 class _Registry:
+    """The open connections by their cancellation key, and the next backend process id."""
+
     next_process_id: int = 0
     connections: dict[BackendKey, PostgresConnection] = field(default_factory=dict)
 
@@ -60,6 +62,7 @@ class PostgresServer(ClientListener):
         self._registry = _Registry(next_process_id=zlib.crc32(services.cluster.node_id.encode()))
 
     async def _serve_client(self, client: ClientSocket) -> None:
+        """Run a connection's startup phase under a timeout, then serve its messages."""
         decoder = FrontendDecoder(message_bytes_max=limits.LOGIN_MESSAGE_BYTES_MAX)
         started: tuple[PostgresConnection, BackendKey] | None = None
         with trio.move_on_after(limits.PG_STARTUP_TIMEOUT_S) as scope:

@@ -76,6 +76,7 @@ def _decode_raw(decode_text: Decoder, data_type: DataType, data: bytes) -> Any:
 
 
 def _decode_each(decode: Decoder, column: Sequence[bytes | None] | RepeatedColumn) -> list[Any]:
+    """Decode the values of one parameter column one by one, keeping NULLs as None."""
     items = column.items() if isinstance(column, RepeatedColumn) else column
     return [None if item is None else decode(item) for item in items]
 
@@ -182,6 +183,7 @@ class PreparedStatement:
         self._declined = bind, self.compiled, values
 
     def has_declined(self, bind: Bind) -> bool:
+        """Return True if the fast path declined this very Bind and kept its decoded values."""
         return self._declined is not None and self._declined[0] is bind
 
     def decode_bind(self, bind: Bind) -> list[object]:
@@ -247,6 +249,7 @@ class PreparedStatement:
         )
 
     def _declared_oid(self, position: int) -> int:
+        """Return the type oid that the client declared for a parameter, or 0 if it declared none."""
         return self.type_oids[position] if position < len(self.type_oids) else 0
 
     def get_encoder(self, columns: tuple[OutputColumn, ...], formats: tuple[int, ...]) -> RowEncoder:

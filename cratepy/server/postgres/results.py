@@ -56,6 +56,7 @@ async def send_all(client: ClientSocket, result: Result, encoder: RowEncoder) ->
 
 
 async def _send_batch(client: ClientSocket, batch: pa.RecordBatch, encoder: RowEncoder) -> None:
+    """Write a batch as DataRow messages, encoding a large one in slices on a worker thread."""
     is_small = batch.nbytes <= limits.RESULT_CHUNK_BYTES
     if (
         is_small

@@ -40,9 +40,12 @@ class ClusterView(Protocol):
     @property
     def state(self) -> ClusterState: ...
     @property
-    def is_joined(self) -> bool: ...
+    def is_joined(self) -> bool:
+        """Return True once this node has applied a committed cluster state since it started."""
+
     @property
-    def refuses_reads(self) -> bool: ...
+    def refuses_reads(self) -> bool:
+        """Return True if there is no master and ``cluster.no_master_block`` is ``all``."""
 
 
 class RowEstimates(Protocol):
@@ -52,11 +55,16 @@ class RowEstimates(Protocol):
     """
 
     @property
-    def version(self) -> int: ...
+    def version(self) -> int:
+        """Return a counter that increases when the row estimates or busy nodes change enough to affect plans."""
+
     @property
-    def rows(self) -> Mapping[str, int]: ...
+    def rows(self) -> Mapping[str, int]:
+        """Return the estimated number of rows by table uuid."""
+
     @property
-    def busy_nodes(self) -> Set[str]: ...
+    def busy_nodes(self) -> Set[str]:
+        """Return the ids of the nodes that are much busier than the others."""
 
 
 class CompileText(Protocol):

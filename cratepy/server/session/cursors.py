@@ -123,6 +123,7 @@ class Cursor:
         return rows
 
     async def _backward_all(self) -> list[Row]:
+        """Move the cursor to before the first row, and return the rows that it passes."""
         return await self._move(-self._position - 1)
 
     async def _goto(self, position: int) -> list[Row]:
@@ -159,6 +160,7 @@ class Cursor:
             self._buffer_rows(batch_rows(batch, self.columns))
 
     def _buffer_rows(self, rows: Iterable[Row]) -> None:
+        """Add rows to the cursor's buffer. Raises CircuitBreaking if it then holds too many."""
         self._rows.extend(rows)
         if len(self._rows) > limits.CURSOR_ROWS_MAX:
             raise CircuitBreaking(f"A cursor holds at most {limits.CURSOR_ROWS_MAX} rows")

@@ -45,6 +45,7 @@ if TYPE_CHECKING:
 
 
 async def run_text(session: Session, text: str) -> Result:
+    """Compile and execute one SQL statement in the session."""
     return await session.execute(await session.compile(text))
 
 

@@ -196,6 +196,7 @@ def _find_operands(pieces: tuple[str, ...]) -> tuple[int, ...]:
 
 
 def _match_before_operand(piece: str) -> re.Match[str] | None:
+    """Search the end of the SQL text for the syntax that precedes a comparison's operand."""
     return _BEFORE_OPERAND.search(piece, max(0, len(piece) - _LOOK_BEHIND_CHARS))
 
 
@@ -277,6 +278,7 @@ def _choose_converter(kind: str, target: DataType) -> _Converter:
 
 
 def _unquote(literal: str) -> str:
+    """Return the value of a single-quoted SQL string literal."""
     return literal[1:-1].replace("''", "'")
 
 
@@ -318,6 +320,7 @@ class _PlanCopier:
 
 
 def _reads_partitions(plan: QueryPlan) -> bool:
+    """Return True if the plan or any of its subplans reads shards of a partitioned table."""
     is_direct = any(source.part_of for phase in plan.phases for source in phase.shards)
     return is_direct or any(_reads_partitions(subplan.plan) for subplan in plan.subplans)
 

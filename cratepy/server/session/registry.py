@@ -50,6 +50,7 @@ class SessionRegistry:
             self._by_user[session.login_user] -= 1
 
     def get(self, number: int) -> Session | None:
+        """Return the open session with this id, or None if there is none."""
         return self._sessions.get(number)
 
     def __iter__(self) -> Iterator[Session]:

@@ -128,11 +128,13 @@ class Execution(Protocol):
 
     def start(
         self, compiled: CompiledStatement, context: StatementContext, on_answer: OnAnswer, *, has_timeout: bool
-    ) -> Answer | Unanswered: ...
+    ) -> Answer | Unanswered:
+        """Answer or start a statement inline on the event loop, or return why there is no answer yet."""
 
     async def execute(
         self, compiled: CompiledStatement, context: StatementContext, *, timeout_s: float | None
-    ) -> Result: ...
+    ) -> Result:
+        """Execute a statement in the caller's task and return its result."""
 
     async def execute_bulk(
         self,
@@ -142,21 +144,26 @@ class Execution(Protocol):
         *,
         timeout_s: float | None,
         stops_at_error: bool = False,
-    ) -> list[BulkItem]: ...
+    ) -> list[BulkItem]:
+        """Execute a statement for each row of parameters, and return each row's count or error."""
 
-    async def describe_files(
-        self, call: FileCall, context: StatementContext, *, timeout_s: float | None
-    ) -> FileTable: ...
+    async def describe_files(self, call: FileCall, context: StatementContext, *, timeout_s: float | None) -> FileTable:
+        """Infer the columns of the files that a table function such as ``read_csv`` reads."""
 
-    def compile_job(self, context: StatementContext, *, timeout_s: float | None) -> AbstractContextManager[None]: ...
+    def compile_job(self, context: StatementContext, *, timeout_s: float | None) -> AbstractContextManager[None]:
+        """Return a context manager that lists a statement in ``sys.jobs`` while it is compiled."""
 
-    def progress(self, job_id: str) -> JobProgress | None: ...
+    def progress(self, job_id: str) -> JobProgress | None:
+        """Return the progress of a COPY FROM on this node, or None for any other job."""
 
-    async def refresh_best_effort(self, tables: Collection[str]) -> None: ...
+    async def refresh_best_effort(self, tables: Collection[str]) -> None:
+        """Refresh the given tables so that queries see the latest writes, giving up after a timeout."""
 
-    def cancel(self, job_id: str, reason: CrateError | None = None) -> bool: ...
+    def cancel(self, job_id: str, reason: CrateError | None = None) -> bool:
+        """Stop a statement whose handler is this node. Return False if it is not running."""
 
-    def log_compile_failure(self, context: StatementContext, error: CrateError) -> None: ...
+    def log_compile_failure(self, context: StatementContext, error: CrateError) -> None:
+        """Add a statement that failed to compile to the jobs log."""
 
 
 #: Evaluates expressions that have no columns (``execution.engine.constants.compute_constants``).
@@ -648,6 +655,7 @@ def command_tag(compiled: CompiledStatement, result_rowcount: int, transaction_s
 
 
 def _translate(text: str, dialect: str) -> list[tuple[int, str]] | None:
+    """Translate SQL text from another dialect into statements with their offsets, importing sqlglot lazily."""
     from cratepy.sql.dialects.translation import translate_statements  # It loads all of sqlglot.
 
     return translate_statements(text, dialect)

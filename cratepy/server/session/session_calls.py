@@ -42,6 +42,7 @@ async def run_session_calls(session: Session, compiled: CompiledStatement, param
 
 
 async def _call(session: Session, context: StatementContext, name: str, arguments: list[Any]) -> Any:
+    """Evaluate ``nextval``, ``setval``, ``pg_cancel_backend`` or ``pg_terminate_backend``."""
     if name not in ("nextval", "setval"):
         return _signal(session, arguments[0], terminates=name == "pg_terminate_backend")
     if session.settings.is_read_only:

@@ -52,6 +52,7 @@ Handler = Callable[["Session", CompiledStatement, Sequence[Any]], Awaitable[Resu
 
 
 async def _set(session: Session, compiled: CompiledStatement, parameters: Sequence[Any]) -> Result:
+    """Execute SET or SET LOCAL on the session's settings."""
     plan = compiled.plan
     assert isinstance(plan, SetPlan)
     if plan.is_local and session.transaction_status == "I" and plan.values[0][0] != "session_authorization":
@@ -88,6 +89,7 @@ def _evaluate_constant(
 
 
 async def _reset(session: Session, compiled: CompiledStatement, parameters: Sequence[Any]) -> Result:
+    """Execute RESET on the session's settings."""
     plan = compiled.plan
     assert isinstance(plan, ResetPlan)
     if plan.name == "session_authorization":
@@ -98,6 +100,7 @@ async def _reset(session: Session, compiled: CompiledStatement, parameters: Sequ
 
 
 async def _show(session: Session, compiled: CompiledStatement, parameters: Sequence[Any]) -> Result:
+    """Execute SHOW for one session setting or for all of them."""
     plan = compiled.plan
     assert isinstance(plan, ShowPlan)
     columns = compiled.columns or show_columns(plan)
@@ -115,6 +118,7 @@ async def _reject_copy_stream(_session: Session, _compiled: CompiledStatement, _
 
 
 async def _declare(session: Session, compiled: CompiledStatement, parameters: Sequence[Any]) -> Result:
+    """Execute DECLARE: start the query and store its result as a cursor of the session."""
     plan = compiled.plan
     assert isinstance(plan, DeclarePlan)
     if session.transaction_status == "I" and not plan.is_holdable:
@@ -149,6 +153,7 @@ async def _declare(session: Session, compiled: CompiledStatement, parameters: Se
 
 
 async def _fetch(session: Session, compiled: CompiledStatement, parameters: Sequence[Any]) -> Result:
+    """Execute FETCH or MOVE on a cursor."""
     plan = compiled.plan
     assert isinstance(plan, FetchPlan)
     cursor = session.cursors.get(plan.name)
@@ -164,6 +169,7 @@ async def _fetch(session: Session, compiled: CompiledStatement, parameters: Sequ
 
 
 async def _close(session: Session, compiled: CompiledStatement, parameters: Sequence[Any]) -> Result:
+    """Execute CLOSE for one cursor or for all of them."""
     plan = compiled.plan
     assert isinstance(plan, ClosePlan)
     if plan.name is None:
@@ -177,6 +183,7 @@ async def _close(session: Session, compiled: CompiledStatement, parameters: Sequ
 
 
 async def _deallocate_plan(session: Session, compiled: CompiledStatement, parameters: Sequence[Any]) -> Result:
+    """Execute DEALLOCATE, or DISCARD ALL, which also resets the rest of the session's state."""
     plan = compiled.plan
     assert isinstance(plan, DeallocatePlan)
     session.deallocate(plan.name)
@@ -191,6 +198,7 @@ async def _deallocate_plan(session: Session, compiled: CompiledStatement, parame
 
 
 async def _explain(session: Session, compiled: CompiledStatement, parameters: Sequence[Any]) -> Result:
+    """Return the plan's text for EXPLAIN, or execute the statement for EXPLAIN ANALYZE."""
     plan = compiled.plan
     assert isinstance(plan, ExplainPlan)
     if plan.analyze is not None:
@@ -202,12 +210,14 @@ async def _explain(session: Session, compiled: CompiledStatement, parameters: Se
 
 
 async def _no_operation(session: Session, compiled: CompiledStatement, parameters: Sequence[Any]) -> Result:
+    """Return the fixed row count and notice of a statement that has no effect."""
     plan = compiled.plan
     assert isinstance(plan, NoOperationPlan)
     return Result(rowcount=plan.rowcount, notices=(plan.notice,) if plan.notice else ())
 
 
 def show_columns(plan: ShowPlan) -> tuple[OutputColumn, ...]:
+    """Return the result columns of SHOW for one setting or of SHOW ALL."""
     if plan.name is not None:
         return (OutputColumn(0, plan.name.lower(), TEXT),)
     return tuple(OutputColumn(i, name, TEXT) for i, name in enumerate(("name", "setting", "description")))

@@ -128,6 +128,7 @@ class SessionSettings:
         self._on_change()
 
     def _set_optimizer(self, text: str) -> None:
+        """Set all ``optimizer_*`` settings to the same boolean value."""
         for definition in SETTINGS:
             if definition.name.startswith("optimizer_"):
                 self._values[definition.name] = _normalize_boolean(text)
@@ -199,6 +200,7 @@ def _format_value(value: Any) -> str:
 
 
 def _check_choice(name: str, text: str, valid: Collection[str]) -> str:
+    """Return the text if it is one of the setting's valid values, and raise SQLParseError otherwise."""
     if text not in valid:
         listed = ", ".join(f'"{word}"' for word in valid)
         raise SQLParseError(f'Invalid value for parameter "{name}": "{text}". Valid values include: [{listed}].')
@@ -252,6 +254,7 @@ def _normalize_value(name: str, text: str) -> str:
 
 
 def _normalize_boolean(text: str) -> str:
+    """Return "true" or "false" for any accepted spelling of a boolean. Raises SQLParseError otherwise."""
     word = text.strip().lower()
     if word in _TRUE:
         return "true"
@@ -302,6 +305,7 @@ def _quote_path_item(name: str) -> str:
 
 
 def _parse_search_path(text: str | None) -> tuple[str, ...]:
+    """Split a search path into schemas, putting ``pg_catalog`` first if missing. Empty means the default."""
     items = _split_search_path(text) if text else []
     if not items:
         return DEFAULT_SEARCH_PATH

@@ -49,6 +49,7 @@ def split_statements(text: str) -> list[tuple[int, str]]:
 
 
 def _append_statement(found: list[tuple[int, str]], text: str, start: int, end: int) -> None:
+    """Append ``text[start:end]`` and its offset to ``found`` without leading space, unless it is blank."""
     piece = text[start:end]
     if is_blank(piece):
         return

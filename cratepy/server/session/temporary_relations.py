@@ -99,6 +99,7 @@ class TemporaryRelations:
                 return (), ()
 
     def _find_oids(self, state: ClusterState) -> dict[RelationName, int]:
+        """Return the oids of the tables and views in the session's temporary schema, by name."""
         schema, definitions = self._schema, (table.definition for table in state.tables.values())
         oids = {one.name: one.oid for one in definitions if one.name.schema == schema and one.is_relation}
         return oids | {view.name: view.oid for view in state.views.values() if view.name.schema == schema}
@@ -131,5 +132,6 @@ async def sweep_temporary_tables(cluster: ClusterService, sessions: SessionRegis
 
 
 def _temporary_schemas(state: ClusterState) -> set[str]:
+    """Return the names of all temporary schemas that contain a table or a view."""
     names = {table.definition.name.schema for table in state.tables.values()}
     return set(filter(is_temporary, names | {view.name.schema for view in state.views.values()}))

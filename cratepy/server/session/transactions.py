@@ -41,6 +41,7 @@ class TransactionBlock:
 async def run_transaction_statement(
     session: Session, compiled: CompiledStatement, _parameters: Sequence[Any]
 ) -> Result:
+    """Execute BEGIN, COMMIT, ROLLBACK or a savepoint statement on the session, without undoing any write."""
     plan, status = compiled.plan, session.transaction_status
     assert isinstance(plan, TransactionPlan)
     if status == "E" and plan.action not in ("commit", "rollback", "rollback_to"):

@@ -20,6 +20,7 @@ class UnrefreshedWrites:
         self.tables: dict[str, set[str]] = {}
 
     def add(self, table_uuid: str) -> None:
+        """Remember that a table was written, forgetting the oldest entry if there are too many."""
         # Use a new set, so that a refresh already in progress does not count for this write.
         self.tables[table_uuid] = set()
         if len(self.tables) > limits.SESSION_WRITTEN_TABLES_MAX:

@@ -161,6 +161,7 @@ class ShardLifecycle:
         return openable
 
     async def _restore(self, definition: TableDefinition, assignment: Assignment, nursery: trio.Nursery) -> None:
+        """Fetch a shard's files from its snapshot and queue it for opening, or record the failure."""
         try:
             await self._fetch(definition, assignment)
         except StaleRouting:
@@ -234,11 +235,13 @@ class ShardLifecycle:
             self._changed.set()
 
     async def _report_runtime_failure(self, assignment: Assignment, reason: str) -> None:
+        """Report the failure of an open shard to the master, pausing before a retry if that fails."""
         if not await self._submit_failure(assignment, reason):
             await trio.sleep(limits.SHARD_RETRY_S)
         self._failing.discard((assignment.allocation_id, assignment.primary_term))
 
     def _on_outcome(self) -> None:
+        """Wake the lifecycle loop because an attempt to open a shard has finished."""
         self._changed.set()
 
     def _on_opened(self, assignment: Assignment, outcome: OpenResult, nursery: trio.Nursery) -> None:
@@ -387,6 +390,7 @@ class ShardLifecycle:
         )
 
     async def _submit(self, command: Command) -> bool:
+        """Submit a command to the master. Return False, after logging the error, if that fails."""
         try:
             await self._cluster.submit(command)
         except CrateError as error:

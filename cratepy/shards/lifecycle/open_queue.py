@@ -55,6 +55,7 @@ class OpenQueue(Generic[T, R]):
         return taken
 
     async def _run(self) -> None:
+        """Open queued shard copies on one worker thread until the queue is empty."""
         try:
             # A copy added after the thread saw an empty queue is handled by the next iteration.
             while self._waiting:
@@ -63,6 +64,7 @@ class OpenQueue(Generic[T, R]):
             self._threads -= 1
 
     def _open_waiting(self, token: trio.lowlevel.TrioToken) -> None:
+        """Open the queued shard copies one by one on this thread, and notify the event loop of each outcome."""
         while True:
             try:
                 copy = self._waiting.popleft()

@@ -170,6 +170,7 @@ class Refresher:
         self._big_merges = trio.CapacityLimiter(1)
 
     async def run(self) -> None:
+        """Start the refreshes, flushes, merges and translog syncs that are due, until cancelled."""
         schedule = Schedule()
         async with trio.open_nursery() as nursery:
             while True:
@@ -194,6 +195,7 @@ class Refresher:
                 await trio.sleep(wait_s)
 
     def _sync(self, shard: Shard) -> None:
+        """Request a sync of the shard's translog without waiting for it."""
         try:
             self._store.when_durable(shard, shard.position, _ignore)
         except TooManyRequests:
@@ -217,6 +219,7 @@ class Refresher:
             self._running.discard(key)
 
     async def _refresh(self, shard: Shard) -> None:
+        """Refresh the shard on a worker thread, letting a replica catch up first."""
         if shard.needs_refresh and shard.is_replica:
             await self._workers.run_file_io(shard.catch_up)
         await self._workers.run_file_io(shard.refresh)
@@ -225,6 +228,8 @@ class Refresher:
         await self._workers.run_file_io(shard.flush)
 
     async def _merge_small(self, shard: Shard) -> None:
+        """Merge the shard's small segments until no such merge is left."""
+
         def merge() -> bool:
             return shard.merge(bytes_max=limits.MERGE_SMALL_BYTES_MAX)
 
@@ -233,6 +238,7 @@ class Refresher:
             continue
 
     async def _merge_big(self, shard: Shard) -> None:
+        """Run one large merge under a rate limit, and flush the shard if it merged anything."""
         ready_at = self._clock.monotonic()
 
         def pause(written_bytes: int) -> None:

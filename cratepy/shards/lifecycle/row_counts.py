@@ -120,6 +120,7 @@ class RowCounts:
         return rows
 
     def _estimate_total(self, table_uuid: str) -> int | None:
+        """Estimate a table's rows over all of its partitions, or return None if none has been reported."""
         table = self._cluster.state.tables.get(table_uuid)
         if table is None or not table.definition.partitioned_by:
             return self._estimate_entry_total(table_uuid)
@@ -171,6 +172,7 @@ class RowCounts:
             self.version += 1
 
     def _forget(self, node_id: str) -> None:
+        """Drop the row counts and the load that a node has reported."""
         self._reported.pop(node_id, None)
         self._busy.forget(node_id)
 
@@ -197,6 +199,7 @@ class RowCounts:
                 self._needs_full_report.add(node_id)
 
     def _count_local_rows(self) -> Counts:
+        """Return the number of rows and of healthy shard copies on this node, by table uuid."""
         counts: Counts = {}
         for shard in self._store.shards():
             if shard.failure is None and not shard.is_closed:
@@ -205,6 +208,7 @@ class RowCounts:
         return counts
 
     def _on_counts(self, source: str, request: RowCountReport) -> Any:
+        """Record the row counts and the load that another node reports."""
         known = {} if request.is_whole else self._reported.get(source, {})
         merged = {**known, **request.counts}
         self._reported[source] = {uuid: count for uuid, count in merged.items() if count[1]}
@@ -224,8 +228,10 @@ class RowCounts:
 
 
 def _has_changed_significantly(sent: tuple[int, int] | None, now: tuple[int, int]) -> bool:
+    """Return True if the (rows, shard copies) pair was never sent or has changed enough to send again."""
     return sent is None or sent[1] != now[1] or abs(sent[0] - now[0]) > _PUBLISH_MIN_CHANGE * sent[0]
 
 
 def _needs_replanning(planned: int | None, now: int) -> bool:
+    """Return True if there was no row count at planning time, or it has changed by a large factor."""
     return planned is None or max(now, planned) > max(_FEW_ROWS, _REPLAN_FACTOR * min(now, planned))

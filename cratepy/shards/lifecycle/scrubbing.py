@@ -48,6 +48,7 @@ class Scrubber:
         self._thread = trio.CapacityLimiter(1)
 
     async def run(self) -> None:
+        """Scrub each local shard copy when it is due, until cancelled."""
         due_at: dict[int, float] = {}
         while True:
             shard = next_copy(self._store.shards(), due_at, self._clock.monotonic())
@@ -58,6 +59,7 @@ class Scrubber:
             await self._scrub(shard)
 
     async def _scrub(self, shard: Shard) -> None:
+        """Verify a shard copy's files on a worker thread under a rate limit, and log the outcome."""
         ready_at = self._clock.monotonic()
 
         def pause(read_bytes: int) -> None:

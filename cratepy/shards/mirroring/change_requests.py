@@ -59,6 +59,7 @@ class ChangeRequests:
         self._threads = trio.CapacityLimiter(limits.MIRROR_PAGES_IN_FLIGHT)
 
     def register(self) -> None:
+        """Register the request handler that serves the changes of local primaries."""
         self._cluster.transport.register(CHANGES, ReadChanges, self._on_read)
 
     async def read(self, request: ReadChanges) -> ShardChanges:
@@ -82,6 +83,7 @@ class ChangeRequests:
         return primary
 
     async def _on_read(self, _source: str, request: ReadChanges) -> ShardChanges:
+        """Read a page of changes from the local primary. Raises ShardUnavailable if it is not on this node."""
         allocation_id = self._find_primary(request).allocation_id
         copy = primary_nowait(self._cluster, self._store, request.table_uuid, request.shard, allocation_id)
         try:

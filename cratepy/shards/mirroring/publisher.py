@@ -29,6 +29,8 @@ if TYPE_CHECKING:
 
 
 class ListTables(msgspec.Struct, frozen=True, tag_field="$", tag="tables", kw_only=True):
+    """A subscriber's request for the tables of the given publications."""
+
     publications: tuple[str, ...]
     #: The version of the table list that the subscriber has. The reply is nil if that version is still current.
     known_version: int = -1
@@ -61,6 +63,7 @@ class Publisher:
 
 
 def _encode_reply(answer: PublishedTables | ShardChanges | None) -> str:
+    """Encode a reply as MessagePack in base64."""
     return base64.b64encode(msgspec.msgpack.encode(answer)).decode()
 
 

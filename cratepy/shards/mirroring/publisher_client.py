@@ -39,9 +39,11 @@ class PublisherClient:
         self._is_closed = False
 
     async def list_tables(self, request: ListTables) -> PublishedTables | None:
+        """Fetch the published tables, or return None if the request's known version is still current."""
         return await self._request(request, _decode_tables)
 
     async def read_changes(self, request: ReadChanges) -> ShardChanges:
+        """Fetch a page of one shard's changes from the publisher."""
         return await self._request(request, _decode_changes)
 
     def close(self) -> None:
@@ -53,6 +55,8 @@ class PublisherClient:
         self._loop.call(close)
 
     async def _request(self, request: ListTables | ReadChanges, decode: Callable[[bytes], _T]) -> _T:
+        """Send a request and decode the reply. Raises SubscriptionRefused or PublisherUnreachable on failure."""
+
         async def ask() -> _T:
             return decode(base64.b64decode(await self._read(msgspec.json.encode(request).decode())))
 

@@ -115,6 +115,7 @@ class Subscriber:
         return -1 if self._get_problem(subscription) else published.version
 
     def _get_problem(self, subscription: Subscription) -> str:
+        """Return the problem that the cluster state currently records for the subscription."""
         return self._cluster.state.subscriptions.get(subscription.name, subscription).problem
 
     async def _record_problem(self, subscription: Subscription, problem: str) -> None:

@@ -151,6 +151,7 @@ def primary_changed_error(copy: Shard) -> OutcomeUnknown:
 
 
 def _as_client_error(failure: BaseException) -> BaseException:
+    """Return the failure as ShardFailed, unless it is already a CrateError or a Condition."""
     if isinstance(failure, CrateError | Condition):
         return failure
     return ShardFailed(f"The translog could not be made durable: {failure}")

@@ -157,6 +157,7 @@ class RemoteWrites:
         )
 
     async def _started_copy(self, request: ShardWrite) -> Shard:
+        """Wait for the local primary that the write is addressed to. Raises StaleRouting if it is not here."""
         copy = await wait_for_primary(
             self._cluster, self._store, request.table_uuid, request.shard, request.allocation_id
         )

@@ -51,6 +51,8 @@ class ShardWrite(msgspec.Struct, frozen=True, kw_only=True):
 
 
 class ShardWritten(msgspec.Struct, frozen=True, kw_only=True):
+    """The reply to a shard write: its status, failed rows, first sequence number and row versions."""
+
     status: str
     failures: list[tuple[int, str]] = []
     first_seq_no: int = 0
@@ -85,6 +87,8 @@ class ShardGet(msgspec.Struct, frozen=True, kw_only=True):
 
 
 class ShardRows(msgspec.Struct, frozen=True, kw_only=True):
+    """The reply to a read by id, with None for each row that was not found."""
+
     status: str
     rows: list[list[Any] | None] = []
     #: The version of the primary's table definition after the read. No row has a column that is newer than that.

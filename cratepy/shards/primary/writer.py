@@ -91,6 +91,7 @@ class PrimaryWriter:
         return written[0], False
 
     def _write_row(self, copy: Shard, batch: WriteBatch) -> WriteResult:
+        """Check the table's blocks and write the batch to the primary, counting the translog bytes it adds."""
         self._check_blocks(copy.definition, batch.kind)
         before = copy.position
         result = copy.write(batch, is_awaited=copy.is_synchronous)
@@ -227,6 +228,7 @@ class PrimaryWriter:
         raise _overload_error("[write_buffer] Rows that wait for a refresh", self._store.buffered_bytes_max)
 
     def _is_full(self) -> bool:
+        """Return True if the node's write buffers exceed their memory limit."""
         return self._store.buffered_bytes > self._store.buffered_bytes_max
 
     def _refresh_if_full(self, copy: Shard) -> None:

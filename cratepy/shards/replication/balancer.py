@@ -49,6 +49,7 @@ class Balancer:
                 await self._balance(state)
 
     async def _balance(self, state: ClusterState) -> None:
+        """Compute the next shard relocations and submit them to the master."""
         if (state.nodes, state.full_disks) != (self._nodes, self._full_disks):
             self._attempts.clear()
             self._nodes, self._full_disks = state.nodes, state.full_disks

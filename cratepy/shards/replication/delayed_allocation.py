@@ -57,6 +57,7 @@ class DelayedAllocator:
             await self._allocate([missing for missing, at in since.items() if now - at >= _delay_s(state, missing[0])])
 
     async def _allocate(self, due: list[_Missing]) -> None:
+        """Ask the master to reallocate the replicas whose node did not return in time."""
         by_node: dict[str, list[str]] = defaultdict(list)
         for table_uuid, node_id in due:
             by_node[node_id].append(table_uuid)
@@ -79,5 +80,6 @@ def _find_missing_replicas(state: ClusterState) -> Iterator[_Missing]:
 
 
 def _delay_s(state: ClusterState, table_uuid: str) -> float:
+    """Return the seconds to wait before reallocating a table's replicas after their node has left."""
     settings = state.tables[table_uuid].definition.settings
     return duration_ms(settings, "unassigned.node_left.delayed_timeout", limits.NODE_LEFT_DELAY_MS) / 1000

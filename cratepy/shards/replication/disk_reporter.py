@@ -51,6 +51,7 @@ class DiskReporter:
                 await self._report_level(level)
 
     async def _report_level(self, level: str) -> None:
+        """Report the disk watermark that this node exceeds to the master. An empty level means none."""
         logger.warning("the disk is %s", f"above the {level} watermark" if level else "below all watermarks again")
         try:
             await self._cluster.submit(DiskFilled(self._cluster.node_id, level))

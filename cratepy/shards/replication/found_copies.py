@@ -114,6 +114,7 @@ class FoundCopyReporter:
 
 
 def _find_lost_primaries(state: ClusterState) -> dict[_LostPrimary, ShardRouting]:
+    """Return the routing of each shard without a primary, by table uuid, shard and primary term."""
     return {
         (uuid, routing.shard, routing.primary_term): routing
         for uuid, table in state.tables.items()

@@ -245,6 +245,7 @@ class ReplicaLink:
         return self._handle_acknowledgement(request, await self._request(REPLICATE_OPERATIONS, request))
 
     def _make_replicate_request(self, frame: LogBatch | None) -> ReplicateOperations:
+        """Build a request with the log batch and current checkpoints. None sends the checkpoints alone."""
         confirmed = self.group.global_checkpoint
         return ReplicateOperations(
             self._make_replica_id(), confirmed, frame, min(self.group.shard.visible_seq_no, confirmed)
@@ -262,6 +263,7 @@ class ReplicaLink:
         return request.confirmed
 
     async def _request(self, action: str, request: msgspec.Struct) -> Reply:
+        """Send a request to the replica's node and return the reply, raising if it reports a failure."""
         reply: Reply = await self._transport.request(
             self.node_id, action, request, reply_type=Reply, timeout_s=limits.REQUEST_TIMEOUT_S
         )
@@ -310,6 +312,7 @@ class ReplicaLink:
         return StartRecovery(self._make_replica_id(), shard.replication.term_history(), self.group.global_checkpoint)
 
     def _record_local_checkpoint(self, reply: Reply) -> int:
+        """Record the replica's local checkpoint from its reply, and return that sequence number."""
         self.group.update_local_checkpoint(self.allocation_id, reply.last_seq_no)
         return reply.last_seq_no
 
@@ -350,6 +353,7 @@ class ReplicaLink:
         await self._request(FINISH_FILE_TRANSFER, FinishFileTransfer(replica))
 
     async def _send_file(self, replica: ReplicaId, name: str, size: int) -> None:
+        """Send one of the primary's files to the replica in chunks, under the recovery rate limit."""
         pieces = self.group.shard.replication.file_chunks(name, limits.RECOVERY_PIECE_BYTES)
         sent = 0
         while sent < size or not size:

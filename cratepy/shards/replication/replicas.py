@@ -111,6 +111,7 @@ class ReplicaHost:
         self.recoveries: dict[tuple[str, int], RecoveryProgress] = {}
 
     def register(self) -> None:
+        """Register the request handlers for recovery and replication messages from primaries."""
         transport = self._cluster.transport
         transport.register(START_RECOVERY, StartRecovery, self._on_start_recovery)
         transport.register(REPLICATE_OPERATIONS, ReplicateOperations, self._on_replicate)
@@ -247,6 +248,7 @@ class ReplicaHost:
         return copy.replication.logged_seq_no
 
     def _get_definition(self, replica: ReplicaId) -> TableDefinition | None:
+        """Return the full definition of the replica's table, or None if it is not in the cluster state."""
         state = self._cluster.state
         table = state.tables.get(replica.table_uuid)
         return None if table is None else full_definition(state, table)
@@ -345,6 +347,7 @@ class ReplicaHost:
         return Reply("done", wanted=wanted)
 
     async def _on_file_chunk(self, _source: str, request: FileChunk) -> Reply:
+        """Append a chunk to a file of a running recovery, and update the recovery's progress."""
         replica = request.replica
         incoming = self._get_transfer(replica)
         if incoming is None:
@@ -402,6 +405,7 @@ class ReplicaHost:
         return Reply("done")
 
     def _get_transfer(self, replica: ReplicaId) -> IncomingCopy | None:
+        """Return the incoming file transfer for this allocation of the replica, or None if there is none."""
         allocation_id, incoming = self._incoming.get((replica.table_uuid, replica.shard), ("", None))
         return incoming if allocation_id == replica.allocation_id else None
 
@@ -441,10 +445,12 @@ def _log_operations(copy: Shard, request: ReplicateOperations) -> int:
 
 
 def _make_acknowledgement(copy: Shard, last_seq_no: int) -> Reply:
+    """Build the reply that acknowledges all operations up to ``last_seq_no``."""
     return Reply("done", last_seq_no, is_searched=copy.was_searched_recently)
 
 
 def _make_error_reply(replica: ReplicaId, error: Exception) -> Reply:
+    """Convert an error to a reply that reports lost operations, stale routing or a failed replica."""
     if isinstance(error, OutOfOrder):
         return _LOST
     if isinstance(error, StaleRouting):

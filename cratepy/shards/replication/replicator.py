@@ -174,6 +174,7 @@ class Replicator:
                 self._update_primary(key, copy, routing, here)
 
     def _is_closed(self, table_uuid: str, shard: int) -> bool:
+        """Return True if this node's shard store has no open copy of the shard."""
         return self._store.copy(table_uuid, shard) is None
 
     def _report_replaced_primaries(self, uuid: str, routing: ShardRouting) -> None:
@@ -340,6 +341,7 @@ class Replicator:
             self._token.run_sync_soon(self._wake_links, key)
 
     def _wake_links(self, key: _Key) -> None:
+        """Wake the replica links of a local primary, and report its unassigned shard copies."""
         primary_state = self._primaries.get(key)
         if primary_state is not None:
             for link in primary_state.links.values():
@@ -358,6 +360,7 @@ class Replicator:
                 self._report_stale(primary_state.group, name, "its node is gone")
 
     def _report_stale(self, group: ReplicationGroup, allocation_id: str, reason: str) -> None:
+        """Ask the master to remove a shard copy from the in-sync set."""
         shard = group.shard
         self._reports.report_stale(
             CopyStale(

@@ -107,6 +107,7 @@ class CopyReports:
         self._being_reported.discard(stale.allocation_id)
 
     async def _send_missing_primary(self, failed: ShardFailed, is_missing: Callable[[], bool]) -> None:
+        """Periodically report to the master that an assigned primary is not open, for as long as that holds."""
         while True:
             await trio.sleep(limits.REPLICA_REPORT_RETRY_S)
             routing = _find_routing(self._cluster.state, failed.table_uuid, failed.shard, failed.primary_term)

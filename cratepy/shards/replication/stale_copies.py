@@ -91,6 +91,7 @@ class StaleCopyCleaner:
 
 
 def _is_in_routing(state: ClusterState, table_uuid: str, shard: int, allocation_id: str) -> bool:
+    """Return True if the allocation id is in the shard's in-sync set or assigned to any node."""
     routing = state.tables[table_uuid].routing[shard]
     return allocation_id in routing.in_sync or any(copy.allocation_id == allocation_id for copy in routing.copies)
 

@@ -103,5 +103,6 @@ def gather_contents(
 
 
 def _is_complete(definition: TableDefinition, sent: set[tuple[str, int]]) -> bool:
+    """Return True if every shard of the table is in ``sent``. A partitioned table has none of its own."""
     shards = 0 if definition.partitioned_by else definition.shards
     return all((definition.uuid, shard) in sent for shard in range(shards))

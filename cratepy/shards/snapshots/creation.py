@@ -128,6 +128,7 @@ class SnapshotCreator:
         await self._record_outcome(snapshot, "ABORTED")
 
     def _delete_files(self, library: SnapshotLibrary, snapshot: RunningSnapshot) -> None:
+        """Delete an aborted snapshot's head file, and clean up the repository's unreferenced files."""
         # The snapshot may have been completed just before it was aborted.
         library.store.delete([head_key(snapshot.name, snapshot.id)])
         cleaned = clean(library, id=self._clock.new_id(), clock=self._clock)
@@ -334,6 +335,7 @@ def _shard_name(state: ClusterState, request: SendShard) -> str:
 
 
 def _release(claim: Claim) -> None:
+    """Release a claim on a repository. A failure is only logged, because the claim expires."""
     try:
         claim.release()
     except RepositoryFailed as error:

@@ -70,6 +70,7 @@ class RepositoryLocations:
         return None
 
     def _is_allowed(self, url: str) -> bool:
+        """Return True if the URL matches one of the patterns in ``repositories.url.allowed_urls``."""
         given = _split_url(url)
         return any(all(map(fnmatchcase, given, _split_url(allowed))) for allowed in self.urls)
 
@@ -79,6 +80,7 @@ NO_LOCATIONS: Final = RepositoryLocations()
 
 
 def _split_url(url: str) -> tuple[str, str, str, str]:
+    """Return the normalized scheme, host with port, path and query of a URL."""
     parts = urlsplit(url)
     # Compare the path as the server interprets it: ``/allowed/../secret`` is not below ``/allowed``.
     path = posixpath.normpath(unquote(parts.path) or "/")

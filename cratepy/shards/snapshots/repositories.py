@@ -85,6 +85,7 @@ class Repositories:
         return SnapshotLibrary(store, is_compressed=settings.get("compress") is not False)
 
     def _open_remote(self, repository: Repository) -> RemoteStore:
+        """Open a remote repository through its configured proxy, or one that enforces the access policy."""
         from cratepy.outbound.store_proxy import StoreProxy  # Most nodes never need an HTTP client.
 
         settings = repository.settings

@@ -133,10 +133,12 @@ def _calls_native_aggregate(item: exp.Expr) -> bool:
 
 
 def _call(name: str, *arguments: exp.Expr) -> exp.Expr:
+    """Return a sqlglot node for a call of the named function."""
     return exp.Anonymous(this=name, expressions=list(arguments))
 
 
 def _fill_template(template: str, **arguments: exp.Expr) -> exp.Expr:
+    """Parse a SQL template and replace its named placeholders with copies of the arguments."""
     return parse_one(template).transform(
         lambda part: arguments[part.name].copy() if isinstance(part, exp.Placeholder) else part
     )

@@ -65,6 +65,7 @@ def _names_catalog(tokens: list[Token]) -> bool:
 
 
 def _translate_statement(text: str, tokens: list[Token], end: int, name: str) -> str:
+    """Translate one statement from the dialect ``name``, or pass it through if its kind is not translated."""
     own = text[tokens[0].start : end]
     if (explain := _EXPLAIN.match(own)) and (explained := translate_statements(own[explain.end() :], name)):
         return explain[0] + explained[0][1]
@@ -174,4 +175,5 @@ def _is_untranslatable(part: exp.Expr) -> bool:
 
 
 def _generate_sql(tree: exp.Expr) -> str:
+    """Generate PostgreSQL text from a sqlglot tree, raising on any unsupported construct."""
     return tree.sql("postgres", unsupported_level=ErrorLevel.IMMEDIATE, comments=False)

@@ -59,6 +59,7 @@ class _ChecksummedFile:
         self._checksum = 0
 
     def write(self, data: bytes) -> None:
+        """Buffer the data, and write the buffer to the file once it is large enough."""
         if len(data) >= _WRITE_BYTES:
             # Flush first, because joining with the buffered data would copy it.
             self.flush()
@@ -69,6 +70,7 @@ class _ChecksummedFile:
             self.flush()
 
     def flush(self) -> None:
+        """Write the buffered data to the file and add it to the checksum, without syncing."""
         if not self._waiting:
             return
         data = self._waiting[0] if len(self._waiting) == 1 else b"".join(self._waiting)
@@ -78,9 +80,11 @@ class _ChecksummedFile:
         self._checksum = checksum_of(pa.py_buffer(data), self._checksum)
 
     def close(self) -> None:
+        """Close the file without writing the buffered data."""
         self._file.close()
 
     def entry(self, name: str) -> FileEntry:
+        """Return the file's name, size and checksum as an entry. The file must have been flushed."""
         assert not self._waiting
         return FileEntry(name, self.size, self._checksum)
 
@@ -140,6 +144,7 @@ def _sorted_with_rows(hashes: np.ndarray) -> tuple[np.ndarray, np.ndarray]:
 
 
 def _write_block(file: _ChecksummedFile, batch: pa.RecordBatch, schema: pa.Schema, layout: Layout) -> list[ColumnChunk]:
+    """Encode and write each column of a block, and return the metadata of the column chunks."""
     names = schema.names
     key = layout.key_source if layout.key_source in names else None
     has_ids = ID in batch.schema.names
@@ -170,6 +175,7 @@ def _write_block(file: _ChecksummedFile, batch: pa.RecordBatch, schema: pa.Schem
 
 
 def _copy_block(file: _ChecksummedFile, block: EncodedBlock) -> list[ColumnChunk]:
+    """Write an already encoded block unchanged, and return the metadata of its column chunks."""
     return [_write_chunk(file, chunk, data.to_pybytes()) for chunk, data in block.chunks]
 
 

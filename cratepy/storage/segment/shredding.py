@@ -70,8 +70,11 @@ class StoredRows(Protocol):
     def row_count(self) -> int: ...
     @property
     def schema(self) -> pa.Schema: ...
-    def column(self, source: str) -> pa.Array | None: ...
-    def reader(self, source: str, data_type: DataType) -> CellReader: ...
+    def column(self, source: str) -> pa.Array | None:
+        """Return a column in storage representation, or None if it was added later and so is all NULL."""
+
+    def reader(self, source: str, data_type: DataType) -> CellReader:
+        """Return a function that maps a row position to the column's SQL value."""
 
 
 # --- segments --------------------------------------------------------------------------------------------------------
@@ -220,6 +223,7 @@ def _shred_with_arrow(objects: pa.Array, subcolumns: Sequence[Subcolumn]) -> lis
 
 
 def _has_large_doubles(array: pa.Array) -> bool:
+    """Return True if the array or its nested lists hold a double too large to be an exact integer."""
     while pa.types.is_list(array.type):
         array = array.flatten()
     return array.type == pa.float64() and (pc.max(pc.abs(array)).as_py() or 0) >= EXACT_INTEGER_MAX
@@ -269,6 +273,7 @@ class _Shape:
 
 
 def _parse_type(data_type: DataType) -> pa.DataType:
+    """Return the Arrow type that JSON values of this SQL type are parsed as."""
     if data_type.element is not None:
         return pa.list_(_parse_type(data_type.element))
     return _PARSED[data_type.kind]

@@ -26,6 +26,8 @@ _FIRST_AFTER_SURROGATES: Final = 0xE000
 
 
 class BlockStatistics(msgspec.Struct, frozen=True, array_like=True):
+    """The minimum, maximum, NULL count and row count of one column in one block."""
+
     minimum: Scalar
     maximum: Scalar
     null_count: int

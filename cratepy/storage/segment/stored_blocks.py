@@ -89,6 +89,7 @@ class EncodedBlock:
 
     @property
     def nbytes(self) -> int:
+        """Return the stored size in bytes of all column chunks."""
         return sum(chunk.size for chunk, _ in self.chunks)
 
 
@@ -145,6 +146,7 @@ class StoredBlock:
         return pa.RecordBatch.from_arrays(arrays, names=sources)
 
     def has(self, source: str) -> bool:
+        """Return True if the block stores the column ``source``."""
         return source in self._columns.column_indexes
 
     def chunk_metadata(self, source: str) -> ColumnChunk | None:

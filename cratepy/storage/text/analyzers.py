@@ -160,6 +160,7 @@ class Analyzer:
             return self._tokens(text)
 
     def _tokens(self, text: str) -> list[Token]:
+        """Run the whole analyzer on the text, and return its tokens with their positions."""
         if self.mode != "tokens":
             value = self._value(text)
             assert isinstance(value, str)
@@ -172,6 +173,7 @@ class Analyzer:
         return tokens
 
     def _words(self, text: str) -> list[str]:
+        """Apply the char filters and the tokenizer, then the filters that change one word at a time."""
         words = self._split(self._apply_char_filters(text))
         for change in self._changes:
             words = [change(word) for word in words]
@@ -193,6 +195,7 @@ def get_analyzer(definition: AnalyzerDefinition) -> Analyzer:
 
 
 def _build_native_analyzer(base: tantivy.Tokenizer, filters: Sequence[NativeFilter]) -> tantivy.TextAnalyzer:
+    """Build a tantivy analyzer from a tokenizer and token filters."""
     builder = tantivy.TextAnalyzerBuilder(base)
     for one in filters:
         builder = builder.filter(_native_filter(one))
@@ -202,6 +205,7 @@ def _build_native_analyzer(base: tantivy.Tokenizer, filters: Sequence[NativeFilt
 
 
 def _native_filter(one: NativeFilter) -> tantivy.Filter:
+    """Return the tantivy filter for a filter definition."""
     match one.kind:
         case "lowercase":
             return tantivy.Filter.lowercase()

@@ -84,6 +84,7 @@ def _text_bytes(segment: Segment, fields: Sequence[TextField]) -> int:
 
 
 def _build(scratch: Path, segment: Segment, fields: Sequence[TextField], check: Callable[[], None]) -> TextMeta:
+    """Index the segment's texts in the directory ``scratch``, and return the index's metadata."""
     builder = tantivy.SchemaBuilder()
     builder.add_tie_breaker_field(TIE_FIELD)
     analyzers = [get_analyzer(field.analyzer) for field in fields]
@@ -118,6 +119,7 @@ def _build(scratch: Path, segment: Segment, fields: Sequence[TextField], check: 
 
 
 def _add_rows(writer: Any, sources: Sequence[str], columns: Sequence[Sequence[Value | None]]) -> None:
+    """Add one tantivy document per row, including an empty one for a row without text."""
     make, add = tantivy.Document, writer.add_document
     if len(sources) == 1:
         source = sources[0]

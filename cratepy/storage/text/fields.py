@@ -32,7 +32,8 @@ class HasColumns(Protocol):
 
     row_count: int
 
-    def column(self, source: str) -> pa.Array | None: ...
+    def column(self, source: str) -> pa.Array | None:
+        """Return a column in storage representation, or None if the rows do not store it."""
 
 
 @dataclass(frozen=True, slots=True)
@@ -67,6 +68,7 @@ def text_fields(definition: TableDefinition) -> tuple[TextField, ...]:
 
 
 def _analyzer(definition: TableDefinition, name: str | None) -> AnalyzerDefinition:
+    """Return the definition of the named built-in or custom analyzer of the table."""
     found = find_analyzer(name, definition.analyzers)
     # Analyzer names were checked when the table was created, and custom analyzers are copied into its definition.
     assert found is not None, f"{definition.name} has an unknown analyzer {name}"
@@ -74,6 +76,7 @@ def _analyzer(definition: TableDefinition, name: str | None) -> AnalyzerDefiniti
 
 
 def _indexed_column(definition: TableDefinition, path: str) -> IndexedColumn | None:
+    """Return the stored column and the object keys for a column path, or None if it was dropped."""
     column = definition.column(path)
     if column is not None:
         return IndexedColumn(f"c{column.oid}")
@@ -121,6 +124,7 @@ def costly_fields(definition: TableDefinition) -> tuple[TextField, ...]:
 
 
 def _texts_of_rows(columns: Sequence[tuple[IndexedColumn, pa.Array]], count: int) -> list[list[str]]:
+    """Return, for each of ``count`` rows, the strings that it has in the indexed columns."""
     rows: list[list[str]] = [[] for _ in range(count)]
     for column, array in columns:
         for texts, value in zip(rows, array.to_pylist(), strict=True):

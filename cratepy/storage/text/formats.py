@@ -48,6 +48,8 @@ class FieldMeta(msgspec.Struct, frozen=True, array_like=True):
 
 
 class TextMeta(msgspec.Struct, frozen=True, array_like=True):
+    """The contents of ``text.meta``, which describes the text index of one segment."""
+
     rows: int
     #: Earlier versions stored the first value of ``TIE_FIELD`` here. They do not use it if it is -1.
     tie_base: int
@@ -66,6 +68,7 @@ def encode_meta(meta: TextMeta) -> bytes:
 
 
 def decode_meta(data: bytes, path: str) -> TextMeta:
+    """Decode a ``text.meta`` file. Raises ShardFailed if it is damaged or has a newer format."""
     if len(data) < _HEADER.size or data[:8] != _MAGIC:
         raise ShardFailed(f"{path} is damaged: it does not start with {_MAGIC!r}")
     _, format_number, _ = _HEADER.unpack_from(data)
@@ -117,6 +120,7 @@ class ViewSegment(msgspec.Struct, frozen=True):
 
     @property
     def deletes_name(self) -> str:
+        """Return the name of the tantivy file that marks this segment's deleted documents."""
         return f"{self.stem}.{self.opstamp}.del"
 
 

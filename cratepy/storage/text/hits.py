@@ -168,6 +168,7 @@ def _hit_addresses(group: SearchableGroup, hits: Sequence[tuple[Any, Any]]) -> t
 def _drop_deleted(
     group: SearchableGroup, segments: Sequence[LiveSegment], found: dict[int, np.ndarray]
 ) -> dict[int, np.ndarray]:
+    """Remove deleted rows from the row positions per segment, unless the searcher already skips them."""
     if group.honours_deletes:
         return found
     kept = {}
@@ -180,4 +181,5 @@ def _drop_deleted(
 
 
 def _array(rows: BitMap) -> np.ndarray:
+    """Return the row positions in a bitmap as a NumPy array."""
     return np.array(rows, dtype=np.int64)

@@ -100,6 +100,7 @@ class QueryBuilder:
         return built
 
     def _make(self, query: TextQuery) -> BuiltQuery:
+        """Translate a match, terms or prefix query into a tantivy query, or NOTHING if it cannot match."""
         match query:
             case MatchQuery():
                 return self._match(query)
@@ -159,6 +160,10 @@ class QueryBuilder:
         return known
 
     def _match_cost(self, query: MatchQuery) -> int:
+        """Estimate the number of postings that a MATCH reads, with extra weight for phrases.
+
+        ``UNKNOWN_COST`` means that document frequencies do not suffice.
+        """
         options = match_options(query.kind, query.options)
         if (
             options.fuzziness is not None
@@ -178,6 +183,7 @@ class QueryBuilder:
         return read
 
     def _frequency(self, source: str, text: str) -> int:
+        """Return the number of documents that have the term in the field, or 0 if it is not indexed."""
         return int(self.searcher.doc_freq(source, text)) if self._is_indexed(source) else 0
 
     def _is_indexed(self, source: str) -> bool:
@@ -191,6 +197,7 @@ class QueryBuilder:
     # --- MATCH -------------------------------------------------------------------------------------------------------
 
     def _match(self, query: MatchQuery) -> BuiltQuery:
+        """Build the tantivy query for a MATCH over all of its fields, with their boosts."""
         options = match_options(query.kind, query.options)
         for one in query.sources:
             if not 0 <= one.boost <= BOOST_MAX:
@@ -203,6 +210,7 @@ class QueryBuilder:
         return _apply_boost(built, options.boost)
 
     def _analyzer(self, source: str, options: MatchOptions) -> Analyzer:
+        """Return the analyzer for the query text: the one named in the options, or else the field's own."""
         if options.analyzer is not None:
             found = find_analyzer(options.analyzer, self.custom)
             if found is None:
@@ -211,6 +219,7 @@ class QueryBuilder:
         return get_analyzer(self.indexed[source] if self._is_indexed(source) else self.known[source])
 
     def _tokens(self, source: str, text: str, options: MatchOptions) -> list[Token]:
+        """Analyze the query text for a field into searchable tokens. Raises BadRequest if there are too many."""
         tokens = [token for token in self._analyzer(source, options).tokens(text) if _is_term(token.text)]
         if len(tokens) > limits.MATCH_TOKENS_MAX:
             raise BadRequest(f"{len(tokens)} words in a MATCH are more than {limits.MATCH_TOKENS_MAX}")
@@ -265,6 +274,7 @@ class QueryBuilder:
     # --- words and phrases -------------------------------------------------------------------------------------------
 
     def _term(self, source: str, text: str) -> Any:
+        """Return a tantivy query for one term in a field."""
         return tantivy.Query.term_query(self.schema, source, text, index_option="freq")
 
     def _word(self, source: str, text: str, options: MatchOptions) -> Any:
@@ -292,6 +302,7 @@ class QueryBuilder:
         return tantivy.Query.boolean_query([(_MUST, fuzzy), (_SHOULD, self._term(source, text))])
 
     def _phrase(self, source: str, tokens: Sequence[Token], slop: int) -> Any:
+        """Return a phrase query for the tokens, treating those at the same position as alternatives."""
         choices = [[token.text for token in same] for same in _group_by_position(tokens)]
         positions = sorted({token.position for token in tokens})
         first = positions[0]
@@ -311,6 +322,7 @@ class QueryBuilder:
         )
 
     def _phrase_prefix(self, source: str, tokens: Sequence[Token], options: MatchOptions) -> BuiltQuery:
+        """Return a phrase query whose last token is expanded to the indexed terms that start with it."""
         *before, last = tokens
         found = self.searcher.terms_with_prefix(source, last.text, None, options.max_expansions)
         if not found:

@@ -131,10 +131,12 @@ class _Search:
         return make_batch(columns, sources, len(hits))
 
     def top_k_tuples(self, limit: int) -> list[tuple[Any, ...]]:
+        """Return the requested columns of the ``limit`` best-scoring rows as tuples, best first."""
         hits = self._top_k_hits(limit)
         return list(zip(*self._values(hits), strict=True)) if self._request.sources else [()] * len(hits)
 
     def _top_k_hits(self, limit: int) -> list[BestHit]:
+        """Return the ``limit`` best hits over all segments, best first."""
         hits: list[BestHit] = []
         for part in self._groups:
             query, constant = self._score_query(part)
@@ -194,6 +196,7 @@ class _Search:
     # --- all rows ----------------------------------------------------------------------------------------------------
 
     def matches(self) -> Matches:
+        """Return the rows of all segments that match the required queries."""
         found = Matches(self._segments)
         for part in self._groups:
             found.add(part.group, part.ordinals, self._required_query(part)[0])
@@ -318,6 +321,7 @@ class _Search:
         return dict(matching_rows(part.group, self._segments, built))
 
     def _live_rows(self, ordinals: Sequence[int]) -> dict[int, np.ndarray]:
+        """Return the positions of the live rows by segment ordinal, omitting segments that have none."""
         result = {}
         for ordinal in ordinals:
             rows = self._segments[ordinal].live_positions()
@@ -326,6 +330,7 @@ class _Search:
         return result
 
     def _ordinal_of(self, source: str) -> int:
+        """Return the index of the query that a MATCH column's source name refers to."""
         ordinal = int(source.removeprefix(MATCH_PREFIX))
         assert 0 <= ordinal < len(self._request.queries), f"there is no query {ordinal}"
         return ordinal

@@ -176,12 +176,14 @@ class ShardText:
         return ShortSearch(*usual, segments, request, layout, cost, damaged)
 
     def estimate_hits(self, segments: tuple[LiveSegment, ...], query: TextQuery, layout: Layout) -> int:
+        """Estimate the number of rows that match the query, at most the number of live rows."""
         view = self._view_of(segments)
         rows = sum(live.live_count for live in segments)
         with translating_errors("the index cannot be asked"):
             return min(rows, sum(maker.estimate(query) for _, maker in self._query_builders(view, layout)))
 
     def _query_builders(self, view: TextView, layout: Layout) -> QueryBuilders:
+        """Return the query builders for the view and layout, reusing the last ones if both are unchanged."""
         made = self._cached_builders
         if made is None or made[0] is not view or made[1] is not layout:
             made = self._cached_builders = (view, layout, query_builders(view, layout))

@@ -70,6 +70,7 @@ def separate_column_words(array: pa.Array) -> list[str | None]:
 
 
 def _separate_slice(array: pa.Array, offsets: np.ndarray) -> list[str | None]:
+    """Return each string of the array with its words separated only by spaces, and None for NULL."""
     rows = len(array)
     validity, _, data_buffer = array.buffers()
     content = memoryview(data_buffer)[int(offsets[0]) : int(offsets[-1])].tobytes()

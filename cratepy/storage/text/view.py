@@ -72,6 +72,8 @@ class SearchableGroup:
 
 @dataclass(frozen=True, slots=True)
 class TextView:
+    """The searchable text indexes of a fixed set of segments."""
+
     #: The exact tuple of segments that this view covers; it is compared by identity.
     segments: tuple[LiveSegment, ...]
     groups: tuple[SearchableGroup, ...]
@@ -117,6 +119,7 @@ class ViewMaker:
         return TextView(segments, groups, without)
 
     def forget(self, numbers: set[int]) -> None:
+        """Drop the cached metadata of the verified text indexes of the segments with these numbers."""
         for number in numbers:
             self._checked.pop(number, None)
 
@@ -188,6 +191,7 @@ def _group(
     *,
     honours_deletes: bool,
 ) -> SearchableGroup:
+    """Build the SearchableGroup for a searcher over the segments whose ordinals are the keys of ``metas``."""
     rows = tuple(segments[ordinal].segment.rows for ordinal in metas)
     tie_bases = _tie_bases(searcher, rows)
     return SearchableGroup(
@@ -280,6 +284,7 @@ class _ViewDirectory:
         return listed
 
     def _searcher(self) -> Any:
+        """Reload the tantivy index, opening it on first use, and return a searcher."""
         if self._index is None:
             self._index = tantivy.Index.open(str(self._path))
             # Reload only here, so that the searcher covers exactly the segments just listed.
@@ -291,6 +296,7 @@ class _ViewDirectory:
         return self._index.searcher()
 
     def _remove_obsolete_files(self, before: dict[int, tuple[int, int]]) -> None:
+        """Delete the index and deletion files that were linked ``before`` and are no longer needed."""
         for number, (_, opstamp) in before.items():
             stem = f"{number:032x}"
             if number not in self._linked:
@@ -300,6 +306,7 @@ class _ViewDirectory:
                 (self._path / f"{stem}.{opstamp}.del").unlink()
 
     def close(self) -> None:
+        """Release the index and delete the view's directory, and its parent if that is then empty."""
         self._index = None
         shutil.rmtree(self._path, ignore_errors=True)
         parent = self._path.parent

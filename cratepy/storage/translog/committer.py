@@ -31,9 +31,11 @@ class Syncable(Protocol):
     """What the committer needs of a shard copy."""
 
     @property
-    def synced_position(self) -> int: ...
+    def synced_position(self) -> int:
+        """Return the translog position up to which all writes are durable."""
 
-    def sync(self) -> None: ...
+    def sync(self) -> None:
+        """Make the translog's writes so far durable."""
 
 
 class Committer:
@@ -94,6 +96,7 @@ class Committer:
         self._threads[-1].start()
 
     def close(self) -> None:
+        """Wait until all pending syncs are done, then stop and join the threads."""
         with self._lock:
             while self._waiting:
                 self._is_drained.wait()

@@ -60,6 +60,7 @@ _encode = msgspec.msgpack.Encoder().encode
 
 
 def _encode_header(header: RecordHeader) -> bytes:
+    """Encode a record header, leaving out the request id if it has none."""
     if header.operation:
         return _encode(header)
     return _encode((header.kind, header.schema, header.first_seq_no, header.primary_term, header.ids, header.versions))
@@ -72,6 +73,7 @@ MARK: Final = _LENGTH.pack(len(_encode_header(RecordHeader("mark")))) + _encode_
 
 
 def encode_schema(ordinal: int, schema: pa.Schema) -> bytes:
+    """Encode the record that defines schema number ``ordinal`` for later records."""
     header = _encode_header(RecordHeader("schema", ordinal))
     return b"".join((_LENGTH.pack(len(header)), header, schema.serialize()))
 
@@ -112,6 +114,7 @@ def encode_operation(
 
 
 def encode_record(header: RecordHeader, body: pa.Buffer | bytes | memoryview) -> bytes:
+    """Return a record's payload: the header's length, the header and the body."""
     encoded = _encode_header(header)
     return b"".join((_LENGTH.pack(len(encoded)), encoded, body))
 
@@ -185,6 +188,7 @@ def schema_with_ids(schema: pa.Schema) -> pa.Schema:
 
 
 def batch_with_ids(rows: pa.RecordBatch, ids: IdArray, schema: pa.Schema) -> pa.RecordBatch:
+    """Return the rows with their ids appended as the last column."""
     return pa.RecordBatch.from_arrays([*rows.columns, ids.array], schema=schema)
 
 

@@ -78,6 +78,7 @@ class Replay:
         return _batch_single_rows(self._operations(), ends)
 
     def _operations(self) -> Iterator[Operation]:
+        """Yield the operations of all translog generations in order. Raises ShardFailed if one is damaged."""
         for generation in self._generations:
             path = self._directory / translogs.translog_name(generation)
             data = memoryview(self._files.map(path))
@@ -94,6 +95,7 @@ class Replay:
             self.translog_bytes += reader.end
 
     def _operations_of(self, reader: translogs.TranslogReader, path: str) -> Iterator[Operation]:
+        """Yield the header, ids, rows and uncompressed size of each write in one translog file."""
         self.schemas = []
         for payload in reader:
             try:

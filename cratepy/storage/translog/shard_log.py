@@ -83,6 +83,7 @@ class ShardLog:
 
     @property
     def generation(self) -> int:
+        """Return the generation number of the translog file that is being written."""
         return self._writer.generation
 
     def durable_end(self) -> tuple[int, int]:

@@ -235,6 +235,7 @@ class TranslogReader:
         self._read_header(generation)
 
     def _read_header(self, generation: int) -> None:
+        """Validate the file header, or set ``is_blank`` if a crash left none. Raises ShardFailed if damaged."""
         header = bytes(self._data[:HEADER_BYTES])
         checksum = google_crc32c.value(header[: _FILE_HEADER.size])
         if len(header) < HEADER_BYTES or _CHECKSUM.unpack_from(header, _FILE_HEADER.size)[0] != checksum:

@@ -95,6 +95,7 @@ class _ExpectedVersions:
 
     @staticmethod
     def of(expected: Sequence[tuple[int, int] | None]) -> _ExpectedVersions:
+        """Convert (sequence number, primary term) pairs to arrays. None means that the row has no condition."""
         pairs = np.array([(-1, -1) if pair is None else pair for pair in expected], dtype=np.int64).reshape(-1, 2)
         # Valid sequence numbers are never negative.
         return _ExpectedVersions(pairs[:, 0] >= 0, pairs[:, 0], pairs[:, 1])

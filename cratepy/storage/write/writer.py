@@ -56,6 +56,7 @@ class ShardWriter:
             raise _lone_surrogate_error(error) from error
 
     def _write(self, batch: WriteBatch, *, is_awaited: bool) -> WriteResult:
+        """Apply a batch, splitting it if it is very large and using the fast path for a single tuple row."""
         if (
             isinstance(batch.rows, pa.RecordBatch)
             and batch.rows.get_total_buffer_size() > _SPLIT_BYTES
@@ -230,6 +231,7 @@ class ShardWriter:
         return decide(batch, locations, first_seq_no)
 
     def _decide_many(self, batch: WriteBatch, ids: IdArray, first_seq_no: int) -> Decision:
+        """Look up all ids of a large batch together, and decide the outcome of each row."""
         locations = find_rows(self._core.state, ids)
         if not ids.has_repeats:
             if locations.is_empty and batch.kind != "delete" and batch.expected is None:

@@ -149,6 +149,7 @@ def _render_filter(expression: Aggregate, ctx: RenderContext, *more: str) -> str
 
 
 def _render_order(keys: Sequence[SortKey], ctx: RenderContext) -> str:
+    """Render an ORDER BY clause with a leading space, or an empty string if there are no keys."""
     return " ORDER BY " + render_sort_keys(key_order(keys), ctx) if keys else ""
 
 
@@ -424,6 +425,7 @@ def _text_bytes(lists: Any) -> int:
 
 
 def _value_bytes(lists: Any) -> int:
+    """Return the size in bytes of all elements of an Arrow list array."""
     return int(lists.flatten().nbytes)
 
 
@@ -541,6 +543,7 @@ def _check_range_offset_types(frame: WindowFrame, keys: Sequence[SortKey]) -> No
 
 
 def _render_frame(frame: WindowFrame, keys: Sequence[SortKey], ctx: RenderContext) -> str:
+    """Render a window frame clause, such as ``ROWS BETWEEN … AND …``."""
     if _starts_after_its_end(frame, ctx):
         if frame.unit == "range":
             raise SQLParseError("Frame start cannot be after frame end")
@@ -552,6 +555,7 @@ def _render_frame(frame: WindowFrame, keys: Sequence[SortKey], ctx: RenderContex
 
 
 def _starts_after_its_end(frame: WindowFrame, ctx: RenderContext) -> bool:
+    """Return True if both bounds are offsets in the same direction and the start lies after the end."""
     if frame.start.kind != frame.end.kind or frame.start.offset is None or frame.end.offset is None:
         return False
     start, end = (_frame_distance(offset, ctx) for offset in (frame.start.offset, frame.end.offset))
@@ -564,6 +568,7 @@ _FRACTIONAL: Final = FLOAT_KINDS | {TypeKind.NUMERIC}
 
 
 def _render_frame_bound(bound: FrameBound, ctx: RenderContext, *, has_fractions: bool) -> str:
+    """Render one bound of a window frame. An offset keeps its fraction only if ``has_fractions`` is set."""
     kind = bound.kind.replace("_", " ").upper()
     if bound.offset is None:
         return kind

@@ -124,6 +124,7 @@ class JoinGuard:
         return own if check is None else f"{check} AND {own}"
 
     def _cancellation_checks(self, join: Join) -> JoinChecks:
+        """Return the SQL of the cancellation checks for the join's inputs and for its row pairs."""
         left, right = output_columns(join.left), output_columns(join.right)
         if join.follows_key:
             return JoinChecks()
@@ -182,6 +183,7 @@ class JoinGuard:
                 assert_never(relation)
 
     def _limit_rows_max(self, relation: Limit) -> float:
+        """Return an upper bound on the number of rows that a Limit operator outputs."""
         rows = self.rows_max(relation.child)
         if isinstance(relation.count, Literal) and isinstance(relation.count.value, int):
             return min(rows, relation.count.value)
@@ -259,10 +261,12 @@ def _nested_loop_joins(relation: Relation) -> list[Join]:
 
 
 def _is_nested_loop(join: Join) -> bool:
+    """Return True if the join has no equality between its two sides, and so needs a nested loop."""
     return not any(_is_equality(part, join) for part in conjuncts(join.condition))
 
 
 def _is_equality(condition: Expression, join: Join) -> bool:
+    """Return True if the condition equates an expression of the join's left side with one of its right."""
     if not isinstance(condition, Call) or condition.function not in ("op_=", "op_is_not_distinct_from"):
         return False
     left = {column.id for column in output_columns(join.left)}
@@ -272,6 +276,7 @@ def _is_equality(condition: Expression, join: Join) -> bool:
 
 
 def _side(expression: Expression, left: set[int], right: set[int]) -> str:
+    """Return "left" or "right" if the expression uses only that side's columns, and "both" otherwise."""
     ids = column_ids(expression)
     if ids and ids <= left:
         return "left"

@@ -249,6 +249,7 @@ def render_item(item: Item, ctx: RenderContext) -> str:
 
 
 def _render_node(expression: Expression, ctx: RenderContext) -> str:
+    """Render an expression as SQL by dispatching on its kind, folding it first if it is constant."""
     if not isinstance(expression, Literal | Column) and is_constant(expression):
         constant = _render_constant(expression, ctx)
         if constant is not None:
@@ -350,6 +351,7 @@ def render_literal(value: Any, data_type: DataType, ctx: RenderContext) -> str:
 
 
 def _render_cast(expression: Cast, ctx: RenderContext) -> str:
+    """Render a cast as the engine's own cast if possible, and otherwise as a call of a UDF."""
     source, target = expression.argument.type, expression.type
     template = native_cast("{0}", source, target)
     if template is not None and _can_use_template(template, (expression.argument,), ctx):
@@ -689,6 +691,7 @@ def check_copy(sql: str, function: str, copy: TextCopy, ctx: RenderContext) -> s
 
 
 def _constant_bytes(constant: Expression, ctx: RenderContext) -> int:
+    """Return the size in bytes of a constant expression's value, or 0 if evaluating it fails."""
     try:
         return value_bytes(evaluate_expression(constant, NO_COLUMNS, ctx.context))
     except CrateError:
@@ -823,6 +826,7 @@ def render_sort_keys(keys: Sequence[SortKey], ctx: RenderContext) -> str:
 
 
 def _render_sort_value(expression: Expression, ctx: RenderContext) -> str:
+    """Render the value that the engine sorts by, converting types that need a separate sort key."""
     if expression.type.kind in SORTED_BY:
         function, result = SORTED_BY[expression.type.kind]
         expression = Call(function, (expression,), result)
@@ -830,4 +834,5 @@ def _render_sort_value(expression: Expression, ctx: RenderContext) -> str:
 
 
 def render_direction(key: SortKey) -> str:
+    """Render a sort key's direction and NULL order with a leading space, as in `` ASC NULLS LAST``."""
     return f" {'DESC' if key.is_descending else 'ASC'} NULLS {'FIRST' if key.nulls_first else 'LAST'}"

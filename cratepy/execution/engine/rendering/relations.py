@@ -115,10 +115,12 @@ class _Select:
 
     @property
     def is_filtered(self) -> bool:
+        """Return True if the SELECT has a WHERE clause, from conditions or cancellation checks."""
         return bool(self.conditions or self.checks)
 
     @property
     def is_limited(self) -> bool:
+        """Return True if the SELECT has a LIMIT or an OFFSET."""
         return self.count is not None or self.offset > 0
 
     @property
@@ -184,6 +186,7 @@ class Renderer:
         return " ".join(parts)
 
     def _where(self, select: _Select) -> list[str]:
+        """Return the rendered WHERE clause as a list of one string, or an empty list if there is none."""
         conditions = [render_conditions(select.conditions, self._ctx)] if select.conditions else []
         return [f"WHERE {' AND '.join([*conditions, *select.checks])}"] if select.is_filtered else []
 
@@ -261,6 +264,7 @@ class Renderer:
         return _Select(source=source, columns=select.columns, checks=[f"{number} > {select.offset}"], count=_ALL_ROWS)
 
     def _table(self, name: str, columns: tuple[OutputColumn, ...]) -> _Select:
+        """Return a new SELECT of the given columns from ``name``, a table name or an aliased subquery."""
         return _Select(source=name, columns=columns)
 
     # --- operators ---
@@ -314,6 +318,7 @@ class Renderer:
         return self._drop_order(select)
 
     def _add_filter(self, select: _Select, predicate: Expression) -> _Select:
+        """Add a predicate to the WHERE clause, wrapping the SELECT in a subquery first if needed."""
         select = self._hide_order(select)
         if select.items is not None:
             select = self._wrap(select)
@@ -337,6 +342,7 @@ class Renderer:
         return select
 
     def _add_projection(self, select: _Select, items: tuple[Item, ...]) -> _Select:
+        """Set the select list, wrapping the SELECT in a subquery first if needed."""
         # An expression that can fail is computed only for the rows within the limit.
         if select.items is not None or (select.is_limited and any(self._ctx.may_fail(i.expression) for i in items)):
             select = self._wrap(select)
@@ -344,12 +350,14 @@ class Renderer:
         return replace(select, items=items, columns=columns)
 
     def _add_sort(self, select: _Select, keys: tuple[SortKey, ...]) -> _Select:
+        """Set the ORDER BY keys, wrapping the SELECT in a subquery first if it has a select list."""
         if select.items is not None:
             select = self._wrap(select)
         select.order = keys
         return select
 
     def _add_limit(self, select: _Select, relation: Limit) -> _Select:
+        """Evaluate the LIMIT and OFFSET of the relation and set them on the SELECT."""
         select = self._hide_order(select)
         select.count = self._evaluate_limit(relation.count, "LIMIT")
         select.offset = self._evaluate_limit(relation.offset, "OFFSET") or 0
@@ -429,6 +437,7 @@ class Renderer:
         return self._table(source, columns)
 
     def _render_project_set(self, relation: ProjectSet) -> _Select:
+        """Render the set-returning functions of a select list as ``unnest`` calls over arrays."""
         source = self._as_from_item(self._drop_order(self._build_select(relation.child)))
         passed = [f"c{column.id}" for column in output_columns(relation.child)]
         arrays = {item.id: render_set_call(item.expression, self._ctx) for item in relation.items}
@@ -542,6 +551,7 @@ class Renderer:
         return f"SELECT {shown} FROM {source}"
 
     def _as_type(self, old: OutputColumn, new: OutputColumn) -> str:
+        """Return the SQL for column ``old``, cast to the type of ``new`` if the types differ."""
         return f"c{old.id}" if old.type == new.type else arrow_cast(f"c{old.id}", new.type)
 
     def _render_recursive_query(self, relation: RecursiveQuery) -> _Select:
@@ -555,6 +565,7 @@ class Renderer:
         return self._table(f"({sql}) AS {self._new_alias()}", relation.columns)
 
     def _render_recursive_reference(self, relation: RecursiveReference) -> _Select:
+        """Render the reference that the step of a recursive query makes to that query's own rows."""
         name, columns = self._recursive[relation.name]
         pairs = zip(columns, relation.columns, strict=True)
         shown = ", ".join(f"c{old.id} AS c{new.id}" for old, new in pairs)

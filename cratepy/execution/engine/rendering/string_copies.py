@@ -45,6 +45,7 @@ def is_copying(expression: Expression) -> bool:
 
 
 def _has_unknown_size(argument: Expression) -> bool:
+    """Return True if the operand's size is known only at run time and it is not itself a copying call."""
     is_number = isinstance(argument, Cast) and not has_variable_size(argument.argument.type)
     if is_number and argument.type.length is None:
         return False

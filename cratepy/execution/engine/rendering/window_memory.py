@@ -102,6 +102,7 @@ def _row_count_check(row_limit: int, ctx: RenderContext, *, may_restart: bool) -
 
 
 def _has_streaming_form(window: Window) -> bool:
+    """Return True if the window function uses one of our own evaluators and can be streamed."""
     return window.function.startswith(EVALUATOR_PREFIX) and can_stream(window)
 
 

@@ -337,4 +337,5 @@ def _preserves_columns(project: Project, ids: Set[int]) -> bool:
 
 
 def _value_column(right: Relation) -> OutputColumn:
+    """Return the first output column of a subquery, which holds its value."""
     return output_columns(right)[0]

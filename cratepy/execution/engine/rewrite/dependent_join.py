@@ -142,6 +142,7 @@ class DependentJoinPushdown:
                 assert_never(relation)
 
     def _is_correlated(self, relation: Relation) -> bool:
+        """Return True if the relation uses one of the outer columns or a correlated recursive query."""
         return not self._outer.isdisjoint(outer_columns(relation)) or any(
             isinstance(node, RecursiveReference) and node.name in self._recursions for node in operators(relation)
         )
@@ -153,6 +154,7 @@ class DependentJoinPushdown:
         return Decorrelated(Aggregation(self._left, tuple(items.values()), ()), known)
 
     def _push_filter(self, relation: Filter) -> Decorrelated:
+        """Decorrelate a Filter, taking the outer values from its own equalities where possible."""
         if not self._is_correlated(relation.child):
             known = self._equal_columns(relation)
             if known is not None:
@@ -205,6 +207,7 @@ class DependentJoinPushdown:
         )
 
     def _push_aggregation(self, relation: Aggregation) -> Decorrelated:
+        """Decorrelate an Aggregation by adding the outer values to its group keys."""
         child = self.push(relation.child)
         bind = child.outer_values
         keys = tuple(Item(i.id, i.name, bind_outer_columns(i.expression, bind)) for i in relation.keys)
@@ -238,6 +241,7 @@ class DependentJoinPushdown:
         return self._project_with_outer_values(Decorrelated(joined, domain.outer_values), items)
 
     def _push_join(self, relation: Join) -> Decorrelated:
+        """Decorrelate a Join. If both sides are correlated, they are also joined on the outer values."""
         if relation.kind in ("right", "full"):
             raise UnsupportedFeature(
                 f"A {relation.kind.upper()} JOIN in a subquery cannot use columns of an outer query"
@@ -282,6 +286,7 @@ class DependentJoinPushdown:
         return Decorrelated(Filter(numbered, _within_limit(column, relation)), child.outer_values)
 
     def _limit_below_project(self, project: Project, known: dict[int, Column], limit: Limit) -> Decorrelated:
+        """Decorrelate a Limit over a projected Sort by filtering on ``row_number`` per outer value."""
         sort = project.child
         assert isinstance(sort, Sort)
         sources = {item.id: item.expression for item in project.items}
@@ -293,6 +298,7 @@ class DependentJoinPushdown:
         return Decorrelated(Project(Filter(numbered, _within_limit(column, limit)), project.items), known)
 
     def _push_set_operation(self, relation: SetOperation) -> Decorrelated:
+        """Decorrelate a set operation by appending the outer values to the columns of each child."""
         outers = list(self._outer)
         parts: list[Relation] = []
         types: dict[int, Column] = {}
@@ -349,6 +355,7 @@ class DependentJoinPushdown:
         return Decorrelated(changed, left.outer_values)
 
     def _push_table_function(self, relation: TableFunction) -> Decorrelated:
+        """Decorrelate a table function by evaluating it for each combination of outer values."""
         own = relation.columns[:-1] if relation.with_ordinality else relation.columns
         if len(own) != 1 and (relation.with_ordinality or relation.function != "unnest"):
             raise UnsupportedFeature(f"{relation.function} of several columns cannot use columns of an outer query")
@@ -364,6 +371,7 @@ class DependentJoinPushdown:
         return Decorrelated(ProjectSet(domain.relation, items), domain.outer_values)
 
     def _push_values(self, relation: Values) -> Decorrelated:
+        """Decorrelate VALUES as a UNION ALL that computes each row for each combination of outer values."""
         parts: list[Relation] = []
         outers = list(self._outer)
         known: dict[int, Column] = {}

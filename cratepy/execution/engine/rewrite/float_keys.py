@@ -91,10 +91,13 @@ def split_off_nan(condition: Expression) -> list[Expression]:
 
 
 class _Rewriter:
+    """A rewriter that makes the operators of a relation compare floats by their comparison keys."""
+
     def __init__(self, ids: Iterator[int]) -> None:
         self._ids = ids
 
     def rewrite(self, relation: Relation) -> Relation:
+        """Return the relation with its sorts, groups, set operations and windows using comparison keys."""
         relation = with_children(relation, [self.rewrite(child) for child in children(relation)])
         match relation:
             case Sort():
@@ -194,6 +197,7 @@ def _has_floats(columns: tuple[OutputColumn, ...]) -> bool:
 
 
 def _rewrite_window(item: Item) -> Item:
+    """Return the window function item with comparison keys in its PARTITION BY and ORDER BY."""
     window = item.expression
     assert isinstance(window, Window)
     # PostgreSQL adds the offset of a RANGE frame to a real in double precision.

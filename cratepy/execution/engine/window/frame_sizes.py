@@ -82,6 +82,7 @@ def _add_by_frame(measures: list[Window]) -> Iterator[Window]:
 
 
 def _add(terms: list[Expression]) -> Expression:
+    """Return an expression for the sum of the terms, as a balanced tree of additions."""
     if len(terms) == 1:
         return terms[0]
     middle = len(terms) // 2

@@ -58,6 +58,7 @@ def ends_before_current_value(window: Window) -> bool:
 
 
 def _shares_sort(window: Window, first: Window) -> bool:
+    """Return True if ``window`` can be computed on the rows as they are sorted for ``first``."""
     if ends_before_current_value(window) or ends_before_current_value(first):
         return False  # Its second window could equal another, which the engine refuses.
     return window.partition_by == first.partition_by and window.order_by == first.order_by[: len(window.order_by)]

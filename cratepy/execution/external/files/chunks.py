@@ -93,6 +93,7 @@ def read_beginning(file: SourceFile, options: CopyOptions) -> bytes:
 
 
 def _first_bytes(raw: IO[bytes]) -> bytes:
+    """Return at least the first few bytes of the file, if it has any, without consuming them."""
     return cast(io.BufferedReader, raw).peek(8)
 
 
@@ -133,6 +134,7 @@ def _parquet_chunks(
     wanted: Collection[str] | None,
     ranges: Sequence[ColumnRange],
 ) -> Iterator[Chunk]:
+    """Yield the batches of a Parquet file as chunks, skipping row groups that cannot match ``ranges``."""
     with open_parquet(file, raw) as parquet:
         done, total, schema = 0, max(1, parquet.metadata.num_rows), parquet.schema_arrow
         names = list(number_repeated_names(schema.names))
@@ -163,6 +165,7 @@ def _parquet_chunks(
 
 
 def _text_chunks(file: SourceFile, options: CopyOptions, raw: IO[bytes]) -> Iterator[Chunk]:
+    """Yield a CSV or JSON file as chunks of whole records, decompressed and converted to UTF-8."""
     packed = _decompress(raw, options)
     first = next(packed, b"")
     encoding = detect_encoding(first, options.encoding)
@@ -217,6 +220,7 @@ class _TextChunker:
     has_yielded: bool = False
 
     def append(self, piece: bytes) -> None:
+        """Add bytes to the pending text, passing them through the CSV rewriter if there is one."""
         self.ends_line = piece.endswith(b"\n") if piece else self.ends_line
         self.rest += piece if self.rewriter is None else self.rewriter.rewrite(piece, is_last=self.is_eof)
 
@@ -324,6 +328,7 @@ class _TextChunker:
         self._skip_lines(count_line_ends(leading.group()))
 
     def _detect_dialect(self) -> CsvDialect:
+        """Detect the CSV dialect from the first lines of the pending text."""
         sample = self.rest[: last_line_end(self.rest, HEADER_BYTES) or HEADER_BYTES]
         return detect_dialect(
             sample.decode("latin-1"),

@@ -68,6 +68,7 @@ class CopyFromExecutor:
         self._running: dict[str, CopyProgress] = {}
 
     def progress(self, job_id: str) -> CopyProgress | None:
+        """Return the progress of a COPY FROM, or None if the job is not running one on this node."""
         return self._running.get(job_id)
 
     async def copy_from(self, plan: CopyFromPlan, context: StatementContext) -> Result:
@@ -103,6 +104,7 @@ class CopyFromExecutor:
         return Result(rowcount=progress.rows_written, warnings=_warnings(progress, options))
 
     def _summary(self, progress: CopyProgress) -> list[tuple[Any, ...]]:
+        """Return the RETURN SUMMARY rows of this node, one per file."""
         node_id = self._cluster.node_id
         info = self._cluster.state.nodes.get(node_id)
         node = {"id": node_id, "name": node_id if info is None else info.name}
@@ -238,6 +240,7 @@ class _CopyFromState:
     async def _copy_chunk(
         self, file: SourceFile, chunk: Chunk, summary: FileSummary, gate: trio.Semaphore, failures: list[CrateError]
     ) -> None:
+        """Parse and write one chunk, then release ``gate``. A CrateError is appended to ``failures``."""
         try:
             if self._unknown == "added":
                 # Once the first chunk has added its columns, later chunks can use the fast parser.
@@ -276,6 +279,7 @@ class _CopyFromState:
         return parsed
 
     async def _write(self, parsed: ParsedBlock) -> BlockOutcome:
+        """Insert the parsed rows with their defaults and partition values, and return the outcome."""
         columns = [
             self._with_defaults(name, values, parsed)
             for name, values in zip(parsed.targets, parsed.columns, strict=True)

@@ -79,6 +79,7 @@ class CopyToExecutor:
         return result
 
     async def _write(self, plan: CopyToPlan, directory: str, context: StatementContext) -> Result:
+        """Run the query, write its rows to temporary files, and publish those in ``directory``."""
         files = self._make_output_files(plan, directory, job_id=context.job_id)
         rows = 0
         try:
@@ -199,6 +200,7 @@ class _OutputFiles:
         raise NotImplementedError
 
     def _append_bytes(self, index: int, data: bytes) -> None:
+        """Append data, compressed if requested, to the temporary file of output ``index``."""
         try:
             # Concatenated gzip members form a valid file. It is reopened each time because there may be a thousand
             # shards.
@@ -256,6 +258,7 @@ class _JsonFiles(_OutputFiles):
         self._shards = shards
 
     def append(self, batch: pa.RecordBatch) -> None:
+        """Append each row as a JSON line to the file of its shard."""
         found: dict[int, list[bytes]] = {}
         shards = [0] * batch.num_rows if self._shards is None else self._shards.shard_indexes(batch)
         for shard, line in zip(shards, self._lines.encode(batch), strict=True):
@@ -273,10 +276,12 @@ class _CsvFile(_OutputFiles):
         self._width = len(lines.formats)
 
     def create(self) -> None:
+        """Create the temporary file and write the CSV header."""
         super().create()
         self._append_bytes(0, self._lines.file_header())
 
     def append(self, batch: pa.RecordBatch) -> None:
+        """Append the rows as CSV lines, and set a notice if they contain NULLs."""
         self._append_bytes(0, self._lines.file_lines(batch))
         if any(column.null_count for column in batch.columns[: self._width]):
             self.notices = (_NULLS_NOTICE,)
@@ -295,6 +300,7 @@ class _ParquetFile(_OutputFiles):
         self._schema = self._columns.schema
 
     def create(self) -> None:
+        """Create the temporary file and open a Parquet writer on it."""
         from pyarrow import parquet as pq  # ten megabytes of code
 
         super().create()
@@ -302,15 +308,18 @@ class _ParquetFile(_OutputFiles):
         self._writer = pq.ParquetWriter(self._temporary_paths[0], self._schema, compression=self._compression or "zstd")
 
     def append(self, batch: pa.RecordBatch) -> None:
+        """Buffer the rows, and write a row group once enough bytes have accumulated."""
         self._waiting.append(self._columns.convert(batch))
         if sum(waiting.nbytes for waiting in self._waiting) >= limits.PARQUET_ROW_GROUP_BYTES:
             self._write_group(is_last=False)
 
     def publish(self) -> None:
+        """Write the last row group, close the file and give it its final name."""
         self._write_group(is_last=True)
         super().publish()
 
     def _write_group(self, *, is_last: bool) -> None:
+        """Write the buffered batches as a row group, and close the writer if ``is_last`` is set."""
         try:
             self._writer.write_table(pa.Table.from_batches(self._waiting, self._schema))
             self._waiting.clear()
@@ -321,6 +330,7 @@ class _ParquetFile(_OutputFiles):
 
 
 def _output_error(verb: str, path: str, error: OSError) -> OutputFailed | DiskFull:
+    """Convert an OSError to DiskFull if space ran out, and to OutputFailed otherwise."""
     if error.errno in _NO_SPACE:
         return DiskFull(f"Failed to {verb} output: '{path} ({error.strerror})'")
     return OutputFailed(f"Failed to {verb} output: '{path} ({error.strerror})'")

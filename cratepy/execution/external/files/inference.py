@@ -181,6 +181,7 @@ class _SchemaSurvey:
                     return
 
     def _merge_parquet_types(self) -> None:
+        """Derive SQL types from the Arrow types of each Parquet column, and merge them into its inferred type."""
         for name, arrow_types in self._arrow_types.items():
             for arrow_type in arrow_types:
                 self._merge_type(name, column_type(arrow_type, self._seen[name]))
@@ -284,6 +285,7 @@ class _SchemaSurvey:
 
 
 def _detect_format(beginning: str) -> str:
+    """Return "parquet", "json" or "csv", judging by the first characters of a file."""
     return "parquet" if beginning == "PAR1" else "json" if re.match(r"[\s\x1e\[]*[{\]]", beginning) else "csv"
 
 

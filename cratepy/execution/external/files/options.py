@@ -147,6 +147,7 @@ def _parse_delimiter(value: SettingValue) -> str | None:
 
 
 def _parse_comment(value: SettingValue) -> str | None:
+    """Validate and return the ``comment`` option, the prefix of comment lines. None means not set."""
     if value is not None and (not isinstance(value, str) or not value.isprintable() or value.startswith('"')):
         raise SQLParseError(
             f"Invalid value for argument 'comment': {value}; it is what a comment begins with, like '#'"
@@ -155,6 +156,7 @@ def _parse_comment(value: SettingValue) -> str | None:
 
 
 def _parse_escape(options: Mapping[str, SettingValue]) -> str | None:
+    """Validate and return the ``escape`` option, the CSV escape character. None means not set."""
     value = options.get("escape")
     if value is None:
         return None
@@ -175,6 +177,7 @@ def _filename_column(options: Mapping[str, SettingValue]) -> str | None:
 
 
 def _null_strings(options: Mapping[str, SettingValue]) -> tuple[str, ...]:
+    """Return the cell values that the options say to read as NULL."""
     named = options.get("null_string")
     empty = ("",) if _boolean_option(options, "empty_string_as_null", default=False) else ()
     if _boolean_option(options, "unquoted_empty_as_null", default=False):

@@ -69,6 +69,7 @@ def infer_folder_types(files: Iterable[SourceFile], options: CopyOptions) -> dic
 
 
 def _infer_value_type(value: str) -> DataType:
+    """Infer BIGINT, DATE or TEXT from the value in a Hive-style folder name."""
     if _INTEGER.fullmatch(value):
         return BIGINT
     try:

@@ -47,6 +47,7 @@ class RangeReader(io.RawIOBase):
         return self._position
 
     def readinto(self, buffer: Any) -> int:
+        """Fill the buffer by a range request and return the byte count. Raises RemoteFailed if it is short."""
         start, end = self._position, min(self._position + len(buffer), self._size)
         if end <= start:
             return 0
@@ -95,6 +96,7 @@ class WebFile:
             self.size = int(size) if self._has_ranges else first.length or 0
 
     def open(self) -> IO[bytes]:
+        """Open the file for reading: seekable if the server supports range requests, otherwise sequential."""
         with _translate_errors(self._url):
             raw = RangeReader(self.size, self._range) if self._has_ranges else _Download(self._get({}))
         return io.BufferedReader(raw)
@@ -106,6 +108,7 @@ class WebFile:
             return response.read(end - start) if is_same else b""
 
     def _get(self, headers: dict[str, str]) -> http.client.HTTPResponse:
+        """Send a GET request and follow redirects. Raises RemoteFailed on an error status."""
         url = self._url
         for _ in range(limits.REDIRECTS_MAX + 1):
             response = send_get(url, headers, outside=self._outside, named_by="user", timeout_s=limits.REMOTE_TIMEOUT_S)
@@ -185,6 +188,7 @@ class Bucket:
                 yield from (found for found in page if re.fullmatch(pattern, found["path"]))
 
     def open(self, found: Mapping[str, Any]) -> IO[bytes]:
+        """Open a listed object as a seekable file, whose reads fail if the object's ETag has changed."""
         unchanged = {"if_match": found["e_tag"]} if found["e_tag"] else {}
 
         def fetch(start: int, end: int) -> bytes:

@@ -91,6 +91,7 @@ class FileScan:
         self._csv = CsvParseState()
 
     def chunks(self) -> Iterator[tuple[SourceFile, Chunk]]:
+        """Yield each chunk with its file, skipping files whose path columns cannot match the filter."""
         types = {source: column.type for source, column in self._path_columns.items()}
         for file in existing_files(self._table.uris, self._options, self._outside):
             if not may_have_matches(self._path_values(file), types, self._path_ranges):
@@ -103,6 +104,7 @@ class FileScan:
                     yield file, chunk
 
     def _path_values(self, file: SourceFile) -> dict[str, str | None]:
+        """Return the file's values of the path columns: its path, and the values in its folder names."""
         folders = read_folder_values(file, self._options)
         return {
             source: folders.get(source) if column.origin == "folder" else display_path(file)
@@ -207,6 +209,7 @@ class FileScan:
         return _TYPES_HINT.format(name=quoted_name(column.name))
 
     def _parse_raw(self, chunk: Chunk) -> ParsedBlock:
+        """Parse a chunk with the Parquet, JSON or CSV parser of COPY FROM."""
         layout = self._layout
         if not isinstance(chunk.data, bytes):
             parsed = parse_parquet(chunk.data, self._wanted, layout, chunk.first_line, unknown="ignored")

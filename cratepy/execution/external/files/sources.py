@@ -84,6 +84,7 @@ def _count_matched_folders(file: SourceFile, fixed: str) -> int:
 
 
 def _expand_uri(uri: str, shown: str, options: CopyOptions, outside: ExternalAccessPolicy) -> Iterator[SourceFile]:
+    """Yield the files that a URI names: an upload, a web file, bucket objects or local files."""
     scheme = "" if os.path.isabs(uri) or ":" not in uri else uri.partition(":")[0].lower()
     if uri in outside.uploads:
         body = outside.uploads[uri]

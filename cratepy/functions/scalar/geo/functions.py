@@ -42,6 +42,7 @@ def _distance(left: list[float], right: list[float]) -> float:
 
 
 def _geohash(point: list[float]) -> str:
+    """Return the geohash of a ``[longitude, latitude]`` point."""
     bounds = [[-180.0, 180.0], [-90.0, 90.0]]
     digits, value = "", 0
     for bit in range(5 * _GEOHASH_LENGTH):
@@ -76,15 +77,18 @@ def _make_cached_preparer() -> Callable[[Any], Planar]:
 
 
 def _within_arrow(arguments: tuple[DataType, ...], _result: DataType) -> Callable[..., Any] | None:
+    """Return the Arrow kernel of ``within`` if the first argument is a point, and None otherwise."""
     return points_within if arguments[0].kind == TypeKind.GEO_POINT else None
 
 
 def _within_row(_arguments: tuple[DataType, ...], _result: DataType) -> Callable[..., Any]:
+    """Return the row function that tests whether the second shape covers the first."""
     inner_of, outer_of = _make_cached_preparer(), _make_cached_preparer()
     return lambda inner, outer: outer_of(outer).covers(inner_of(inner))
 
 
 def _intersects_row(_arguments: tuple[DataType, ...], _result: DataType) -> Callable[..., Any]:
+    """Return the row function that tests whether two shapes intersect."""
     left_of, right_of = _make_cached_preparer(), _make_cached_preparer()
     return lambda left, right: left_of(left).intersects(right_of(right))
 
@@ -97,6 +101,7 @@ def _vector_similarity(left: list[float], right: list[float]) -> float:
 
 
 def _vector_similarities(left: pa.Array, right: pa.Array) -> pa.Array:
+    """Return ``1 / (1 + squared Euclidean distance)`` for each pair of vectors, or NULL if one is NULL."""
     is_known = pc.and_(left.is_valid(), right.is_valid())
     left, right = left.filter(is_known), right.filter(is_known)
     if not left.value_lengths().equals(right.value_lengths()):

@@ -17,6 +17,7 @@ if TYPE_CHECKING:
 
 @functools.lru_cache(maxsize=16)
 def _parse_planar(text: str) -> Planar:
+    """Parse GeoJSON text into a planar shape."""
     from cratepy.functions.scalar.geo.shape_relations import Planar
 
     return Planar(msgspec.json.decode(text))

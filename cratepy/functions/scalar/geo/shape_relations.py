@@ -114,10 +114,12 @@ class Planar:
 
 
 def _has_length(path: list[list[float]]) -> bool:
+    """Return True if the path has at least two different vertices."""
     return any(vertex != path[0] for vertex in path)
 
 
 def _collect(parts: Any) -> Any:
+    """Return the only geometry in ``parts``, or a GeometryCollection of all of them."""
     return parts[0] if len(parts) == 1 else shapely.GeometryCollection(list(parts))
 
 

@@ -133,6 +133,7 @@ _SPECIFIER: Final = re.compile(r"%(.?)")
 
 
 def date_format(pattern: str, timestamp: int) -> str:
+    """Format a timestamp by a pattern of MySQL's ``%`` specifiers."""
     moment = TimestampFields(timestamp)
     return _SPECIFIER.sub(lambda m: _MYSQL[m[1]](moment) if m[1] in _MYSQL else m[1], pattern)
 
@@ -229,6 +230,7 @@ _TEMPLATE: Final = re.compile(
 
 
 def to_char(timestamp: int, pattern: str) -> str:
+    """Format a timestamp by a PostgreSQL template such as ``YYYY-MM-DD``."""
     moment = TimestampFields(timestamp)
 
     def replaced(match: re.Match[str]) -> str:
@@ -245,6 +247,7 @@ def to_char(timestamp: int, pattern: str) -> str:
 
 
 def _to_char_row(arguments: tuple[DataType, ...], _result: DataType) -> Callable[[Any, str], str]:
+    """Return the row function of ``to_char``. An interval is formatted as an offset from year 0."""
     if arguments[0].kind != TypeKind.INTERVAL:
         return to_char
     year_one = days_from_civil(0, 1, 1) * TICKS_PER_DAY

@@ -56,6 +56,7 @@ def java_format(template: str, values: Sequence[Any], types: Sequence[DataType])
 
 
 def _refuse_stray_percent(template: str) -> None:
+    """Raise SQLParseError if the template has a ``%`` that is not part of a format specifier."""
     if "%" in _SPECIFIER.sub("", template):
         raise SQLParseError(f"Conversion = '%' in format '{template}'")
 
@@ -74,6 +75,7 @@ def _argument_index(state: dict[str, int], index: str | None, flags: str) -> int
 
 
 def _pad(text: str, flags: str, width: str | None) -> str:
+    """Pad the text to ``width``, honouring the flags ``-`` (left-justify) and ``0`` (zero-fill)."""
     if width is None:
         return text
     size = int(width)
@@ -121,6 +123,7 @@ def _format_general(value: Any, data_type: DataType, conversion: str) -> str:
 
 
 def _format_code_point(code: int) -> str:
+    """Return the character with this code point. Raises SQLParseError if there is none."""
     if not 0 <= code < 0x110000 or 0xD800 <= code < 0xE000:
         raise SQLParseError(f"Code point = 0x{code & 0xFFFFFFFF:x}")
     return chr(code)
@@ -132,6 +135,7 @@ def _raise_type_mismatch(conversion: str, data_type: DataType) -> str:
 
 
 def _format_integer(value: Any, data_type: DataType, conversion: str, flags: str) -> str:
+    """Format an integer in decimal, or in hexadecimal or octal as two's complement of its type's width."""
     if not isinstance(value, int) or isinstance(value, bool):
         return _raise_type_mismatch(conversion, data_type)
     if conversion == "d":
@@ -149,6 +153,7 @@ def _add_sign(text: str, is_negative: bool, flags: str) -> str:
 
 
 def _format_float(value: Any, data_type: DataType, conversion: str, flags: str, precision: str | None) -> str:
+    """Format a number in fixed notation for ``%f``, and otherwise in scientific notation."""
     if data_type.kind not in (TypeKind.REAL, TypeKind.DOUBLE, TypeKind.NUMERIC):
         return _raise_type_mismatch(conversion, data_type)
     if isinstance(value, float) and not math.isfinite(value):
@@ -166,6 +171,7 @@ def _format_float(value: Any, data_type: DataType, conversion: str, flags: str, 
 
 
 def _format_date_field(value: Any, data_type: DataType, letter: str) -> str:
+    """Format a timestamp or date for the ``%t`` specifier with the given letter."""
     if (not data_type.is_timestamp and data_type.kind != TypeKind.DATE) or letter not in _DATES:
         return _raise_type_mismatch(f"t{letter}", data_type)
     days, time = divmod(value, TICKS_PER_DAY)

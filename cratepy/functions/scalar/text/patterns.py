@@ -126,6 +126,7 @@ def compile_regex(pattern: str, flags: str = "") -> regex.Pattern[str]:
 
 
 def _compile(pattern: str, flags: str) -> regex.Pattern[str]:
+    """Compile and cache a regular expression. Raises SQLParseError for an invalid pattern or flag."""
     if (known := _expressions.get((pattern, flags))) is not None:
         return known
     options = 0
@@ -142,6 +143,7 @@ def _compile(pattern: str, flags: str) -> regex.Pattern[str]:
 
 
 def _check_length(what: str, pattern: str, limit: int) -> None:
+    """Raise SQLParseError if the pattern has more than ``limit`` characters."""
     if len(pattern) > limit:
         raise SQLParseError(f"{what} of {len(pattern)} characters exceeds the limit of {limit}")
 
@@ -199,6 +201,7 @@ _NESTED_REPETITION: Final = re.compile(r"[*+}][^()]*\)[*+{]")
 
 
 def _matches(text: str, pattern: str) -> bool:
+    """Return True if the regular expression matches the whole text."""
     if _NESTED_REPETITION.search(pattern):
         found = match_with_re2(text, pattern, ignores_case=False)
         if found is not None:
@@ -207,6 +210,7 @@ def _matches(text: str, pattern: str) -> bool:
 
 
 def _matches_ignoring_case(text: str, pattern: str) -> bool:
+    """Return True if the regular expression matches the whole text, ignoring case."""
     if _NESTED_REPETITION.search(pattern):
         found = match_with_re2(text, pattern, ignores_case=True)
         if found is not None:
@@ -290,6 +294,7 @@ def regexp_replace(text: str, pattern: str, written: str, flags: str = "") -> st
 
 
 def _regexp_count(text: str, pattern: str, start: int = 1, flags: str = "") -> int:
+    """Count the matches of the pattern from the 1-based position ``start``."""
     if start < 1:
         raise SQLParseError("`start` must be greater than or equal to 1")
     return len(_find_matches(pattern, flags, text, start - 1))
@@ -298,6 +303,7 @@ def _regexp_count(text: str, pattern: str, start: int = 1, flags: str = "") -> i
 def _regexp_instr(
     text: str, pattern: str, start: int = 1, nth: int = 1, end: int = 0, flags: str = "", group: int = 0
 ) -> int:
+    """Return the 1-based position at or, if ``end`` is set, after the nth match. 0 means no match."""
     for name, number in (("start", start), ("N", nth)):
         if number < 1:
             raise SQLParseError(f"{name} must be >= 1")
@@ -357,6 +363,7 @@ def expand_quantified_like(call: Call) -> list[Call] | None:
 
 
 def _like_sql(operator: str) -> Callable[[tuple[DataType, ...], DataType], str | None]:
+    """Return a factory of the engine SQL template for LIKE or ILIKE without an ESCAPE clause."""
     return lambda arguments, _result: f"({{0}} {operator} {{1}})" if len(arguments) == 2 else None
 
 

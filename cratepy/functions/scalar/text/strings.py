@@ -38,6 +38,7 @@ _BASE64: Final = frozenset(b"ABCDEFGHIJKLMNOPQRSTUVWXYZabcdefghijklmnopqrstuvwxy
 
 
 def substring(text: str, start: int, length: int | None = None) -> str:
+    """Return ``length`` characters from the 1-based position ``start``. A start below 1 counts as 1."""
     begin = max(start - 1, 0)
     if length is None:
         return text[begin:]
@@ -47,25 +48,33 @@ def substring(text: str, start: int, length: int | None = None) -> str:
 
 
 def _substring_by_pattern(text: str, pattern: str) -> str | None:
+    """Return the first group of the first match, or the whole match if the pattern has no group.
+
+    None means no match.
+    """
     found = regexp_matches(text, pattern)
     return found[0][0] if found else None
 
 
 def _substring_row(arguments: tuple[DataType, ...], _result: DataType) -> Callable[..., Any]:
+    """Return the row function of ``substring``, by regular expression or by position."""
     return _substring_by_pattern if arguments[1].kind == TypeKind.TEXT and len(arguments) == 2 else substring
 
 
 def _left(text: str, count: int) -> str:
+    """Return the first ``count`` characters, or all but the last ``-count`` if it is negative."""
     return text[:count] if count >= 0 else text[: max(len(text) + count, 0)]
 
 
 def _right(text: str, count: int) -> str:
+    """Return the last ``count`` characters, or all but the first ``-count`` if it is negative."""
     if count >= 0:
         return text[max(len(text) - count, 0) :]
     return text[-count:]
 
 
 def _pad(text: str, length: int, fill: str, *, left: bool) -> str:
+    """Pad the text with ``fill`` to ``length`` characters, or truncate it if it is longer."""
     if length > limits.PADDED_CHARS_MAX:
         raise SQLParseError(f"len argument exceeds predefined limit of {limits.PADDED_CHARS_MAX}")
     if length <= len(text):
@@ -86,6 +95,7 @@ def _replace(text: str, old: str, new: str) -> str:
 
 
 def _translate(text: str, source: str, target: str) -> str:
+    """Replace each character of ``source`` with its counterpart in ``target``, or drop it if there is none."""
     mapping: dict[int, str | None] = {}
     for index, character in enumerate(source):
         mapping.setdefault(ord(character), target[index] if index < len(target) else None)
@@ -102,6 +112,7 @@ def _trim(text: str, characters: str = _TRIMMED, mode: str = "BOTH") -> str:
 
 
 def _initcap(text: str) -> str:
+    """Capitalize the first letter of each word and lowercase the rest."""
     return _WORD.sub(lambda word: _upper_one(word.group()[0]) + word.group()[1:].lower(), text)
 
 
@@ -112,6 +123,7 @@ def _upper_one(character: str) -> str:
 
 
 def _split_part(text: str, delimiter: str, index: int) -> str:
+    """Return the field at the 1-based ``index``, or an empty string if there are fewer fields."""
     if index < 1:
         raise SQLParseError("index in split_part must be greater than zero")
     parts = text.split(delimiter, index) if delimiter else [text]
@@ -131,6 +143,7 @@ def is_native_split_part(call: Call) -> bool:
 
 
 def _string_to_array(text: str | None, delimiter: str | None, null: str | None = None) -> list[str | None] | None:
+    """Split the text at the delimiter, or into characters if it is None. Fields equal to ``null`` are NULL."""
     if text is None:
         return None
     if not text:
@@ -154,6 +167,7 @@ ENCODERS: Final[dict[str, Callable[[bytes], str]]] = {
 
 
 def _encode(text: str, form: str) -> str:
+    """Encode a binary string in the format ``form``: hex, base64 or escape."""
     data = _bytes_of(text)
     if form not in ENCODERS:
         raise SQLParseError(f"Encoding format '{form}' is not supported")
@@ -189,6 +203,7 @@ _ESCAPED_BYTES: Final[list[str]] = [_escape_byte(byte) for byte in range(256)]
 
 
 def _decode(text: str, form: str) -> str:
+    """Decode hex, base64 or escape text, and return the bytes in PostgreSQL's hex format for bytea."""
     match form:
         case "hex":
             return "\\x" + _unhex(text).hex()
@@ -212,6 +227,7 @@ def _describe_invalid_base64(text: str) -> str:
 
 
 def _unescape_byte(match: re.Match[bytes]) -> bytes:
+    """Return the byte for a matched octal escape or doubled backslash."""
     return bytes([int(match.group(1), 8) & 0xFF]) if match.group(1) else b"\\"
 
 
@@ -219,6 +235,7 @@ _IDENTIFIER: Final = re.compile(r'\s*(?:"((?:[^"]|"")+)"|([A-Za-z_][A-Za-z0-9_$]
 
 
 def _parse_ident(text: str, is_strict: bool = True) -> list[str]:
+    """Split a qualified identifier into its names. Trailing text is an error if ``is_strict`` is set."""
     parts: list[str] = []
     position = 0
     while True:
@@ -237,6 +254,7 @@ def _parse_ident(text: str, is_strict: bool = True) -> list[str]:
 
 
 def _concat_row(arguments: tuple[DataType, ...], result: DataType) -> Callable[..., Any]:
+    """Return the row function of ``concat`` for arrays, objects or strings, which skips NULL arguments."""
     if result.kind == TypeKind.ARRAY:
         return lambda *arrays: [item for array in arrays for item in array or ()]
     if result.kind == TypeKind.OBJECT:
@@ -245,6 +263,7 @@ def _concat_row(arguments: tuple[DataType, ...], result: DataType) -> Callable[.
 
 
 def _concat_ws(separator: str | None, *texts: str | None) -> str | None:
+    """Join the non-NULL strings with the separator, or return None if the separator is NULL."""
     return None if separator is None else separator.join(text for text in texts if text is not None)
 
 
@@ -256,11 +275,13 @@ def _pad_to_char_length(given: Any, length: int) -> Any:
 
 
 def _format_row(arguments: tuple[DataType, ...], _result: DataType) -> Callable[..., Any]:
+    """Return the row function of ``format``, which fills in a Java-style template."""
     types = arguments[1:]
     return lambda template, *values: None if template is None else java_format(template, values, types)
 
 
 def _array_to_string_row(arguments: tuple[DataType, ...], _result: DataType) -> Callable[..., Any]:
+    """Return the row function that joins an array's elements, skipping or replacing NULLs."""
     element = arguments[0].element
     assert element is not None
 
@@ -314,6 +335,7 @@ def _as_view(sql: str) -> str:
 
 
 def _substring_sql(arguments: tuple[DataType, ...], _result: DataType) -> str | None:
+    """Return the engine SQL template of ``substring`` by position, or None for the pattern form."""
     if arguments[1].kind == TypeKind.TEXT:
         return None
     length = ", {2}" if len(arguments) == 3 else ""
@@ -339,6 +361,7 @@ def _concat_sql(arguments: tuple[DataType, ...], result: DataType) -> str | None
 
 
 def _blake3(text: str) -> str:
+    """Return the BLAKE3 hash of the UTF-8 text in hexadecimal."""
     import blake3
 
     return blake3.blake3(text.encode()).hexdigest()

@@ -45,6 +45,7 @@ def _split_uri(text: str, name: str) -> tuple[dict[str, Any], bool]:
 
 
 def _parse_uri(text: str) -> dict[str, Any]:
+    """Return the components of a URI by name. An opaque URI has no path or query."""
     parts, is_hierarchical = _split_uri(text, "uri")
     if not is_hierarchical:
         parts |= {"path": None, "query": None}
@@ -54,6 +55,7 @@ def _parse_uri(text: str) -> dict[str, Any]:
 
 
 def _parse_url(text: str) -> dict[str, Any]:
+    """Return the components and query parameters of a URL. Raises SQLParseError if it has no scheme."""
     parts, _ = _split_uri(text, "url")
     if parts["scheme"] is None:
         raise SQLParseError("URI is not absolute")

@@ -229,6 +229,7 @@ _COMPARISONS: Final = _ORDERINGS | {"=", "<>"}
 
 
 def _analyze_unary(a: ExpressionAnalyzer, node: tree.Unary) -> Expression:
+    """Analyze NOT or unary minus, folding the sign into number and interval literals."""
     if node.operator == "not":
         return Call("op_not", (a.cast_to_boolean(a.analyze(node.operand), node),), BOOLEAN)
     if isinstance(node.operand, tree.NumberLiteral):
@@ -338,6 +339,7 @@ def _analyze_is_null(a: ExpressionAnalyzer, node: tree.IsNull) -> Expression:
 
 
 def _analyze_boolean_test(a: ExpressionAnalyzer, node: tree.IsTruth) -> Expression:
+    """Analyze ``IS [NOT] TRUE``, ``FALSE`` or ``UNKNOWN``."""
     operand = a.analyze_as_boolean(node.operand)
     function = {True: "op_is_true", False: "op_is_false", None: "op_isnull"}[node.value]
     return negate_if(Call(function, (operand,), BOOLEAN), node.is_negated)
@@ -351,6 +353,7 @@ def _analyze_is_distinct(a: ExpressionAnalyzer, node: tree.IsDistinct) -> Expres
 
 
 def _analyze_between(a: ExpressionAnalyzer, node: tree.Between) -> Expression:
+    """Analyze BETWEEN into comparisons that evaluate the operand only once."""
     operand, low, high = a.analyze(node.operand), a.analyze(node.low), a.analyze(node.high)
 
     def within(value: Expression, lower: Expression, upper: Expression) -> Expression:
@@ -368,6 +371,7 @@ def _analyze_between(a: ExpressionAnalyzer, node: tree.Between) -> Expression:
 
 
 def _analyze_in_items(a: ExpressionAnalyzer, node: tree.InItems) -> Expression:
+    """Analyze ``[NOT] IN (…)`` with a list of values, for a scalar or a row operand."""
     if isinstance(node.operand, tree.RowNode):
         test = expand_row_in_list(node.operand, node.items)
         return negate_if(analyze_row_test(a, test, (node.operand,), uses=len(node.items)), node.is_negated)

@@ -45,6 +45,7 @@ def _expand_whole_row(node: tree.Node, scope: Scope) -> tree.Node:
 
 
 def _is_column(node: tree.Name, scope: Scope) -> bool:
+    """Return True if the name resolves to a column in the scope."""
     try:
         scope.resolve(node.parts)
     except ColumnUnknown:

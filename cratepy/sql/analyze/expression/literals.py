@@ -95,6 +95,7 @@ _INTERVAL_FIELD_ORDER: Final = {"year": 0, "month": 1, "day": 2, "hour": 3, "min
 
 
 def analyze_interval(_a: ExpressionAnalyzer, node: tree.IntervalLiteral) -> Expression:
+    """Analyze an INTERVAL literal, applying its unit, its last field and its sign."""
     text = node.text
     if node.end is not None and _INTERVAL_FIELD_ORDER.get(node.unit or "", -1) > _INTERVAL_FIELD_ORDER.get(
         node.end, -1
@@ -112,6 +113,7 @@ def analyze_interval(_a: ExpressionAnalyzer, node: tree.IntervalLiteral) -> Expr
 
 
 def _parse_interval(text: str) -> list[int]:
+    """Parse interval text into ``[months, days, ticks]``. Raises ConversionError if it is invalid."""
     try:
         value: list[int] = convert(text, TEXT, INTERVAL)
     except CrateError as error:

@@ -344,6 +344,7 @@ def _expose_match(target: _Target, wanted: TextMatch, new_id: int) -> Column:
 
 
 def _check_types(targets: list[_Target]) -> None:
+    """Raise SQLParseError unless the MATCH targets are text columns or are all geo shapes."""
     for target in targets:
         if target.index is not None and innermost(target.type).kind == TypeKind.TEXT:
             continue
@@ -401,4 +402,5 @@ def _analyze_options(
 
 
 def _boost_text(boost: float | Expression | None) -> str:
+    """Format the boost of a MATCH column as SQL text, with NULL for none."""
     return expression_text(boost) if isinstance(boost, Expression) else "NULL" if boost is None else str(boost)

@@ -138,6 +138,7 @@ def format_syntax_node(node: Node, qualify: Qualify | None = None) -> str:
 
 
 def _entry_name(entry: tuple[str, Node]) -> str:
+    """Return the key of an entry of an object literal."""
     return entry[0]
 
 
@@ -199,6 +200,7 @@ def _format_predicate(
 
 
 def _format_negation(text: str, is_negated: bool) -> str:
+    """Wrap the text in ``(NOT …)`` if ``is_negated`` is set."""
     return f"(NOT {text})" if is_negated else text
 
 
@@ -234,6 +236,7 @@ def _format_case(node: tree.CaseNode, qualify: Qualify | None) -> str:
 
 
 def _format_number(text: str) -> str:
+    """Return the canonical spelling of a number literal."""
     if text.isdigit():
         return str(int(text))
     return float_text(float(text))

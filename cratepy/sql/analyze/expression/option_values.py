@@ -26,12 +26,14 @@ def evaluate_constant(context: Context, node: tree.Node) -> Any:
 
 
 def text_value(value: Any) -> str:
+    """Return an option's value as a string, with booleans in lower case."""
     if isinstance(value, bool):
         return str(value).lower()
     return str(value)
 
 
 def boolean_value(value: Any) -> bool:
+    """Return an option's value as a boolean. Raises SQLParseError unless it is true, t, false or f."""
     if isinstance(value, bool):
         return value
     text = text_value(value).lower()

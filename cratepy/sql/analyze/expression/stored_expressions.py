@@ -122,6 +122,7 @@ def column_references(node: Any) -> list[tree.Name]:
 
 
 def _without_outer_parentheses(text: str) -> str:
+    """Strip the parentheses that enclose the whole text, unless it contains a string literal."""
     text = text.strip()
     while text.startswith("(") and text.endswith(")") and "'" not in text and _closes_last(text):
         text = text[1:-1].strip()
@@ -169,6 +170,7 @@ def table_scope(context: Context, definition: TableDefinition, alias: str | None
 
 
 def default_expression(context: Context, text: str, target: DataType) -> Expression:
+    """Analyze the stored SQL text of a DEFAULT, and cast it to the column's type."""
     a = ExpressionAnalyzer(context, Scope(), clause="DEFAULT")
     return cast_to(context, _analyze_stored(a, text), target)
 
@@ -198,6 +200,7 @@ def column_default(context: Context, definition: TableDefinition, column: Column
 
 
 def _analyze_subcolumn_default(context: Context, definition: TableDefinition, part: SubcolumnDefault) -> Item:
+    """Analyze the DEFAULT of a sub-column into an item that is named by its path."""
     base, keys = split_path(part.path)
     column = definition.column(base)
     kind = None if column is None else column.type

@@ -113,6 +113,7 @@ def _resolve_doc_subscript(a: ExpressionAnalyzer, node: tree.Subscript) -> Expre
 
 
 def analyze_field_access(a: ExpressionAnalyzer, node: tree.FieldOf) -> Expression:
+    """Analyze ``(value).field`` on a composite value, a record or an object."""
     base = a.analyze(node.base)
     if base.type.kind == TypeKind.COMPOSITE:
         names = [field.name for field in base.type.attributes]

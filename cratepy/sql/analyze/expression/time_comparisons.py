@@ -78,6 +78,7 @@ def _is_constant_seconds(number: Expression) -> bool:
 
 
 def _is_time(data_type: DataType) -> bool:
+    """Return True for timestamp and date types."""
     return data_type.is_timestamp or data_type.kind == TypeKind.DATE
 
 

@@ -53,6 +53,7 @@ def split_hidden_columns(scan: ExternalScan) -> tuple[tuple[OutputColumn, ...], 
 
 
 def _parse_file_call(context: Context, node: tree.Function) -> FileCall:
+    """Evaluate and validate the URIs and named options of a call such as ``read_csv(…)``."""
     name = node.name[-1]
     is_written = node.arguments and not isinstance(node.arguments[0], tree.ParameterNode)
     given = evaluate_constant(context, node.arguments[0]) if is_written else None

@@ -115,6 +115,7 @@ def _analyze_next_table(context: Context, table: tree.TableNode, scope: Scope) -
 
 
 def _check_alias(scope: Scope, added: Source) -> None:
+    """Raise SQLParseError if the FROM clause already has a relation with the new source's name."""
     if added.alias is None:
         return
     if any((source.schema, source.alias) == (added.schema, added.alias) for source in scope.sources):
@@ -123,6 +124,7 @@ def _check_alias(scope: Scope, added: Source) -> None:
 
 
 def _analyze_table(context: Context, table: tree.TableNode, scope: Scope) -> RelationBuilder:
+    """Add a FROM item's sources to the scope, and return a function that builds its relation."""
     match table:
         case tree.TableName():
             source = _analyze_table_name(context, table, scope)
@@ -235,6 +237,7 @@ def _analyze_with_reference(context: Context, table: tree.TableName, binding: Wi
 
 
 def _expand_with_query(context: Context, binding: WithBinding) -> tuple[Relation, tuple[OutputColumn, ...]]:
+    """Analyze a WITH query for one reference to it, and return its relation and columns."""
     from cratepy.sql.analyze.query.queries import analyze_query, analyze_recursive_query  # avoids an import cycle
 
     context.count_expansion()
@@ -273,6 +276,7 @@ def _make_derived_source(
 
 
 def _analyze_derived_table(context: Context, table: tree.DerivedTable, scope: Scope) -> Source:
+    """Analyze a subquery in FROM into a source of columns."""
     from cratepy.sql.analyze.query.queries import analyze_query  # avoids an import cycle
 
     if table.alias is None and not isinstance(table.query.body, tree.ValuesNode):
@@ -317,6 +321,7 @@ def _analyze_function_table(context: Context, table: tree.FunctionTable, scope: 
 
 
 def _scalar_table(context: Context, table: tree.FunctionTable, a: ExpressionAnalyzer) -> Source:
+    """Analyze a scalar function in FROM into a source with one row and one column."""
     call = table.call
     if isinstance(call, tree.Function):
         name = ".".join(call.name)
@@ -341,6 +346,7 @@ def _scalar_table(context: Context, table: tree.FunctionTable, a: ExpressionAnal
 
 
 def _analyze_join(context: Context, table: tree.JoinTable, scope: Scope) -> RelationBuilder:
+    """Add both sides of a join to the scope, and return a function that builds the join."""
     if table.is_natural:
         raise UnsupportedFeature("join criteria NaturalJoin not supported")
     before = len(scope.sources)
@@ -417,6 +423,7 @@ def _outer_dependencies(applies: list[PendingApply]) -> list[set[int]]:
 
 
 def _operand_ids(apply: PendingApply) -> frozenset[int]:
+    """Return the ids of the columns in the operand that is compared with a subquery, if there is one."""
     return frozenset() if apply.operand is None else column_ids(apply.operand)
 
 
@@ -448,6 +455,7 @@ def _analyze_using(
 
 
 def _resolve_using_column(scope: Scope, name: str, side: str) -> Expression:
+    """Resolve a USING column on one side of a join. ``side`` names that side in the error message."""
     try:
         return scope.resolve((name,))
     except ColumnUnknown:

@@ -92,6 +92,7 @@ class WithReaders:
 
 
 def _is_match(node: msgspec.Struct) -> bool:
+    """Return True if the syntax node is a MATCH predicate or a call of ``knn_match``."""
     return isinstance(node, tree.MatchNode) or (isinstance(node, tree.Function) and node.name[-1] == "knn_match")
 
 
@@ -134,6 +135,7 @@ def read_materialized(context: Context, number: int, name: str, columns: Sequenc
 
 
 def _is_sorted(relation: Relation) -> bool:
+    """Return True if the relation is a Sort, possibly below projections, limits and filters."""
     while isinstance(relation, Project | Limit | Filter):
         relation = relation.child
     return isinstance(relation, Sort)

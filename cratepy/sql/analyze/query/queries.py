@@ -99,6 +99,7 @@ def bind_with(
 def _analyze_body(
     context: Context, body: tree.QueryBody, *, parent: Scope | None, with_names: dict[str, WithBinding]
 ) -> QueryRelation:
+    """Analyze a query body: a nested query, a SELECT, VALUES or a set operation."""
     match body:
         case tree.Query():
             return analyze_query(context, body, parent=parent, with_names=with_names)
@@ -141,6 +142,7 @@ def _analyze_values(
 
 
 def _result_of(relation: Project) -> QueryRelation:
+    """Wrap a projection as an analyzed query whose columns are its items."""
     return QueryRelation(relation, tuple(OutputColumn(i.id, i.name, i.expression.type) for i in relation.items))
 
 
@@ -298,6 +300,7 @@ def _apply_order_by(context: Context, result: QueryRelation, order_by: tuple[tre
 
 
 def _apply_limit(context: Context, result: QueryRelation, query: tree.Query) -> QueryRelation:
+    """Add the query's LIMIT and OFFSET to the analyzed relation, if it has either."""
     limit = _analyze_limit_value(context, query.limit)
     offset = _analyze_limit_value(context, query.offset)
     if limit is None and offset is None:

@@ -72,6 +72,7 @@ class TableSource:
         return iter([given.get(name, name) for name in self._types])
 
     def rename(self, names: tuple[str, ...]) -> None:
+        """Give the table's leading columns the aliases ``names``. Raises SQLParseError if there are too many."""
         if len(names) > len(self._types):
             raise SQLParseError(
                 f'table "{self.alias}" has {len(self._types)} columns available but {len(names)} columns specified'
@@ -131,6 +132,7 @@ class TableSource:
         return Column(column.id, column.name, column.type)
 
     def _oid(self) -> int:
+        """Return the oid of the table or system relation."""
         if isinstance(self.definition, TableDefinition):
             return self.definition.oid
         return system_relation_oids()[self.definition.name]
@@ -164,9 +166,11 @@ class DerivedSource:
     hidden: dict[str, Expression] = field(default_factory=dict)
 
     def names(self) -> Iterator[str]:
+        """Yield the column names in order."""
         return (name for name, _ in self.columns)
 
     def find(self, name: str) -> list[Expression]:
+        """Return all columns with this name. More than one means that the name is ambiguous."""
         return [column for known, column in self.columns if known == name]
 
     def find_system(self, name: str) -> list[Expression]:
@@ -237,6 +241,7 @@ class Scope:
         raise unknown_column(parts[-1], (name for source in searched for name in source.names()), shown=shown)
 
     def _resolve_excluded(self, name: str) -> Expression:
+        """Resolve ``excluded.name`` in ON CONFLICT DO UPDATE to the value proposed for insertion."""
         assert self.excluded is not None
         found = self.excluded.get(name)
         if found is None:
@@ -244,6 +249,7 @@ class Scope:
         return found
 
     def _find(self, parts: tuple[str, ...]) -> Expression | None:
+        """Resolve a column name in this scope alone, or return None. Raises AmbiguousColumn if several match."""
         name = parts[-1]
         if len(parts) == 1:
             if name in self.merged:
@@ -300,6 +306,7 @@ class Scope:
 
 
 def _all_columns(source: Source) -> list[tuple[str, Expression]]:
+    """Return the name and expression of each column of the source."""
     if isinstance(source, DerivedSource):
         return list(source.columns)
     return [(name, source.find(name)[0]) for name in source.names()]

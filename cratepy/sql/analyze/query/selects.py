@@ -121,6 +121,7 @@ def analyze_select(
 
 
 def _named_windows(select: tree.Select) -> dict[str, tree.WindowDef]:
+    """Return the definitions of the WINDOW clause by name. Raises SQLParseError for a duplicate."""
     windows: dict[str, tree.WindowDef] = {}
     for name, window in select.windows:
         if name in windows:
@@ -138,6 +139,7 @@ def _analyze_where(context: Context, scope: Scope, select: tree.Select) -> tuple
 
 
 def _analyze_select_list(clauses: Clauses, select: tree.Select, windows: dict[str, tree.WindowDef]) -> None:
+    """Analyze the select list into ``clauses.outputs``, expanding each ``*``."""
     a = ExpressionAnalyzer(
         clauses.context, clauses.source.scope, clause="the select list", allows=_ALL_FUNCTION_KINDS, windows=windows
     )
@@ -167,6 +169,7 @@ def _collect(clauses: Clauses, a: ExpressionAnalyzer) -> None:
 
 
 def _analyze_group_by(clauses: Clauses, select: tree.Select) -> None:
+    """Analyze GROUP BY into ``clauses.group_keys``, and record whether the query is grouped."""
     if select.groups_all:
         for output in clauses.outputs:
             if not any(isinstance(node, Aggregate | Window) for node in subexpressions(output.expression)):
@@ -180,6 +183,7 @@ def _analyze_group_by(clauses: Clauses, select: tree.Select) -> None:
 
 
 def _add_group_key(clauses: Clauses, expression: Expression, name: str) -> None:
+    """Add a group key, refusing aggregate, window and table functions in it."""
     if any(isinstance(node, Aggregate) for node in subexpressions(expression)):
         raise GroupingError("Aggregate functions are not allowed in GROUP BY")
     if any(isinstance(node, Window) for node in subexpressions(expression)):
@@ -238,6 +242,7 @@ def _analyze_having(clauses: Clauses, select: tree.Select, windows: dict[str, tr
 def _analyze_order_by(
     clauses: Clauses, order_by: tuple[tree.SortItem, ...], windows: dict[str, tree.WindowDef]
 ) -> None:
+    """Analyze ORDER BY into ``clauses.sort``, resolving positions and output names first."""
     for item in order_by:
         position = ordinal(item.expression)
         if position is not None:

@@ -45,15 +45,18 @@ def analyze_show(context: Context, node: statement_tree.ShowStatement) -> Analyz
 
 
 def _show_settings(context: Context, plan: ShowPlan, names: tuple[str, ...]) -> AnalyzedDirect:
+    """Return the analyzed SHOW statement for session settings, with text columns called ``names``."""
     columns = tuple(OutputColumn(context.next_id(), name, TEXT) for name in names)
     return AnalyzedDirect(plan=plan, columns=columns, tag="SHOW")
 
 
 def _equals(name: str, value: str) -> Node:
+    """Return the syntax node for ``name = 'value'``."""
     return tree.Binary("=", tree.Name((name,)), tree.StringLiteral(value))
 
 
 def _tables_where(context: Context, node: statement_tree.ShowStatement) -> list[Node]:
+    """Return the conditions of SHOW TABLES: base tables in the given schema, or in any user schema."""
     conditions: list[Node] = [_equals("table_type", "BASE TABLE")]
     if node.schema is not None:
         conditions.append(_equals("table_schema", node.schema))
@@ -64,6 +67,7 @@ def _tables_where(context: Context, node: statement_tree.ShowStatement) -> list[
 
 
 def _show_columns(context: Context, node: statement_tree.ShowStatement) -> AnalyzedStatement:
+    """Analyze SHOW COLUMNS as a query on ``information_schema.columns``."""
     name = node.name[-1]
     schema = node.schema if node.schema is not None else node.name[-2] if len(node.name) > 1 else None
     if schema is None:
@@ -99,6 +103,7 @@ def _query_information_schema(
 
 
 def _show_create_table(context: Context, node: statement_tree.ShowStatement) -> AnalyzedStatement:
+    """Analyze SHOW CREATE TABLE as a query that returns the table's DDL in one row."""
     found = context.catalog.relation(node.name)
     if not isinstance(found, TableDefinition):
         raise OperationOnInaccessibleRelation(
@@ -144,16 +149,19 @@ def create_table_text(table: TableDefinition) -> str:
 
 
 def _setting_name(name: str) -> str:
+    """Return a setting's name for SQL text, quoted unless it is a lower-case identifier."""
     return name if name.isidentifier() and name.islower() else quoted_name(name)
 
 
 def _setting_text(value: SettingValue) -> str:
+    """Return a setting's value as a SQL literal."""
     if isinstance(value, bool):
         return str(value).lower()
     return quote_literal(value) if isinstance(value, str) else str(value)
 
 
 def _index_text(index: IndexDefinition) -> str:
+    """Return the definition of a named index as SHOW CREATE TABLE prints it."""
     columns = ", ".join(_quoted_path(column) for column in index.columns)
     text = f"INDEX {quoted_name(index.name)} USING {index.method.upper()} ({columns})"
     return text if index.analyzer is None else f"{text} WITH (\n      analyzer = {quote_literal(index.analyzer)}\n   )"
@@ -168,6 +176,7 @@ def _quoted_path(path: str) -> str:
 def _column_text(
     column: ColumnDefinition, part_indexes: Mapping[str, IndexDefinition], rules: Mapping[str, str]
 ) -> str:
+    """Return the definition of a column as SHOW CREATE TABLE prints it."""
     text = f"{quoted_name(column.name)} {type_text(column.type, 1, column.name, part_indexes, rules)}"
     if column.default_sql is not None:
         text += f" DEFAULT {strip_line_comments(column.default_sql)}"

@@ -137,6 +137,7 @@ def _is_constraint(cursor: Cursor, ahead: int) -> bool:
 
 
 def _parse_add_constraint(cursor: Cursor, name: tuple[str, ...]) -> AlterTableNode:
+    """Parse the constraint after ALTER TABLE … ADD. Any but CHECK is recorded as unenforced."""
     constraint = cursor.name() if cursor.take("constraint") else None
     if cursor.take_words("check", "("):
         check = (constraint, *parse_with_text(cursor))
@@ -176,6 +177,7 @@ def _parse_drop(cursor: Cursor, name: tuple[str, ...]) -> AlterTableNode:
 
 
 def _parse_alter_column(cursor: Cursor, name: tuple[str, ...]) -> AlterTableNode:
+    """Parse an ALTER COLUMN action on the table ``name``: a change of NOT NULL, the type or the default."""
     cursor.take("column")
     path = parse_column_path(cursor)
     for verb in ("set", "drop"):

@@ -84,6 +84,7 @@ def parse_insert_tail(cursor: Cursor) -> tuple[statement_tree.OnConflict | None,
 
 
 def _parse_returning(cursor: Cursor) -> tuple[tree.SelectItem, ...]:
+    """Parse an optional RETURNING clause, and return its items or an empty tuple."""
     if not cursor.take("returning"):
         return ()
     items = parse_select_items(cursor)
@@ -93,6 +94,7 @@ def _parse_returning(cursor: Cursor) -> tuple[tree.SelectItem, ...]:
 
 
 def _parse_assignments(cursor: Cursor) -> tuple[tuple[Node, Node], ...]:
+    """Parse the list after SET into pairs of target and value."""
     assignments = _parse_assignment(cursor)
     while cursor.take(","):
         assignments += _parse_assignment(cursor)
@@ -137,6 +139,7 @@ def parse_delete(cursor: Cursor) -> statement_tree.DeleteNode:
 
 
 def parse_truncate(cursor: Cursor) -> Statement:
+    """Parse TRUNCATE into a DELETE node, or into a script of one TRUNCATE per table if there are several."""
     cursor.advance()
     cursor.take("table")
     cursor.take("only")
@@ -180,6 +183,7 @@ def parse_merge(cursor: Cursor) -> statement_tree.MergeNode:
 
 
 def _parse_merge_branch(cursor: Cursor) -> statement_tree.MergeBranch:
+    """Parse one ``WHEN [NOT] MATCHED … THEN …`` clause of MERGE."""
     cursor.expect("when")
     is_matched = not cursor.take("not")
     cursor.expect("matched")

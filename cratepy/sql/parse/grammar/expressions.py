@@ -60,6 +60,7 @@ def parse_expression(cursor: Cursor) -> Node:
 
 
 def _parse_conjunction(cursor: Cursor) -> Node:
+    """Parse one or more operands joined by AND."""
     first = _parse_negation(cursor)
     if cursor.key != "and":
         return first
@@ -70,6 +71,7 @@ def _parse_conjunction(cursor: Cursor) -> Node:
 
 
 def _parse_negation(cursor: Cursor) -> Node:
+    """Parse a predicate with any number of leading NOTs."""
     if cursor.take("not"):
         return tree.Unary("not", _parse_negation(cursor))
     return _parse_predicate(cursor)
@@ -227,6 +229,7 @@ def _parse_binary(cursor: Cursor, lowest: int) -> Node:
 
 
 def _parse_unary(cursor: Cursor) -> Node:
+    """Parse an operand with any number of leading plus or minus signs."""
     key = cursor.key
     if key == "-":
         cursor.advance()
@@ -258,6 +261,7 @@ def _parse_postfix(cursor: Cursor) -> Node:
 
 
 def _parse_subscript(cursor: Cursor, base: Node) -> Node:
+    """Parse a subscript or a slice of ``base``, starting after the opening bracket."""
     if cursor.take(":"):
         high = None if cursor.key == "]" else parse_value(cursor)
         cursor.expect("]")
@@ -275,6 +279,7 @@ def _parse_subscript(cursor: Cursor, base: Node) -> Node:
 
 
 def _parse_primary(cursor: Cursor) -> Node:
+    """Parse an expression without operators, such as a literal, a parameter, a name or a call."""
     key = cursor.key
     if key == NUMBER:
         return tree.NumberLiteral(_parse_number(cursor))
@@ -316,6 +321,7 @@ def _parse_number(cursor: Cursor) -> str:
 
 
 def _parse_parameter(cursor: Cursor) -> Node:
+    """Parse ``?`` or ``$n`` into a parameter with a 0-based index, and update the parameter count."""
     if cursor.key == "?":
         cursor.advance()
         index = cursor.positional
@@ -353,6 +359,7 @@ def _parse_parenthesized(cursor: Cursor) -> Node:
 
 
 def _parse_object(cursor: Cursor) -> Node:
+    """Parse an object literal such as ``{a = 1}``."""
     cursor.advance()
     entries: list[tuple[str, Node]] = []
     while not cursor.take("}"):
@@ -412,6 +419,7 @@ def _parse_keyword_primary(cursor: Cursor) -> Node:
 
 
 def _parse_name_or_call(cursor: Cursor) -> Node:
+    """Parse a qualified name, a ``name.*`` or a function call."""
     start = cursor.start
     parts = [cursor.advance()]
     while cursor.key == ".":
@@ -462,6 +470,7 @@ def _parse_list_until(cursor: Cursor, closing: str) -> tuple[Node, ...]:
 
 
 def parse_parenthesized_list(cursor: Cursor) -> tuple[Node, ...]:
+    """Parse a comma-separated list of expressions in parentheses."""
     cursor.expect("(")
     items = parse_list(cursor)
     cursor.expect(")")

@@ -54,6 +54,7 @@ def parse_function(cursor: Cursor, name: tuple[str, ...]) -> Node:
 
 
 def _parse_query_argument(cursor: Cursor) -> Node:
+    """Parse a query that is a function's argument into a scalar subquery."""
     from cratepy.sql.parse.grammar.queries import parse_query  # queries and calls import each other
 
     return tree.ScalarSubquery(parse_query(cursor))
@@ -83,6 +84,7 @@ def _parse_sort_item(cursor: Cursor) -> tree.SortItem:
 
 
 def _parse_over(cursor: Cursor) -> tree.WindowDef:
+    """Parse the window after OVER: a name or a definition in parentheses."""
     if cursor.key != "(":
         return tree.WindowDef(base=cursor.name())
     return parse_window(cursor)

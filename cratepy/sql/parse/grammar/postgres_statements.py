@@ -63,6 +63,7 @@ def parse_no_op_statement(cursor: Cursor) -> Statement | None:
 
 
 def parse_comment(cursor: Cursor) -> Statement:
+    """Parse COMMENT ON. For anything but a table, view or column it is a statement without effect."""
     cursor.advance()
     cursor.expect("on")
     kind = cursor.any_word()
@@ -79,6 +80,7 @@ def parse_comment(cursor: Cursor) -> Statement:
 
 
 def parse_prepare(cursor: Cursor) -> Statement:
+    """Parse PREPARE, keeping the prepared statement as unparsed SQL text."""
     cursor.advance()
     if cursor.key == "transaction" and cursor.peek() == STRING:
         raise UnsupportedFeature("PREPARE TRANSACTION is not supported: there are no transactions")

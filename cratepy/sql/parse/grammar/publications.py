@@ -66,6 +66,7 @@ def parse_read_publication(cursor: Cursor) -> Statement:
 
 
 def _parse_table_names(cursor: Cursor) -> tuple[tuple[str, ...], ...]:
+    """Parse ``TABLE a, b, …`` into qualified names."""
     cursor.expect("table")
     names = [parse_qualified_name(cursor)]
     while cursor.take(","):

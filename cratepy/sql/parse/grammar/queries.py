@@ -57,6 +57,7 @@ def parse_with_head(cursor: Cursor) -> tuple[str, tuple[str, ...], bool]:
 
 
 def _parse_with_item(cursor: Cursor) -> tree.WithItem:
+    """Parse one ``name AS (query)`` of a WITH clause."""
     name, columns, is_materialized = parse_with_head(cursor)
     query = parse_query(cursor)
     cursor.expect(")")
@@ -114,6 +115,7 @@ def _parse_row_count(cursor: Cursor) -> Node:
 
 
 def _parse_set_operation(cursor: Cursor) -> QueryBody:
+    """Parse one or more query terms joined by UNION or EXCEPT, which bind less tightly than INTERSECT."""
     left = _parse_intersection(cursor)
     while cursor.key in ("union", "except"):
         kind = cursor.advance()
@@ -125,6 +127,7 @@ def _parse_set_operation(cursor: Cursor) -> QueryBody:
 
 
 def _parse_intersection(cursor: Cursor) -> QueryBody:
+    """Parse one or more query terms joined by INTERSECT."""
     left = _parse_query_term(cursor)
     while cursor.take("intersect"):
         is_all = cursor.take("all")
@@ -197,6 +200,7 @@ def parse_from(cursor: Cursor) -> tuple[TableNode, ...]:
 
 
 def _parse_named_window(cursor: Cursor) -> tuple[str, tree.WindowDef]:
+    """Parse one ``name AS (…)`` of a WINDOW clause."""
     name = cursor.name()
     cursor.expect("as")
     return name, parse_window(cursor)
@@ -225,6 +229,7 @@ def _parse_select_item(cursor: Cursor) -> SelectItem:
 
 
 def _parse_table_expression(cursor: Cursor) -> TableNode:
+    """Parse one FROM item with all joins that follow it."""
     left = _parse_table(cursor)
     while cursor.key in _JOIN_WORDS:
         left = _parse_join(cursor, left)
@@ -232,6 +237,7 @@ def _parse_table_expression(cursor: Cursor) -> TableNode:
 
 
 def _parse_join(cursor: Cursor, left: TableNode) -> TableNode:
+    """Parse one JOIN and its condition, with ``left`` as its left side."""
     is_natural = cursor.take("natural")
     kind = "inner"
     if cursor.key in ("left", "right", "full"):
@@ -294,6 +300,7 @@ def _is_call(cursor: Cursor) -> bool:
 
 
 def _parse_function_table(cursor: Cursor) -> TableNode:
+    """Parse a function call in FROM, with its optional WITH ORDINALITY and alias."""
     call = parse_value(cursor)
     with_ordinality = cursor.take_words("with", "ordinality")
     alias, columns = _parse_alias(cursor)
@@ -301,6 +308,7 @@ def _parse_function_table(cursor: Cursor) -> TableNode:
 
 
 def _parse_table_name(cursor: Cursor) -> tree.TableName:
+    """Parse a table name in FROM with its optional alias and column aliases."""
     start = cursor.start
     parts = parse_qualified_name(cursor)
     alias, columns = _parse_alias(cursor)

@@ -17,6 +17,7 @@ SERIAL_TYPES: Final = {
 
 
 def parse_sequence_clauses(cursor: Cursor) -> SequenceClauses:
+    """Parse the options of a sequence or identity column, such as START and INCREMENT, in any order."""
     given: dict[str, Any] = {}
     while True:
         if cursor.key in ("start", "increment", "minvalue", "maxvalue"):

@@ -162,6 +162,7 @@ def _parse_show_filter(cursor: Cursor) -> tuple[str | None, Node | None]:
 
 
 def parse_transaction(cursor: Cursor) -> Statement:
+    """Parse BEGIN, START TRANSACTION, COMMIT, END or ROLLBACK, including ROLLBACK TO a savepoint."""
     word = cursor.advance()
     if word == "start":
         cursor.expect("transaction")
@@ -189,6 +190,7 @@ def _skip_and_chain(cursor: Cursor) -> None:
 
 
 def parse_savepoint(cursor: Cursor) -> Statement:
+    """Parse SAVEPOINT or RELEASE SAVEPOINT."""
     if cursor.advance() == "release":
         cursor.take("savepoint")
         return statement_tree.TransactionStatement(action="release", name=cursor.name())
@@ -219,6 +221,7 @@ def parse_declare(cursor: Cursor) -> Statement:
 
 
 def parse_fetch(cursor: Cursor) -> Statement:
+    """Parse FETCH or MOVE."""
     is_move = cursor.advance() == "move"
     direction, count = _parse_direction(cursor)
     if not cursor.take("from"):
@@ -305,6 +308,7 @@ def parse_alter_cluster(cursor: Cursor) -> Statement:
 
 
 def _parse_node_name(cursor: Cursor) -> tree.Node:
+    """Parse a cluster node's name or id, given as a string, a parameter or an identifier."""
     if cursor.key in (STRING, "?", "$"):
         return parse_expression(cursor)
     return tree.StringLiteral(cursor.name())

@@ -327,6 +327,7 @@ def _parse_explain(cursor: Cursor) -> Statement:
 
 
 def _parse_analyze(cursor: Cursor) -> Statement:
+    """Parse ANALYZE into a statement without effect."""
     cursor.advance()
     if cursor.is_name():
         parse_qualified_name(cursor)

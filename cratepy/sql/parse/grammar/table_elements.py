@@ -139,6 +139,7 @@ def _parse_constraint(
 
 
 def _is_integer(written: tree.TypeName | None) -> bool:
+    """Return True if a type was written and names an integer type that is not an array."""
     return written is not None and not written.depth and TYPE_NAMES.get(written.name, UNDEFINED).is_integer
 
 
@@ -199,6 +200,7 @@ def parse_settings(cursor: Cursor) -> tuple[tuple[str, Node], ...]:
 
 
 def parse_setting_name(cursor: Cursor) -> str:
+    """Parse a dotted setting name and return it as one string."""
     parts = [cursor.string() if cursor.key == STRING else cursor.any_word()]
     while cursor.take("."):
         parts.append(cursor.any_word())
@@ -213,6 +215,7 @@ def parse_setting_value(cursor: Cursor) -> Node:
 
 
 def _is_bare_word(cursor: Cursor) -> bool:
+    """Return True if the current token is a word followed by a comma, ``)`` or the end of the statement."""
     key = cursor.key
     is_word = key == QUOTED or key[:1].isalpha() or key[:1] == "_"
     return is_word and cursor.peek() in (",", ")", "", ";")
@@ -294,6 +297,7 @@ def _is_in_key(column: ColumnDef) -> bool:
 
 
 def _parse_index(cursor: Cursor) -> statement_tree.IndexDef:
+    """Parse a table element of the form ``INDEX name USING method (columns) [WITH (…)]``."""
     cursor.advance()
     name = cursor.name()
     cursor.expect("using")

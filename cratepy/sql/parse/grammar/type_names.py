@@ -97,6 +97,7 @@ def _complete_type_name(cursor: Cursor, name: str) -> str:
 
 
 def _parse_object_type(cursor: Cursor) -> TypeName:
+    """Parse the optional column policy and sub-columns that follow OBJECT."""
     policy = None
     if cursor.key == "(" and cursor.peek() in ("dynamic", "strict", "ignored"):
         cursor.advance()

@@ -18,6 +18,7 @@ def record_unenforced_lock(cursor: Cursor, what: str) -> None:
 
 
 def parse_column_list(cursor: Cursor) -> list[str]:
+    """Parse a comma-separated list of column names in parentheses."""
     cursor.expect("(")
     names = _parse_separated_words(cursor, ",")
     cursor.expect(")")

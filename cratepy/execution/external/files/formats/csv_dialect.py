@@ -98,10 +98,12 @@ def detect_dialect(
 
 
 def _rewrite(text: str, rewriter: CsvRewriter) -> str:
+    """Return a complete CSV text rewritten as RFC 4180."""
     return rewriter.rewrite(text.encode("latin-1"), is_last=True).decode("latin-1")
 
 
 def _first_rows(text: str, delimiter: str, first_line: int = 1) -> list[Record]:
+    """Parse and return the first few non-blank records of the text."""
     rows = (row for row in parse_records(text, delimiter, first_line, is_regular=False) if not row.is_blank)
     return list(islice(rows, _FIRST_RECORDS))
 
@@ -280,4 +282,5 @@ def _first_full_row(rows: Sequence[Record]) -> Record | None:
 
 
 def _has_numbers(row: Record) -> bool:
+    """Return True if any cell of the record is a number."""
     return any(_NUMBER.fullmatch(cell) for cell in row.cells)

@@ -103,6 +103,7 @@ def number_repeated_names(names: Sequence[str]) -> tuple[str, ...]:
 
 
 def _header_names(record: Record, below: Sequence[Record]) -> tuple[str, ...]:
+    """Return the header's trimmed names, padded with empty names if the rows end with a delimiter."""
     names = tuple(name.strip() for name in record.cells)
     if below and has_no_value(below[0].cells[len(names) :]):
         # The rows end with a delimiter but the header does not.

@@ -74,6 +74,7 @@ class CsvRewriter:
         return "".join(parts).encode("latin-1")
 
     def _rewrite_record(self, record: str) -> str:
+        """Return the record with its escape characters replaced by RFC 4180 quoting."""
         if self._escape is None or self._escape not in record:
             return record
         cells, offset = [], 0
@@ -84,6 +85,7 @@ class CsvRewriter:
         return self._delimiter.join(cells)
 
     def _rewrite_cell(self, cell: str) -> str:
+        """Return the cell unescaped and quoted as in RFC 4180, or unchanged if it has no escape character."""
         if self._escape is None or self._escape not in cell:
             return cell
         trimmed = cell.strip(" \t")
@@ -95,6 +97,7 @@ class CsvRewriter:
 
 
 def _match_end(pattern: re.Pattern[str], text: str, offset: int) -> int:
+    """Return the offset at which the pattern's match from ``offset`` ends. The pattern must match."""
     match = pattern.match(text, offset)
     assert match is not None, "the pattern matches wherever it is tried"
     return match.end()

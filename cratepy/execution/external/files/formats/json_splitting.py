@@ -65,6 +65,8 @@ class _Incomplete(Exception):
 
 @dataclass(frozen=True, slots=True)
 class _Fault:
+    """An error in JSON text, and the offset at which it was found."""
+
     message: str
     offset: int
 
@@ -85,6 +87,7 @@ class JsonSplitter:
 
     @property
     def is_in_array(self) -> bool:
+        """Return True if the splitter is inside an array whose elements are rows."""
         return self._open_arrays > 0
 
     def find_json_lines_end(self, data: bytes, *, is_last: bool) -> int:

@@ -32,6 +32,7 @@ class Digits(NamedTuple):
     scale: int = 0
 
     def merge(self, other: Digits) -> Digits:
+        """Return the larger count of each kind of digits, which covers both sets of numbers."""
         return Digits(max(self.whole, other.whole), max(self.scale, other.scale))
 
     def choose_type(self) -> DataType:
@@ -131,4 +132,5 @@ def text_buffers(texts: pa.Array) -> tuple[np.ndarray, np.ndarray]:
 
 
 def _has_letters(offsets: np.ndarray, data: np.ndarray) -> bool:
+    """Return True if the string buffer has a byte above ``9``, such as a letter, within the offsets."""
     return bool(data[offsets[0] : offsets[-1]].max(initial=0) > ord("9"))

@@ -62,6 +62,7 @@ class ParquetColumns:
 
 
 def _default_type(data_type: DataType) -> pa.DataType:
+    """Return the Arrow type that a SQL type is exported as without ``native_types``."""
     return ARROW_TIMESTAMP_UTC if data_type == TIMESTAMPTZ else stored_type(data_type)
 
 
@@ -94,10 +95,12 @@ def _is_struct(data_type: DataType) -> bool:
 
 
 def _needs_conversion(data_type: DataType) -> bool:
+    """Return True if the type's values must be converted for export as a native Parquet type."""
     return _is_struct(data_type) or data_type.kind in (TypeKind.UUID, TypeKind.BYTEA, TypeKind.TIME)
 
 
 def _native_array(array: pa.Array, column: OutputColumn) -> pa.Array:
+    """Convert a column to its native Parquet type. Raises ConversionError if a value does not fit."""
     try:
         values = list(map(partial(_native_value, data_type=column.type), from_arrow(array, column.type)))
     except ConversionError as error:

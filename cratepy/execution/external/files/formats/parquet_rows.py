@@ -245,11 +245,13 @@ def _unchanged(value: Any) -> Any:
 
 
 def _format_time(microseconds: int) -> str:
+    """Format microseconds since midnight as ``HH:MM:SS``, with six fractional digits unless they are zero."""
     seconds, fraction = divmod(microseconds, 1_000_000)
     return f"{seconds // 3600:02}:{seconds // 60 % 60:02}:{seconds % 60:02}" + (f".{fraction:06}" if fraction else "")
 
 
 def _convert_bytes(data_type: DataType, value: bytes) -> str:
+    """Convert a binary value to a string for the target type: bytea text, a UUID or decoded UTF-8."""
     if data_type.kind == TypeKind.BYTEA:
         return bytea_text(value)
     if data_type.kind == TypeKind.UUID and len(value) == 16:
@@ -271,6 +273,7 @@ def _canonical_type(arrow_type: pa.DataType) -> pa.DataType:
 
 
 def _canonical_scalar_type(arrow_type: pa.DataType) -> pa.DataType:
+    """Map the variants of Arrow's timestamp, time, duration, string and binary types to one type each."""
     if pa.types.is_timestamp(arrow_type):
         return ARROW_TIMESTAMP
     if pa.types.is_time(arrow_type):
@@ -287,6 +290,7 @@ def _canonical_scalar_type(arrow_type: pa.DataType) -> pa.DataType:
 
 
 def _time_as_timestamp(arrow_type: pa.DataType) -> pa.DataType:
+    """Return the timestamp type for an Arrow date type, and any other type unchanged."""
     return ARROW_TIMESTAMP if pa.types.is_date(arrow_type) else arrow_type
 
 

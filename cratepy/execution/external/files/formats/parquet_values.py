@@ -69,6 +69,7 @@ class ParquetValueStats:
         return numeric(DECIMAL128_DIGITS_MAX, scale)
 
     def _find_leaves(self, array: pa.Array) -> Iterator[pa.Array]:
+        """Yield the nested scalar arrays whose SQL type depends on their values."""
         if not self.depends_on_values(array.type):
             return
         if pa.types.is_dictionary(array.type):
@@ -85,10 +86,12 @@ def is_binary(arrow_type: pa.DataType) -> bool:
 
 
 def is_wide_decimal(arrow_type: pa.DataType) -> bool:
+    """Return True if the type is a decimal with more digits than decimal128 holds."""
     return bool(pa.types.is_decimal(arrow_type) and arrow_type.precision > DECIMAL128_DIGITS_MAX)
 
 
 def _is_text(array: pa.Array) -> bool:
+    """Return True if all binary values are valid UTF-8 without control characters."""
     try:
         texts = array.cast(pa.large_binary()).cast(pa.large_string())
     except pa.ArrowInvalid:

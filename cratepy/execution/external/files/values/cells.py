@@ -179,6 +179,7 @@ def _convert_column(
 
 
 def _add_errors(parsed: ParsedBlock, values: list[Any], errors: dict[str, str]) -> None:
+    """Record a conversion error for each row whose string value is a key of ``errors``."""
     for row, value in enumerate(values):
         message = errors.get(value) if type(value) is str else None
         if message is not None:

@@ -89,11 +89,13 @@ def infer_type(values: Sequence[Any], path: Keys, digits: dict[Keys, Digits] | N
 
 
 def _integer_type(value: int) -> DataType:
+    """Infer the type of a JSON integer, marking a BIGINT that a double cannot hold exactly."""
     found = raw_type(value)
     return _LARGE_BIGINT if found == BIGINT and abs(value) > EXACT_INTEGER_MAX else found
 
 
 def _count_digits(value: int | float | Decimal) -> Digits:
+    """Return the numbers of digits before and after the decimal point, or UNBOUNDED if not finite."""
     number = Decimal(repr(value)) if isinstance(value, float) else Decimal(value)
     exponent = number.as_tuple().exponent
     return Digits(max(number.adjusted() + 1, 1), max(-exponent, 0)) if isinstance(exponent, int) else UNBOUNDED

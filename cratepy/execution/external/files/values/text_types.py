@@ -175,6 +175,7 @@ class StringColumnInference:
         return self._decide_number(types) if self._candidates[0].type.is_numeric else self._decide_time(types)
 
     def _decide_number(self, types: dict[str | None, DataType]) -> InferredType:
+        """Choose a number type and decimal separator from the candidates, or text if they are ambiguous."""
         is_stated, warning = "decimal_separator" in self._stated, ""
         choice = None if None in types else next(iter(types))
         if choice is None and "," in types and "point" in self._samples:
@@ -200,6 +201,7 @@ class StringColumnInference:
         return InferredType(kind, decimal_separator=None if is_stated else choice, warning=warning)
 
     def _decide_time(self, types: dict[str | None, DataType]) -> InferredType:
+        """Choose a date or timestamp type and date order from the candidates, or text if none is safe."""
         is_stated = "date_order" in self._stated
         choice = None if None in types else next(iter(types))
         is_open = choice is not None and not is_stated
